@@ -5,6 +5,7 @@ use optimus_api_types::v1::ActionResponse;
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::change_report;
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
@@ -51,7 +52,13 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.json_document(&response.value)?;
     }
     terminal.note(&format!("removed {key}; its replicas are stopping"));
-    if database.is_some() {
+    if let Some(database) = database {
+        for client in database.clients {
+            change_report::warn(
+                &terminal,
+                &format!("{client} still refers to {key}, and will fail"),
+            );
+        }
         terminal.note(&format!(
             "Its data and backups are kept, and a database of the same name will use them. To delete the data: optimus volume rm {key}-data --files"
         ));

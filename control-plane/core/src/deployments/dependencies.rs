@@ -89,7 +89,18 @@ fn one_off_job<'a>(state: &'a State, key: &WorkloadKey) -> Option<&'a Arc<Releas
 pub(crate) fn failed_dependency(state: &State, release: &Release) -> Option<Reason> {
     dependencies(release)
         .find_map(|key| {
-            job_failure(state, &key, release.created_at).or_else(|| service_failure(state, &key))
+            let is_removed = release.spec.bindings.databases.contains_key(&key.workload)
+                && crate::databases::release(state, &key).is_none();
+            let removed = || {
+                format!(
+                    "the release refers to database {}, which was removed",
+                    key.workload
+                )
+            };
+            is_removed
+                .then(removed)
+                .or_else(|| job_failure(state, &key, release.created_at))
+                .or_else(|| service_failure(state, &key))
         })
         .map(|what| Reason::Missing { what })
 }

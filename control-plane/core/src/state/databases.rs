@@ -105,7 +105,7 @@ pub enum DatabaseError {
     )]
     NotReady(WorkloadKey),
     #[error(
-        "`env` of {key} refers to database {name}, which does not exist in that environment; add a [database.{name}] section"
+        "`env` of {key} refers to database {name}, which does not exist in that environment; deploy or promote its [database.{name}] section first, or together with it"
     )]
     NoSuchDatabase { key: WorkloadKey, name: Name },
     #[error("`env` of {key} refers to service {name}, which does not exist in that environment")]

@@ -206,7 +206,7 @@ fn references_that_cannot_be_resolved_are_refused() {
         )
     };
     for (reference, expected) in [
-        ("databases.api.url", "add a [database.api] section"),
+        ("databases.api.url", "its [database.api] section first"),
         ("services.none.public_url", "does not exist"),
         ("services.worker.public_url", "give worker a `domain`"),
         ("services.api.own_port", "another one in each replica"),
@@ -232,4 +232,19 @@ fn changed_public_url_is_reported_until_a_restart() {
     });
     world.run(30);
     assert_eq!(problem_codes(&world, "worker"), [""; 0]);
+}
+
+#[test]
+fn release_of_a_removed_database_fails_at_once() {
+    let mut world = world(&["process"]);
+    deploy(&mut world, &format!("{DB}{WEB}")).unwrap();
+    world.apply(Command::RemoveWorkload { key: key("db") });
+    world.run(30);
+    assert!(problem_codes(&world, "web").contains(&"reference_outdated".to_owned()));
+    let release = world.state.release(&key("web"), 1).unwrap();
+    let reason = crate::deployments::failed_precondition(&world.state, release).unwrap();
+    assert!(
+        reason.to_string().contains("db, which was removed"),
+        "{reason}"
+    );
 }
