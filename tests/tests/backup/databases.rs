@@ -168,6 +168,40 @@ fn shell(line: &str) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
+/// A node can be lost after a restore has archived the new timeline's history file, but none of its segments.
+#[test]
+fn timeline_without_segments_keeps_the_changes_before_it() {
+    let db = Postgres::new();
+    db.sql("create table orders (id int)");
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    db.sql("insert into orders select generate_series(1, 100)");
+    let target_time = db.recovery_target();
+    db.sql("delete from orders");
+    db.restore(&["--at", &target_time, "--yes"]);
+    db.sandbox.run(&["stop", "db"]).expect(0);
+    let removed = std::process::Command::new("find")
+        .arg(db.sandbox.path(""))
+        .args([
+            "-type",
+            "f",
+            "-name",
+            "0000000200000000*",
+            "-print",
+            "-delete",
+        ])
+        .output();
+    assert!(!removed.unwrap().stdout.is_empty());
+
+    db.sandbox
+        .run(&["backup", "restore", "db", "--at", "0s", "--yes"])
+        .expect(0);
+    db.sandbox.run(&["restart", "db"]).expect(0);
+    assert_eq!(db.sql("select count(*) from orders"), "100");
+    db.sql("insert into orders values (101)");
+    db.restore(&["--at", &db.recovery_target(), "--yes"]);
+    assert_eq!(db.sql("select count(*) from orders"), "101");
+}
+
 #[test]
 fn point_in_time_recovery_undoes_a_dropped_table() {
     let db = Postgres::new();

@@ -25,7 +25,9 @@ pub(crate) struct ReplayPlan<'a> {
     pub histories: BTreeMap<String, Vec<u8>>,
     pub complete: Vec<&'a ArchivedFile>,
     /// The name and the captured parts of the segment after the complete ones.
-    pub incomplete: Option<(&'a str, Vec<&'a ArchivedFile>)>,
+    pub incomplete: Option<(String, Vec<&'a ArchivedFile>)>,
+    /// The length of that segment's valid part, if the files are those of an abandoned timeline.
+    pub incomplete_length: Option<u64>,
     /// The WAL position at which that segment starts.
     pub incomplete_lsn: u64,
     /// The file without which later archived changes cannot be replayed.
@@ -65,10 +67,21 @@ impl<'a> ReplayPlan<'a> {
         let text = histories
             .get(&history_name(timeline))
             .map(|text| String::from_utf8_lossy(text));
-        let lineage = lineage(timeline, &text.unwrap_or_default(), size);
+        let history = text.unwrap_or_default();
+        let lineage = lineage(timeline, &history, size);
         let (complete, gap) = chain(files, &lineage, base.segment, size);
         let next_number = base.segment.number + complete.len() as u64;
-        let incomplete = segment_parts(files, &lineage, next_number, size, base.at);
+        let own_parts = segment_parts(files, &lineage, next_number, size, base.at)
+            .map(|(name, parts)| (name.to_owned(), parts));
+        let (incomplete, incomplete_length) = match own_parts {
+            Some(own) => (Some(own), None),
+            None => {
+                let inherited = inherited_start(files, &history, next_number, base);
+                let name = segment_at(&lineage, next_number).map(|segment| segment.name(size));
+                let (parts, length) = inherited.unzip();
+                (name.zip(parts), length)
+            }
+        };
         let captured_until = incomplete
             .as_ref()
             .and_then(|(_, parts)| parts.last())
@@ -91,6 +104,7 @@ impl<'a> ReplayPlan<'a> {
             histories,
             complete,
             incomplete,
+            incomplete_length,
             incomplete_lsn: next_number * u64::from(size),
             missing,
         })
@@ -159,29 +173,58 @@ impl Segment {
 /// Timelines with the segment number at which each starts, newest first.
 type Lineage = Vec<(u32, u64)>;
 
-/// Parses a timeline's history file, which has a line such as `1 0/3000158 reason` for each ancestor.
+/// Parses a timeline's history file, which has a line such as `1 0/3000158 reason` for each ancestor. Returns the
+/// ancestors with the positions at which they ended, oldest first.
+fn ancestors(history: &str) -> impl DoubleEndedIterator<Item = (u32, u64)> {
+    history.lines().filter_map(|line| {
+        let mut words = line.split_whitespace();
+        let ancestor = words.next()?.parse().ok()?;
+        let (high, low) = words.next()?.split_once('/')?;
+        let [high, low] = [high, low].map(|half| u64::from_str_radix(half, 16).ok());
+        Some((ancestor, (high? << 32) | low?))
+    })
+}
+
 fn lineage(timeline: u32, history: &str, size: u32) -> Lineage {
     let mut first_segment = 0;
     let mut lineage = Vec::new();
-    for line in history
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with('#'))
-    {
-        let mut words = line.split_whitespace();
-        let ancestor = words.next().and_then(|word| word.parse().ok());
-        let switch_lsn = words.next().and_then(|word| word.split_once('/'));
-        let switch_lsn = switch_lsn.and_then(|(high, low)| {
-            Some((u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?)
-        });
-        if let Some((ancestor, switch_lsn)) = ancestor.zip(switch_lsn) {
-            lineage.push((ancestor, first_segment));
-            first_segment = switch_lsn / u64::from(size);
-        }
+    for (ancestor, switch_lsn) in ancestors(history) {
+        lineage.push((ancestor, first_segment));
+        first_segment = switch_lsn / u64::from(size);
     }
     lineage.push((timeline, first_segment));
     lineage.reverse();
     lineage
+}
+
+/// Returns the files of an ancestor that hold the start of segment `number`, and the length of that start.
+///
+/// A timeline's first segment begins as a copy of its parent's. If the node is lost before that segment is archived, the
+/// parent's segment still has every change up to the switch.
+fn inherited_start<'a>(
+    files: &'a [ArchivedFile],
+    history: &str,
+    number: u64,
+    base: BaseBackup,
+) -> Option<(Vec<&'a ArchivedFile>, u64)> {
+    let size = base.segment_size;
+    let mut length = u64::from(size);
+    let ended_here = ancestors(history).rev().filter(|(timeline, end)| {
+        *timeline >= base.segment.timeline && end / u64::from(size) == number
+    });
+    for (timeline, end) in ended_here {
+        length = length.min(end % u64::from(size));
+        let only = vec![(timeline, 0)];
+        let (complete, _) = chain(files, &only, Segment { number, timeline }, size);
+        let parts = match complete.first() {
+            Some(file) => Some(vec![*file]),
+            None => segment_parts(files, &only, number, size, base.at).map(|(_, parts)| parts),
+        };
+        if let Some(parts) = parts {
+            return (length > 0).then_some((parts, length));
+        }
+    }
+    None
 }
 
 /// Returns the segment `number` of the timeline that was current at that position.
@@ -314,7 +357,7 @@ mod tests {
             assert_eq!(plan.missing.as_deref(), missing, "{later} until {until}");
             assert_eq!(
                 (plan.complete.len(), plan.incomplete.unwrap().0),
-                (1, fifth)
+                (1, fifth.to_owned())
             );
         }
     }

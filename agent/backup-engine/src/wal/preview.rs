@@ -77,7 +77,11 @@ pub(crate) fn preview(
             &mut io::sink(),
         ),
         ArchivedSegment::Parts(parts) => {
-            let content = join_parts(parts.iter().map(|part| archive.open(key, part)))?;
+            let mut content = join_parts(parts.iter().map(|part| archive.open(key, part)))?;
+            let abandoned = plan
+                .incomplete_length
+                .and_then(|length| content.get_mut(length as usize..));
+            abandoned.unwrap_or_default().fill(0);
             scan_segment(
                 &mut content.as_slice(),
                 reader,

@@ -251,6 +251,10 @@ pub fn prepare(
         let path = format!("{RESTORE_DIR}/{name}");
         let mut file = create(&path)?;
         assemble_segment(archive, key, &parts, plan.incomplete_lsn, size, &file)?;
+        if let Some(length) = plan.incomplete_length {
+            file.set_len(length)?;
+            file.set_len(size.into())?;
+        }
         scan_segment(
             &mut file,
             &mut reader,
