@@ -16,6 +16,10 @@ pub const ONE_OFFS_MAX: usize = 16;
 pub enum OneOffError {
     #[error("the workload is being removed")]
     Removed,
+    #[error(
+        "release {0} has not been admitted: it needs an approval, a build or the end of a freeze"
+    )]
+    NotAdmitted(u64),
     #[error("the workload already runs {ONE_OFFS_MAX} one-off commands, which is the limit")]
     TooMany,
     #[error("the limits exceed the environment's maximum: {0}")]
@@ -84,6 +88,10 @@ pub(crate) fn admit(
         .filter(|workload| !workload.removing)
         .and_then(|_| state.release(key, release))
         .ok_or(OneOffError::Removed)?;
+    // A workload's first release is its target even while it is held.
+    if release.held {
+        return Err(OneOffError::NotAdmitted(release.number));
+    }
     if state.one_offs_of(key).filter(|alloc| alloc.run).count() >= ONE_OFFS_MAX {
         return Err(OneOffError::TooMany);
     }

@@ -243,3 +243,23 @@ fn command_runs_in_an_image_without_a_shell() {
         (engine.containers().len() == 1).then_some(())
     });
 }
+
+#[test]
+fn release_that_awaits_approval_is_refused() {
+    let mut sandbox = Sandbox::new();
+    sandbox.dev(&[]);
+    wait_for("the cluster to accept environments", || {
+        let created = sandbox.run(&["env", "create", "nw/prod", "--protected"]);
+        (created.code == 0).then_some(())
+    });
+    let file = "name = 'nw'\nrun = 'sleep 1000'";
+    let dir = sandbox.project("nw", &[("optimus.toml", file)]);
+    sandbox
+        .run(&["deploy", dir.to_str().unwrap(), "-e", "prod", "--no-wait"])
+        .expect(0);
+    let refused = sandbox.run(&["run", "nw", "-e", "prod", "--", "true"]);
+    assert_reports(
+        &refused.expect(CONFLICT),
+        &["release 1 has not been admitted"],
+    );
+}

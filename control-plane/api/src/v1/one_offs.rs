@@ -225,6 +225,7 @@ fn refusal(key: &WorkloadKey, error: &OneOffError) -> ApiError {
     let conflict = ApiError::conflict(error.to_string());
     match error {
         OneOffError::Removed => conflict,
+        OneOffError::NotAdmitted(_) => conflict.hint(format!("try again when its deployment has started; see `optimus status {key}`")),
         OneOffError::TooMany => conflict.hint("try again when one has ended"),
         OneOffError::AboveMaximum(_) => conflict.hint("lower --memory or --cpu"),
         OneOffError::VolumeInUse { .. } => conflict.hint(
