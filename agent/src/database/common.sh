@@ -13,6 +13,8 @@ FORMAT_FILE=optimus-format
 # Sockets, credentials and markers of this run.
 RUN=${TMPDIR:-/tmp}/database
 mkdir -p "$RUN"
+# Exists while the server runs only for the administrator, and contains the reason.
+NEEDS_REPAIR=$RUN/needs-repair
 # The path of a socket has a limit of about 100 bytes, so programs reach the directory through a descriptor.
 exec 9<"$RUN"
 export SOCKETS=/proc/self/fd/9
@@ -94,11 +96,12 @@ start() {
   # The server's processes inherit the lock, so it also detects those of an earlier run.
   exec 8<"$VOLUME"
   flock -n 8 || fail "another server is using the volume"
-  rm -f "$RUN/provisioned"
+  rm -f "$RUN/provisioned" "$NEEDS_REPAIR"
   [ -e "$DATA" ] || create_data
-  rm -f "$VOLUME"/*.tmp
+  rm -rf "$VOLUME"/*.tmp
   launch
   run_or_stop provision
+  [ ! -e "$NEEDS_REPAIR" ] || cat "$NEEDS_REPAIR" >&2
   : >"$RUN/provisioned"
   exit_with_server
 }

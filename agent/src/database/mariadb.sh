@@ -4,6 +4,8 @@
 # Exists while an import has replaced only a part of the data.
 INCOMPLETE=$VOLUME/import-incomplete
 PREVIOUS=$VOLUME/before-import.sql
+# Exists while an import keeps clients out. It contains the value of max_allowed_packet to restore.
+LOCKED_OUT=$RUN/locked-out
 
 admin() { mariadb --defaults-file="$RUN/admin.cnf" --batch --skip-column-names "$@"; }
 
@@ -31,10 +33,17 @@ accepts_connections() { admin -e 'select 1' >/dev/null; }
 
 is_ready() {
   [ -e "$RUN/provisioned" ] || return 1
-  [ -e "$INCOMPLETE" ] || { accepts_connections; return; }
-  # An import that was killed has released its lock. The next start restores the previous data.
-  if flock -n "$RUN/import.lock" test -e "$INCOMPLETE"; then admin -e shutdown; fi
-  fail "an import is in progress"
+  [ ! -e "$NEEDS_REPAIR" ] || fail "$(cat "$NEEDS_REPAIR")"
+  [ -e "$INCOMPLETE" ] || [ -e "$LOCKED_OUT" ] || { accepts_connections; return; }
+  # An import that was killed has released its lock.
+  exec 7>"$RUN/import.lock"
+  flock -n 7 || fail "an import is in progress"
+  if [ -e "$INCOMPLETE" ]; then
+    admin -e shutdown
+    fail "an import was interrupted; the next start restores the previous data"
+  fi
+  rm -f "$RUN/import"
+  end_import
 }
 
 use_password() {
@@ -44,7 +53,7 @@ SQL
 }
 
 set_password() {
-  [ ! -e "$INCOMPLETE" ] || fail "an import is in progress"
+  if [ -e "$INCOMPLETE" ] || [ -e "$LOCKED_OUT" ]; then fail "an import is in progress"; fi
   use_password "$(password)"
 }
 
@@ -59,8 +68,14 @@ SQL
   if [ -d /usr/share/zoneinfo ] && [ "$(admin -e 'select count(*) from mysql.time_zone_name')" = 0 ]; then
     mariadb-tzinfo-to-sql /usr/share/zoneinfo 2>/dev/null | admin mysql >/dev/null
   fi
-  [ ! -e "$INCOMPLETE" ] || undo_import
-  set_password
+  rm -f "$LOCKED_OUT"
+  if [ -e "$INCOMPLETE" ]; then
+    lock_out_clients
+    # After a failure, the server stays up for the administrator.
+    if restore_previous; then end_import; fi
+  else
+    set_password
+  fi
 }
 
 info() {
@@ -83,9 +98,27 @@ open_shell() {
   if [ "$role" = app ]; then as_application "$(password)" "$@"; else mariadb --defaults-file="$RUN/admin.cnf" app "$@"; fi
 }
 
-dump() {
-  mariadb-dump --defaults-file="$RUN/admin.cnf" --single-transaction --routines --events --hex-blob --max-allowed-packet=1G app
+# mariadb-dump cannot write the history of a table that is versioned by transaction ID.
+has_transaction_history() {
+  [ "$(admin -e "select count(*) from information_schema.columns
+    where table_schema = 'app' and generation_expression = 'ROW START' and data_type = 'bigint'")" != 0 ]
 }
+
+dump() {
+  [ ! -e "$INCOMPLETE" ] || echo "warning: an import has not finished, so the data may be incomplete" >&2
+  set --
+  if has_transaction_history; then
+    echo "warning: a table is versioned by transaction ID, so the dump has no history of any table" >&2
+  elif mariadb-dump --help | grep -c -e --dump-history >/dev/null; then
+    set -- --dump-history
+  fi
+  mariadb-dump --defaults-file="$RUN/admin.cnf" --single-transaction --skip-add-locks --routines --events --hex-blob \
+    --max-allowed-packet=1G "$@" app
+}
+
+# Under LOCK TABLES, an insert fails if a default of the table uses a sequence. An import has no other client to lock out.
+# shellcheck disable=SC2016 # The backticks are SQL quotes.
+REMOVE_LOCKS='/^LOCK TABLES `.*` WRITE;\r?$/d'
 
 # MariaDB cannot rename a database, so the input is only stored and checked here.
 load_import() {
@@ -93,7 +126,8 @@ load_import() {
   trap 'rm -f "$file"' EXIT
   # Definers and the name of the database refer to the origin of the dump.
   # shellcheck disable=SC2016 # The backticks are SQL quotes.
-  LC_ALL=C sed -E '/^(\/\*!|CREATE )/s/DEFINER=`[^`]*`@`[^`]*`//; /^(CREATE DATABASE |\/\*![0-9]+ DROP DATABASE |USE `)/d' >"$file"
+  LC_ALL=C sed -E -e "$REMOVE_LOCKS" \
+    -e '/^(\/\*!|CREATE )/s/DEFINER=`[^`]*`@`[^`]*`//; /^(CREATE DATABASE |\/\*![0-9]+ DROP DATABASE |USE `)/d' >"$file"
   # A dump without comments still saves the session's settings at its start, and restores them at its end.
   if head -c 300 "$file" | grep -aqE '^-- (MariaDB|MySQL) dump'; then
     tail -c 200 "$file" | grep -aq '^-- Dump completed' || fail "the dump is truncated"
@@ -112,29 +146,110 @@ empty_database() {
 
 count_tables() { admin -e "select count(*) from information_schema.tables where table_schema = 'app'"; }
 
-undo_import() {
-  empty_database
-  admin --max-allowed-packet=1G app <"$PREVIOUS"
-  end_import
+# Keeps clients away with a temporary password. Also allows the longest statements, because a dump doubles the size of a blob.
+lock_out_clients() {
+  if [ ! -e "$LOCKED_OUT" ]; then
+    admin -e 'select @@global.max_allowed_packet' >"$LOCKED_OUT.new"
+    mv "$LOCKED_OUT.new" "$LOCKED_OUT"
+  fi
+  temporary=$(random_password)
+  use_password "$temporary"
+  admin -e "kill user 'app'; set global max_allowed_packet = 1073741824"
 }
 
 end_import() {
-  use_password "$(password)"
-  rm -f "$INCOMPLETE" "$VOLUME/import.tmp"
+  rm -rf "$INCOMPLETE" "$VOLUME/import.tmp" "$PREVIOUS.tmp" "$VOLUME/trial.tmp"
   sync "$VOLUME"
+  [ ! -e "$LOCKED_OUT" ] || admin -e "set global max_allowed_packet = $(cat "$LOCKED_OUT")"
+  use_password "$(password)"
+  rm -f "$LOCKED_OUT" "$NEEDS_REPAIR"
+}
+
+# Loads the dump in file $1 with the client command in the other arguments.
+load_dump() {
+  source=$1
+  shift
+  [ -s "$source" ] || fail "ERROR: ${source##*/} is missing or empty"
+  LC_ALL=C sed -E "$REMOVE_LOCKS" "$source" | "$@" --binary-mode --max-allowed-packet=1G app
+}
+
+# Prints the cause from a client's output, which also repeats the failed statement.
+last_error() { echo "$1" | grep -a '^ERROR' | tail -n 1 | cut -c 1-300 | grep . || echo "$1" | tail -n 1; }
+
+# On failure, records that the database needs repair.
+restore_previous() {
+  output=$({ empty_database && load_dump "$PREVIOUS" admin; } 2>&1) && return
+  echo "clients are locked out, because the previous data could not be restored after a failed import: $(last_error "$output");" \
+    "that data is in $PREVIOUS; load a corrected copy or another dump with \`optimus db import\`" >"$NEEDS_REPAIR"
+  return 1
+}
+
+trial_client() { mariadb --no-defaults --socket="$SOCKETS/trial" --default-character-set=utf8mb4 -u root "$@"; }
+
+# Loads the dump in file $1 into a small temporary server. A second database in the real server would not do, because
+# defaults, views and triggers can name the database `app`.
+try_dump() (
+  dir=$VOLUME/trial.tmp
+  rm -rf "$dir"
+  mkdir "$dir"
+  trial=
+  trap '[ -z "$trial" ] || { kill -s KILL "$trial"; wait "$trial"; } 2>/dev/null || true; rm -rf "$dir"' EXIT
+  trap 'exit 1' HUP INT TERM
+  # If memory runs out, the kernel should kill this server rather than the real one.
+  { echo 1000 >/proc/self/oom_score_adj; } 2>/dev/null || true
+  small='--innodb-buffer-pool-size=24M --innodb-log-file-size=32M --innodb-log-buffer-size=2M --aria-pagecache-buffer-size=2M
+    --key-buffer-size=1M --skip-performance-schema --skip-log-bin --event-scheduler=OFF --innodb-flush-log-at-trx-commit=0'
+  # shellcheck disable=SC2086 # The options are separate words.
+  mariadb-install-db --defaults-file="$OPTIMUS_FILES/settings" --datadir="$dir/data" --tmpdir="$dir" --skip-test-db \
+    --auth-root-authentication-method=normal --skip-name-resolve $small >&2 || exit
+  # shellcheck disable=SC2086
+  mariadbd --defaults-file="$OPTIMUS_FILES/settings" --datadir="$dir/data" --tmpdir="$dir" --socket="$SOCKETS/trial" \
+    --pid-file="$dir/pid" --skip-networking --max-allowed-packet=1G $small >"$dir/log" 2>&1 7>&- &
+  trial=$!
+  until trial_client -e 'create database app' 2>/dev/null; do
+    kill -0 "$trial" 2>/dev/null || fail "ERROR: the temporary server did not start: $(grep -a -m 1 ERROR "$dir/log")"
+    sleep 0.1
+  done
+  # A view cannot be created on top of another whose definer does not exist.
+  admin --raw -e "select concat('grant all on *.* to ', quote(user), '@', quote(host), ' identified by ''trial'';')
+    from mysql.user where is_role = 'N' and user not in ('root', 'mariadb.sys')" | trial_client
+  # The dump can refer to tables and sequences of other databases. An error here matters only if the dump then fails.
+  admin --raw -e "select schema_name from information_schema.schemata
+    where schema_name not in ('app', 'mysql', 'sys', 'information_schema', 'performance_schema')" | tr '\n' '\0' |
+    xargs -0 -r mariadb-dump --defaults-file="$RUN/admin.cnf" --force --no-data --routines --skip-lock-tables --databases -- 2>/dev/null |
+    trial_client --force >/dev/null 2>&1 || true
+  load_dump "$1" trial_client
+)
+
+# Saves the data in a dump that is known to load.
+save_previous() {
+  dump >"$PREVIOUS.tmp" || fail "the previous data could not be dumped, and was not changed"
+  if grep -aq CREATE "$PREVIOUS.tmp" && ! output=$(try_dump "$PREVIOUS.tmp" 2>&1); then
+    fail "a dump of the previous data does not load, so a failed import could not be undone: $(last_error "$output");" \
+      "nothing was changed; correct or drop that object with \`optimus db shell\`, and import again"
+  fi
+  sync "$PREVIOUS.tmp"
+  mv "$PREVIOUS.tmp" "$PREVIOUS"
 }
 
 commit_import() {
-  [ ! -e "$INCOMPLETE" ] || fail "an earlier import is being undone; try again when the database is ready"
   tables=$(count_tables)
-  dump >"$PREVIOUS.tmp"
-  sync "$PREVIOUS.tmp"
-  mv "$PREVIOUS.tmp" "$PREVIOUS"
-  : >"$INCOMPLETE"
-  sync "$VOLUME"
-  # A temporary password keeps clients away from incomplete data.
-  temporary=$(random_password)
-  use_password "$temporary"
+  if [ -e "$NEEDS_REPAIR" ]; then
+    # The saved dump is the only complete copy of the previous data, so it must not be replaced.
+    tables=unknown
+    lock_out_clients
+  else
+    [ ! -e "$INCOMPLETE" ] || fail "an earlier import is being undone; try again when the database is ready"
+    ! has_transaction_history ||
+      fail "the previous data has a table that is versioned by transaction ID, whose history a failed import would lose; drop it first"
+    trap end_import EXIT
+    # Clients are locked out first, so that the dump has all of their writes.
+    lock_out_clients
+    save_previous
+    : >"$INCOMPLETE"
+    sync "$VOLUME"
+    trap - EXIT
+  fi
   empty_database
   # The last statement runs only if all others have succeeded.
   last=$(printf '\n%s\n' ';' "select concat('open transactions: ', @@in_transaction);" | cat "$VOLUME/import.tmp" - |
@@ -146,7 +261,8 @@ commit_import() {
     *) error='the input could not be loaded' ;;
   esac
   if [ -n "$error" ]; then
-    undo_import
+    restore_previous || fail "$error; $(cat "$NEEDS_REPAIR")"
+    end_import
     fail "$error; the previous data was restored"
   fi
   end_import

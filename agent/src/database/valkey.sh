@@ -68,6 +68,12 @@ load_import() {
   cat >"$file"
   output=$("$ENGINE-check-rdb" "$file" 2>&1) ||
     fail "the input is not a complete RDB file that $ENGINE $VERSION can read: $(echo "$output" | grep -A1 'RDB ERROR' | tail -n 1)"
+  # The server exits when it loads a key of a database that it does not have.
+  highest=$(echo "$output" | sed -n 's/^\[offset [0-9]*\] Selecting DB ID \([0-9]*\)$/\1/p' | sort -n | tail -n 1)
+  count=$(admin -e config get databases | tail -n 1)
+  [ "${highest:-0}" -lt "$count" ] ||
+    fail "the input has keys in database $highest, but the server has only databases 0 to $((count - 1));" \
+      "set \`settings.databases\` to at least $((highest + 1)), and deploy"
   # The size on the origin is only an estimate, but data of twice the limit would get the server killed.
   size=$(echo "$output" | sed -n "s/.*AUX FIELD used-mem = '\([0-9]*\)'.*/\1/p")
   ! exceeds_limit $((${size:-0} / 2)) || fail "$TOO_LARGE"

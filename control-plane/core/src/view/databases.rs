@@ -22,12 +22,18 @@ pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api:
         .map(|point| point.at);
     let is_up_to_date = newest.is_some() && archives().any(|archive| archive.up_to_date);
     let archived = archives().filter_map(|archive| archive.recovery_point);
+    let workload = state.workload(key)?;
+    let phase = match super::workload(state, workload, now).phase {
+        // A workload without replicas counts as ready, but such a database serves no client.
+        api::WorkloadPhase::Ready if workload.replicas == 0 => api::WorkloadPhase::Stopped,
+        phase => phase,
+    };
     Some(api::Database {
         key: key.clone(),
         engine: database.engine,
         version: database.version.clone(),
         driver: DatabaseDriver::of(spec),
-        phase: super::workload(state, state.workload(key)?, now).phase,
+        phase,
         clients: databases::clients(state, key)
             .map(|client| client.workload.clone())
             .collect(),

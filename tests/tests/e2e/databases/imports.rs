@@ -80,8 +80,7 @@ fn postgres_dumps_keep_their_text_and_settings() {
 
 #[test]
 fn mariadb_never_serves_an_incomplete_import() {
-    let version = installed_version("/usr/sbin/mariadbd", "Ver ", 2);
-    let sandbox = start(&format!("engine = 'mariadb'\nversion = '{version}'"));
+    let sandbox = start_mariadb();
     let count = || {
         in_client(
             &sandbox,
@@ -165,4 +164,89 @@ fn rdb_file_that_does_not_fit_is_refused() {
     }
     sandbox.run(&["restart", "db"]).expect(0);
     assert_eq!(shell(&sandbox, &["keys", "*"]), "kept");
+}
+
+fn start_mariadb() -> Sandbox {
+    let version = installed_version("/usr/sbin/mariadbd", "Ver ", 2);
+    start(&format!("engine = 'mariadb'\nversion = '{version}'"))
+}
+
+#[test]
+fn mariadb_dumps_load_with_sequences_views_and_history() {
+    let sandbox = start_mariadb();
+    let sql = |query: &str| shell(&sandbox, &["-N", "-e", query]);
+    sql(
+        "create sequence sq; create table u (id int default nextval(sq), twice int as (id * 2) stored); insert into u values ();
+         create view z as select * from u; create view a as select * from z;
+         create trigger app.tr before insert on app.u for each row set new.id = new.id + 1;
+         create table h (i int) with system versioning; insert into h values (1); update h set i = 2;
+         create event ev on schedule every 1 day do delete from u",
+    );
+    let facts = || {
+        sql(
+            "select twice, (select count(*) from h for system_time all), (select count(*) from information_schema.events) from a",
+        )
+    };
+    let own = sandbox.run(&["db", "dump", "db"]).expect(0).stdout;
+    let line = r#"mariadb-dump --single-transaction --dump-history --events -h "$HOST" -u app app"#;
+    let foreign = in_client(&sandbox, line, "").expect(0).stdout;
+    assert!(foreign.contains("LOCK TABLES `u`"));
+    assert_fails(&import(&sandbox, b"nonsense;"), "data was restored");
+    assert_eq!(facts(), "2\t2\t1");
+    for dump in [own, foreign] {
+        import(&sandbox, dump.as_bytes()).expect(0);
+        assert_eq!(facts(), "2\t2\t1");
+    }
+
+    // A row that violates its constraint can be dumped, but not loaded.
+    sql(
+        "create table c (i int check (i > 0)); set check_constraint_checks = 0; insert into c values (0)",
+    );
+    assert_fails(&import(&sandbox, b"nonsense;"), "could not be undone");
+    assert_eq!(sql("select i from c"), "0");
+}
+
+#[test]
+fn mariadb_stays_up_for_the_administrator_if_the_undo_fails() {
+    let sandbox = start_mariadb();
+    let damage = "cd $(env | sed -n 's/^OPTIMUS_VOLUME_[^=]*=//p') && echo 'nonsense;' >before-import.sql && touch import-incomplete";
+    let exec = |line: &str| sandbox.run(&["exec", "db", "--", "sh", "-c", line]);
+    exec(damage).expect(0);
+    wait_for("the undo to fail at the next start", || {
+        let logs = sandbox.run(&["logs", "db"]).stdout;
+        logs.contains("clients are locked out").then_some(())
+    });
+    let select = |role: &[&str]| {
+        sandbox.run(&[&["db", "shell", "db"], role, &["--", "-e", "select 1"]].concat())
+    };
+    wait_for("the administrator's shell", || {
+        (select(&["--admin"]).code == 0).then_some(())
+    });
+    assert_fails(&select(&[]), "Access denied");
+    assert_fails(&import(&sandbox, b"wrong;"), "near 'nonsense'");
+    import(&sandbox, b"create table t (i int);").expect(0);
+    select(&[]).expect(0);
+    sandbox.ready_replicas("db", 1);
+}
+
+#[test]
+fn rdb_file_with_too_many_databases_is_refused() {
+    let sandbox = start("engine = 'valkey'\nversion = 9");
+    shell(&sandbox, &["set", "kept", "1"]);
+    // The file has one key in database 20, and no checksum.
+    let file = b"REDIS0009\xfe\x14\x00\x01a\x01b\xff\0\0\0\0\0\0\0\0";
+    assert_fails(
+        &import(&sandbox, file),
+        "`settings.databases` to at least 21",
+    );
+    assert_eq!(shell(&sandbox, &["keys", "*"]), "kept");
+}
+
+#[test]
+fn database_without_replicas_is_stopped() {
+    let sandbox = start("engine = 'valkey'\nversion = 9");
+    sandbox.run(&["scale", "db", "0"]).expect(0);
+    wait_for("the database to be listed as stopped", || {
+        (database(&sandbox)["phase"] == "stopped").then_some(())
+    });
 }
