@@ -59,9 +59,6 @@ pub use drill::DrillTarget;
 const HOOK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Number of requests whose results are remembered.
 const REQUESTS_MAX: usize = 200;
-/// Maximum concurrent connections to the repositories hosted here. Another node uses three per backup run, and one per
-/// database that is being written to.
-const SERVING_MAX: usize = 100;
 
 /// Runs the backup, restore and WAL operations of this node.
 pub struct Backups {
@@ -77,7 +74,10 @@ pub struct Backups {
     cgroups: Option<CgroupRoot>,
     requests: Mutex<BTreeMap<RunId, TrackedRequest>>,
     link: watch::Sender<Option<ServerLink>>,
+    /// Limits the connections to the repositories hosted here.
     serving: Semaphore,
+    /// Limits the connections to repositories on other nodes.
+    tunneled: Arc<Semaphore>,
     /// WAL shipping tasks, by workload and destination.
     wal_shippers: Mutex<BTreeMap<(WorkloadKey, String), wal_shipping::ShipperHandle>>,
     followers: Mutex<BTreeMap<WorkloadKey, continuous::FollowerState>>,
@@ -179,7 +179,8 @@ impl Backups {
             cgroups,
             requests: Mutex::default(),
             link: watch::Sender::new(None),
-            serving: Semaphore::new(SERVING_MAX),
+            serving: Semaphore::new(remote::SERVING_MAX),
+            tunneled: Arc::new(Semaphore::new(remote::TUNNELED_MAX)),
             wal_shippers: Mutex::default(),
             followers: Mutex::default(),
             wal_complete: CancellationToken::new(),

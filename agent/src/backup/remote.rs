@@ -11,6 +11,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::backup::{BackupLimits, WORKER_SUBCOMMAND};
@@ -18,16 +19,25 @@ use optimus_common::protocol::{
     Message, PeerRejection, RepositoryOpen, RepositoryReady, RepositoryServe,
 };
 use optimus_common::reason::code;
-use optimus_host::transport::{FrameReader, FrameWriter};
+use optimus_host::transport::{FrameReader, FrameWriter, STREAMS_TO_AGENT, STREAMS_TO_SERVER};
 use quinn::{RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::Backups;
 use crate::network::ServerLink;
 
+/// Maximum concurrent connections to the repositories hosted here. Another node uses three per backup run, and one per
+/// database that is being written to. Further connections are rejected, and their workers retry.
+///
+/// Each connection holds a QUIC stream, so the limit leaves streams for the node's other requests. The margin must
+/// exceed an eighth of the streams, because quinn makes closed streams available again in batches of that size.
+pub(super) const SERVING_MAX: usize = STREAMS_TO_AGENT as usize * 2 / 3;
+/// Maximum concurrent connections to repositories on other nodes. Further connections wait. The limit leaves streams
+/// for the agent's session and for artifact downloads.
+pub(super) const TUNNELED_MAX: usize = STREAMS_TO_SERVER as usize * 3 / 4;
 /// Timeout for opening a connection. The worker retries after it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of the server's response to an open request.
@@ -65,13 +75,18 @@ impl Tunnel {
         &self.path
     }
 
-    /// Accepts and relays connections until the future is dropped.
-    pub async fn serve(self, link: watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) {
+    /// Accepts and relays connections until the future is dropped. Each connection holds one of `permits`.
+    pub async fn serve(
+        self,
+        link: watch::Receiver<Option<ServerLink>>,
+        permits: Arc<Semaphore>,
+        request: RepositoryOpen,
+    ) {
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
                 worker = self.listener.accept() => match worker {
-                    Ok((worker, _)) => drop(connections.spawn(relay_connection(worker, link.clone(), request.clone()))),
+                    Ok((worker, _)) => drop(connections.spawn(relay_connection(worker, link.clone(), Arc::clone(&permits), request.clone()))),
                     Err(error) => return tracing::warn!(%error, "failed to accept a tunnel connection from a backup worker"),
                 },
                 Some(_) = connections.join_next() => {}
@@ -89,8 +104,15 @@ impl Drop for Tunnel {
 async fn relay_connection(
     mut worker: UnixStream,
     mut link: watch::Receiver<Option<ServerLink>>,
+    permits: Arc<Semaphore>,
     request: RepositoryOpen,
 ) {
+    let Ok(Ok(_permit)) = tokio::time::timeout(OPEN_TIMEOUT, permits.acquire()).await else {
+        let reason = format!(
+            "this node already has {TUNNELED_MAX} connections to repositories on other nodes"
+        );
+        return reject(worker, CLOSED, &reason).await;
+    };
     let opened = tokio::time::timeout(OPEN_TIMEOUT, open(&mut link, request)).await;
     let (first, reason) = match opened
         .unwrap_or_else(|_| Err("timed out waiting for a server to open the tunnel".into()))
@@ -105,6 +127,10 @@ async fn relay_connection(
         Ok(Err(reason)) => (REFUSED, reason),
         Err(reason) => (CLOSED, reason),
     };
+    reject(worker, first, &reason).await;
+}
+
+async fn reject(mut worker: UnixStream, first: u8, reason: &str) {
     let _ = worker
         .write_all(&[&[first], reason.as_bytes()].concat())
         .await; // the worker may have exited
@@ -150,23 +176,24 @@ async fn open(
 /// Copies bytes in both directions until both have ended or one fails.
 async fn relay(
     from_a: impl AsyncRead + Unpin,
-    mut to_b: impl AsyncWrite + Unpin,
+    to_b: impl AsyncWrite + Unpin,
     from_b: impl AsyncRead + Unpin,
-    mut to_a: impl AsyncWrite + Unpin,
+    to_a: impl AsyncWrite + Unpin,
 ) {
-    let mut from_a = BufReader::with_capacity(BUFFER_SIZE, from_a);
-    let mut from_b = BufReader::with_capacity(BUFFER_SIZE, from_b);
-    let a_to_b = async {
-        tokio::io::copy_buf(&mut from_a, &mut to_b).await?;
-        to_b.shutdown().await
-    };
-    let b_to_a = async {
-        tokio::io::copy_buf(&mut from_b, &mut to_a).await?;
-        to_a.shutdown().await
-    };
-    if let Err(error) = tokio::try_join!(a_to_b, b_to_a) {
+    if let Err(error) = tokio::try_join!(copy_and_close(from_a, to_b), copy_and_close(from_b, to_a))
+    {
         tracing::debug!(%error, "repository tunnel disconnected"); // the worker reconnects
     }
+}
+
+/// Copies `from` to `to`, then closes `to`. It owns `to`, because shutting down a pipe does nothing: a child process
+/// sees the end of its input only when the pipe is dropped.
+async fn copy_and_close(
+    from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    tokio::io::copy_buf(&mut BufReader::with_capacity(BUFFER_SIZE, from), &mut to).await?;
+    to.shutdown().await
 }
 
 impl Backups {

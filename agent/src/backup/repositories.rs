@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::WorkloadKey;
@@ -102,7 +103,11 @@ impl Backups {
                     run: backup_request.id,
                     to: to.unwrap_or_default().to_owned(),
                 };
-                tunnels.spawn(tunnel.serve(self.link.subscribe(), request));
+                tunnels.spawn(tunnel.serve(
+                    self.link.subscribe(),
+                    Arc::clone(&self.tunneled),
+                    request,
+                ));
                 return Ok(RepositoryStorage::Node { name, socket });
             }
             (

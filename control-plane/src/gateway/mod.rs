@@ -130,6 +130,7 @@ struct Shared {
     proxies: proxies::Proxies,
     requests: requests::RequestStore,
     relays: relay::Relays,
+    relayed_repositories: repositories::RelayLimits,
     /// The artifacts served to agents; set at server startup.
     artifacts: OnceLock<Arc<Artifacts>>,
     breakers: Arc<Breakers>,
@@ -197,6 +198,7 @@ impl Gateway {
             advertise,
             admin: config.admin,
             admission: Admission::new(),
+            relayed_repositories: repositories::RelayLimits::default(),
             sessions,
             reports: reports::ReportQueue::default(),
             peers,

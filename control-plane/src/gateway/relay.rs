@@ -74,6 +74,15 @@ pub async fn open(
     endpoint: &Endpoint,
     node: NodeId,
 ) -> Result<(SendStream, RecvStream), AgentCallError> {
+    Ok(locate_and_open(shared, endpoint, node).await?.1)
+}
+
+/// Like [`open`], but also returns the ID of the server that relays the stream.
+pub(super) async fn locate_and_open(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    node: NodeId,
+) -> Result<(u64, (SendStream, RecvStream)), AgentCallError> {
     let state = shared.store.state();
     let me = shared.store.status().server;
     let others = state
@@ -82,11 +91,11 @@ pub async fn open(
         .filter(|row| row.id != me)
         .map(|row| row.id);
     let mut attempts: FuturesUnordered<_> = others
-        .map(|server| open_via(shared, endpoint, server, node))
+        .map(|server| async move { (server, open_via(shared, endpoint, server, node).await) })
         .collect();
-    while let Some(result) = attempts.next().await {
+    while let Some((server, result)) = attempts.next().await {
         match result {
-            Ok(Some(streams)) => return Ok(streams),
+            Ok(Some(streams)) => return Ok((server, streams)),
             Ok(None) => {}
             Err(why) => {
                 tracing::debug!(%node, why, "failed to reach the node through another server")

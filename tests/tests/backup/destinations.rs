@@ -295,6 +295,26 @@ fn backups_are_stored_on_and_restored_from_another_node() {
 }
 
 #[test]
+fn storage_node_workers_exit_when_their_clients_disconnect() {
+    let cluster = TwoNodes::new("{ to = \"node:host-b\" }");
+    let file = cluster.volume("host-a").join("file");
+    fs::write(&file, "original").unwrap();
+    cluster.sandbox.run(&["backup", "run", "db"]).expect(0);
+    fs::write(&file, "a mistake").unwrap();
+    cluster
+        .sandbox
+        .run(&["backup", "restore", "db", "--yes"])
+        .expect(0);
+    assert_eq!(fs::read_to_string(&file).unwrap(), "original");
+
+    // Each worker holds one of the streams that the storage node needs for all its requests.
+    let arguments = format!("--keep\0{}", cluster.remote_repository().display());
+    wait_for("the repository workers on host-b to exit", || {
+        pids_with(&arguments).is_empty().then_some(())
+    });
+}
+
+#[test]
 fn two_nodes_back_up_to_one_directory_concurrently() {
     let shared = tempfile::tempdir().unwrap();
     let policy = format!(
