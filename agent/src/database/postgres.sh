@@ -69,6 +69,8 @@ provision() {
 select 'create role app createdb' where not exists (select from pg_roles where rolname = 'app') \gexec
 select 'create database app owner app' where not exists (select from pg_database where datname = 'app') \gexec
 drop database if exists app_import;
+-- The checkpointer starts before the recovery ends, and ignores archive_timeout for five minutes unless it is woken.
+select pg_reload_conf();
 SQL
   set_password
   # Databases that are created later, for tests or an import, inherit the extensions of the template.
