@@ -2,6 +2,7 @@
 
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::build::toolchains::Requirement;
 use optimus_common::{Timestamp, WorkloadKey};
 
 use super::report::Report;
@@ -92,6 +93,12 @@ fn has_reported(node: &Node) -> bool {
     node.facts.cpu.0 > 0
 }
 
+/// Returns whether a spec needs a toolchain, and the node has reported none. An agent that has just started is still searching.
+fn may_find_toolchains(node: &Node, spec: &WorkloadSpec) -> bool {
+    let mut attributes = node.facts.attributes.keys();
+    !Requirement::for_run(spec).is_empty() && !attributes.any(|name| name.starts_with("toolchain."))
+}
+
 /// Returns whether `replicas` could fit if all nodes were up, uncordoned and empty. When in doubt, they could.
 pub(crate) fn could_ever_fit(
     state: &State,
@@ -121,7 +128,7 @@ pub(crate) fn could_ever_fit(
             ];
             missing -= limits.into_iter().flatten().fold(missing, u64::min);
         }
-        if missing == 0 || !has_reported(node) {
+        if missing == 0 || !has_reported(node) || may_find_toolchains(node, spec) {
             return true;
         }
     }

@@ -248,3 +248,20 @@ fn release_of_a_removed_database_fails_at_once() {
         "{reason}"
     );
 }
+
+#[test]
+fn deployment_waits_for_a_node_that_is_still_searching_for_toolchains() {
+    let mut world = world(&["process"]);
+    let node = NodeId(id(100));
+    let scanned = world.state.nodes[&node].facts.clone();
+    let mut facts = scanned.clone();
+    facts.attributes.remove("toolchain.postgres.versions");
+    world.apply(Command::NodeUp { node, facts });
+    deploy(&mut world, DB).unwrap();
+    world.apply(Command::NodeUp {
+        node,
+        facts: scanned,
+    });
+    world.run(30);
+    assert_eq!(world.deployment("db").phase, DeploymentPhase::Succeeded);
+}
