@@ -237,6 +237,9 @@ pub struct Service {
     /// Whether the service stops when it is idle, so that proxies must list it in [`ProxyReport::in_use`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scales_to_zero: bool,
+    /// Whether the only replica is a database's primary. Connections to a replica are reset when it leaves the list.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fails_over: bool,
     pub replicas: Vec<Replica>,
     /// The route that each redirected host leads to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -151,6 +151,7 @@ fn service(number: u32, backend_port: u16) -> Result<Service> {
         },
         expected: true,
         scales_to_zero: false,
+        fails_over: false,
         redirects: Default::default(),
         maintenance: None,
         replicas: vec![Replica {

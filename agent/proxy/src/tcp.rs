@@ -12,6 +12,7 @@ use optimus_host::net::dns;
 use optimus_host::net::metadata::is_metadata_address;
 use optimus_host::net::namespace::OWN_ADDRESS;
 use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 use crate::control::FALLBACK_PORT;
 use crate::shared::Shared;
@@ -45,20 +46,19 @@ pub async fn serve_namespace(shared: &Shared, alloc: AllocId, client: TcpStream)
                     local.run.workload
                 )));
             }
-            let (stream, lease) = connect_service(
+            return connect_service(
                 shared,
                 backend,
                 &port,
                 &Caller::Workload(local.run.workload.clone()),
             )
-            .await?;
-            return Ok((stream, Some(lease)));
+            .await;
         }
         let stream = match local.outbound.take(&client) {
             Some(stream) => stream,
             None => connect_outbound(shared, &local, destination).await?,
         };
-        Ok((Stream::tcp(stream), None))
+        Ok(Connected::direct(stream))
     };
     let connected = connect.await;
     relay_or_reset(client, connected).await
@@ -213,11 +213,7 @@ pub async fn serve_host_port(
             .connect(port)
             .await
     };
-    relay_or_reset(
-        client,
-        connect.await.map(|stream| (Stream::tcp(stream), ())),
-    )
-    .await
+    relay_or_reset(client, connect.await.map(Connected::direct)).await
 }
 
 fn find_service(
@@ -274,7 +270,7 @@ async fn connect_service(
     backend: Arc<Backend>,
     port: &Name,
     caller: &Caller,
-) -> io::Result<(Stream, Lease)> {
+) -> io::Result<Connected> {
     let mut attempts = Attempts::new(backend, None, Instant::now());
     let mut last_error = io::Error::new(
         io::ErrorKind::NotConnected,
@@ -284,10 +280,23 @@ async fn connect_service(
         let (Some(service), Some(replica)) = (&attempts.backend.service, lease.0.replica()) else {
             break;
         };
-        match upstream::dial(shared, &service.key, replica, port, caller).await {
+        let demoted = &lease.0.health.demoted;
+        let dialed = tokio::select! {
+            biased;
+            () = demoted.cancelled() => Err(io::ErrorKind::ConnectionRefused.into()),
+            dialed = upstream::dial(shared, &service.key, replica, port, caller) => dialed,
+        };
+        match dialed {
             Ok(stream) => {
                 lease.0.report(Outcome::Success);
-                return Ok((stream, lease));
+                // The standby still needs the last WAL of a primary that is handing over.
+                let is_standby = matches!(caller, Caller::Workload(key) if *key == service.key);
+                let reset = (service.fails_over && !is_standby).then(|| demoted.clone());
+                return Ok(Connected {
+                    stream,
+                    reset,
+                    _lease: Some(lease),
+                });
             }
             Err(error) => last_error = error,
         }
@@ -300,14 +309,37 @@ async fn connect_service(
     Err(last_error)
 }
 
-/// Relays to the connected stream, and keeps its guard until the end. If there is none, the client is reset, as by a
-/// host that refuses it.
-async fn relay_or_reset<G>(
-    client: TcpStream,
-    connected: io::Result<(Stream, G)>,
-) -> io::Result<()> {
-    let (server, _guard) = connected.inspect_err(|_| drop(client.set_zero_linger()))?;
-    relay(Stream::tcp(client), server).await;
+/// The far end of a relayed connection.
+struct Connected {
+    stream: Stream,
+    /// Resets the connection when it is cancelled.
+    reset: Option<CancellationToken>,
+    _lease: Option<Lease>,
+}
+
+impl Connected {
+    fn direct(stream: TcpStream) -> Self {
+        Connected {
+            stream: Stream::tcp(stream),
+            reset: None,
+            _lease: None,
+        }
+    }
+}
+
+/// Relays to the connected stream. If there is none, the client is reset, as by a host that refuses it.
+async fn relay_or_reset(client: TcpStream, connected: io::Result<Connected>) -> io::Result<()> {
+    let server = connected.inspect_err(|_| drop(client.set_zero_linger()))?;
+    let reset = async {
+        server.reset?.cancelled().await;
+        Some(())
+    };
+    // A relay that is dropped resets both of its connections.
+    tokio::select! {
+        biased;
+        () = relay(Stream::tcp(client), server.stream) => {}
+        Some(()) = reset => {}
+    }
     Ok(())
 }
 

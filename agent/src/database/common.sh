@@ -35,12 +35,16 @@ data_format() { echo "$ENGINE $VERSION"; }
 
 stop_signal() { echo TERM; }
 
+before_start() { :; }
+
+engine_command() { fail "unknown command $1"; }
+
 is_ready() { [ -e "$RUN/provisioned" ] && accepts_connections; }
 
 create_data() {
   for entry in "$VOLUME"/*; do
     case ${entry##*/} in
-      '*' | data.new | lost+found) ;;
+      '*' | data.new | lost+found | role | role.new) ;;
       *) fail "the volume has files of another program, such as ${entry##*/}; move them away, or rename the database" ;;
     esac
   done
@@ -53,12 +57,16 @@ create_data() {
   sync "$VOLUME"
 }
 
-# Starts the server in the background, and waits until it has recovered. The shell stays as its parent, because
-# PostgreSQL would take the exit of an unknown child for a crash.
-launch() {
+require_format() {
   found=$(cat "$DATA/$FORMAT_FILE" 2>/dev/null) || fail "the volume has no data of a managed database"
   [ "$found" = "$(data_format)" ] ||
     fail "the data was written by $found and cannot be opened by $(data_format); move it with \`optimus db dump\` and \`optimus db import\`"
+}
+
+# Starts the server in the background, and waits until it has recovered. The shell stays as its parent, because
+# PostgreSQL would take the exit of an unknown child for a crash.
+launch() {
+  require_format
   signalled=
   trap 'signalled=1' TERM INT
   serve &
@@ -92,13 +100,18 @@ run_or_stop() {
   fi
 }
 
-start() {
+lock_volume() {
   # The server's processes inherit the lock, so it also detects those of an earlier run.
   exec 8<"$VOLUME"
   flock -n 8 || fail "another server is using the volume"
   rm -f "$RUN/provisioned" "$NEEDS_REPAIR"
+}
+
+start() {
+  lock_volume
   [ -e "$DATA" ] || create_data
   rm -rf "$VOLUME"/*.tmp
+  before_start
   launch
   run_or_stop provision
   [ ! -e "$NEEDS_REPAIR" ] || cat "$NEEDS_REPAIR" >&2
@@ -142,6 +155,6 @@ main() {
       rm "$RUN/import"
       commit_import
       ;;
-    *) fail "unknown command $command" ;;
+    *) engine_command "$command" ;;
   esac
 }

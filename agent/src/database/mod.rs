@@ -20,12 +20,22 @@ pub fn files(spec: &WorkloadSpec, volume_variable: &str) -> Vec<(&'static str, S
     // Without the secret, the driver refuses to start the replica.
     let password = spec.secret_values.get(&database.password_secret);
     files.extend(password.map(|value| ("password", value.reveal().to_owned())));
+    let password = database
+        .standby_secret
+        .as_ref()
+        .and_then(|name| spec.secret_values.get(name));
+    files.extend(password.map(|value| ("standby-password", value.reveal().to_owned())));
     files
 }
 
 /// Validation restricts the interpolated values to characters that need no quoting.
 fn script(spec: &WorkloadSpec, database: &Database, volume_variable: &str) -> String {
     let functions = match database.engine {
+        Engine::Postgres if spec.has_standby() => concat!(
+            include_str!("postgres.sh"),
+            include_str!("standby.sh"),
+            include_str!("standby_watch.sh")
+        ),
         Engine::Postgres => include_str!("postgres.sh"),
         Engine::Mariadb => include_str!("mariadb.sh"),
         Engine::Valkey | Engine::Redis => include_str!("valkey.sh"),

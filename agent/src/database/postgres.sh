@@ -29,21 +29,35 @@ initialize() {
     --pgdata "$@" >/dev/null
 }
 
+require_primary_data() {
+  if [ -e "$DATA/standby.signal" ] || [ -e "$VOLUME/rewinding" ]; then
+    fail "the volume has the files of a former standby, which may be outdated; restore a backup"
+  fi
+}
+
+# Data that runs without a standby is no longer a copy that a pair knows.
+before_start() {
+  require_primary_data
+  rm -f "$VOLUME/role" "$DATA/optimus-copy"
+}
+
 # shellcheck disable=SC2016 # PostgreSQL's shell expands $OPTIMUS_WAL.
 serve() {
-  printf '%s\n' 'local all all trust' 'host all postgres all reject' 'host all all all scram-sha-256' >"$RUN/pg_hba.conf"
+  printf '%s\n' 'local all all trust' 'host all postgres all reject' 'host all all all scram-sha-256' \
+    'host replication optimus_standby all scram-sha-256' >"$RUN/pg_hba.conf"
   # The lock on the volume proves that no server runs, while the recorded PID may now belong to any process.
   rm -f "$DATA/postmaster.pid"
   chmod 700 "$DATA"
   if [ -z "$ARCHIVES_WAL" ]; then
-    set -- -c archive_mode=off
+    set -- "$@" -c archive_mode=off
   elif [ -n "${OPTIMUS_WAL:-}" ]; then
-    set -- -c archive_mode=on -c 'archive_command=cp %p "$OPTIMUS_WAL/.%f" && sync "$OPTIMUS_WAL/.%f" && mv "$OPTIMUS_WAL/.%f" "$OPTIMUS_WAL/%f"'
+    set -- "$@" -c archive_mode=on -c archive_command="${ARCHIVE_GUARD:-}"'cp %p "$OPTIMUS_WAL/.%f" && sync "$OPTIMUS_WAL/.%f" && mv "$OPTIMUS_WAL/.%f" "$OPTIMUS_WAL/%f"'
   else
-    set -- -c archive_mode=on -c 'archive_command=optimus wal push %p'
+    set -- "$@" -c archive_mode=on -c archive_command="${ARCHIVE_GUARD:-}"'optimus wal push %p'
   fi
-  # Without hot standby, the server accepts no connection until a restore has finished.
-  exec postgres -D "$DATA" -c config_file="$OPTIMUS_FILES/settings" -c hba_file="$RUN/pg_hba.conf" \
+  # Without hot standby, the server accepts no connection until a restore or a promotion has finished. A standby then
+  # also runs with lower limits than its primary, such as max_connections.
+  exec postgres -D "$DATA" -c config_file="${CONFIG:-$OPTIMUS_FILES/settings}" -c hba_file="$RUN/pg_hba.conf" \
     -c ident_file="$DATA/pg_ident.conf" -c listen_addresses="${PORT:+127.0.0.1}" -c port="$PGPORT" \
     -c unix_socket_directories="$SOCKETS" -c hot_standby=off "$@"
 }
@@ -63,8 +77,19 @@ alter role app login password '$(password)';
 SQL
 }
 
+# Prints SQL that drops the slots of former standbys, which would retain WAL forever.
+drop_slots_except() {
+  slots="from pg_replication_slots where slot_name ~ '^optimus_[0-9]+\$' and slot_name <> '$1'"
+  echo "select pg_terminate_backend(active_pid, 1000) $slots; select pg_drop_replication_slot(slot_name) $slots;"
+}
+
 provision() {
   export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0 -c default_transaction_read_only=off'
+  drop_slots_except '' | admin
+  provision_application
+}
+
+provision_application() {
   admin <<'SQL'
 select 'create role app createdb' where not exists (select from pg_roles where rolname = 'app') \gexec
 select 'create database app owner app' where not exists (select from pg_database where datname = 'app') \gexec

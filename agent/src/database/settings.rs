@@ -6,6 +6,15 @@ use optimus_common::spec::database::{Database, Engine};
 /// The extensions that work only if the server loads them at startup.
 const PRELOADED: [&str; 4] = ["pg_cron", "pg_stat_statements", "pgaudit", "timescaledb"];
 
+/// A rewind and the WAL archive need recent WAL after a failover. A lost standby must neither fill the disk nor delay a
+/// shutdown for long.
+const REPLICATION: &str = "wal_keep_size = 256MB\n\
+    max_slot_wal_keep_size = 2GB\n\
+    wal_sender_timeout = 15s\n\
+    wal_receiver_timeout = 15s\n\
+    wal_receiver_status_interval = 1s\n\
+    wal_retrieve_retry_interval = 500ms\n";
+
 /// Returns the configuration file. The user's settings come last, and so replace the derived ones.
 pub(super) fn render(spec: &WorkloadSpec, database: &Database) -> String {
     let mib = spec.resources.memory_limit.0 >> 20;
@@ -14,6 +23,9 @@ pub(super) fn render(spec: &WorkloadSpec, database: &Database) -> String {
         Engine::Mariadb => mariadb(mib),
         Engine::Valkey | Engine::Redis => valkey(mib),
     };
+    if spec.has_standby() {
+        text += REPLICATION;
+    }
     for (name, value) in &database.settings {
         let escaped = value.replace('\\', "\\\\");
         text += &match (database.engine, value.as_str()) {

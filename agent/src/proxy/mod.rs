@@ -286,6 +286,7 @@ mod fixtures {
             policy: Default::default(),
             expected: true,
             scales_to_zero: false,
+            fails_over: false,
             redirects: Default::default(),
             maintenance: None,
             replicas: vec![],

@@ -456,6 +456,8 @@ fields! {
         "PostgreSQL extensions to create in the application's database. Removing a name does not drop the extension.";
     "database.driver", "container or process", "container, if a node has a container engine", "database.db = { engine = \"postgres\", version = 17, driver = \"process\" }", true,
         "Whether the database runs from an image or from the node's packages. It cannot change once the database has data.";
+    "database.standby", "true or false", "false", "database.db = { engine = \"postgres\", version = 17, standby = true }", true,
+        "Runs a synchronous standby on another node, which takes over without losing a commit. Only for PostgreSQL. Previews ignore it.";
     "database.size", "a size", "no limit", "database.db = { engine = \"postgres\", version = 17, size = \"20G\" }", true,
         "The size of the database's volume, as in `volumes`.";
     "secret", "a table of secrets", "none", "secret.SESSION_KEY = { generate = 32 }", true,

@@ -115,11 +115,7 @@ impl WorkloadSpec {
         self.secrets_in_variables()
             .chain(self.runtime.files.values().flat_map(|file| &file.secrets))
             .chain(login)
-            .chain(
-                self.database
-                    .iter()
-                    .map(|database| &database.password_secret),
-            )
+            .chain(self.database.iter().flat_map(|database| database.secrets()))
             .collect()
     }
 

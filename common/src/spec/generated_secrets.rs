@@ -88,7 +88,8 @@ impl WorkloadSpec {
         let password = self
             .database
             .iter()
-            .map(|database| (&database.password_secret, SecretGenerator::PASSWORD));
+            .flat_map(|database| database.secrets())
+            .map(|name| (name, SecretGenerator::PASSWORD));
         self.generated_secrets
             .iter()
             .map(|(name, generator)| (name, *generator))

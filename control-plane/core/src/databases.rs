@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::database::{DatabaseDriver, volume_name};
+use optimus_common::{NodeId, WorkloadKey};
 
 use crate::scheduler::check_constraints;
-use crate::state::{Alloc, DataFormat, DatabaseError, Node, Release, State, VolumeKey};
+use crate::state::{Alloc, DataFormat, DatabaseError, Node, Pair, Release, State, VolumeKey};
 
 /// Returns the target release of a database, or `None` if the workload is not one.
 pub fn release<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s Arc<Release>> {
@@ -17,11 +17,16 @@ pub fn release<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s Arc<Releas
         .filter(|release| release.spec.database.is_some())
 }
 
+/// Returns the replica that serves clients.
 pub fn ready_replica<'s>(state: &'s State, key: &'s WorkloadKey) -> Option<&'s Arc<Alloc>> {
     let is_reachable = |alloc: &Alloc| state.nodes.get(&alloc.node).is_some_and(|node| node.up);
     state
         .allocs_of(key)
-        .find(|alloc| alloc.run && alloc.is_ready() && is_reachable(alloc))
+        .filter(|alloc| alloc.run && is_reachable(alloc))
+        .find(|alloc| match state.pair(key) {
+            Some(pair) => pair.serves_from(alloc) && alloc.is_ready() && !pair.health.primary_down,
+            None => alloc.is_ready(),
+        })
 }
 
 /// Returns the workloads whose target release refers to a database in `env`.
@@ -47,6 +52,34 @@ pub(crate) fn volume_key(key: &WorkloadKey) -> Option<VolumeKey> {
         environment: key.environment.clone(),
         name: volume_name(&key.workload)?,
     })
+}
+
+/// Returns the name of the database that a volume would belong to.
+pub fn owner_of(volume: &VolumeKey) -> Option<WorkloadKey> {
+    Some(WorkloadKey {
+        project: volume.project.clone(),
+        environment: volume.environment.clone(),
+        workload: volume.name.as_str().strip_suffix("-data")?.parse().ok()?,
+    })
+}
+
+pub fn pair_of_volume<'s>(
+    state: &'s State,
+    volume: &VolumeKey,
+) -> Option<(&'s WorkloadKey, &'s Pair)> {
+    state.databases.pairs.get_key_value(&owner_of(volume)?)
+}
+
+/// Returns the node of a database's volume. With a standby, that is the primary's.
+pub(crate) fn volume_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
+    Some(state.volumes.get(&volume_key(key)?)?.node)
+}
+
+/// Returns the number of replicas that a running database has, or `None` for another workload.
+pub(crate) fn replica_count(spec: &WorkloadSpec) -> Option<u32> {
+    spec.database
+        .as_ref()
+        .map(|_| 1 + u32::from(spec.has_standby()))
 }
 
 fn stable_spec<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s WorkloadSpec> {
@@ -98,7 +131,8 @@ pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpe
                 || state.nodes.values().any(has_names)
         }
     };
-    spec.set_database_port(is_private);
+    // A standby reaches its primary by the service name.
+    spec.set_database_port(is_private || spec.has_standby());
 }
 
 /// Refuses a spec that could not open the data of the workload that it replaces.

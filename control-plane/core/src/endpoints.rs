@@ -69,7 +69,10 @@ fn weighted_replicas<'s>(
         return Vec::new();
     };
     let is_reachable = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
-    let serves = |a: &&Alloc| a.run && a.is_ready() && a.draining_since.is_none() && is_routable(a);
+    // The leader knows sooner than a health check whether a primary accepts connections.
+    let pair = state.pair(key);
+    let is_ready = |a: &Alloc| pair.map_or_else(|| a.is_ready(), |pair| pair.serves_from(a));
+    let serves = |a: &&Alloc| a.run && is_ready(a) && a.draining_since.is_none() && is_routable(a);
     let mut replicas: Vec<&Alloc> = state
         .allocs_of(&workload.key)
         .map(|a| &**a)

@@ -45,6 +45,7 @@ pub mod request_failures;
 pub mod routing_table;
 pub mod scheduler;
 pub mod settings;
+pub mod standby;
 pub mod state;
 pub mod state_compare;
 pub mod state_diff;

@@ -66,6 +66,7 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
             && !workload.removing
             && (workload.replicas > 0 || scales_to_zero || spec.kind == Kind::Daemon),
         scales_to_zero,
+        fails_over: state.pair(key).is_some(),
         replicas: endpoints::serving(state, key)
             .into_iter()
             .map(to_replica)

@@ -55,6 +55,12 @@ pub fn between(old: &State, new: &State) -> BTreeSet<ChangedObject> {
                 .map(ChangedObject::Workload),
         );
     }
+    for item in old.databases.pairs.diff(&new.databases.pairs) {
+        let (DiffItem::Add(key, _)
+        | DiffItem::Remove(key, _)
+        | DiffItem::Update { new: (key, _), .. }) = item;
+        changed.insert(ChangedObject::Workload(key.clone()));
+    }
     // These inputs of every URL rarely change, so a full scan is acceptable.
     let before = &old.ingress;
     let after = &new.ingress;

@@ -17,6 +17,7 @@ pub mod membership;
 pub mod notifications;
 mod prefetch;
 pub mod reconcile;
+mod standby;
 pub mod webhooks;
 
 use std::sync::Arc;
@@ -85,6 +86,7 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
         LeaderLoop::new(deps, |d| {
             database_passwords::PasswordTask::new(d.agents.clone(), d.identity.clone())
         }),
+        LeaderLoop::new(deps, |d| standby::StandbyTask::new(d.agents.clone())),
         LeaderLoop::new(deps, |d| acme::AcmeTask::new(d.identity.clone())),
         LeaderLoop::new(deps, |d| autoscale::AutoscaleTask::new(d.telemetry.clone())),
         LeaderLoop::new(deps, |d| alerts::AlertTask::new(d.telemetry.clone())),

@@ -54,6 +54,7 @@ pub fn start_timeline(state: &mut State, start: TimelineStart) {
     // Former servers must not rejoin. The surviving server registers itself under its new id.
     state.servers = Default::default();
     state.next_server = start.server;
+    optimus_core::standby::begin_recovery(state);
 }
 
 #[cfg(test)]

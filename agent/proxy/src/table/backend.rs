@@ -9,6 +9,7 @@ use optimus_common::routing::{ApiRoute, Replica, RequestCounts, Service};
 use optimus_common::spec::network::IngressPolicy;
 use optimus_common::{AllocId, Span, Timestamp};
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use super::balance::{self, Candidate, Selector};
 use super::breaker::{Breaker, Outcome};
@@ -74,6 +75,8 @@ pub struct Health {
     pub abandoned: AtomicU64,
     breaker: Mutex<Breaker>,
     pub pool: Mutex<Pool>,
+    /// Cancelled when the replica is no longer the primary of its database.
+    pub demoted: CancellationToken,
 }
 
 /// An endpoint with one more request or connection in flight, until this is dropped.
@@ -107,9 +110,12 @@ impl Backend {
             .map(endpoint)
             .collect();
         endpoints.sort_by_key(|endpoint| std::cmp::Reverse(endpoint.release()));
-        known
-            .values()
-            .for_each(|removed| removed.health.pool.lock().retire());
+        for removed in known.values() {
+            removed.health.pool.lock().retire();
+            if service.fails_over {
+                removed.health.demoted.cancel();
+            }
+        }
         let activity = previous
             .map(|old| Arc::clone(&old.activity))
             .unwrap_or_default();

@@ -177,6 +177,7 @@ pub fn service(workload: &str, host: &str, path: &str, replicas: Vec<Replica>) -
         policy: IngressPolicy::default(),
         expected: true,
         scales_to_zero: false,
+        fails_over: false,
         redirects: Default::default(),
         maintenance: None,
         replicas,

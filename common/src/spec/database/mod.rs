@@ -30,6 +30,18 @@ pub const ATTRIBUTE: &str = "agent.databases";
 pub const SCRIPT_FILE: &str = "database";
 /// The prefix of password secrets. Users cannot set a secret with such a name.
 const PASSWORD_PREFIX: &str = "OPTIMUS_DATABASE_";
+const STANDBY_SUFFIX: &str = "_STANDBY";
+/// The settings that a standby depends on, besides those that every database reserves.
+const STANDBY_SETTINGS: [&str; 8] = [
+    "primary_slot_name",
+    "recovery_min_apply_delay",
+    "recovery_target",
+    "recovery_target_lsn",
+    "recovery_target_name",
+    "recovery_target_timeline",
+    "recovery_target_xid",
+    "synchronous_commit",
+];
 /// Maximum number of settings, and of extensions.
 const ENTRIES_MAX: usize = 100;
 /// Maximum length of a setting's name or value, and of an extension's name.
@@ -53,6 +65,9 @@ pub struct Database {
     /// The PostgreSQL extensions to create in the application's database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extensions: Vec<String>,
+    /// The name of the secret with which the standby connects. Set if the database has a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_secret: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -94,8 +109,14 @@ pub fn password_secret(database: &Name) -> String {
     format!("{PASSWORD_PREFIX}{name}_PASSWORD")
 }
 
-/// Returns the database whose password a secret holds, if any.
+/// Returns the name of the secret that holds the password of a database's standby.
+pub fn standby_secret(database: &Name) -> String {
+    password_secret(database) + STANDBY_SUFFIX
+}
+
+/// Returns the database whose password, or whose standby's password, a secret holds.
 pub fn password_owner(secret: &str) -> Option<Name> {
+    let secret = secret.strip_suffix(STANDBY_SUFFIX).unwrap_or(secret);
     let name = secret
         .strip_prefix(PASSWORD_PREFIX)?
         .strip_suffix("_PASSWORD")?;
@@ -119,6 +140,13 @@ pub fn command(arguments: &[&str]) -> Vec<String> {
 }
 
 impl Database {
+    /// Returns the names of the generated passwords.
+    pub fn secrets(&self) -> impl Iterator<Item = &String> {
+        [&self.password_secret]
+            .into_iter()
+            .chain(&self.standby_secret)
+    }
+
     /// Returns the rules for a node that runs the database as a process.
     fn toolchain_constraints(&self) -> Vec<Constraint> {
         let Some((major, minor)) = self.engine.parse_version(&self.version) else {
@@ -139,6 +167,15 @@ impl Database {
 }
 
 impl WorkloadSpec {
+    /// Returns whether this is a database with a standby.
+    pub fn has_standby(&self) -> bool {
+        self.kind == Kind::Service
+            && self
+                .database
+                .as_ref()
+                .is_some_and(|database| database.standby_secret.is_some())
+    }
+
     /// Sets everything in a database's spec that depends on its driver.
     pub fn set_database_driver(&mut self, driver: DatabaseDriver) {
         let Some(database) = &self.database else {
@@ -206,6 +243,10 @@ pub(super) fn name_error(name: &Name, spec: &WorkloadSpec) -> Option<String> {
     let database = spec.database.as_ref()?;
     let volume = volume_name(name);
     let is_own = database.password_secret == password_secret(name)
+        && database
+            .standby_secret
+            .as_ref()
+            .is_none_or(|secret| *secret == standby_secret(name))
         && volume.is_some()
         && spec.placement.volumes.first() == volume.as_ref();
     (!is_own).then(|| {
@@ -227,7 +268,11 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         driver,
         settings,
         extensions,
+        standby_secret,
     } = database;
+    if standby_secret.is_some() {
+        check_standby(rules, spec, database);
+    }
     let facts = engine.facts();
     let title = facts.title;
     rules.require(engine.parse_version(version).is_some(), "version", || {
@@ -309,6 +354,38 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     rules.require(are_valid, "extensions", || {
         format!("`extensions` must list at most {ENTRIES_MAX} names, such as \"pg_trgm\"")
     });
+}
+
+fn check_standby(rules: &mut Validator, spec: &WorkloadSpec, database: &Database) {
+    rules.require(database.engine == Engine::Postgres, "standby", || {
+        "only PostgreSQL can have a `standby`; `backup.failover_after` restores another engine on another node".into()
+    });
+    let restores = spec
+        .backup
+        .as_ref()
+        .is_some_and(|policy| policy.failover_after.is_some());
+    rules.require(!restores, "standby", || {
+        "`backup.failover_after` would replace the standby's data by an older backup; remove it"
+            .into()
+    });
+    rules.require(!spec.placement.exclusive, "standby", || {
+        "`exclusive` would stop the database whenever the servers are unreachable, and a standby does not need it; remove it".into()
+    });
+    for (name, value) in database.settings.iter().take(ENTRIES_MAX) {
+        let is_compatible = match name.to_ascii_lowercase().as_str() {
+            "wal_level" => !value.eq_ignore_ascii_case("minimal"),
+            "max_wal_senders" | "max_replication_slots" => {
+                value.parse::<u32>().is_ok_and(|count| count >= 3)
+            }
+            name => !STANDBY_SETTINGS.contains(&name),
+        };
+        rules.require_key(is_compatible, "settings", name, || {
+            format!(
+                "this `{}` would keep the standby from having every commit; remove it",
+                printable(name)
+            )
+        });
+    }
 }
 
 /// Returns the tag of an image from the engine's official repository. An image that is pinned by digest has none.

@@ -2,7 +2,9 @@
 
 use serde_json::json;
 
-use super::{Database, DatabaseDriver, Engine, command, password_secret, volume_name};
+use super::{
+    Database, DatabaseDriver, Engine, command, password_secret, standby_secret, volume_name,
+};
 use crate::ids::Name;
 use crate::spec::check::Validator;
 use crate::spec::error::{nearest, printable};
@@ -77,7 +79,10 @@ impl SpecReader<'_> {
         let driver = f
             .get("driver")
             .and_then(|node| self.keyword("driver", node, &["container", "process"]));
+        let has_standby =
+            f.get("standby").and_then(|node| self.flag("standby", node)) == Some(true);
         let database = Database {
+            standby_secret: has_standby.then(|| standby_secret(name)),
             engine,
             version,
             password_secret: password_secret(name),

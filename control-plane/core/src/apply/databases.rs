@@ -30,6 +30,7 @@ impl Applier<'_> {
                 deployments,
             } => self.finish_rotation(&key, version, &deployments),
             DatabaseChange::RevealUrl => self.done(),
+            DatabaseChange::Pair { version, change } => self.change_pair(&key, version, change),
         }
     }
 
@@ -133,11 +134,13 @@ impl Applier<'_> {
         }
     }
 
-    /// Forgets the format of the data in a deleted volume.
+    /// Forgets the format and the copies of the data in a deleted volume.
     pub(super) fn forget_database(&mut self, volume: &VolumeKey) {
-        retain(&mut self.state.databases.retained, |key, _| {
-            databases::volume_key(key).as_ref() != Some(volume)
-        });
+        if let Some(key) = databases::owner_of(volume) {
+            self.state.databases.retained.remove(&key);
+            self.state.databases.pairs.remove(&key);
+            self.state.databases.pair_histories.remove(&key);
+        }
     }
 
     /// Deletes the passwords of an environment that has no workloads. A new database sets its own on retained data.

@@ -44,6 +44,7 @@ mod reports;
 mod secrets;
 mod security_policy;
 mod servers;
+mod standby;
 mod subscribers;
 mod volume_moves;
 mod volumes;

@@ -114,6 +114,9 @@ impl Applier<'_> {
         if scheduler::fits(self.state, node, &key, &spec, Some(&ports), self.at).is_err() {
             return false;
         }
+        if spec.database.is_some() && !self.place_instance(&key, spec.has_standby(), index, node) {
+            return false;
+        }
         if spec.placement.exclusive {
             // The allocations on unreachable nodes have been fenced, and must not restart when their nodes return.
             let fenced: Vec<AllocId> = self
@@ -364,7 +367,7 @@ impl Applier<'_> {
         true
     }
 
-    fn stop_alloc(&mut self, id: AllocId, reason: Reason) -> bool {
+    pub(super) fn stop_alloc(&mut self, id: AllocId, reason: Reason) -> bool {
         if !self.state.allocs.get(&id).is_some_and(|row| row.run) {
             return false;
         }

@@ -54,6 +54,7 @@ impl Applier<'_> {
                 if row.locks_volumes() && self.state.nodes.contains_key(&row.to) =>
             {
                 for key in row.keys(key) {
+                    self.dissolve_pair_of(&key);
                     self.state
                         .volumes
                         .insert(key.clone(), Arc::new(Volume { key, node: row.to }));

@@ -32,6 +32,7 @@ impl Applier<'_> {
         {
             return too_many("volumes", VOLUMES_MAX as u64);
         }
+        self.dissolve_pair_of(&volume.key);
         self.state
             .volumes
             .insert(volume.key.clone(), Arc::new(volume));

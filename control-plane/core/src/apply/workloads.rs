@@ -487,7 +487,9 @@ impl Applier<'_> {
         if self.kind_of(&key) == Some(Kind::Daemon) {
             return ApplyResult::Refused(CommandError::NotScalable(key));
         }
-        if copies > 1 && databases::release(self.state, &key).is_some() {
+        let fixed = databases::release(self.state, &key)
+            .and_then(|release| databases::replica_count(&release.spec));
+        if copies > 0 && fixed.is_some_and(|count| count != copies) {
             return ApplyResult::Refused(DatabaseError::NotScalable(key).into());
         }
         if let Some(refusal) = self.autoscaled_refusal(&workload) {
@@ -753,6 +755,13 @@ impl Applier<'_> {
         }
         self.report_lost_settings(&workload);
         self.fit_to_autoscale_policy(&mut workload);
+        let release = self
+            .state
+            .release(&workload.key, workload.release)
+            .filter(|_| workload.replicas > 0);
+        if let Some(count) = release.and_then(|release| databases::replica_count(&release.spec)) {
+            workload.replicas = count;
+        }
         self.forget_failures(&workload.key, workload.replicas);
         self.state.insert_workload(workload);
     }

@@ -202,6 +202,10 @@ fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
         return false;
     };
     match release.spec.kind {
+        // Clients need only the primary.
+        Kind::Service if release.spec.has_standby() => {
+            crate::databases::ready_replica(state, key).is_some()
+        }
         Kind::Service => {
             let up = |node| state.nodes.get(node).is_some_and(|n| n.up);
             let mut ready: Vec<u32> = state

@@ -126,6 +126,9 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
     confine_placement(placement, driver, removed);
     // A backup policy names directories of the node, and destinations that other environments use.
     removed.note("`backup`", backup.take().is_some() && database.is_none());
+    if let Some(database) = database {
+        removed.note("`standby`", database.standby_secret.take().is_some());
+    }
     // Alerts would send the pull request's text to the project's receivers.
     removed.note("`alerts`", !take(alerts).is_empty());
     labels.insert(PREVIEW_LABEL.to_owned(), preview.environment.to_string());

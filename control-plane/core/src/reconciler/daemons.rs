@@ -13,18 +13,19 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::{AllocId, NodeId, Reason, Timestamp};
 
+use super::gate::RolloutGate;
 use super::{ENDED_ALLOCS_KEPT, ReconcilePass, retry_at};
 use crate::deployments::{RESTARTS_MAX, deadline_at, failed_too_often};
 use crate::future_timestamps::wait_ends_at;
 use crate::scheduler::{self, PlacementRequest, check_constraints, daemon_nodes};
 use crate::state::{
     Alloc, Deployment, DeploymentStep, Node, Placement, Release, State, Workload,
-    can_update_in_place, is_node_reachable, keeps_previous_release,
+    can_update_in_place, is_node_reachable,
 };
 
 /// Rollout progress of a daemon on one node.
 #[derive(Debug, Clone, PartialEq)]
-enum NodeProgress {
+pub(super) enum NodeProgress {
     /// The replica of the target release has been ready for long enough.
     Settled,
     /// A replica is starting or stopping.
@@ -152,49 +153,15 @@ impl<'a> ReconcilePass<'a> {
         for alloc in state.allocs_of(&workload.key).filter(|a| !a.has_ended()) {
             allocs_by_node.entry(alloc.node).or_default().push(alloc);
         }
-        let newest = workload
+        let deployment = workload
             .deployment
-            .and_then(|id| state.deployments.get(&id));
-        let deployment = newest.filter(|d| !d.phase.is_final());
-        let preparing = deployment.filter(|d| !d.prepared && d.phase.is_forward());
-        let mut is_waiting = preparing.is_some()
-            || newest.is_some_and(|d| {
-                crate::deployments::awaited_dependency(state, d, release).is_some()
-            });
-        if let Some(deployment) = preparing {
-            if let (Some(blocker), is_fatal) =
-                self.check_preconditions(workload, release, deployment)
-            {
-                self.wait_for_precondition(deployment, blocker, is_fatal);
-            } else if deployment.paused.is_none() {
-                let Deployment {
-                    id,
-                    phase: from,
-                    step,
-                    weight,
-                    ..
-                } = **deployment;
-                let begin = DeploymentStep::EnterPhase {
-                    id,
-                    from,
-                    to: DeploymentPhase::Starting,
-                    step,
-                    weight,
-                    excused: false,
-                };
-                self.outcome.plan.deployments.push(begin);
-                is_waiting = false;
-            }
-        }
-        // No replica is updated before the deployment starts, while it is paused, or after it failed without a
-        // rollback. Missing replicas are then replaced with the previous release.
-        let keeping_previous = newest.filter(|d| keeps_previous_release(workload, d));
-        let is_held = is_waiting
-            || newest.is_some_and(|d| d.paused.is_some())
-            || keeping_previous.is_some_and(|d| d.phase == DeploymentPhase::Failed);
-        let previous = keeping_previous
-            .filter(|_| is_held)
-            .and_then(|d| state.release(&workload.key, d.from_release?));
+            .and_then(|id| state.deployments.get(&id))
+            .filter(|d| !d.phase.is_final());
+        let RolloutGate {
+            is_waiting,
+            is_held,
+            previous,
+        } = self.open_rollout(workload, release, None);
         for (node, node_allocs) in &allocs_by_node {
             let Some(row) = state.nodes.get(node) else {
                 continue;
@@ -369,7 +336,7 @@ impl<'a> ReconcilePass<'a> {
     }
 
     /// Returns whether the slot is in backoff after recent failures.
-    fn is_in_backoff(
+    pub(super) fn is_in_backoff(
         &mut self,
         workload: &Workload,
         release: &Release,
@@ -387,7 +354,11 @@ impl<'a> ReconcilePass<'a> {
     }
 
     /// Returns whether `release` would fit on the node once the old replica has stopped.
-    fn fits_after_stop(&mut self, node_allocs: &[&Arc<Alloc>], release: &Release) -> bool {
+    pub(super) fn fits_after_stop(
+        &mut self,
+        node_allocs: &[&Arc<Alloc>],
+        release: &Release,
+    ) -> bool {
         let state = self.state;
         let Some(old) = node_allocs.iter().find(|a| a.run) else {
             return true;
@@ -414,7 +385,7 @@ impl<'a> ReconcilePass<'a> {
     }
 
     /// Places a replica on an empty node, or preempts others to free capacity for it.
-    fn place_on_node(
+    pub(super) fn place_on_node(
         &mut self,
         workload: &Workload,
         release: &Release,
@@ -494,7 +465,7 @@ impl<'a> ReconcilePass<'a> {
         self.outcome.plan.deployments.push(step);
     }
 
-    fn failure_reason(
+    pub(super) fn failure_reason(
         &self,
         workload: &Workload,
         deployment: &Deployment,
@@ -513,7 +484,7 @@ impl<'a> ReconcilePass<'a> {
             Some((replica, last)) => (Some(replica.name()), Some(last)),
             None => (
                 None,
-                unplaced(self.state, workload, self.now, 1)
+                super::unplaced_slots(self.state, workload, self.now, 1)
                     .pop()
                     .map(|(_, reason)| reason),
             ),
@@ -547,7 +518,7 @@ impl<'a> ReconcilePass<'a> {
 }
 
 /// Returns whether the allocation can switch to `release` without a restart and still fits on its node.
-fn can_adopt(state: &State, alloc: &Alloc, release: &Release) -> bool {
+pub(super) fn can_adopt(state: &State, alloc: &Alloc, release: &Release) -> bool {
     let current = state
         .release(&alloc.key, alloc.release)
         .filter(|current| can_update_in_place(state, current, release));
@@ -555,7 +526,7 @@ fn can_adopt(state: &State, alloc: &Alloc, release: &Release) -> bool {
         .is_some_and(|current| scheduler::fits_resized(state, alloc, &current.spec, &release.spec))
 }
 
-fn fails_deployment(state: &State, deployment: &Deployment, alloc: &Alloc) -> bool {
+pub(super) fn fails_deployment(state: &State, deployment: &Deployment, alloc: &Alloc) -> bool {
     if alloc.release != deployment.release
         || alloc.created_at < deployment.created_at
         || !is_node_reachable(state, alloc)

@@ -17,7 +17,9 @@ mod daemons;
 mod desired;
 mod disconnected;
 mod event_repeats;
+mod gate;
 mod job_allocs;
+mod pairs;
 mod relocation;
 mod rollout;
 mod slot;
@@ -257,6 +259,9 @@ pub fn unplaced_reason(
     {
         return gated.reason.clone();
     }
+    if let Some(reason) = pairs::unplaced_reason(state, release, index) {
+        return Some(reason);
+    }
     let failures = state
         .failures
         .get(&(workload.key.clone(), index))
@@ -387,6 +392,9 @@ impl<'a> ReconcilePass<'a> {
             Some((_, Kind::Job)) => {
                 self.uncacheable = true;
                 self.reconcile_job(workload);
+            }
+            Some((release, _)) if pairs::applies(self.state, workload, release) => {
+                self.reconcile_pair(workload, release)
             }
             _ => self.reconcile_service(workload),
         }

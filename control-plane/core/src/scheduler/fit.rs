@@ -123,7 +123,8 @@ fn report_volumes(
                     by,
                 })?;
             }
-            VolumeLocation::On(host) if host != node => {
+            // A standby has a volume of the same name on its own node.
+            VolumeLocation::On(host) if host != node && !spec.has_standby() => {
                 report(InfeasibleReason::VolumeElsewhere {
                     volume: name.to_string(),
                     node: state.volume_node_name(host),

@@ -84,7 +84,7 @@ pub fn edit(
     if before.spec.database != after.spec.database {
         return Err(invalid(
             "",
-            "only a [database.NAME] section of the project file can change the engine, version, driver, settings or extensions",
+            "only a [database.NAME] section of the project file can change the engine, version, driver, standby, settings or extensions",
         ));
     }
     if before.spec.build != after.spec.build {

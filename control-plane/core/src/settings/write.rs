@@ -60,6 +60,7 @@ fn database_values(spec: &WorkloadSpec, database: &Database) -> Map<String, Valu
         "driver": database.driver,
         "settings": database.settings,
         "extensions": database.extensions,
+        "standby": spec.has_standby().then_some(true),
         "size": text(spec.placement.sizes.values().next().copied()),
         "backup": backup,
     })));

@@ -6,7 +6,7 @@ use optimus_common::spec::database::{DatabaseDriver, Engine};
 use optimus_common::{DeploymentId, Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::WrappedDataKey;
+use super::{Pair, PairChange, PairHistory, WrappedDataKey};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Databases {
@@ -16,11 +16,19 @@ pub struct Databases {
     /// The databases that have not confirmed their new password yet.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub rotations: OrdMap<WorkloadKey, PasswordRotation>,
+    /// The roles of each database with a standby. A removed database keeps them, because only its standby may have the data.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub pairs: OrdMap<WorkloadKey, Pair>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub pair_histories: OrdMap<WorkloadKey, PairHistory>,
 }
 
 impl Databases {
     pub fn is_empty(&self) -> bool {
-        self.retained.is_empty() && self.rotations.is_empty()
+        self.retained.is_empty()
+            && self.rotations.is_empty()
+            && self.pairs.is_empty()
+            && self.pair_histories.is_empty()
     }
 }
 
@@ -73,6 +81,8 @@ pub enum DatabaseChange {
     },
     /// Changes nothing. It commits the audit entry before a user gets the password.
     RevealUrl,
+    /// Changes the database's pair, if that still has this version.
+    Pair { version: u64, change: PairChange },
 }
 
 /// The reason why a database, or a reference in `env`, is refused.
@@ -97,7 +107,7 @@ pub enum DatabaseError {
     )]
     KindChanged(WorkloadKey),
     #[error(
-        "{0} is a database, which has one replica; to give it more capacity, raise `cpu` or `memory`"
+        "{0} is a database, which has one replica, or two with `standby = true`; to give it more capacity, raise `cpu` or `memory`"
     )]
     NotScalable(WorkloadKey),
     #[error(

@@ -107,6 +107,10 @@ pub enum EventKind {
     SettingsDropped,
     /// A workload's maintenance mode was turned on or off.
     MaintenanceChanged,
+    /// A database's standby replaced its failed primary.
+    DatabaseFailover,
+    /// A database's standby was built, got in sync, fell behind or took over in a switchover.
+    DatabaseStandby,
 }
 
 /// The details of one event. New variants must be added at the end.

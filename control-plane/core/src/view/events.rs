@@ -48,6 +48,8 @@ fn serde_name(kind: &crate::state::EventKind) -> String {
         WorkloadScaled => "workload_scaled",
         SettingsDropped => "settings_dropped",
         MaintenanceChanged => "maintenance_changed",
+        DatabaseFailover => "database_failover",
+        DatabaseStandby => "database_standby",
         AutoscaleLimited => "autoscale_limited",
         WorkloadStopped => "workload_stopped",
         WorkloadRemoved => "workload_removed",

@@ -307,6 +307,7 @@ port = "auto"
             engine: optimus_common::spec::database::Engine::Redis,
             version: "7".into(),
             password_secret: String::new(),
+            standby_secret: None,
             driver: None,
             settings: BTreeMap::new(),
             extensions: vec![],

@@ -9,7 +9,7 @@ use optimus_common::backup::{
 use optimus_common::spec::backup::destination;
 use optimus_common::spec::{CommandLine, Consistency};
 use optimus_common::text::counted;
-use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
+use optimus_common::{NodeId, Timestamp, WorkloadKey};
 use optimus_core::backups;
 use optimus_core::state::{
     BackupOutcome, BackupRun, BackupTask, DrillRecord, RecoveryPoint, RepositoryUsageRecord,
@@ -17,9 +17,6 @@ use optimus_core::state::{
 };
 
 use super::keys::{BackupKeys, RepositoryLocation, is_empty_repository};
-
-/// Longest time that a workload is frozen for a backup.
-const FREEZE_MAX: Span = Span::secs(10);
 
 /// Builds the agent request for a run. Repeating the request makes the agent report the run's progress.
 pub fn request_for_run(
@@ -71,7 +68,7 @@ pub fn request_for_run(
                 directories,
                 pre: argv(backup_policy.and_then(|policy| policy.pre.as_ref())),
                 post: argv(backup_policy.and_then(|policy| policy.post.as_ref())),
-                freeze: frozen.then_some(FREEZE_MAX),
+                freeze: frozen.then_some(optimus_core::backups::FREEZE_MAX),
                 continuous: backup_policy.is_some_and(|policy| policy.continuous.is_some()),
                 dump,
                 tolerate: backup_policy

@@ -430,7 +430,7 @@ pub enum Command {
         sealed: Vec<u8>,
         data_key: WrappedDataKey,
     },
-    /// Rotates or reveals a database's password.
+    /// Rotates or reveals a database's password, or changes the roles of its instances.
     Database {
         key: WorkloadKey,
         change: super::DatabaseChange,

@@ -1,0 +1,91 @@
+//! Failover of PostgreSQL to one synchronous standby.
+//!
+//! ```text
+//!   Starting ─► Alone ─► Syncing ─► InSync ─► Draining (switchover)
+//!                 ▲◄────────┴─────────┤          │
+//!                 │                   ▼ failover │
+//!                 └─────────────── Promoting ◄───┘
+//!          confirm or reinstate
+//! ```
+//!
+//! The leader repeats each instance's [`Instruction`], and gets a [`Report`] back. A [`Monitor`] turns the reports into
+//! transitions. Timeouts only choose when to act; safety rests on these rules:
+//!
+//! 1. A transition is a compare-and-set on the pair's version, and uses only reports of that version.
+//! 2. An instance stores an instruction before it acts, and ignores older ones.
+//! 3. A primary waits for one standby, whose name is unique to its copy, unless the pair is `Alone`.
+//! 4. The pair is `InSync` only after the primary has seen a commit wait, and then the standby flush all earlier WAL.
+//! 5. Only the in-sync copy is promoted. It acknowledges no commit until it is confirmed.
+
+mod messages;
+mod monitor;
+mod transitions;
+
+use std::sync::Arc;
+
+pub use messages::{Action, Instruction, Link, Report, Role};
+pub use monitor::{Conditions, Monitor};
+use optimus_common::WorkloadKey;
+
+use crate::state::{Alloc, BackupPhase, BackupTask, PairPhase, State};
+
+/// Returns the allocation that should run the instance with this role.
+pub fn alloc_of<'s>(state: &'s State, key: &WorkloadKey, role: Role) -> Option<&'s Arc<Alloc>> {
+    let (key, pair) = state.databases.pairs.get_key_value(key)?;
+    let instance = pair.instance(role)?;
+    state
+        .allocs_in_slot(key, instance.slot)
+        .find(|alloc| alloc.run && alloc.node == instance.node)
+}
+
+/// Returns whether an allocation belongs to a database with a standby, and is not its primary.
+pub fn is_standby(state: &State, alloc: &Alloc) -> bool {
+    !alloc.is_command()
+        && state
+            .pair(&alloc.key)
+            .is_some_and(|pair| pair.primary.node != alloc.node)
+}
+
+/// Returns whether a database's instances should run, so that their silence means a failure.
+pub fn is_active(state: &State, key: &WorkloadKey) -> bool {
+    let is_moving = crate::databases::volume_key(key)
+        .is_some_and(|volume| state.locking_move(&volume).is_some());
+    !is_moving
+        && state
+            .workload(key)
+            .is_some_and(|row| !row.stopped && row.replicas > 0)
+}
+
+/// Returns an instance's instruction, with the parts that depend on more than the pair.
+pub fn instruction(state: &State, key: &WorkloadKey, role: Role) -> Option<Instruction> {
+    let mut instruction = state.pair(key)?.instruction(role)?;
+    if let Some(history) = state.databases.pair_histories.get(key) {
+        instruction.diverged.clone_from(&history.diverged);
+    }
+    Some(instruction)
+}
+
+pub fn conditions(state: &State, key: &WorkloadKey) -> Conditions {
+    let mut runs = state
+        .backups
+        .get(key)
+        .into_iter()
+        .flat_map(|row| row.live());
+    let is_backing_up =
+        runs.any(|run| run.task == BackupTask::Backup && run.phase == BackupPhase::Working);
+    Conditions {
+        freeze: crate::backups::FREEZE_MAX.as_duration() * u32::from(is_backing_up),
+    }
+}
+
+/// Distrusts the recorded roles of all pairs, because a restored state may lack later failovers.
+pub fn begin_recovery(state: &mut State) {
+    for (key, mut pair) in state.databases.pairs.clone() {
+        pair.version = state.index.max(pair.version + 1);
+        pair.phase = PairPhase::Recovering;
+        pair.request = None;
+        pair.handover
+            .take_if(|handover| handover.succeeded.is_none());
+        state.databases.pairs.insert(key, pair);
+    }
+}

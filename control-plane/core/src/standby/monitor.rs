@@ -1,0 +1,373 @@
+//! Decides a pair's next transition from its instances' reports. All times are on the leader's monotonic clock.
+
+use std::time::Duration;
+
+use super::{Link, Report, Role};
+use crate::state::{HandoverCause, Pair, PairHealth, PairPhase, PairRequest, Transition};
+
+/// Pause between two requests to an instance, normally and while a transition is expected.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_SHORT: Duration = Duration::from_millis(200);
+/// Silence of the primary after which the standby probes it, and the leader probes its agent.
+const SUSPECT_AFTER: Duration = Duration::from_millis(1300);
+/// Silence of both the primary and its agent after which the node counts as lost.
+const NODE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Time for a server to restart on a node that responds.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time after which a primary is replaced although the standby reaches it, because its agent stays away. It cannot be
+/// backed up then, or be released from waiting for a lost standby.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time for which commits wait for a standby that flushes nothing.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Deadline of the pause before a switchover's promotion.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Deadline for the proof of synchronous mode, and for a promotion if the old primary still works.
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
+/// Deadline for the standby to replay its backlog before a switchover.
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for a complete copy to start streaming. It doubles with each rebuild, because the copy may need a long replay.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
+/// A report is not acted on once it is this old.
+const REPORT_LIFETIME: Duration = Duration::from_secs(3);
+/// The backlog of WAL, in bytes, that a standby works off without a noticeable pause.
+const BACKLOG_MAX: u64 = 16 << 20;
+
+/// What the cluster state knows about the instances.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Conditions {
+    /// The time for which a running backup may freeze the primary.
+    pub freeze: Duration,
+}
+
+#[derive(Debug, Clone)]
+struct Observed {
+    report: Report,
+    requested_at: Duration,
+    received_at: Duration,
+}
+
+/// The observations of one version of a pair. Create a new monitor when the version changes.
+#[derive(Debug, Clone)]
+pub struct Monitor {
+    created_at: Duration,
+    primary: Option<Observed>,
+    standby: Option<Observed>,
+    /// When the primary last accepted a connection, and when its agent last responded.
+    served_at: Duration,
+    agent_at: Duration,
+    /// When the last of the standby's probes began, and whether it reached the primary.
+    probe: Option<(Duration, bool)>,
+    /// The start of an unbroken series of reports in which the primary works and the standby makes no progress.
+    stalled_since: Option<Duration>,
+    /// Whether the standby has flushed all that the primary had written at the previous report.
+    keeps_up: bool,
+    /// Since when the standby has had its data and reached the primary, without streaming.
+    stuck_since: Option<Duration>,
+    switchover_since: Option<Duration>,
+    /// The highest WAL position that the standby is known to have replayed.
+    floor: u64,
+}
+
+impl Monitor {
+    pub fn new(pair: &Pair, now: Duration) -> Self {
+        Monitor {
+            created_at: now,
+            primary: None,
+            standby: None,
+            served_at: now,
+            agent_at: now,
+            probe: None,
+            stalled_since: None,
+            keeps_up: false,
+            stuck_since: None,
+            switchover_since: None,
+            floor: pair.floor,
+        }
+    }
+
+    /// Records the reply to a request that was sent at `requested_at`.
+    pub fn observe(
+        &mut self,
+        pair: &Pair,
+        role: Role,
+        report: Report,
+        requested_at: Duration,
+        now: Duration,
+    ) {
+        let observed = Observed {
+            report,
+            requested_at,
+            received_at: now,
+        };
+        match role {
+            Role::Primary => self.observe_primary(pair, observed),
+            Role::Standby => self.observe_standby(pair, observed),
+        }
+    }
+
+    /// Records that the primary's agent has responded.
+    pub fn observe_agent(&mut self, now: Duration) {
+        self.agent_at = now;
+    }
+
+    fn observe_primary(&mut self, pair: &Pair, observed: Observed) {
+        let now = observed.received_at;
+        let report = &observed.report;
+        let previous = self.recent(Role::Primary, now).cloned().unwrap_or_default();
+        self.agent_at = now;
+        self.keeps_up = false;
+        let mut is_stalled = false;
+        if self.serves(report, pair.primary.copy) {
+            self.served_at = now;
+            is_stalled = true;
+            if let Link::Streaming { flushed, replayed } = report.link {
+                let is_current = Some(flushed) >= report.position;
+                let has_advanced = matches!(previous.link, Link::Streaming { flushed: before, .. } if flushed > before);
+                is_stalled = !is_current && !has_advanced;
+                self.keeps_up =
+                    is_current || previous.position.is_some_and(|before| flushed >= before);
+                self.floor = self.floor.max(replayed.min(report.position.unwrap_or(0)));
+                self.stuck_since = None;
+            }
+        }
+        let since = self.stalled_since.filter(|_| previous.position.is_some());
+        self.stalled_since = is_stalled.then(|| since.unwrap_or(now));
+        let wants_switchover = pair.request == Some(PairRequest::Switchover);
+        self.switchover_since = wants_switchover.then(|| self.switchover_since.unwrap_or(now));
+        self.primary = Some(observed);
+    }
+
+    fn observe_standby(&mut self, pair: &Pair, observed: Observed) {
+        let now = observed.received_at;
+        let report = &observed.report;
+        if let Some(reaches) = report.reaches_primary {
+            self.probe = Some((observed.requested_at, reaches));
+            // A standby that was away needs time to reconnect, unless it is away because it keeps crashing.
+            let was_away = self.recent(Role::Standby, now).is_none() && report.error.is_none();
+            let since = self.stuck_since.filter(|_| !was_away);
+            let has_copy = pair
+                .standby
+                .is_some_and(|standby| standby.copy == report.copy);
+            self.stuck_since = (reaches && has_copy).then(|| since.unwrap_or(now));
+        }
+        self.standby = Some(observed);
+    }
+
+    /// Returns whether a server accepts connections, with the right data.
+    fn serves(&self, report: &Report, copy: u64) -> bool {
+        report.copy == copy
+            && report
+                .position
+                .is_some_and(|position| position >= self.floor)
+    }
+
+    fn recent(&self, role: Role, now: Duration) -> Option<&Report> {
+        let observed = match role {
+            Role::Primary => self.primary.as_ref(),
+            Role::Standby => self.standby.as_ref(),
+        };
+        observed
+            .filter(|observed| now < observed.received_at + REPORT_LIFETIME)
+            .map(|observed| &observed.report)
+    }
+
+    /// Returns a recent report of an instance that has the current instruction and the right data.
+    fn current(&self, pair: &Pair, role: Role, now: Duration) -> Option<&Report> {
+        let copy = pair.instance(role)?.copy;
+        self.recent(role, now)
+            .filter(|report| report.version == pair.version && report.copy == copy)
+    }
+
+    /// Returns whether the primary's reply is overdue, so that its agent should be probed.
+    pub fn suspects_primary(&self, now: Duration) -> bool {
+        now >= self.served_at + SUSPECT_AFTER
+    }
+
+    /// Returns whether the standby's next instruction should request a probe.
+    pub fn wants_probe(&self, pair: &Pair, now: Duration) -> bool {
+        let is_stuck = pair.phase == PairPhase::Alone && self.stalled_since.is_some();
+        pair.is_routed() && (is_stuck || self.suspects_primary(now))
+    }
+
+    /// Returns the pause between an instance's reply and the next request.
+    pub fn poll_interval(&self, pair: &Pair, now: Duration) -> Duration {
+        let is_urgent = match pair.phase {
+            PairPhase::InSync => {
+                self.stalled_since.is_some() || self.suspects_primary(now) || pair.request.is_some()
+            }
+            _ => now < self.created_at + STEP_TIMEOUT,
+        };
+        if is_urgent {
+            POLL_INTERVAL_SHORT
+        } else {
+            POLL_INTERVAL
+        }
+    }
+
+    /// Returns the amount of WAL, in bytes, that a streaming standby has not replayed.
+    pub fn lag(&self, now: Duration) -> Option<u64> {
+        let report = self.recent(Role::Primary, now)?;
+        match report.link {
+            Link::Streaming { replayed, .. } => Some(report.position?.saturating_sub(replayed)),
+            Link::Down | Link::Lost => None,
+        }
+    }
+
+    pub fn decide(&self, pair: &Pair, conditions: Conditions, now: Duration) -> Option<Transition> {
+        let primary = self
+            .current(pair, Role::Primary, now)
+            .filter(|report| self.serves(report, pair.primary.copy));
+        let done = primary.filter(|report| report.is_done);
+        let standby = self.current(pair, Role::Standby, now);
+        let age = now.saturating_sub(self.created_at);
+        let floor = self.floor;
+        match pair.phase {
+            PairPhase::Starting => done.map(|report| Transition::Started {
+                timeline: report.timeline,
+            }),
+            PairPhase::Alone => {
+                let timeout = STREAM_TIMEOUT * (1 << pair.rebuilds.min(10));
+                let is_stuck = standby.is_some()
+                    && self.stuck_since.is_some_and(|since| now >= since + timeout);
+                let is_lost = done?.link == Link::Lost && self.recent(Role::Standby, now).is_some();
+                if is_lost || is_stuck {
+                    return Some(Transition::Rebuild {
+                        node: pair.standby?.node,
+                    });
+                }
+                (standby.is_some() && self.keeps_up && pair.request.is_none())
+                    .then_some(Transition::Resync)
+            }
+            PairPhase::Syncing if done.is_some() && standby.is_some() => {
+                Some(Transition::Synced { floor })
+            }
+            PairPhase::Syncing => {
+                (self.has_stalled() || age >= STEP_TIMEOUT).then_some(Transition::Detach)
+            }
+            PairPhase::InSync => {
+                if let Some(cause) = self.failure(conditions, now) {
+                    return standby.map(|_| Transition::Promote { cause, floor });
+                }
+                // Leaving this phase gives up the failover, so it needs a primary that has just responded.
+                let primary = primary.filter(|_| now < self.served_at + POLL_INTERVAL_SHORT)?;
+                if !primary.is_done
+                    || self.has_stalled()
+                    || pair.request == Some(PairRequest::ReleaseStandby)
+                {
+                    return Some(Transition::Detach);
+                }
+                let since = self.switchover_since.filter(|_| pair.request.is_some())?;
+                if standby.is_some()
+                    && self.keeps_up
+                    && self.lag(now).is_some_and(|lag| lag <= BACKLOG_MAX)
+                {
+                    return Some(Transition::Drain);
+                }
+                (now >= since + SWITCHOVER_TIMEOUT).then_some(Transition::CancelSwitchover)
+            }
+            PairPhase::Draining if done.is_some() && standby.is_some() => {
+                Some(Transition::Promote {
+                    cause: HandoverCause::Switchover,
+                    floor,
+                })
+            }
+            PairPhase::Draining => (age >= DRAIN_TIMEOUT).then_some(Transition::CancelSwitchover),
+            PairPhase::Promoting => match standby.filter(|report| report.is_done) {
+                Some(report) if self.serves(report, report.copy) => Some(Transition::Confirm {
+                    timeline: report.timeline,
+                }),
+                outdated => primary
+                    .filter(|_| outdated.is_some() || age >= STEP_TIMEOUT)
+                    .map(|_| Transition::Reinstate),
+            },
+            PairPhase::Recovering => self.recover(pair, now),
+        }
+    }
+
+    /// Measures up to the primary's last reply, so that its own silence does not count against the standby.
+    fn has_stalled(&self) -> bool {
+        self.stalled_since
+            .is_some_and(|since| self.served_at >= since + STALL_TIMEOUT)
+    }
+
+    /// Returns whether the primary runs on data that lacks WAL, as after a rollback of its disk.
+    fn is_outdated(&self, role: Role, now: Duration) -> bool {
+        self.recent(role, now)
+            .and_then(|report| report.position)
+            .is_some_and(|position| position < self.floor)
+    }
+
+    /// Returns whether the standby has reached the primary since it fell silent, or `None` if it has not tried.
+    fn is_reachable(&self) -> Option<bool> {
+        self.probe
+            .filter(|(at, _)| *at > self.served_at)
+            .map(|(_, reaches)| reaches)
+    }
+
+    /// Returns the reason to replace the primary. The standby is the witness that tells a lost node from a restart of
+    /// its agent.
+    fn failure(&self, conditions: Conditions, now: Duration) -> Option<HandoverCause> {
+        if self.is_outdated(Role::Primary, now) {
+            return Some(HandoverCause::ServerDown);
+        }
+        if self.is_reachable()? {
+            return (now >= self.agent_at + AGENT_TIMEOUT).then_some(HandoverCause::NodeLost);
+        }
+        if now >= self.agent_at + NODE_TIMEOUT {
+            return Some(HandoverCause::NodeLost);
+        }
+        (now >= self.served_at + SERVER_TIMEOUT + conditions.freeze)
+            .then_some(HandoverCause::ServerDown)
+    }
+
+    /// Finds the primary of the newest epoch that the instances know.
+    fn recover(&self, pair: &Pair, now: Duration) -> Option<Transition> {
+        let primary = self.recent(Role::Primary, now)?;
+        let standby = match pair.standby {
+            Some(_) => self.recent(Role::Standby, now)?,
+            None => primary,
+        };
+        let epoch = pair.epoch.max(primary.epoch).max(standby.epoch);
+        [(false, primary), (true, standby)]
+            .into_iter()
+            .find(|(_, report)| report.is_primary && report.epoch == epoch && report.copy != 0)
+            .map(|(swap, report)| Transition::Recovered {
+                swap,
+                copy: report.copy,
+            })
+    }
+
+    /// Returns the pair's health. Whatever no recent report covers keeps its stored value.
+    pub fn health(&self, pair: &Pair, conditions: Conditions, now: Duration) -> PairHealth {
+        let mut health = pair.health.clone();
+        for (role, error) in [
+            (Role::Primary, &mut health.primary_error),
+            (Role::Standby, &mut health.standby_error),
+        ] {
+            if self.is_outdated(role, now)
+                && (role == Role::Primary || pair.phase == PairPhase::Promoting)
+            {
+                *error = Some(
+                    "its data lacks commits that it once had; its disk may have been rolled back"
+                        .into(),
+                );
+            } else if let Some(report) = self.recent(role, now) {
+                error.clone_from(&report.error);
+            }
+        }
+        let serving = self
+            .recent(Role::Primary, now)
+            .filter(|report| self.serves(report, pair.primary.copy));
+        if let Some(report) = serving {
+            health.primary_down = false;
+            health.has_async_commits = report.has_async_commits;
+            health.has_unlogged_tables = report.has_unlogged_tables;
+        } else if now >= self.served_at + SERVER_TIMEOUT + conditions.freeze
+            && pair.phase != PairPhase::Starting
+        {
+            health.primary_down =
+                self.is_reachable() != Some(true) || self.is_outdated(Role::Primary, now);
+        }
+        health
+    }
+}
