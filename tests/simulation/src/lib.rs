@@ -25,5 +25,6 @@ pub mod model;
 pub mod operator;
 pub mod run;
 pub mod runner;
+pub mod standby;
 pub mod trace;
 pub mod world;

@@ -3,14 +3,20 @@
 //! `scripts/test simulation` also replays the recorded seeds of the injected bugs.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
 use optimus_simulation::injected_bugs::{BUGS, recorded, regressions};
 use optimus_simulation::invariants::Checks;
 use optimus_simulation::runner::Runner;
+use optimus_simulation::standby::{self, Violation};
 
 /// Seeds 1 to this number are run, however slow the machine is. `SIMULATE_SEEDS` overrides it.
 const SEEDS: u64 = 4;
+/// The model of a database with a standby is cheaper, and runs this many times as many seeds.
+const STANDBY_SEED_FACTOR: u64 = 100;
+/// The number of seeds in which to search for the replacement of an outdated one.
+const STANDBY_SEARCH_MAX: u64 = 10_000;
 const SIMULATE: &str = env!("CARGO_BIN_EXE_simulate");
 
 fn seed_count() -> u64 {
@@ -145,4 +151,77 @@ fn invariant_names_are_unique() {
     distinct.sort_unstable();
     distinct.dedup();
     assert_eq!(names.len(), distinct.len());
+}
+
+/// `STANDBY_SEED` replays one seed and prints its trace.
+#[test]
+fn standby_protocol_is_safe_and_recovers() {
+    if let Ok(seed) = std::env::var("STANDBY_SEED") {
+        let outcome = standby::run(seed.parse().expect("STANDBY_SEED is a number"), None);
+        println!("{}", outcome.trace.join("\n"));
+        assert_eq!(outcome.violation, None);
+        return;
+    }
+    let seeds = seed_count() * STANDBY_SEED_FACTOR;
+    let mut reached = BTreeMap::<&str, u64>::new();
+    let mut commits = 0;
+    for seed in 1..=seeds {
+        let outcome = standby::run(seed, None);
+        assert_eq!(
+            outcome.violation, None,
+            "replay: STANDBY_SEED={seed} cargo test --test simulation standby_protocol -- --nocapture"
+        );
+        commits += outcome.commits;
+        for situation in outcome.reached {
+            *reached.entry(situation).or_default() += 1;
+        }
+    }
+    println!("{seeds} seeds, {commits} commits, reached {reached:?}");
+    if seed_count() >= SEEDS {
+        for situation in [
+            "base backup",
+            "cancelled switchover",
+            "candidate dies during promotion",
+            "converged",
+            "detach races with promotion",
+            "failover",
+            "late in-sync proposal",
+            "old grant to commit alone",
+            "only the control plane fails",
+            "only the replication link fails",
+            "recovery with swapped roles",
+            "refusal after a restore",
+            "refusal without a complete copy",
+            "reinstatement",
+            "replaced standby still runs",
+            "rewind",
+            "switchover",
+        ] {
+            assert!(
+                reached.contains_key(situation),
+                "no `{situation}` in {seeds} seeds"
+            );
+        }
+    }
+}
+
+#[test]
+fn standby_checks_detect_each_removed_rule() {
+    let mut outdated = vec![];
+    for &(rule, seed) in standby::RULES {
+        let is_unsafe = |seed: &u64| {
+            matches!(
+                standby::run(*seed, Some(rule)).violation,
+                Some(Violation::LostCommit | Violation::TwoWriters)
+            )
+        };
+        assert_eq!(standby::run(seed, None).violation, None, "seed {seed}");
+        if !is_unsafe(&seed) {
+            outdated.push((rule, (1..=STANDBY_SEARCH_MAX).find(is_unsafe)));
+        }
+    }
+    assert!(
+        outdated.is_empty(),
+        "record these seeds in src/standby/rules.rs: {outdated:?}"
+    );
 }

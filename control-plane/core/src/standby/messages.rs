@@ -107,6 +107,8 @@ pub struct Report {
     pub is_primary: bool,
     /// Whether a primary or a promoted standby has completed the action.
     pub is_done: bool,
+    /// The copy for which a primary's stored instruction makes commits wait.
+    pub awaits: Option<CopyId>,
     /// The identity of the data in the volume, or zero.
     pub copy: CopyId,
     /// The end of the WAL, if the server accepts connections. A standby accepts none.
@@ -141,6 +143,7 @@ impl Report {
             version: number("version")?,
             epoch: number("epoch")?,
             is_primary: flag("primary"),
+            awaits: number("awaits"),
             is_done: flag("done"),
             copy: number("copy").unwrap_or(0),
             position: number("position"),

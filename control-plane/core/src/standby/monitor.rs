@@ -55,6 +55,8 @@ pub struct Monitor {
     /// When the primary last accepted a connection, and when its agent last responded.
     served_at: Duration,
     agent_at: Duration,
+    /// The start of an unbroken series of reports from the standby, which shows that the leader is not cut off.
+    witnessed_since: Duration,
     /// When the last of the standby's probes began, and whether it reached the primary.
     probe: Option<(Duration, bool)>,
     /// The start of an unbroken series of reports in which the primary works and the standby makes no progress.
@@ -76,6 +78,7 @@ impl Monitor {
             standby: None,
             served_at: now,
             agent_at: now,
+            witnessed_since: now,
             probe: None,
             stalled_since: None,
             keeps_up: false,
@@ -140,6 +143,9 @@ impl Monitor {
     fn observe_standby(&mut self, pair: &Pair, observed: Observed) {
         let now = observed.received_at;
         let report = &observed.report;
+        if self.recent(Role::Standby, now).is_none() {
+            self.witnessed_since = now;
+        }
         if let Some(reaches) = report.reaches_primary {
             self.probe = Some((observed.requested_at, reaches));
             // A standby that was away needs time to reconnect, unless it is away because it keeps crashing.
@@ -280,7 +286,7 @@ impl Monitor {
                     .filter(|_| outdated.is_some() || age >= STEP_TIMEOUT)
                     .map(|_| Transition::Reinstate),
             },
-            PairPhase::Recovering => self.recover(pair, now),
+            PairPhase::Recovering => self.recover(pair, now).ok(),
         }
     }
 
@@ -311,7 +317,8 @@ impl Monitor {
             return Some(HandoverCause::ServerDown);
         }
         if self.is_reachable()? {
-            return (now >= self.agent_at + AGENT_TIMEOUT).then_some(HandoverCause::NodeLost);
+            let away_since = self.agent_at.max(self.witnessed_since);
+            return (now >= away_since + AGENT_TIMEOUT).then_some(HandoverCause::NodeLost);
         }
         if now >= self.agent_at + NODE_TIMEOUT {
             return Some(HandoverCause::NodeLost);
@@ -320,21 +327,45 @@ impl Monitor {
             .then_some(HandoverCause::ServerDown)
     }
 
-    /// Finds the primary of the newest epoch that the instances know.
-    fn recover(&self, pair: &Pair, now: Duration) -> Option<Transition> {
-        let primary = self.recent(Role::Primary, now)?;
+    /// Finds the instance that has every acknowledged commit, or returns the reason why none is known to.
+    fn recover(&self, pair: &Pair, now: Duration) -> Result<Transition, &'static str> {
+        let reply = |role| self.recent(role, now).ok_or("an instance does not respond");
+        let primary = reply(Role::Primary)?;
         let standby = match pair.standby {
-            Some(_) => self.recent(Role::Standby, now)?,
+            Some(_) => reply(Role::Standby)?,
             None => primary,
         };
+        if primary.version.max(standby.version) > pair.version {
+            return Err("the instances have roles from another restore");
+        }
         let epoch = pair.epoch.max(primary.epoch).max(standby.epoch);
-        [(false, primary), (true, standby)]
-            .into_iter()
-            .find(|(_, report)| report.is_primary && report.epoch == epoch && report.copy != 0)
-            .map(|(swap, report)| Transition::Recovered {
-                swap,
-                copy: report.copy,
+        for (swap, report, other) in [(false, primary, standby), (true, standby, primary)] {
+            if report.is_primary && report.epoch == epoch && report.copy != 0 {
+                // Only the copy that a primary waits for can have replaced it.
+                if report.awaits.is_some_and(|copy| copy != other.copy) {
+                    return Err("its last standby was not found, and may have been promoted");
+                }
+                return Ok(Transition::Recovered {
+                    swap,
+                    copy: report.copy,
+                });
+            }
+        }
+        // Nothing can have followed an epoch of which its primary has not heard.
+        let is_uninformed = epoch == pair.epoch
+            && primary.epoch < epoch
+            && primary.copy == pair.primary.copy
+            && standby.version != 0;
+        let is_unstarted = pair.timeline == 0
+            && pair.epoch == pair.primary.copy
+            && primary.copy == 0
+            && primary.version <= pair.epoch;
+        (is_uninformed || is_unstarted)
+            .then_some(Transition::Recovered {
+                swap: false,
+                copy: primary.copy,
             })
+            .ok_or("neither instance has the newest primary's data")
     }
 
     /// Returns the pair's health. Whatever no recent report covers keeps its stored value.
@@ -367,6 +398,14 @@ impl Monitor {
         {
             health.primary_down =
                 self.is_reachable() != Some(true) || self.is_outdated(Role::Primary, now);
+        }
+        if pair.phase == PairPhase::Recovering
+            && now >= self.created_at + STEP_TIMEOUT
+            && let Err(reason) = self.recover(pair, now)
+        {
+            health.primary_error = Some(format!(
+                "its role is unknown since the cluster was restored: {reason}"
+            ));
         }
         health
     }

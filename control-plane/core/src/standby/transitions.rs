@@ -27,6 +27,7 @@ impl Pair {
             request: None,
             handover: None,
             health: PairHealth::default(),
+            behind_since: None,
         }
     }
 
@@ -112,6 +113,7 @@ impl Pair {
                 next.end_handover(false);
                 next.begin_epoch()
             }
+            (Recovering, Transition::Recovered { copy: 0, .. }) => Starting,
             (Recovering, Transition::Recovered { swap, copy }) => {
                 if swap {
                     next.swap_roles()?;
@@ -122,10 +124,49 @@ impl Pair {
             }
             _ => return None,
         };
+        let is_forced = self
+            .handover
+            .is_some_and(|handover| handover.cause == HandoverCause::Forced);
+        next.behind_since = match (self.phase, transition) {
+            (InSync, Transition::Detach) => Some(at),
+            (_, Transition::Confirm { .. } | Transition::Reinstate) if !is_forced => Some(at),
+            (Recovering, _)
+            | (
+                _,
+                Transition::Confirm { .. } | Transition::Rebuild { .. } | Transition::Synced { .. },
+            ) => None,
+            _ => self.behind_since,
+        };
         // A switchover that outlived its phase would surprise its user later.
         next.request
             .take_if(|request| *request == PairRequest::Switchover);
         Some(next)
+    }
+
+    /// Returns the transition that follows if the primary works and nothing fails. Dry runs use it instead of reports.
+    pub fn expected_transition(&self, has_ready_standby: bool) -> Option<Transition> {
+        use PairPhase::*;
+        let Pair {
+            floor, timeline, ..
+        } = *self;
+        let keeps_standby = has_ready_standby && self.request != Some(PairRequest::ReleaseStandby);
+        match (self.phase, keeps_standby) {
+            (Starting, _) => Some(Transition::Started { timeline: 1 }),
+            (Alone, true) => Some(Transition::Resync),
+            (Syncing, true) => Some(Transition::Synced { floor }),
+            (Syncing | InSync, false) => Some(Transition::Detach),
+            (InSync, true) => self.request.map(|_| Transition::Drain),
+            (Draining, true) => Some(Transition::Promote {
+                cause: HandoverCause::Switchover,
+                floor,
+            }),
+            (Draining, false) => Some(Transition::CancelSwitchover),
+            (Promoting, true) => Some(Transition::Confirm {
+                timeline: timeline + 1,
+            }),
+            (Promoting, false) => Some(Transition::Reinstate),
+            (Alone, false) | (Recovering, _) => None,
+        }
     }
 
     fn begin_handover(&mut self, cause: HandoverCause) -> Option<()> {
