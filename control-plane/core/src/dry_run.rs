@@ -12,8 +12,10 @@ use uuid::Uuid;
 
 use crate::deployments::{gates, preflight};
 use crate::reconciler::reconcile_some;
+use crate::standby::{self, Role};
 use crate::state::{
-    ApplyResult, Command, CommandError, DeployItem, DeploymentStep, Proposal, State,
+    ApplyResult, Command, CommandError, DatabaseChange, DeployItem, DeploymentStep, HandoverCause,
+    PairChange, PairPhase, PairRequest, Proposal, State, Transition, is_node_reachable,
 };
 
 /// Maximum number of simulated reconcile passes. A plan that needs more is marked as truncated.
@@ -127,6 +129,37 @@ pub fn plan_command(
     })
 }
 
+/// Returns the transition that the leader makes next if a pair's ready instances comply.
+pub(crate) fn next_pair_step(state: &State, key: &WorkloadKey) -> Option<Command> {
+    let pair = state.pair(key)?;
+    let is_ready = |role| {
+        standby::alloc_of(state, key, role)
+            .is_some_and(|alloc| alloc.is_ready() && is_node_reachable(state, alloc))
+    };
+    let transition = match (pair.phase, pair.request) {
+        _ if !is_ready(Role::Primary) => return None,
+        (PairPhase::Starting, _) => Transition::Started { timeline: 0 },
+        (PairPhase::InSync, Some(PairRequest::ReleaseStandby)) => Transition::Detach,
+        _ if !is_ready(Role::Standby) => return None,
+        (PairPhase::Alone, None) => Transition::Resync,
+        (PairPhase::Syncing, _) => Transition::Synced { floor: 0 },
+        (PairPhase::InSync, Some(PairRequest::Switchover)) => Transition::Drain,
+        (PairPhase::Draining, _) => Transition::Promote {
+            cause: HandoverCause::Switchover,
+            floor: 0,
+        },
+        (PairPhase::Promoting, _) => Transition::Confirm { timeline: 0 },
+        _ => return None,
+    };
+    Some(Command::Database {
+        key: key.clone(),
+        change: DatabaseChange::Pair {
+            version: pair.version,
+            change: PairChange::Transition(transition),
+        },
+    })
+}
+
 struct Simulation {
     state: State,
     now: Timestamp,
@@ -213,7 +246,7 @@ impl Simulation {
             {
                 decided |= !matches!(self.apply(command), ApplyResult::Unchanged { .. });
             }
-            if self.simulate_agents(keys) || decided {
+            if self.simulate_agents(keys) || decided || self.simulate_pairs(keys) {
                 continue;
             }
             // Skip over bake and hold times. The simulation ends at a deadline and never promotes manually.
@@ -374,6 +407,17 @@ impl Simulation {
             });
         }
         any
+    }
+
+    /// Advances the databases with a standby by one step. Returns whether any has changed.
+    fn simulate_pairs(&mut self, keys: &[WorkloadKey]) -> bool {
+        let mut has_changed = false;
+        for key in keys {
+            if let Some(command) = next_pair_step(&self.state, key) {
+                has_changed |= matches!(self.apply(command), ApplyResult::Done { .. });
+            }
+        }
+        has_changed
     }
 
     fn planned(

@@ -16,6 +16,7 @@
 
 mod agents;
 mod load;
+mod pairs;
 mod parse;
 mod print;
 mod steps;

@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use super::agents::Agents;
 use super::load::{self, Load};
-use super::print;
+use super::{pairs, print};
 
 /// Maximum rounds of leader and agent activity in one `settle`. A scenario that needs more does not converge.
 const ROUNDS_MAX: usize = 200;
@@ -391,7 +391,9 @@ impl World {
             let decided = self.decide()?;
             self.check_capacity()?;
             let backed_up = self.back_up();
-            if !(self.report() | decided | backed_up) {
+            let advanced =
+                !self.leaderless && self.apply_leader_commands(pairs::transitions(&self.state))?;
+            if !(self.report() | decided | backed_up | advanced) {
                 return Ok(());
             }
         }

@@ -107,9 +107,15 @@ impl<'a> ReconcilePass<'a> {
         {
             return;
         }
+        // Pausing the deployment that adds a standby must not remove the standby again.
+        let keeps_pair =
+            deployment.is_some() && target.spec.has_standby() && state.pair(key).is_some();
+        let previous = gate
+            .previous
+            .filter(|previous| previous.spec.has_standby() || !keeps_pair);
         let goal = Goal {
             workload,
-            release: gate.previous.unwrap_or(target),
+            release: previous.unwrap_or(target),
             updates: !gate.is_held,
         };
         let has_standby = match state.pair(key) {
@@ -182,13 +188,16 @@ impl<'a> ReconcilePass<'a> {
         let can_rebuild = primary.is_some_and(|alloc| is_node_reachable(state, alloc))
             && !pair.health.primary_down;
         let fits_in_place = |pass: &mut Self, alloc| pass.fits_after_stop(&[alloc], goal.release);
+        // A released standby still streams while it stops, and must not become synchronous again.
+        let is_replacing = pair.phase == PairPhase::Alone
+            && standby.is_none_or(|alloc| alloc.phase() != Phase::Running);
         let mut request = pair
             .request
-            .filter(|request| *request == PairRequest::Switchover);
+            .filter(|request| *request == PairRequest::Switchover || is_replacing);
         let has_standby = match standby {
             Some(alloc) => {
                 let restarts = is_outdated(alloc) && fits_in_place(self, alloc);
-                let must_move = alloc.migrate
+                let must_move = is_leaving(state, alloc)
                     || self.has_failed_here(pair, alloc)
                     || (is_outdated(alloc) && is_node_reachable(state, alloc) && !restarts);
                 let elsewhere = (must_move && can_rebuild)
@@ -201,15 +210,16 @@ impl<'a> ReconcilePass<'a> {
                         self.place_instance(goal, alloc.index, elsewhere);
                     }
                 }
-                is_node_reachable(state, alloc)
+                is_node_reachable(state, alloc) || elsewhere.is_some()
             }
             None => self.place_standby(goal, pair, can_rebuild),
         };
         match primary {
             None => self.place_instance(goal, pair.primary.slot, Some(pair.primary.node)),
             Some(alloc) if pair.phase == PairPhase::InSync => {
-                let is_successor = standby
-                    .is_some_and(|next| !next.migrate && !is_outdated(next) && next.is_ready());
+                let is_successor = standby.is_some_and(|next| {
+                    !is_leaving(state, next) && !is_outdated(next) && next.is_ready()
+                });
                 let failed = pair
                     .handover
                     .filter(|handover| handover.succeeded == Some(false));
@@ -246,12 +256,18 @@ impl<'a> ReconcilePass<'a> {
             return true;
         }
         let own = pair.standby.map(|standby| standby.node);
-        let node = own
-            .filter(|node| {
-                scheduler::fits(state, *node, key, &goal.release.spec, None, self.now).is_ok()
-            })
-            .or_else(|| self.best_node(goal, Some(pair)));
-        if node == own || (can_rebuild && pair.phase == PairPhase::Alone) {
+        let can_move = can_rebuild && pair.phase == PairPhase::Alone;
+        let failures = state.failures.get(&(key.clone(), pair.standby_slot()));
+        let cannot_start = can_move
+            && failures.is_some_and(|failures| failures.nodes.last().copied() == own)
+            && self.has_waited(pair.since, FAILING_STANDBY_GRACE);
+        let mut node = own.filter(|node| {
+            scheduler::fits(state, *node, key, &goal.release.spec, None, self.now).is_ok()
+        });
+        if node.is_none() || cannot_start {
+            node = self.best_node(goal, Some(pair)).or(node);
+        }
+        if node == own || can_move {
             self.place_instance(goal, pair.standby_slot(), node);
         }
         node.is_some()
@@ -276,6 +292,7 @@ impl<'a> ReconcilePass<'a> {
         let state = self.state;
         let zone = |node: NodeId| state.nodes.get(&node)?.labels().remove(ZONE_LABEL);
         let primary = pair.map(|pair| pair.primary.node);
+        let standby = pair.and_then(|pair| Some(pair.standby?.node));
         let taken_zone = primary.and_then(zone);
         let request = PlacementRequest {
             key: &goal.workload.key,
@@ -285,7 +302,7 @@ impl<'a> ReconcilePass<'a> {
         };
         let nodes = self.view().evaluate_nodes(request).into_iter();
         nodes
-            .filter(|entry| entry.result.is_ok() && Some(entry.node) != primary)
+            .filter(|entry| entry.result.is_ok() && ![primary, standby].contains(&Some(entry.node)))
             .map(|entry| entry.node)
             .min_by_key(|node| {
                 taken_zone.is_some() && zone(*node).is_none_or(|own| Some(own) == taken_zone)
@@ -426,6 +443,16 @@ fn adds_standby(state: &State, workload: &Workload, release: &Release) -> bool {
         .stable
         .and_then(|number| state.release(&workload.key, number));
     release.spec.has_standby() && !stable.is_some_and(|stable| stable.spec.has_standby())
+}
+
+/// Returns whether a standby must leave its node. A drain marks only one instance at a time, and a marked primary waits
+/// for the standby.
+fn is_leaving(state: &State, standby: &Alloc) -> bool {
+    standby.migrate
+        || state
+            .nodes
+            .get(&standby.node)
+            .is_some_and(|node| node.drain.is_some())
 }
 
 fn can_dissolve(state: &State, workload: &Workload, pair: &Pair) -> bool {

@@ -19,6 +19,7 @@ mod responses;
 mod rollouts;
 mod rules;
 mod secrets;
+mod standby;
 mod volumes;
 mod workloads;
 
@@ -44,6 +45,7 @@ const ALL: &[(&str, Vocabulary)] = &[
     ("autoscaling", autoscaling::VOCABULARY),
     ("backups", backups::VOCABULARY),
     ("volume moves", volumes::VOCABULARY),
+    ("databases with a standby", standby::VOCABULARY),
     ("what copies do", agents::VOCABULARY),
     ("time and turns", leader::VOCABULARY),
     ("standing rules", rules::VOCABULARY),
