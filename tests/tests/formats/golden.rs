@@ -1128,6 +1128,64 @@ fn ingress_commands() -> Vec<(&'static str, Command)> {
         .collect()
 }
 
+fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
+    use optimus_core::state::HandoverCause::*;
+    use optimus_core::state::Transition::*;
+    use optimus_core::state::{DatabaseChange, PairChange, PairHealth, PairRequest};
+    let promote = |cause| Promote { cause, floor: 9 };
+    let node = NodeId(uuid(2));
+    let transitions = [
+        ("database_pair_started", Started { timeline: 1 }),
+        ("database_pair_detach", Detach),
+        ("database_pair_rebuild", Rebuild { node }),
+        ("database_pair_resync", Resync),
+        ("database_pair_synced", Synced { floor: 9 }),
+        ("database_pair_drain", Drain),
+        ("database_pair_cancel_switchover", CancelSwitchover),
+        ("database_pair_promote_switchover", promote(Switchover)),
+        ("database_pair_promote_node_lost", promote(NodeLost)),
+        ("database_pair_promote_server_down", promote(ServerDown)),
+        ("database_pair_promote_forced", promote(Forced)),
+        ("database_pair_confirm", Confirm { timeline: 2 }),
+        ("database_pair_reinstate", Reinstate),
+        (
+            "database_pair_recovered",
+            Recovered {
+                swap: true,
+                copy: 7,
+            },
+        ),
+    ];
+    let health = PairHealth {
+        primary_down: true,
+        primary_error: Some("the disk is full".into()),
+        standby_error: Some("its server exited".into()),
+        has_async_commits: true,
+        has_unlogged_tables: true,
+    };
+    let request = |request| PairChange::Request(Some(request));
+    let others = [
+        ("database_pair_switchover", request(PairRequest::Switchover)),
+        (
+            "database_pair_release",
+            request(PairRequest::ReleaseStandby),
+        ),
+        ("database_pair_health", PairChange::Health(health)),
+        ("database_pair_dissolve", PairChange::Dissolve),
+    ];
+    transitions
+        .into_iter()
+        .map(|(name, transition)| (name, PairChange::Transition(transition)))
+        .chain(others)
+        .map(|(name, change)| {
+            let change = DatabaseChange::Pair {
+                version: 41,
+                change,
+            };
+            (name, Command::Database { key: key(), change })
+        })
+}
+
 fn set_node() -> NodeChange {
     NodeChange::Set {
         labels: BTreeMap::from([("zone".into(), "b".into())]),
@@ -1648,6 +1706,7 @@ fn name_of(command: &Command) -> &'static str {
                 "database_password_changed"
             }
             optimus_core::state::DatabaseChange::RevealUrl => "reveal_database_url",
+            optimus_core::state::DatabaseChange::Pair { .. } => "database_pair",
         },
         Command::RemoveSecret { .. } => "remove_secret",
         Command::AckEvents { .. } => "ack_events",
@@ -2061,6 +2120,7 @@ fn every_command_of_v1_still_decodes() {
     for (name, command) in commands()
         .into_iter()
         .chain(ingress_commands())
+        .chain(pair_commands())
         .chain(crate::golden_pipelines::commands())
     {
         // Some commands have several forms, such as `backup_ask_until`.
