@@ -43,6 +43,12 @@ pub enum Caller {
     Workload(WorkloadKey),
 }
 
+/// The way by which a connection reaches a replica on this node.
+enum Via {
+    Direct,
+    Tunnel,
+}
+
 /// Connects to the HTTP port of one of a backend's endpoints.
 pub async fn dial_http(
     shared: &Shared,
@@ -78,7 +84,7 @@ pub async fn dial(
     let host_port = replica.host_ports.get(port.as_str()).copied();
     let connect = async {
         if shared.is_local(replica.node) {
-            return dial_local(shared, replica.alloc, port, host_port, caller).await;
+            return dial_local(shared, replica.alloc, port, host_port, caller, Via::Direct).await;
         }
         let node = shared
             .table
@@ -116,6 +122,7 @@ async fn dial_local(
     port: &Name,
     host_port: Option<u16>,
     caller: &Caller,
+    via: Via,
 ) -> io::Result<Stream> {
     let Some(local) = shared.runs.get(alloc) else {
         let address = loopback(host_port.ok_or_else(refused)?);
@@ -124,10 +131,15 @@ async fn dial_local(
     // The token comes first, so that a drain cannot finish while this connects.
     let token = local.connections.token();
     let socket = Socket::new(tune(local.connect(port).await?));
-    let stream = match caller {
+    let stream = match (caller, via) {
         // The ingress closes its own connections when their requests have ended.
-        Caller::Ingress => Stream::new(socket.clone(), Some(token)),
-        Caller::PublishedPort | Caller::Workload(_) => {
+        (Caller::Ingress, Via::Direct) => Stream::new(socket.clone(), Some(token)),
+        // An ingress with an outdated table would reuse the connection until the replica exits. The token gives a quiet
+        // WebSocket the whole drain time.
+        (Caller::Ingress, Via::Tunnel) => {
+            Stream::new(Drainable::new(socket.clone(), &local), Some(token))
+        }
+        (Caller::PublishedPort | Caller::Workload(_), _) => {
             Stream::new(Drainable::new(socket.clone(), &local), None)
         }
     };

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use super::tunnel_tls::peer_fingerprint;
-use super::{Caller, DIAL_TIMEOUT, Socket, Stream, dial_local, liveness, refused, relay};
+use super::{Caller, DIAL_TIMEOUT, Socket, Stream, Via, dial_local, liveness, refused, relay};
 use crate::control::channel;
 use crate::shared::Shared;
 use crate::table::peer::Node;
@@ -98,6 +98,7 @@ pub async fn serve(shared: &Shared, stream: TcpStream) -> io::Result<()> {
             &request.port,
             host_port,
             &request.caller,
+            Via::Tunnel,
         )
         .await?;
         stream.write_u8(CONNECTED).await?;

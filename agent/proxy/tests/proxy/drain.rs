@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use http::{Response, header};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use optimus_common::routing::{Entry, Service, ServicePort};
+use optimus_common::routing::{Entry, Replica, Service, ServicePort};
 use optimus_common::{AllocId, Span};
 use optimus_proxy::control::{Run, RunNetwork, RunPort};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::backend::{full, scripted};
-use crate::client::{connect, read, request};
+use crate::backend::{echo, full, scripted};
+use crate::client::{connect, get, read, request};
 use crate::harness::{HOST, HTTP_IP, Proxy, eventually, is_pending, name, web, within};
 
 const LIMIT: Span = Span::secs(600);
@@ -99,6 +99,44 @@ async fn http2_client_finishes_its_call_and_disconnects() {
     assert_eq!(read(response.await.unwrap()).await.body(), "last");
     within(proxy.control.drain(alloc, LIMIT)).await.unwrap();
     eventually(async || sender.is_closed()).await;
+}
+
+#[tokio::test]
+async fn ingress_with_an_outdated_table_stops_using_a_draining_replica() {
+    let port = echo("draining").await;
+    let (mut owner, alloc, _) = publish(port).await;
+    let mut ingress = Proxy::start().await;
+    let draining = Replica {
+        alloc,
+        ..owner.replica(port)
+    };
+    owner.put([Entry::Node(ingress.peer.clone())]).await;
+    ingress
+        .put([
+            Entry::Node(owner.peer.clone()),
+            Entry::Service(web(vec![draining.clone()])),
+        ])
+        .await;
+    // This leaves a tunnel in the ingress's pool.
+    assert_eq!(get(ingress.http()).await.body(), "draining /");
+    let other = ingress.replica(echo("other").await);
+    ingress
+        .put([Entry::Service(web(vec![draining, other]))])
+        .await;
+
+    owner.control.drain(alloc, Span(0)).await.unwrap();
+    let mut late_requests = 0;
+    for _ in 0..40 {
+        let response = get(ingress.http()).await;
+        assert_eq!(response.status(), 200);
+        assert!(!response.headers().contains_key(header::CONNECTION));
+        late_requests += u32::from(response.body() == "draining /");
+    }
+    assert!(
+        late_requests <= 1,
+        "the tunnel carried {late_requests} more requests"
+    );
+    within(owner.control.drain(alloc, LIMIT)).await.unwrap();
 }
 
 #[tokio::test]
