@@ -4,22 +4,19 @@ use std::net::Ipv4Addr;
 
 use optimus_tests::harness::wait_for;
 
-use super::load::{Load, Methods, WebSockets};
+use super::load::{Load, Methods, WebSockets, default_rate};
 use super::support::{CLI_TIMEOUT, IngressCluster, app};
 
 const HOST: &str = "shop.example.test";
 const WEB: &str = "shop/prod/web";
 const NO_FAILURES: [&str; 0] = [];
 
-/// The delay keeps requests in flight at all times, and hides the extra hop to another node from canary analysis. The
-/// grace period is short, because open WebSockets use all of it.
+/// The delay keeps requests in flight at all times, and hides the extra hop to another node from canary analysis.
 fn web(version: &str, replicas: usize, fields: &str) -> String {
     app(
         "web",
         version,
-        &format!(
-            "domain = \"{HOST}\"\nreplicas = {replicas}\nenv.APP_DELAY_MS = 35\nstop.grace = \"3s\"\n{fields}"
-        ),
+        &format!("domain = \"{HOST}\"\nreplicas = {replicas}\nenv.APP_DELAY_MS = 35\n{fields}"),
     )
 }
 
@@ -46,7 +43,13 @@ fn nodes_of_web(cluster: &IngressCluster) -> Vec<String> {
 #[test]
 fn no_request_fails_during_deployments_a_rollback_and_a_drain() {
     let (cluster, nodes) = serving(2, &web("v1", 2, ""));
-    let load = Load::start(&cluster.runtime, &nodes, HOST, Methods::GetAndPost);
+    let load = Load::with_backpressure(
+        &cluster.runtime,
+        &nodes,
+        HOST,
+        Methods::GetAndPost,
+        default_rate(),
+    );
     load.expect_served_by("v1", "the start");
 
     for (version, step, update) in [
@@ -97,7 +100,13 @@ fn requests_are_held_during_a_stop_first_update() {
 #[test]
 fn requests_and_websockets_survive_agent_restarts_proxy_upgrades_and_a_server_outage() {
     let (mut cluster, nodes) = serving(2, &web("v1", 2, "distinct_hosts = true"));
-    let load = Load::start(&cluster.runtime, &nodes, HOST, Methods::GetAndPost);
+    let load = Load::with_backpressure(
+        &cluster.runtime,
+        &nodes,
+        HOST,
+        Methods::GetAndPost,
+        default_rate(),
+    );
     let mut sockets = WebSockets::open(&nodes, HOST);
     let mut expect_undisturbed = |step: &str| {
         load.expect_served_by("v1", step);

@@ -13,8 +13,10 @@ use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
 
 /// Requests per second, unless `OPTIMUS_INGRESS_RATE` is set.
 const DEFAULT_RATE: u32 = 100;
-/// Maximum number of requests in flight. Further requests are sent late.
-const IN_FLIGHT_MAX: u32 = 4096;
+/// Maximum number of requests in flight. Further requests are skipped.
+const IN_FLIGHT_MAX: usize = 4096;
+/// With backpressure, at most the requests of this many milliseconds are in flight.
+const BACKLOG_MS: u32 = 320;
 /// Maximum number of failures that are described.
 const FAILURES_MAX: usize = 20;
 /// The number of responses that show that the load is flowing.
@@ -37,32 +39,51 @@ struct Tally {
     streak: (String, u64),
 }
 
-/// Sends requests at a fixed rate to each node in turn, regardless of the responses.
+/// Sends requests at a fixed rate to each node in turn.
 pub struct Load {
     tally: Arc<Mutex<Tally>>,
     in_flight: Arc<Semaphore>,
+    in_flight_max: usize,
     sending: JoinHandle<()>,
 }
 
+pub fn default_rate() -> u32 {
+    std::env::var("OPTIMUS_INGRESS_RATE").map_or(DEFAULT_RATE, |rate| rate.parse().unwrap())
+}
+
 impl Load {
+    /// Keeps the default rate regardless of the responses, so that requests pile up while the ingress holds them.
     pub fn start(
         runtime: &Runtime,
         nodes: &[Ipv4Addr],
         host: &'static str,
         methods: Methods,
     ) -> Load {
-        let rate = std::env::var("OPTIMUS_INGRESS_RATE")
-            .map_or(DEFAULT_RATE, |rate| rate.parse().unwrap());
-        Load::at_rate(runtime, nodes, host, methods, rate)
+        Load::spawn(runtime, nodes, host, methods, default_rate(), IN_FLIGHT_MAX)
     }
 
-    /// Like [`Load::start`], with `rate` requests per second.
-    pub fn at_rate(
+    /// Sends `rate` requests per second, or fewer while the responses are slow.
+    ///
+    /// Each further request in flight costs a TLS handshake between the nodes. On a busy host, unoptimised proxies that
+    /// have fallen behind a fixed rate would therefore never catch up.
+    pub fn with_backpressure(
         runtime: &Runtime,
         nodes: &[Ipv4Addr],
         host: &'static str,
         methods: Methods,
         rate: u32,
+    ) -> Load {
+        let in_flight_max = (rate * BACKLOG_MS).div_ceil(1000);
+        Load::spawn(runtime, nodes, host, methods, rate, in_flight_max as usize)
+    }
+
+    fn spawn(
+        runtime: &Runtime,
+        nodes: &[Ipv4Addr],
+        host: &'static str,
+        methods: Methods,
+        rate: u32,
+        in_flight_max: usize,
     ) -> Load {
         optimus_host::open_files::raise_limit();
         let client = reqwest::Client::builder()
@@ -71,7 +92,7 @@ impl Load {
             .build()
             .unwrap();
         let tally = Arc::<Mutex<Tally>>::default();
-        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
+        let in_flight = Arc::new(Semaphore::new(in_flight_max));
         let nodes = nodes.to_vec();
         let shared_tally = Arc::clone(&tally);
         let permits = Arc::clone(&in_flight);
@@ -79,7 +100,12 @@ impl Load {
             let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
             for (number, node) in nodes.iter().cycle().enumerate() {
                 ticks.tick().await;
+                let is_full = permits.available_permits() == 0;
                 let permit = Arc::clone(&permits).acquire_owned().await.unwrap();
+                if is_full {
+                    // Catching up later would exceed the rate.
+                    ticks.reset();
+                }
                 let is_post =
                     methods == Methods::GetAndPost && (number / nodes.len()).is_multiple_of(2);
                 let url = format!("http://{node}/");
@@ -107,6 +133,7 @@ impl Load {
         Load {
             tally,
             in_flight,
+            in_flight_max,
             sending,
         }
     }
@@ -141,8 +168,7 @@ impl Load {
     pub fn stop(self) -> Vec<String> {
         self.sending.abort();
         let is_idle = || {
-            self.sending.is_finished()
-                && self.in_flight.available_permits() == IN_FLIGHT_MAX as usize
+            self.sending.is_finished() && self.in_flight.available_permits() == self.in_flight_max
         };
         wait_for("the last responses", || is_idle().then_some(()));
         let (finished, failed, failures) = self.totals();

@@ -50,8 +50,8 @@ fn load_scales_a_service_up_and_down_without_failures_or_flapping() {
     );
     let nodes = [cluster.address(0), cluster.address(1)];
     // The base load continues while replicas are removed.
-    let base = Load::at_rate(&cluster.runtime, &nodes, HOST, Methods::GetAndPost, 8);
-    let peak = Load::at_rate(&cluster.runtime, &nodes, HOST, Methods::GetAndPost, 100);
+    let base = Load::with_backpressure(&cluster.runtime, &nodes, HOST, Methods::GetAndPost, 8);
+    let peak = Load::with_backpressure(&cluster.runtime, &nodes, HOST, Methods::GetAndPost, 100);
     cluster.ready_replicas(WEB, 3);
     peak.expect_served_by("v1", "scaling up");
     let refusal = cluster.cli(&["scale", WEB, "2"]);
