@@ -13,11 +13,14 @@ pub const DURATION_MAX: Span = Span::secs(24 * 3600);
 /// Maximum length of a rule's `next_step`.
 pub const NEXT_STEP_MAX: usize = 500;
 /// The names of the rules that apply to every workload without configuration.
-pub const DEFAULT_WORKLOAD_RULES: [&str; 13] = [
+pub const DEFAULT_WORKLOAD_RULES: [&str; 16] = [
     "backup-overdue",
     "certificate-expiring",
     "cpu-throttled",
     "crash-loop",
+    "database-failover",
+    "database-no-redundancy",
+    "database-primary-down",
     "disk-nearly-full",
     "high-5xx-rate",
     "job-failed",
@@ -72,10 +75,13 @@ pub enum Condition {
     PipelineFailed,
     RepositoryFailing,
     TunnelUnreachable,
+    DatabaseFailover,
+    NoRedundancy,
+    PrimaryDown,
 }
 
 impl Condition {
-    pub const ALL: [Condition; 13] = {
+    pub const ALL: [Condition; 16] = {
         use Condition::*;
         [
             NodeDown,
@@ -91,6 +97,9 @@ impl Condition {
             PipelineFailed,
             RepositoryFailing,
             TunnelUnreachable,
+            DatabaseFailover,
+            NoRedundancy,
+            PrimaryDown,
         ]
     };
 
@@ -109,6 +118,9 @@ impl Condition {
             Condition::PipelineFailed => "pipeline_failed",
             Condition::RepositoryFailing => "repository_failing",
             Condition::TunnelUnreachable => "tunnel_unreachable",
+            Condition::DatabaseFailover => "database_failover",
+            Condition::NoRedundancy => "no_redundancy",
+            Condition::PrimaryDown => "primary_down",
         }
     }
 

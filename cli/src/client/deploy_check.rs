@@ -92,12 +92,13 @@ async fn check_problems(
         .problems
         .iter()
         .partition(|problem| problem.fails_deploy(is_freshly_proven));
-    // A user who has just made a site private must learn that it is not, or that its settings have no effect.
-    let auth_notices = list
-        .notices
-        .iter()
-        .filter(|notice| notice.code.starts_with("auth_"));
-    for problem in others.into_iter().chain(auth_notices) {
+    // A user who has just made a site private must learn that it is not, or that its settings have no effect. The
+    // same goes for a database that cannot fail over.
+    let notices = list.notices.iter().filter(|notice| {
+        notice.code.starts_with("auth_")
+            || matches!(notice.code.as_str(), "no_redundancy" | "too_few_servers")
+    });
+    for problem in others.into_iter().chain(notices) {
         warn(
             session,
             key,

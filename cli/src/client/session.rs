@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_api_types::v1::{ActionResponse, Allocation, ClusterStatus, Page};
+use optimus_api_types::v1::{ActionResponse, Allocation, ClusterStatus, DatabaseRole, Page};
 use optimus_common::protocol::Phase;
 use serde_json::Value;
 
@@ -123,7 +123,7 @@ impl Session {
     }
 
     /// Resolves `text` to the API path and name of a replica. For a workload, picks the first ready replica, or else
-    /// the first running one.
+    /// the first running one. A database's standby is used only if it is named.
     pub async fn resolve_replica(&self, text: &str) -> Result<(String, String), Failure> {
         let target::ResolvedTarget { key, replica } =
             target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
@@ -136,12 +136,20 @@ impl Session {
                     .list::<Allocation>(&path, &[], "cannot list replicas")
                     .await?
                     .items;
+                let is_standby =
+                    |replica: &Allocation| replica.database_role == Some(DatabaseRole::Standby);
+                let role = if replicas.iter().any(is_standby) {
+                    "primary"
+                } else {
+                    "replica"
+                };
                 let running = replicas
                     .into_iter()
+                    .filter(|replica| !is_standby(replica))
                     .filter(|replica| replica.phase == Phase::Running)
                     .min_by_key(|replica| (!replica.ready, replica.index));
                 let not_running = || {
-                    Failure::new(Exit::Conflict, format!("no replica of {key} is running"))
+                    Failure::new(Exit::Conflict, format!("no {role} of {key} is running"))
                         .hint(format!("`optimus explain {key}` shows why; `optimus run {key} -- COMMAND` runs a command in a new replica"))
                 };
                 running.ok_or_else(not_running)?.name

@@ -3,14 +3,15 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use optimus_api_types::v1::Allocation;
 use optimus_common::attach::{AttachExit, STREAM_CHUNK_MAX, channel};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use crate::client::Session;
 use crate::client::socket::ReplicaMessage;
-use crate::client::{Client, Session};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
@@ -69,9 +70,27 @@ fn parse_port_mapping(text: &str) -> Result<PortMapping, String> {
     }
 }
 
+/// The replica that connections are forwarded to.
+struct Target {
+    session: Session,
+    path: String,
+    /// The name to resolve again for each connection, because a database's primary can change.
+    database: Option<String>,
+}
+
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.resolve_replica(&args.copy).await?;
+    let replica = session
+        .client
+        .get::<Allocation>(&path, &[], "cannot read the replica")
+        .await;
+    let has_role = replica.is_ok_and(|replica| replica.value.database_role.is_some());
+    let target = Arc::new(Target {
+        session,
+        path,
+        database: has_role.then(|| args.copy.clone()),
+    });
     let first = [PortMapping::default()];
     let mut listeners = JoinSet::new();
     for PortMapping { local, port } in if args.ports.is_empty() {
@@ -93,13 +112,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             port.as_deref().unwrap_or("(default)")
         ))?;
         let query = port.iter().map(|port| ("port", port.clone())).collect();
-        listeners.spawn(listen(
-            listener,
-            session.client.clone(),
-            format!("{path}:forward"),
-            query,
-            terminal,
-        ));
+        listeners.spawn(listen(listener, target.clone(), query, terminal));
     }
     let interrupt = tokio::signal::ctrl_c();
     tokio::select! {
@@ -110,13 +123,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 async fn listen(
     listener: TcpListener,
-    client: Client,
-    path: String,
+    target: Arc<Target>,
     query: Vec<(&'static str, String)>,
     terminal: Terminal,
 ) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let target = Arc::new((client, path, query));
     let mut connections = JoinSet::new(); // aborted when this task ends
     while let Ok(permit) = permits.clone().acquire_owned().await {
         while connections.try_join_next().is_some() {}
@@ -124,9 +135,9 @@ async fn listen(
             return;
         };
         let target = target.clone();
+        let query = query.clone();
         connections.spawn(async move {
-            let (client, path, query) = &*target;
-            if let Err(failure) = forward_connection(stream, client, path, query).await {
+            if let Err(failure) = forward_connection(stream, &target, &query).await {
                 failure.print(&terminal);
             }
             drop(permit);
@@ -136,12 +147,20 @@ async fn listen(
 
 async fn forward_connection(
     stream: TcpStream,
-    client: &Client,
-    path: &str,
+    target: &Target,
     query: &[(&str, String)],
 ) -> Result<(), Failure> {
     const HEADLINE: &str = "cannot forward a connection";
-    let (mut to_replica, mut from_replica) = client.open_websocket(path, query, HEADLINE).await?;
+    let session = &target.session;
+    let replica = match &target.database {
+        Some(name) => session.resolve_replica(name).await?.0,
+        None => target.path.clone(),
+    };
+    let path = format!("{replica}:forward");
+    let (mut to_replica, mut from_replica) = session
+        .client
+        .open_websocket(&path, query, HEADLINE)
+        .await?;
     let (mut from_client, mut to_client) = stream.into_split();
     let upstream = async {
         let mut buffer = vec![0; STREAM_CHUNK_MAX];

@@ -292,6 +292,7 @@ pub fn deployment(n: u128, workload_key: &str, phase: DeploymentPhase, ready: u3
 pub fn allocation(workload_key: &str, index: u32, phase: Phase, ready: bool) -> Allocation {
     Allocation {
         run: None,
+        database_role: None,
         id: AllocId(id(1000 + u128::from(index))),
         key: key(workload_key),
         name: format!("{}-{index}", key(workload_key).workload),

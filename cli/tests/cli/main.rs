@@ -4,6 +4,7 @@
 mod commands;
 mod compose;
 mod confirmation;
+mod databases;
 mod deploy;
 mod diagnostics;
 mod domains;

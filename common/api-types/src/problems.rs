@@ -107,7 +107,7 @@ impl Problem {
     /// replicas are still ready, crashes and failed requests may date from before that.
     pub fn fails_deploy(&self, is_freshly_proven: bool) -> bool {
         match self.code.as_str() {
-            "unavailable" | "volume_node_down" => true,
+            "unavailable" | "volume_node_down" | "primary_down" => true,
             "crash_loop" | "requests_failing" => !is_freshly_proven,
             _ => false,
         }

@@ -135,6 +135,8 @@ pub fn table() -> &'static [Route] {
             route!(v1::databases => get_database, View, Normal),
             route!(v1::databases => reveal_url, DatabaseUrl, Normal),
             route!(v1::databases => rotate_password, Secrets, Normal),
+            route!(v1::databases => switch_over, Restart, Normal),
+            route!(v1::databases => promote_standby, Backup, Normal),
             route!(v1::maintenance => get_maintenance, View, Normal),
             route!(v1::maintenance => set_maintenance, Stop, Normal),
             route!(v1::deployment_actions => promote, Deploy, Normal),

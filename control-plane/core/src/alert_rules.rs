@@ -92,6 +92,27 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
         ),
         (
             AlertScope::WORKLOADS,
+            "database-failover",
+            when(Condition::DatabaseFailover),
+            0,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "database-no-redundancy",
+            when(Condition::NoRedundancy),
+            5,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "database-primary-down",
+            when(Condition::PrimaryDown),
+            0,
+            Critical,
+        ),
+        (
+            AlertScope::WORKLOADS,
             "disk-nearly-full",
             above(Gauge::DiskPercent, 90.0),
             5,

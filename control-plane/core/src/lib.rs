@@ -41,6 +41,7 @@ pub mod pipelines;
 pub mod previews;
 pub mod problems;
 pub mod reconciler;
+pub mod replication;
 pub mod request_failures;
 pub mod routing_table;
 pub mod scheduler;

@@ -248,6 +248,7 @@ impl Services {
             webhooks,
             breakers: self.network.gateway.breakers(),
             telemetry: self.telemetry.clone(),
+            metrics: self.metrics.clone(),
             exports: self.recovery.exports.clone(),
         }
     }

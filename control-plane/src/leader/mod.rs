@@ -34,6 +34,7 @@ use crate::recovery::schedule::Schedule;
 use crate::store::Store;
 use crate::store::consensus::CoreMachine;
 use crate::telemetry::Telemetry;
+use crate::telemetry::metrics::Metrics;
 
 /// The services that leader tasks use.
 #[derive(Clone)]
@@ -46,6 +47,7 @@ pub struct LeaderDeps {
     pub webhooks: webhooks::WebhookSender,
     pub breakers: Arc<Breakers>,
     pub telemetry: Telemetry,
+    pub metrics: Arc<Metrics>,
     /// Scheduled exports, if this server is configured to write them.
     pub exports: Option<Schedule>,
 }
@@ -86,7 +88,9 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
         LeaderLoop::new(deps, |d| {
             database_passwords::PasswordTask::new(d.agents.clone(), d.identity.clone())
         }),
-        LeaderLoop::new(deps, |d| standby::StandbyTask::new(d.agents.clone())),
+        LeaderLoop::new(deps, |d| {
+            standby::StandbyTask::new(d.agents.clone(), d.metrics.standby_lag())
+        }),
         LeaderLoop::new(deps, |d| acme::AcmeTask::new(d.identity.clone())),
         LeaderLoop::new(deps, |d| autoscale::AutoscaleTask::new(d.telemetry.clone())),
         LeaderLoop::new(deps, |d| alerts::AlertTask::new(d.telemetry.clone())),

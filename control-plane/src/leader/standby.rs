@@ -15,7 +15,8 @@ use optimus_common::protocol::{Attach, Blob, Message, StreamChunk};
 use optimus_common::spec::database::command;
 use optimus_common::{AllocId, WorkloadKey};
 use optimus_core::standby::{self, Action, Instruction, Monitor, Report, Role};
-use optimus_core::state::{Alloc, Command, DatabaseChange, Pair, PairChange};
+use optimus_core::state::{Alloc, Command, DatabaseChange, Pair, PairChange, State};
+use prometheus::IntGaugeVec;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::driver::{LeaderTask, NextPass, Wake};
@@ -33,19 +34,23 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const AGENT_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between two writes of a pair's health.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
+/// A longer time between two decisions means that this server was paused.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Maximum size of a report.
 const REPORT_MAX: usize = 16 << 10;
 
 pub struct StandbyTask {
     agents: Arc<dyn AgentCalls>,
+    lag: IntGaugeVec,
     jobs: JoinSet<()>,
     watched: BTreeMap<WorkloadKey, AbortHandle>,
 }
 
 impl StandbyTask {
-    pub fn new(agents: Arc<dyn AgentCalls>) -> Self {
+    pub fn new(agents: Arc<dyn AgentCalls>, lag: IntGaugeVec) -> Self {
         StandbyTask {
             agents,
+            lag,
             jobs: JoinSet::new(),
             watched: BTreeMap::new(),
         }
@@ -71,6 +76,7 @@ impl LeaderTask for StandbyTask {
                 let watcher = Watcher {
                     store: store.clone(),
                     agents: self.agents.clone(),
+                    lag: self.lag.clone(),
                     key: key.clone(),
                 };
                 self.watched
@@ -114,8 +120,15 @@ enum Poll {
 
 struct Watcher {
     store: Store,
+    lag: IntGaugeVec,
     agents: Arc<dyn AgentCalls>,
     key: WorkloadKey,
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.publish_lag(None);
+    }
 }
 
 impl Watcher {
@@ -124,13 +137,19 @@ impl Watcher {
         while self.watch_version(&mut sessions).await.is_some() {}
     }
 
-    /// Watches the pair until its version changes. Returns `None` when there is nothing to watch.
+    /// Watches the pair until its version or its replicas change. Returns `None` when there is nothing to watch.
     async fn watch_version(&self, sessions: &mut Sessions) -> Option<()> {
         let clock = &self.store.env.clock;
         let key = &self.key;
         let first = self.store.state().pair(key)?.clone();
         let mut monitor = Monitor::new(&first, clock.monotonic());
         let mut replies: FuturesUnordered<BoxFuture<'_, Reply>> = FuturesUnordered::new();
+        let replicas = |state: &State| {
+            [Role::Primary, Role::Standby]
+                .map(|role| standby::alloc_of(state, key, role).map(|alloc| alloc.id))
+        };
+        let first_replicas = replicas(&self.store.state());
+        let mut last_pass = clock.monotonic();
         let mut polls = [Poll::Due; 2];
         let mut next_agent_probe = Duration::ZERO;
         let mut next_health = Duration::ZERO;
@@ -139,11 +158,25 @@ impl Watcher {
             let pair = state
                 .pair(key)
                 .filter(|_| standby::is_active(&state, key))?;
-            if pair.version != first.version {
+            let now = clock.monotonic();
+            // Earlier observations say nothing about a new replica, or about a time in which this server was paused.
+            if pair.version != first.version
+                || replicas(&state) != first_replicas
+                || now > last_pass + PAUSE_MAX
+            {
                 return Some(());
             }
-            let now = clock.monotonic();
+            last_pass = now;
+            if first_replicas[Role::Primary as usize].is_none()
+                && state
+                    .nodes
+                    .get(&pair.primary.node)
+                    .is_some_and(|node| node.up)
+            {
+                monitor.observe_agent(now);
+            }
             let conditions = standby::conditions(&state, key);
+            self.publish_lag(monitor.lag(now));
             let transition = monitor.decide(pair, conditions, now);
             let health = monitor.health(pair, conditions, now);
             // The health comes first, because a deployment must see an error before it sees the pair in sync.
@@ -214,6 +247,14 @@ impl Watcher {
                     }
                 }
             }
+        }
+    }
+
+    fn publish_lag(&self, lag: Option<u64>) {
+        let labels = [self.key.to_string()];
+        match lag.and_then(|bytes| i64::try_from(bytes).ok()) {
+            Some(bytes) => self.lag.with_label_values(&labels).set(bytes),
+            None => drop(self.lag.remove_label_values(&labels)),
         }
     }
 

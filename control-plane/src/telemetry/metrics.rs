@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use optimus_common::protocol::Phase;
-use optimus_core::state::{BackupPhase, BackupRun, BackupTask, State};
+use optimus_core::replication::Replication;
+use optimus_core::state::{BackupPhase, BackupRun, BackupTask, PairPhase, State};
 use optimus_core::{backups, view};
 use optimus_host::spawn;
 use prometheus::{
@@ -30,6 +31,7 @@ pub struct Metrics {
     deployments_running: IntGauge,
     alerts_firing: IntGaugeVec,
     backups: BackupMetrics,
+    databases: DatabaseMetrics,
     process: GaugeVec,
     panics: IntCounter,
 }
@@ -245,6 +247,72 @@ impl BackupMetrics {
     }
 }
 
+/// Metrics for each database that has a standby.
+struct DatabaseMetrics {
+    role: IntGaugeVec,
+    in_sync: IntGaugeVec,
+    failover_safe: IntGaugeVec,
+    lag: IntGaugeVec,
+}
+
+impl DatabaseMetrics {
+    fn new(registry: &Registry) -> Self {
+        let gauge = |name, help| register(registry, gauges(name, help, "workload"));
+        let role = Opts::new(
+            "optimus_database_role",
+            "Always 1; `role` is `primary` or `standby`.",
+        );
+        DatabaseMetrics {
+            role: register(
+                registry,
+                IntGaugeVec::new(role, &["workload", "replica", "node", "role"]),
+            ),
+            in_sync: gauge(
+                "optimus_database_standby_in_sync",
+                "1 if the standby has every acknowledged commit.",
+            ),
+            failover_safe: gauge(
+                "optimus_database_failover_safe",
+                "1 if the standby is in sync and runs on a node that is up.",
+            ),
+            lag: gauge(
+                "optimus_database_standby_lag_bytes",
+                "WAL that a streaming standby has not replayed. Only the leader reports it.",
+            ),
+        }
+    }
+
+    fn update(&self, state: &State) {
+        for gauge in [&self.role, &self.in_sync, &self.failover_safe] {
+            gauge.reset();
+        }
+        for key in state.databases.pairs.keys() {
+            let Some(replication) = Replication::of(state, key) else {
+                continue;
+            };
+            let pair = replication.pair;
+            let workload = key.to_string();
+            let set_role = |role: &str, slot: u32, node: String| {
+                let replica = format!("{}-{slot}", key.workload);
+                self.role
+                    .with_label_values(&[workload.as_str(), &replica, &node, role])
+                    .set(1);
+            };
+            set_role("primary", pair.primary.slot, replication.primary_node());
+            if let Some(node) = replication.standby_node() {
+                set_role("standby", pair.standby_slot(), node);
+            }
+            let is_in_sync = matches!(pair.phase, PairPhase::InSync | PairPhase::Draining);
+            self.in_sync
+                .with_label_values(&[&workload])
+                .set(is_in_sync.into());
+            self.failover_safe
+                .with_label_values(&[&workload])
+                .set(replication.why_unsafe().is_none().into());
+        }
+    }
+}
+
 /// Bucket bounds in seconds, ranging from a cached read to a long poll.
 const LATENCY_BUCKETS: &[f64] = &[
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0, 90.0,
@@ -320,6 +388,7 @@ impl Metrics {
                 ),
             ),
             backups: BackupMetrics::new(&registry),
+            databases: DatabaseMetrics::new(&registry),
             process: register(
                 &registry,
                 GaugeVec::new(
@@ -354,6 +423,11 @@ impl Metrics {
     /// The registry, for other components' metrics.
     pub fn registry(&self) -> &Registry {
         &self.registry
+    }
+
+    /// The lag of each standby by workload, which the leader sets.
+    pub fn standby_lag(&self) -> IntGaugeVec {
+        self.databases.lag.clone()
     }
 
     /// Records a request. `route` must be the route template, because paths have unbounded cardinality.
@@ -462,6 +536,7 @@ impl Metrics {
                 .set(signed(firing as u64));
         }
         self.backups.update(&state);
+        self.databases.update(&state);
         let mut counts = [0u64; Phase::ALL.len()];
         let mut ready = 0;
         for alloc in state.allocs.values().filter(|alloc| !alloc.is_one_off()) {

@@ -2,6 +2,7 @@
 
 mod create;
 mod rotate;
+mod standby;
 mod transfer;
 
 use futures_util::{StreamExt, stream};
@@ -23,7 +24,8 @@ pub const EXAMPLES: &str = "Examples:
   optimus db shell db                       # Open the engine's client
   optimus db dump db --file shop.sql
   optimus db import db shop.sql
-  optimus db rotate-password db";
+  optimus db rotate-password db
+  optimus db switchover db                  # Make the standby the primary";
 
 /// Number of databases that are asked for their size at the same time.
 const USAGE_REQUESTS_MAX: usize = 4;
@@ -74,6 +76,12 @@ enum Action {
     /// Change the password in the database, then restart the workloads that use it
     #[command(after_help = "Examples:\n  optimus db rotate-password db")]
     RotatePassword(rotate::Args),
+    /// Make the standby the primary, without losing a commit
+    #[command(after_help = "Examples:\n  optimus db switchover db")]
+    Switchover(standby::SwitchoverArgs),
+    /// Promote a standby that is behind while the primary is down; this can lose commits
+    #[command(after_help = "Examples:\n  optimus db promote db --force")]
+    Promote(standby::PromoteArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -135,6 +143,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(Action::Dump(args)) => transfer::dump(args, global, terminal).await,
         Some(Action::Import(args)) => transfer::import(args, global, terminal).await,
         Some(Action::RotatePassword(args)) => rotate::run(args, global, terminal).await,
+        Some(Action::Switchover(args)) => standby::switch_over(args, global, terminal).await,
+        Some(Action::Promote(args)) => standby::promote(args, global, terminal).await,
     }
 }
 
@@ -196,6 +206,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
         "USED BY",
     ];
     terminal.table(&header, page.items.iter().map(row).collect())?;
+    standby::print_roles(terminal, &page.items)?;
     for database in &page.items {
         if let Some(concern) = &database.backup_concern {
             change_report::warn(terminal, &format!("{}: {concern}", database.key));

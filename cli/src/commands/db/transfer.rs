@@ -24,6 +24,8 @@ use crate::ui::output::Terminal;
 const MESSAGES_MAX: usize = 4000;
 /// Number of bytes that identify a format.
 const MAGIC_LEN: u64 = 6;
+const UNCERTAIN_IMPORT: &str =
+    "once it is ready, the database has either all of its previous data or all of the input";
 
 #[derive(Debug, clap::Args)]
 pub struct DumpArgs {
@@ -98,8 +100,15 @@ pub async fn import(
         return Err(Failure::usage("there is nothing to import")
             .hint("pass a file, or pipe a dump to this command"));
     }
-    let (session, Database { key, engine, .. }) =
-        args.database.open(global, terminal, "import").await?;
+    let (
+        session,
+        Database {
+            key,
+            engine,
+            replication,
+            ..
+        },
+    ) = args.database.open(global, terminal, "import").await?;
     let headline = format!("cannot import into {key}");
     let (format, input) = open_input(path, engine, terminal).map_err(|error| {
         let name = path.map_or("standard input".into(), Path::to_string_lossy);
@@ -121,6 +130,10 @@ pub async fn import(
     )
     .await
     .map_err(|failure| failure.hint("the database was not changed"))?;
+    let epoch = match replication {
+        Some(_) => fetch_epoch(&session, &key).await?,
+        None => None,
+    };
     terminal.note("replacing the data");
     run_script(
         &session,
@@ -131,15 +144,37 @@ pub async fn import(
         &headline,
     )
     .await
-    .map_err(|failure| match failure.detail.iter().any(|line| line.contains("previous data")) {
-        true => failure,
-        false => failure.hint("once it is ready, the database has either all of its previous data or all of the input"),
+    .map_err(|failure| {
+        match failure
+            .detail
+            .iter()
+            .any(|line| line.contains("previous data"))
+        {
+            true => failure,
+            false => failure.hint(UNCERTAIN_IMPORT),
+        }
     })?;
+    // A primary that was replaced by force can still commit.
+    if epoch.is_some()
+        && epoch
+            != fetch_epoch(&session, &key)
+                .await
+                .map_err(|failure| failure.hint(UNCERTAIN_IMPORT))?
+    {
+        return Err(Failure::new(Exit::Failed, headline)
+            .because("the primary changed during the import")
+            .hint(UNCERTAIN_IMPORT));
+    }
     if terminal.json {
         terminal.json_document(&super::fetch(&session, &key).await?)?;
     }
     terminal.note(&format!("imported into {key}"));
     Ok(())
+}
+
+async fn fetch_epoch(session: &Session, key: &WorkloadKey) -> Result<Option<u64>, Failure> {
+    let database = super::fetch(session, key).await?;
+    Ok(database.replication.map(|replication| replication.epoch))
 }
 
 type Input = Box<dyn Read + Send>;

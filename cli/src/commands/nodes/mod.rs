@@ -254,7 +254,7 @@ async fn list(session: Session) -> Result<(), Failure> {
 async fn remove(session: &Session, node: &NodeArg, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let warning = format!(
-        "This will permanently remove node {node}, revoke its certificate and reschedule its replicas. Replicas with a volume on it will wait for `optimus volume move`."
+        "This will permanently remove node {node}, revoke its certificate and reschedule its replicas. Replicas with a volume on it will wait for `optimus volume move`, except those of a database whose standby is in sync."
     );
     confirm_if_interactive(&terminal, yes, &warning)?;
     let path = format!("/v1/nodes/{node}");

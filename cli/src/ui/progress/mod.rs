@@ -407,6 +407,7 @@ mod tests {
     fn allocation(index: u32, release: u64, phase: Phase, ready: bool) -> Allocation {
         Allocation {
             run: None,
+            database_role: None,
             id: AllocId(Uuid::from_u128(
                 u128::from(index) + 10 * u128::from(release),
             )),

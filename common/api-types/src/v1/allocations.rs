@@ -10,7 +10,7 @@ use optimus_common::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::ReasonView;
+use super::{DatabaseRole, ReasonView};
 
 /// An allocation: one replica of a workload, as tracked by the scheduler.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -62,6 +62,9 @@ pub struct Allocation {
     /// For a job, the number of the run that the replica belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<u64>,
+    /// For a database with a standby, the replica's current role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_role: Option<DatabaseRole>,
 }
 
 /// One line of `GET .../logs` (NDJSON).

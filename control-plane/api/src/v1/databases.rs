@@ -8,7 +8,11 @@ use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::spec::SecretGenerator;
 use optimus_common::spec::database::{command, password_secret};
 use optimus_common::{DeploymentId, WorkloadKey};
-use optimus_core::state::{ApplyResult, Command, DatabaseChange, SecretKey, State};
+use optimus_core::replication::Replication;
+use optimus_core::state::{
+    ApplyResult, Command, DatabaseChange, HandoverCause, PairChange, PairRequest, SecretKey, State,
+    Transition,
+};
 use optimus_core::{databases, view};
 
 use super::actions::{commit_action_with, read_empty_body};
@@ -17,8 +21,9 @@ use super::workloads::parse_key;
 use super::{ReadQuery, ScopedQuery};
 use crate::auth::{Permission, Scope};
 use crate::problem::ApiError;
-use crate::request::commit::ChangeQuery;
+use crate::request::commit::{ChangeQuery, commit};
 use crate::request::context::Ctx;
+use crate::request::idempotency::RequestFingerprint;
 
 fn find(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Result<Database, ApiError> {
     view::database(state, key, ctx.store().env.clock.now()).ok_or_else(|| {
@@ -84,6 +89,7 @@ async fn usage(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Option<DatabaseUs
         bytes: numbers.next()??,
         connections: numbers.next()??,
         max_connections: numbers.next()??,
+        lag_bytes: numbers.next().flatten(),
     })
 }
 
@@ -156,4 +162,72 @@ pub(crate) async fn rotate_password(mut ctx: Ctx) -> Result<Response, ApiError> 
         Ok(Command::Database { key, change })
     })
     .await
+}
+
+/// Make the standby the primary, without losing a commit. Clients are disconnected, and unlogged tables are emptied.
+/// `replication.state` is `switching` until the attempt ends. It has succeeded if `replication.epoch` then exceeds the
+/// response's `index`, and `replication.last_handover.succeeded` is true.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/databases/{workload}:switchover", tag = "databases",
+    operation_id = "switch_over_database", params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn switch_over(ctx: Ctx) -> Result<Response, ApiError> {
+    change_roles(ctx, |replication| {
+        replication.check_switchover()?;
+        Ok(PairChange::Request(Some(PairRequest::Switchover)))
+    })
+    .await
+}
+
+/// Force the promotion of a standby that may lack commits, which are then lost. It is possible only while
+/// `replication.promotion_risk` is set. Follow it like a switchover.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/databases/{workload}:promote", tag = "databases",
+    operation_id = "promote_database_standby", params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn promote_standby(ctx: Ctx) -> Result<Response, ApiError> {
+    change_roles(ctx, |replication| {
+        replication.check_forced_promotion()?;
+        Ok(PairChange::Transition(Transition::Promote {
+            cause: HandoverCause::Forced,
+            floor: 0,
+        }))
+    })
+    .await
+}
+
+async fn change_roles(
+    mut ctx: Ctx,
+    decide: fn(Replication<'_>) -> Result<PairChange, String>,
+) -> Result<Response, ApiError> {
+    const HINT: &str = "`optimus db` shows the roles, and whether the standby is in sync";
+    let body = read_empty_body(&mut ctx).await?;
+    let key = ctx.workload_key()?;
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &body)?;
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        find(&ctx, state, &key)?;
+        let replication = Replication::of(state, &key).ok_or_else(|| {
+            ApiError::conflict(format!("{key} has no standby, or is stopped"))
+                .hint("set `standby = true` for a PostgreSQL database, and deploy it")
+        })?;
+        let change = DatabaseChange::Pair {
+            version: replication.pair.version,
+            change: decide(replication).map_err(|cause| ApiError::conflict(cause).hint(HINT))?,
+        };
+        Ok(Command::Database {
+            key: key.clone(),
+            change,
+        })
+    })
+    .await?;
+    if !committed.has_changed() {
+        return Err(
+            ApiError::conflict(format!("another change of the roles of {key} came first"))
+                .hint(HINT),
+        );
+    }
+    let response = ActionResponse {
+        index: committed.index(),
+        deployment: None,
+        changed: true,
+        report: None,
+    };
+    committed.respond(&ctx, &response)
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
+use futures_util::future::join_all;
 use optimus_api_types::v1::{Page, RemoveResponse, Volume, VolumeRequest};
-use optimus_common::Name;
 use optimus_common::protocol::VolumeDeleteRequest;
+use optimus_common::{Name, NodeId};
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_core::state::{self, Command, VolumeKey};
-use optimus_core::view;
+use optimus_core::{databases, view};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -146,8 +147,22 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
             .hint("omit `files` to remove the volume and leave its files on the node"));
     }
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let command = Command::RemoveVolume { key: key.clone() };
-    let committed = commit(&ctx, fingerprint, &ChangeQuery { dry_run }, |_| Ok(command)).await?;
+    let committed = commit(&ctx, fingerprint, &ChangeQuery { dry_run }, |state| {
+        let mut users = state
+            .volume_holders(&key)
+            .filter_map(|alloc| state.workload(&alloc.key));
+        if let Some(user) = users.find(|user| user.removing) {
+            let detail = format!(
+                "volume {key} is in use by {}, which is being removed",
+                user.key
+            );
+            return Err(
+                ApiError::conflict(detail).hint("try again when its last replica has stopped")
+            );
+        }
+        Ok(Command::RemoveVolume { key: key.clone() })
+    })
+    .await?;
     if !files || dry_run {
         return committed.respond_removed(&ctx);
     }
@@ -162,22 +177,10 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
         ));
     };
     // Delete the files last, when the volume can no longer be assigned to a replica.
-    let VolumeKey {
-        project,
-        environment,
-        name,
-    } = key.clone();
-    let erased = ctx.shared.deps.agents.erase_volume(
-        volume.node,
-        VolumeDeleteRequest {
-            project,
-            environment,
-            name,
-        },
+    let (erased, mut leftovers) = tokio::join!(
+        erase(&ctx, &key, volume.node),
+        erase_standbys(&ctx, &state, &key, volume.node)
     );
-    let erased = tokio::time::timeout(ERASE_TIMEOUT, erased)
-        .await
-        .unwrap_or(Err(AgentCallError::TimedOut));
     // After a refusal the agent deletes nothing more, so the volume can safely be listed again.
     if let Err(AgentCallError::Refused(reason)) = &erased
         && reinstate(
@@ -193,17 +196,68 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
             "the volume was kept, because {} failed to delete its files: {reason}",
             volume.node_name
         );
-        return Err(ApiError::conflict(detail).hint(
+        leftovers.insert(0, detail);
+        return Err(ApiError::conflict(leftovers.join("; ")).hint(
             "correct this on the node and retry, or omit `files` to remove only the volume",
         ));
     }
-    erased.map_err(|error| {
-        files_remain(format!(
-            "the volume was removed, but some of its files on {} were not deleted: {error}",
-            volume.node_name
-        ))
-    })?;
+    leftovers.extend(
+        erased
+            .err()
+            .map(|error| describe_leftover(&volume.node_name, &error.to_string())),
+    );
+    if !leftovers.is_empty() {
+        return Err(files_remain(format!(
+            "the volume was removed, but {}",
+            leftovers.join("; ")
+        )));
+    }
     committed.respond_removed(&ctx)
+}
+
+async fn erase(ctx: &Ctx, key: &VolumeKey, node: NodeId) -> Result<(), AgentCallError> {
+    let VolumeKey {
+        project,
+        environment,
+        name,
+    } = key.clone();
+    let request = VolumeDeleteRequest {
+        project,
+        environment,
+        name,
+    };
+    let erased = ctx.shared.deps.agents.erase_volume(node, request);
+    tokio::time::timeout(ERASE_TIMEOUT, erased)
+        .await
+        .unwrap_or(Err(AgentCallError::TimedOut))
+}
+
+/// Deletes a database's files on the other nodes that have had one of its instances. Returns the failures.
+async fn erase_standbys(
+    ctx: &Ctx,
+    state: &state::State,
+    key: &VolumeKey,
+    own: NodeId,
+) -> Vec<String> {
+    let history =
+        databases::owner_of(key).and_then(|owner| state.databases.pair_histories.get(&owner));
+    let mut nodes = history
+        .map(|history| history.nodes.clone())
+        .unwrap_or_default();
+    nodes.remove(&own);
+    let failures = join_all(nodes.into_iter().map(|node| async move {
+        let cause = match state.nodes.get(&node) {
+            None => "the node was removed".to_owned(),
+            Some(row) if !row.up => "the node is down".to_owned(),
+            Some(_) => erase(ctx, key, node).await.err()?.to_string(),
+        };
+        Some(describe_leftover(&state.volume_node_name(node), &cause))
+    }));
+    failures.await.into_iter().flatten().collect()
+}
+
+fn describe_leftover(node: &str, cause: &str) -> String {
+    format!("some of its files on {node} were not deleted: {cause}")
 }
 
 /// Undoes the removal of a volume, unless it has been created again. Returns whether it succeeded.

@@ -7,9 +7,10 @@ use optimus_common::protocol::Phase;
 use optimus_common::spec::Kind;
 
 use super::readings::{Finding, Reading, compare, compare_value};
+use crate::alert_rules::rules_of;
 use crate::problems::readiness::failed_runs;
 use crate::problems::{Health, WorkloadFacts, codes, diagnose_command};
-use crate::state::Node;
+use crate::state::{AlertKey, AlertSubject, Node};
 
 /// A job without a schedule was started by a user or a program that saw the result, so it alerts only after this many
 /// failed runs in a row.
@@ -70,6 +71,7 @@ impl<'a> Checker<'a> {
                 Reading::Inapplicable
             }
             (_, Some(BackupOverdue | RestoreTestFailed | CertificateExpiring), reading) => reading,
+            (_, Some(DatabaseFailover), _) => self.failover(workload),
             _ if workload.is_idle() => Reading::Inapplicable,
             (Some(metric), ..) => self.metric(workload, spec, metric),
             (_, Some(Unavailable), _)
@@ -79,6 +81,15 @@ impl<'a> Checker<'a> {
             }
             // A new deployment does not end an outage until a replica is ready.
             (_, Some(Unavailable), Reading::Clear) if !workload.is_serving() => Reading::Borderline,
+            // Redundancy is not back while an outage or a planned change hides its loss.
+            (_, Some(NoRedundancy), Reading::Clear)
+                if self.problems.iter().any(|problem| {
+                    [codes::NO_REDUNDANCY, codes::PRIMARY_DOWN].contains(&problem.code.as_str())
+                }) =>
+            {
+                Reading::Borderline
+            }
+            (_, Some(PrimaryDown), Reading::Clear) if !workload.is_serving() => Reading::Borderline,
             (_, Some(ReplicasNotReady), _)
                 if self
                     .problem(codes::CRASH_LOOP)
@@ -95,6 +106,33 @@ impl<'a> Checker<'a> {
                 Reading::Borderline
             }
             (.., reading) => reading,
+        }
+    }
+
+    /// A further failover ends the alert of the previous one, so that it gets its own notification.
+    fn failover(&self, workload: &WorkloadFacts<'a>) -> Reading<'a> {
+        let Some(notice) = self
+            .problems
+            .iter()
+            .find(|problem| problem.code == codes::DATABASE_FAILOVER)
+        else {
+            return Reading::Clear;
+        };
+        let state = self.health.state;
+        let subject = AlertSubject::Workload(workload.row.key.clone());
+        let is_outdated = rules_of(state, &subject)
+            .into_iter()
+            .filter(|(_, spec)| spec.condition == Some(Condition::DatabaseFailover))
+            .filter_map(|(rule, _)| {
+                state.alerts.active.get(&AlertKey {
+                    subject: subject.clone(),
+                    rule: rule.clone(),
+                })
+            })
+            .any(|row| Some(row.alert.started_at) < notice.since);
+        match is_outdated {
+            true => Reading::Inapplicable,
+            false => Reading::breach(notice.summary.clone(), notice.next_step.clone()),
         }
     }
 
@@ -116,9 +154,10 @@ impl<'a> Checker<'a> {
         let Some(problem) = self.problem(condition.as_str()) else {
             return Reading::Clear;
         };
-        // Nothing else helps a workload until its volume is available again.
+        // Nothing else helps a workload until its volume or its primary is available again.
         let cause = self
             .problem(codes::VOLUME_NODE_DOWN)
+            .or(self.problem(codes::PRIMARY_DOWN))
             .filter(|_| condition != Condition::CertificateExpiring)
             .unwrap_or(problem);
         Reading::Breach(Finding {

@@ -255,6 +255,12 @@ impl<'s> Case<'s> {
         if other.stopped {
             return Some("is stopped");
         }
+        if state
+            .pair(&key)
+            .is_some_and(|pair| pair.health.primary_down)
+        {
+            return Some("has no working primary");
+        }
         let mut is_failing = false;
         for (alloc, spec) in symptoms::running(state, &key) {
             match symptoms::failure(state, alloc, spec, None, self.now) {

@@ -171,6 +171,8 @@ pub(super) fn failure(
         .as_ref()
         .map(Reason::root_cause)
         .filter(|reason| match reason {
+            // A standby is not ready while it copies the data. The problem list has its errors.
+            Reason::NotReady { .. } if crate::standby::is_standby(state, alloc) => false,
             Reason::NotReady { .. } => !is_starting(),
             Reason::Exited { exit } => !(may_finish && exit.code == Some(0)),
             Reason::FilesChanged { .. } => false,

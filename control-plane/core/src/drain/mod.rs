@@ -18,6 +18,7 @@ use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, NodeId, Reason, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;
+use crate::replication::Replication;
 use crate::state::{Alloc, Command, Drain, Node, State, Workload};
 use crate::volume_moves;
 
@@ -205,6 +206,9 @@ pub fn remaining_allocs(state: &State, node: NodeId) -> Vec<(String, String)> {
         return vec![];
     };
     let why = |alloc: &Alloc| {
+        if let Some(reason) = primary_wait(state, alloc) {
+            return reason;
+        }
         match kind_of(state, alloc) {
         _ if !alloc.run => "is stopping".to_owned(),
         Some(Kind::Job) => "is finishing its job run".to_owned(),
@@ -238,6 +242,18 @@ pub fn remaining_allocs(state: &State, node: NodeId) -> Vec<(String, String)> {
         .into_iter()
         .map(|a| (a.subject(), why(a)))
         .collect()
+}
+
+/// Explains why a database's primary is still there. It is not replaced, but hands over to its standby.
+fn primary_wait(state: &State, alloc: &Alloc) -> Option<String> {
+    let replication = Replication::of(state, &alloc.key).filter(|replication| {
+        alloc.run && !alloc.is_command() && replication.pair.primary.node == alloc.node
+    })?;
+    let waiting = "is the primary, and is waiting for a switchover";
+    Some(match replication.check_switchover() {
+        Ok(()) => waiting.to_owned(),
+        Err(cause) => format!("{waiting}: {cause}"),
+    })
 }
 
 fn replacement<'a>(state: &'a State, alloc: &'a Alloc) -> Option<&'a std::sync::Arc<Alloc>> {

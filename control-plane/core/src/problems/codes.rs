@@ -1,6 +1,7 @@
 //! The codes of problems, which never change. An alert condition has the name of the problem that it reports.
 
 pub const ALERT: &str = "alert";
+pub const ASYNC_COMMITS: &str = "async_commits";
 pub const AUTH_BYPASS: &str = "auth_bypass";
 pub const AUTH_SECRET_MISSING: &str = "auth_secret_missing";
 pub const AUTH_SETTINGS_IGNORED: &str = "auth_settings_ignored";
@@ -14,6 +15,7 @@ pub const CERTIFICATE_EXPIRING: &str = "certificate_expiring";
 pub const CERTIFICATE_FAILED: &str = "certificate_failed";
 pub const CLOCK_SKEW: &str = "clock_skew";
 pub const CRASH_LOOP: &str = "crash_loop";
+pub const DATABASE_FAILOVER: &str = "database_failover";
 pub const DEPLOYMENT_FAILED: &str = "deployment_failed";
 pub const DEPLOYMENT_WAITING: &str = "deployment_waiting";
 pub const FAILOVER_BLOCKED: &str = "failover_blocked";
@@ -24,8 +26,11 @@ pub const NODE_CONDITION: &str = "node_condition";
 pub const NODE_DOWN: &str = "node_down";
 pub const NO_HEARTBEAT: &str = "no_heartbeat";
 pub const NO_RECOVERY_KEY: &str = "no_recovery_key";
+pub const NO_REDUNDANCY: &str = "no_redundancy";
 pub const OUT_OF_MEMORY: &str = "out_of_memory";
 pub const PIPELINE_FAILED: &str = "pipeline_failed";
+pub const PRIMARY_DOWN: &str = "primary_down";
+pub const PRIMARY_ERROR: &str = "primary_error";
 pub const SOURCE_INCOMPLETE: &str = "source_incomplete";
 pub const PROXY_FAILING: &str = "proxy_failing";
 pub const QUORUM_AT_RISK: &str = "quorum_at_risk";
@@ -39,6 +44,8 @@ pub const REQUESTS_FAILING: &str = "requests_failing";
 pub const REQUESTS_REJECTED: &str = "requests_rejected";
 pub const RESTORE_TEST_FAILED: &str = "restore_test_failed";
 pub const SERVER_DOWN: &str = "server_down";
+pub const TOO_FEW_SERVERS: &str = "too_few_servers";
 pub const TUNNEL_UNREACHABLE: &str = "tunnel_unreachable";
 pub const UNAVAILABLE: &str = "unavailable";
+pub const UNLOGGED_TABLES: &str = "unlogged_tables";
 pub const VOLUME_NODE_DOWN: &str = "volume_node_down";

@@ -12,7 +12,8 @@ use crate::alert_rules::{describe_breach, rules_of};
 use crate::state::{AlertKey, AlertSubject};
 
 /// The problems that one failure of a workload causes together. The first that is present stands for the others.
-pub(super) const SYMPTOMS: [&str; 6] = [
+pub(super) const SYMPTOMS: [&str; 7] = [
+    codes::PRIMARY_DOWN,
     codes::VOLUME_NODE_DOWN,
     codes::CRASH_LOOP,
     codes::UNAVAILABLE,
@@ -41,6 +42,12 @@ impl Health<'_> {
                     })
                 });
             match position {
+                // This alert only announces a failover, after which the database may be healthy.
+                _ if code == Some(codes::DATABASE_FAILOVER) => {
+                    if let Some(position) = position {
+                        problems[position].alerts.extend(alert.alerts);
+                    }
+                }
                 Some(position) => {
                     let problem = &mut problems[position];
                     problem.since = problem.since.or(alert.since);

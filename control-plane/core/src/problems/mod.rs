@@ -18,6 +18,7 @@ mod replicas;
 mod repositories;
 mod requests;
 mod stalled_jobs;
+mod standbys;
 mod volumes;
 
 use std::cell::Cell;
@@ -37,7 +38,7 @@ pub(crate) use self::requests::rejections;
 pub use self::requests::release_broke_requests;
 use crate::ingress::{BlockedTunnel, blocked_tunnels};
 use crate::observation::Observation;
-use crate::state::{AlertKey, AlertSubject, Alloc, Node, State, Workload};
+use crate::state::{AlertKey, AlertSubject, Alloc, Event, Node, State, Workload};
 
 /// Maximum number of searches over the nodes in one evaluation. Later problems have a less specific description.
 const NODE_SEARCHES_MAX: u32 = 50;
@@ -49,6 +50,7 @@ pub struct Health<'a> {
     pub(crate) now: Timestamp,
     /// The time of the last recent OOM kill in the event log, by workload. A replica's status keeps only its last exit.
     oom_events: BTreeMap<&'a str, Timestamp>,
+    failover_events: BTreeMap<&'a str, Vec<&'a Event>>,
     /// The problems of each workload's certificates. `None` stands for the API domain.
     certificates: BTreeMap<Option<WorkloadKey>, Vec<Problem>>,
     /// The alerts that have fired and not resolved.
@@ -80,6 +82,7 @@ impl<'a> Health<'a> {
             observation,
             now,
             oom_events: crashes::oom_events(state, now),
+            failover_events: standbys::failover_events(state, now),
             certificates: certificates::problems(state, now),
             firing,
             tunnels: blocked_tunnels(state),
@@ -144,6 +147,7 @@ impl<'a> Health<'a> {
             found.extend(volumes::node_down(self, facts));
             found.extend(crashes::problem(self, facts));
             found.extend(replicas::problems(self, facts));
+            standbys::add(self, facts, &mut found);
             found.extend(crashes::out_of_memory(self, facts));
             found.extend(
                 requests::failing(self, facts.row).or_else(|| requests::rejected(self, key)),
@@ -154,6 +158,7 @@ impl<'a> Health<'a> {
         }
         found.extend(releases::deployment_failed(self, facts));
         found.extend(releases::deployment_waiting(self.state, facts.row));
+        found.extend(standbys::recent_failover(self, key));
         found.extend(failover::blocked(self.state, key, self.now));
         found.extend(references::problems(self.state, key, self.now));
         found.extend(backups::problems(self.state, key, self.now));

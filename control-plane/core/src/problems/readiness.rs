@@ -27,7 +27,14 @@ pub(crate) fn wanted_and_ready(
     release: Option<&Arc<Release>>,
     live: &[&Arc<Alloc>],
 ) -> (u32, u32) {
-    let ready = |a: &&&Arc<Alloc>| a.run && a.is_ready() && is_node_reachable(state, a);
+    // The leader notices that a primary is down before its health check does.
+    let down_slot = state
+        .pair(&row.key)
+        .filter(|pair| pair.health.primary_down)
+        .map(|pair| pair.primary.slot);
+    let ready = |a: &&&Arc<Alloc>| {
+        a.run && a.is_ready() && is_node_reachable(state, a) && Some(a.index) != down_slot
+    };
     // During a replacement, two allocations in one slot count once.
     let slots_ready = || {
         let mut slots: Vec<u32> = live

@@ -9,7 +9,7 @@ use optimus_common::{Reason, Span, Timestamp};
 
 use super::readiness::{allocation_reason, failed_runs, live_allocs, wanted_and_ready};
 use super::{Health, codes, stalled_jobs, symptom};
-use crate::state::{Alloc, Node, Release, State, Workload, is_node_reachable};
+use crate::state::{Alloc, Node, PairPhase, Release, State, Workload, is_node_reachable};
 use crate::{jobs, reconciler};
 
 /// A node that has been down for longer is not taken for the cause of a new problem.
@@ -61,6 +61,10 @@ impl<'a> WorkloadFacts<'a> {
 
     /// Returns whether any replica can serve requests. One that is being replaced does so until it stops.
     pub fn is_serving(&self) -> bool {
+        // A ready standby serves no client.
+        if let Some(pair) = self.state.pair(&self.row.key) {
+            return pair.phase != PairPhase::Starting && !pair.health.primary_down;
+        }
         self.allocs
             .iter()
             .any(|alloc| alloc.is_ready() && is_node_reachable(self.state, alloc))
@@ -78,7 +82,7 @@ impl<'a> WorkloadFacts<'a> {
             .map(|node| &**node)
     }
 
-    fn is_deploying(&self, now: Timestamp) -> bool {
+    pub(super) fn is_deploying(&self, now: Timestamp) -> bool {
         let deployment = self
             .row
             .deployment

@@ -13,6 +13,13 @@ const TARGETS_MAX: usize = 5;
 
 pub(super) fn node_down(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let Health { state, now, .. } = *health;
+    // A standby has newer data than a backup.
+    if state
+        .pair(&facts.row.key)
+        .is_some_and(|pair| pair.standby.is_some())
+    {
+        return None;
+    }
     let volume = VolumeKey::all_of(&facts.row.key, &facts.release.spec)
         .filter_map(|key| state.volumes.get(&key))
         .find(|volume| {

@@ -32,6 +32,9 @@ pub struct Pair {
     /// The current or the last attempt to change the primary.
     pub handover: Option<Handover>,
     pub health: PairHealth,
+    /// When the standby stopped receiving every commit. `None` if it is in sync, or its data never was.
+    #[serde(default)]
+    pub behind_since: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,7 +19,12 @@ fn data_key() -> WrappedDataKey {
 
 fn world(drivers: &[&str]) -> World {
     let mut world = World::new(1);
-    let mut facts = facts("host-0");
+    support_databases(&mut world, 0, drivers);
+    world
+}
+
+pub(super) fn support_databases(world: &mut World, host: u128, drivers: &[&str]) {
+    let mut facts = facts(&format!("host-{host}"));
     facts.drivers = drivers.iter().map(|name| (*name).to_owned()).collect();
     for (name, value) in [
         (ATTRIBUTE, "1"),
@@ -33,14 +38,13 @@ fn world(drivers: &[&str]) -> World {
         ..Default::default()
     });
     world.apply(Command::NodeUp {
-        node: NodeId(id(100)),
+        node: NodeId(id(100 + host)),
         facts,
     });
-    world
 }
 
 /// Deploys a project file as the API does, and returns the refusal if there is one.
-fn deploy(world: &mut World, text: &str) -> Result<(), String> {
+pub(super) fn deploy(world: &mut World, text: &str) -> Result<(), String> {
     let WorkloadKey {
         project,
         environment,

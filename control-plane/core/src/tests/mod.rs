@@ -49,6 +49,7 @@ mod problems;
 mod properties;
 mod release_checks;
 mod release_step;
+mod replication;
 mod rollouts;
 mod routing;
 mod secrets;

@@ -59,6 +59,7 @@ pub fn allocation(state: &State, row: &Alloc) -> api::Allocation {
         last_lines: status.map(|s| s.last_lines.clone()).unwrap_or_default(),
         limits: status.and_then(|s| s.limits),
         devices: allocation_devices(row),
+        database_role: super::databases::role(state, row),
         run: state.run_of_slot(key, *index).map(|run| run.number),
         volumes: state
             .spec_of(row)

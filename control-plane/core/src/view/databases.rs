@@ -5,7 +5,9 @@ use optimus_common::spec::database::DatabaseDriver;
 use optimus_common::{Timestamp, WorkloadKey};
 
 use crate::databases;
-use crate::state::State;
+use crate::replication::Replication;
+use crate::standby::{self, Role};
+use crate::state::{Alloc, HandoverCause, Instance, PairPhase, PairRequest, State};
 
 /// Returns `None` unless the workload is a database.
 pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api::Database> {
@@ -17,8 +19,10 @@ pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api:
         .map(|row| super::backups(state, key, row));
     let backups = backups.as_ref();
     let archives = || backups.iter().flat_map(|backups| &backups.wal_destinations);
-    let newest = backups
-        .and_then(|backups| backups.newest.as_ref())
+    let newest = state
+        .backups
+        .get(key)
+        .and_then(|row| row.current_points().next_back())
         .map(|point| point.at);
     let is_up_to_date = newest.is_some() && archives().any(|archive| archive.up_to_date);
     let archived = archives().filter_map(|archive| archive.recovery_point);
@@ -50,5 +54,59 @@ pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api:
             .get(key)
             .map(|rotation| rotation.since),
         usage: None,
+        replication: replication(state, key),
+    })
+}
+
+fn replication(state: &State, key: &WorkloadKey) -> Option<api::DatabaseReplication> {
+    let replication = Replication::of(state, key)?;
+    let pair = replication.pair;
+    let instance = |role, instance: Instance, error: &Option<String>| api::DatabaseInstance {
+        replica: format!("{}-{}", key.workload, instance.slot),
+        alloc: standby::alloc_of(state, key, role).map(|alloc| alloc.id),
+        node_name: state.volume_node_name(instance.node),
+        error: error.clone(),
+    };
+    Some(api::DatabaseReplication {
+        state: match (pair.phase, pair.request) {
+            (PairPhase::Draining | PairPhase::Promoting, _)
+            | (_, Some(PairRequest::Switchover)) => api::ReplicationState::Switching,
+            (PairPhase::Starting, _) => api::ReplicationState::Starting,
+            (PairPhase::Alone | PairPhase::Syncing, _) => api::ReplicationState::Behind,
+            (PairPhase::InSync, _) => api::ReplicationState::InSync,
+            (PairPhase::Recovering, _) => api::ReplicationState::Recovering,
+        },
+        epoch: pair.epoch,
+        primary: instance(Role::Primary, pair.primary, &pair.health.primary_error),
+        standby: pair
+            .standby
+            .map(|standby| instance(Role::Standby, standby, &pair.health.standby_error)),
+        failover_safe: replication.why_unsafe().is_none(),
+        concern: replication.concern(),
+        has_unlogged_tables: pair.health.has_unlogged_tables,
+        promotion_risk: replication.check_forced_promotion().ok(),
+        last_handover: pair.handover.map(|handover| api::DatabaseHandover {
+            cause: match handover.cause {
+                HandoverCause::Switchover => api::DatabaseHandoverCause::Switchover,
+                HandoverCause::NodeLost => api::DatabaseHandoverCause::NodeLost,
+                HandoverCause::ServerDown => api::DatabaseHandoverCause::ServerDown,
+                HandoverCause::Forced => api::DatabaseHandoverCause::Forced,
+            },
+            from: state.volume_node_name(handover.from),
+            to: state.volume_node_name(handover.to),
+            at: handover.at,
+            succeeded: handover.succeeded,
+        }),
+    })
+}
+
+/// Returns the role of an allocation that runs an instance of a database with a standby.
+pub(super) fn role(state: &State, alloc: &Alloc) -> Option<api::DatabaseRole> {
+    state
+        .pair(&alloc.key)
+        .filter(|_| !alloc.is_command() && !alloc.has_ended())?;
+    Some(match standby::is_standby(state, alloc) {
+        true => api::DatabaseRole::Standby,
+        false => api::DatabaseRole::Primary,
     })
 }

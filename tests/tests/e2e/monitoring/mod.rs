@@ -5,7 +5,7 @@ mod autoscaling;
 mod council;
 mod diagnosis;
 mod history;
-mod notifications;
+pub mod notifications;
 mod otlp;
 mod problems;
 mod prometheus;

@@ -217,14 +217,14 @@ fn dead_node_fires_and_resolves_in_alertmanager_and_by_mail() {
 
 /// An HTTP server that refuses every request until it is opened.
 #[derive(Default)]
-struct Endpoint {
-    is_open: AtomicBool,
-    accepted: Mutex<Vec<Value>>,
+pub struct Endpoint {
+    pub is_open: AtomicBool,
+    pub accepted: Mutex<Vec<Value>>,
 }
 
 impl Endpoint {
     /// Returns the endpoint's URL.
-    async fn serve(self: Arc<Self>, address: IpAddr) -> String {
+    pub async fn serve(self: Arc<Self>, address: IpAddr) -> String {
         let listener = tokio::net::TcpListener::bind((address, 0)).await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         tokio::spawn(async move {

@@ -23,7 +23,7 @@ pub(super) fn add(case: &Case<'_>, proofs: &mut Vec<Proof>) {
     let is_explained = !proofs.is_empty();
     for problem in &case.listed {
         match problem.code.as_str() {
-            codes::VOLUME_NODE_DOWN => {
+            code @ (codes::VOLUME_NODE_DOWN | codes::PRIMARY_DOWN) => {
                 // Another node does not help a workload whose data is on the lost one.
                 proofs.retain(|proof| {
                     !matches!(
@@ -31,7 +31,11 @@ pub(super) fn add(case: &Case<'_>, proofs: &mut Vec<Proof>) {
                         Cause::UnhealthyNode | Cause::Unschedulable
                     )
                 });
-                proofs.insert(0, restate(case, problem, Cause::UnhealthyNode));
+                let proof = match problem.node {
+                    Some(_) => restate(case, problem, Cause::UnhealthyNode),
+                    None => restate(case, problem, Cause::Unknown).subcause(code),
+                };
+                proofs.insert(0, proof);
             }
             codes::OUT_OF_MEMORY | codes::DEPLOYMENT_WAITING if is_explained => {}
             codes::OUT_OF_MEMORY => proofs.push(restate(case, problem, Cause::OutOfMemory)),
