@@ -2,6 +2,7 @@
  * An API that answers as its document says it may, without a server: with everything there can be (`full`), with long lists
  * (`many`), with only what must be there (`least`), or with lists that are empty. What a page takes for granted and the document does not breaks it here.
  */
+import { REPLICATIONS } from "./databases";
 import { COMMITS, STAGES } from "./pipelines";
 import { NOTICES, PROBLEMS } from "./problems";
 import { REPORT, SETTINGS } from "./settings";
@@ -152,6 +153,7 @@ export class Answers {
       if (of === "ProblemList" && this.amount !== "least") return this.#problems();
       if (of === "WorkloadSettings" && this.#whole(depth)) return SETTINGS;
       if (of === "ChangeReport" && this.#whole(depth)) return REPORT as Json;
+      if (of === "DatabaseReplication") return pick(REPLICATIONS, n) ?? null;
       if (of === "CommitInfo") return pick(COMMITS, n) ?? null;
       if (of === "WorkloadUsage") return this.#usage(n);
       // What is on a page is written out in it, without a name of its own.
@@ -189,7 +191,7 @@ export class Answers {
       // Few nodes of a list are drained.
       if (field === "drain" && depth > 1 && (n % 3 !== 2 || this.#usual(n))) continue;
       // Only the workload `db` is a database.
-      if (field === "database" && this.#given.workload !== "db") continue;
+      if ((field === "database" || field === "database_role") && this.#given.workload !== "db") continue;
       const must = schema.required?.includes(field);
       if (must || this.#whole(depth)) object[field] = this.#value(of, field, depth + 1, n);
     }

@@ -2,7 +2,8 @@ import { address, optimus } from "../../api/client";
 import type { Database, DatabaseUrl, Key } from "../../api/types";
 import type { Action } from "../../ui/action";
 import { Code, CodeBlock } from "../../ui/code";
-import { databasePath } from "./databases";
+import { ConfirmName } from "../../ui/form";
+import { databasePath, instanceText, switchoverBlocker } from "./databases";
 
 export function revealUrlAction(database: Key): Action<DatabaseUrl> {
   const name = address(database);
@@ -44,5 +45,47 @@ export function rotatePasswordAction(database: Database): Action {
     ),
     request: () => ({ path: `${databasePath(database)}:rotate-password`, cli: optimus("db", "rotate-password", name) }),
     success: `Rotating the password of ${name}.`,
+  };
+}
+
+export function switchoverAction(database: Database): Action {
+  const { replication } = database;
+  const name = address(database);
+  return {
+    label: "Switch over",
+    icon: "restart",
+    title: `Switch over ${name}`,
+    hidden: !replication,
+    danger: replication?.has_unlogged_tables,
+    needs: ["restart", database],
+    disabledReason: switchoverBlocker(database),
+    dialog: (
+      <p>
+        This will make {instanceText(replication?.standby)} the primary. Clients will have to reconnect. {replication?.has_unlogged_tables ? <b>Unlogged tables will be emptied.</b> : "No commit will be lost."}
+      </p>
+    ),
+    request: () => ({ path: `${databasePath(database)}:switchover`, cli: optimus("db", "switchover", name) }),
+    success: `Requested a switchover of ${name}.`,
+  };
+}
+
+export function forcePromotionAction(database: Database): Action {
+  const risk = database.replication?.promotion_risk;
+  const name = address(database);
+  return {
+    label: "Force promotion",
+    icon: "databases",
+    title: `Promote the standby of ${name}`,
+    hidden: !risk,
+    danger: true,
+    needs: ["backup", database],
+    dialog: (
+      <>
+        <p>This will make the standby the primary: {risk}.</p>
+        <ConfirmName name={database.workload} />
+      </>
+    ),
+    request: () => ({ path: `${databasePath(database)}:promote`, cli: optimus("db", "promote", name, "--force") }),
+    success: `Promoting the standby of ${name}.`,
   };
 }

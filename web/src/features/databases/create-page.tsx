@@ -6,7 +6,7 @@ import type { DeployAnswer, Key, Page, ReadFile } from "../../api/types";
 import { useScope } from "../../app/scope";
 import { is } from "../../lib/filter";
 import { ErrorBanner } from "../../ui/banner";
-import { Field, formText, Input, optionalText, PATTERNS, Select } from "../../ui/form";
+import { Checkbox, Field, formText, Input, optionalText, PATTERNS, Select } from "../../ui/form";
 import { useGet } from "../../ui/query";
 import { useDebounced } from "../../ui/use-debounced";
 import { FieldRow } from "../configure/form";
@@ -61,7 +61,7 @@ export function CreateDatabasePage() {
   if (pending) return <ConnectProgress {...pending} />;
 
   const submit = async (form: FormData, send: Send) => {
-    const source = databaseFile(name, { engine, version: formText(form, "version").trim(), memory: optionalText(form, "memory") });
+    const source = databaseFile(name, { engine, version: formText(form, "version").trim(), memory: optionalText(form, "memory"), standby: form.has("standby") || undefined });
     const deployments = await deployDatabase({ project, environment, workload: name }, source, send);
     const [deployment] = deployments;
     if (!client || !settings || !deployment) return progressLink(deployments);
@@ -97,6 +97,7 @@ export function CreateDatabasePage() {
           <Input name="memory" placeholder={defaults.memory} />
         </Field>
       </FieldRow>
+      {engine === "postgres" && <Checkbox name="standby" label="Run a standby" hint="A synchronous standby on a second node takes over if the primary fails. Automatic failover needs three servers." />}
       <ServiceField label="Service to connect (optional)" placeholder="None" names={names} value={client?.workload ?? ""} onChange={choose} />
       {error && <ErrorBanner error={error} />}
       {settings && <VariableField values={settings.values} database={name} value={variable} onChange={setVariable} />}

@@ -4,14 +4,46 @@ import { Banner } from "../../ui/banner";
 import { Card, DescriptionList } from "../../ui/card";
 import { Message } from "../../ui/code";
 import { Loaded } from "../../ui/query";
+import { StatusBadge } from "../../ui/badge";
 import { Time } from "../../ui/time";
 import { capitalize } from "../events/events";
-import { revealUrlAction, rotatePasswordAction } from "./actions";
+import { forcePromotionAction, revealUrlAction, rotatePasswordAction, switchoverAction } from "./actions";
 import { connectAction } from "./connect";
-import { engineLabel } from "./databases";
-import { Clients, connectionsText, RecoveryPoint, sizeText, useDatabase } from "./parts";
+import { engineLabel, instanceText, REPLICATION_STATES } from "./databases";
+import { Clients, connectionsText, lagText, RecoveryPoint, sizeText, useDatabase } from "./parts";
 
 const UNKNOWN = <span className="text-soft">Unknown</span>;
+
+const CAUSES = { switchover: "Switchover", node_lost: "Failover", server_down: "Failover", forced: "Forced promotion" };
+
+function Roles({ database: { replication, usage } }: { database: Database }) {
+  if (!replication) return null;
+  const { state, primary, standby, failover_safe, concern, last_handover: last } = replication;
+  const lastChange = last && (
+    <>
+      {CAUSES[last.cause]} to {last.to} {last.succeeded === false && "failed"} <Time at={last.at} />
+    </>
+  );
+  return (
+    <>
+      <DescriptionList
+        inline
+        items={[
+          ["Primary", instanceText(primary)],
+          ["Standby", instanceText(standby)],
+          ["Replication", `${REPLICATION_STATES[state]}${usage ? `, lag ${lagText(usage)}` : ""}`],
+          ["Failover", <StatusBadge key="failover" status={failover_safe ? "safe" : "not_safe"} tone={failover_safe ? "good" : "warn"} />],
+          ["Last role change", lastChange ?? "None"],
+        ]}
+      />
+      {concern && (
+        <Banner tone="warn">
+          <Message>{capitalize(concern)}</Message>
+        </Banner>
+      )}
+    </>
+  );
+}
 
 function Facts({ database }: { database: Database }) {
   const { usage, driver, backups_local_only, backup_concern, rotating_since } = database;
@@ -32,6 +64,7 @@ function Facts({ database }: { database: Database }) {
           ["Used by", <Clients key="clients" database={database} />],
         ]}
       />
+      <Roles database={database} />
       {rotating_since && (
         <Banner tone="busy" role="status" title="Password rotation in progress">
           Started <Time at={rotating_since} />. The clients will get the new password once the database accepts it.
@@ -48,7 +81,7 @@ function Facts({ database }: { database: Database }) {
 
 export function DatabaseCard({ workload }: { workload: Key }) {
   const query = useDatabase(workload);
-  const actions: Action[] | undefined = query.data && [connectAction(query.data), revealUrlAction(query.data), rotatePasswordAction(query.data)];
+  const actions: Action[] | undefined = query.data && [connectAction(query.data), revealUrlAction(query.data), rotatePasswordAction(query.data), switchoverAction(query.data), forcePromotionAction(query.data)];
   return (
     <Card title="Database" actions={actions?.map((action) => <ActionButton key={action.label} action={action} size="sm" />)}>
       <Loaded of={query} lines={2}>

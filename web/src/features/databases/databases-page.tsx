@@ -15,10 +15,10 @@ import { List } from "../../ui/virtual-list";
 import { capitalize } from "../events/events";
 import { HealthBadge } from "../workloads/health-badge";
 import { NameCell, ScopeLabel, WorkloadLink, workloadLink } from "../workloads/links";
-import { revealUrlAction, rotatePasswordAction } from "./actions";
+import { forcePromotionAction, revealUrlAction, rotatePasswordAction, switchoverAction } from "./actions";
 import { connectAction } from "./connect";
 import { engineLabel } from "./databases";
-import { Clients, connectionsText, RecoveryPoint, sizeText, useDatabase } from "./parts";
+import { Clients, connectionsText, lagText, RecoveryPoint, sizeText, useDatabase } from "./parts";
 
 const CREATE_ACTION: Action = { label: "Create database", icon: "plus", link: { to: "/new/database" } };
 
@@ -41,6 +41,22 @@ function Recovery({ database }: { database: Database }) {
   );
 }
 
+function Failover({ database }: { database: Database }) {
+  if (!database.replication) return <span className="text-soft">No standby</span>;
+  const { primary, standby, failover_safe, concern } = database.replication;
+  const roles = `Primary ${primary.node_name}, standby ${standby?.node_name ?? "none"}`;
+  return (
+    <>
+      <span title={concern ?? undefined} className={failover_safe ? undefined : "text-warn"}>
+        {failover_safe ? "Safe" : "Not safe"}, lag <Usage database={database} format={lagText} />
+      </span>
+      <span title={roles} className="block truncate text-xs text-soft">
+        {roles}
+      </span>
+    </>
+  );
+}
+
 const COLUMNS: Column<Database>[] = [
   {
     header: "Name",
@@ -56,11 +72,12 @@ const COLUMNS: Column<Database>[] = [
   { header: "Status", width: "9rem", cell: (database) => <HealthBadge workload={{ ...database, spec: { kind: "service" }, copies_wanted: 1 }} /> },
   { header: "Size", showFrom: "md", align: "right", width: "5.5rem", cell: (database) => <Usage database={database} format={sizeText} /> },
   { header: "Connections", showFrom: "xl", align: "right", width: "7.5rem", cell: (database) => <Usage database={database} format={connectionsText} /> },
+  { header: "Failover", showFrom: "md", cell: (database) => <Failover database={database} /> },
   { header: "Recovery point", showFrom: "md", cell: (database) => <Recovery database={database} /> },
   { header: "Used by", showFrom: "xl", cell: (database) => <Clients database={database} /> },
 ];
 
-const rowActions = (database: Database): ActionList => [connectAction(database), revealUrlAction(database), { label: "View backups", icon: "backups", link: workloadLink(database, { tab: "backups" }) }, rotatePasswordAction(database)];
+const rowActions = (database: Database): ActionList => [connectAction(database), revealUrlAction(database), { label: "View backups", icon: "backups", link: workloadLink(database, { tab: "backups" }) }, rotatePasswordAction(database), switchoverAction(database), forcePromotionAction(database)];
 
 export function DatabasesPage() {
   const { find, order } = useSearch({ from: "/shell/databases" });

@@ -18,7 +18,7 @@ export const engineLabel = ({ engine, version }: Pick<Database, "engine" | "vers
 
 export const databasePath = (key: Key) => workloadPath(key).replace(/workloads(?=\/[^/]+$)/, "databases");
 
-export function databaseFile(name: string, fields: { engine: Engine; version: string; memory?: string }): string {
+export function databaseFile(name: string, fields: { engine: Engine; version: string; memory?: string; standby?: true }): string {
   // JSON's strings are also TOML.
   const lines = Object.entries(fields).flatMap(([key, value]) => (value === undefined ? [] : `${key} = ${JSON.stringify(value)}\n`));
   return `[database.${name}]\n${lines.join("")}`;
@@ -34,4 +34,17 @@ export function replacementWarning({ env = {}, secrets = [] }: Values, variable:
   const consequence = "This will replace it with the database's URL, and no data will be copied.";
   if (secrets.includes(variable)) return `The service already uses the secret \`${variable}\`. ${consequence} The secret will stay in the environment.`;
   return Object.hasOwn(env, variable) && env[variable] !== urlReference(database) ? `The service already has the variable \`${variable}\`. ${consequence}` : undefined;
+}
+
+export type Replication = NonNullable<Database["replication"]>;
+
+export const REPLICATION_STATES: Record<Replication["state"], string> = { starting: "Starting", behind: "Behind", in_sync: "In sync", switching: "Switching", recovering: "Recovering" };
+
+export const instanceText = (instance: Replication["standby"]) => (instance ? `${instance.replica} on ${instance.node_name}` : "None");
+
+/** Returns why the server would refuse a switchover. */
+export function switchoverBlocker({ phase, replication }: Pick<Database, "phase" | "replication">): string | undefined {
+  if (replication?.state === "switching") return "The primary is already being changed";
+  if (!replication?.failover_safe) return "The standby is not ready to take over";
+  return phase === "deploying" ? "A deployment is in progress" : undefined;
 }

@@ -14,6 +14,7 @@ export const useDatabase = (key: Key) => useGet<Database>(databasePath(key), {},
 type Usage = NonNullable<Database["usage"]>;
 
 export const sizeText = (usage: Usage) => bytes(usage.bytes);
+export const lagText = ({ lag_bytes }: Usage) => (typeof lag_bytes === "number" ? bytes(lag_bytes) : "unknown");
 export const connectionsText = (usage: Usage) => `${usage.connections.toLocaleString("en")} of ${usage.max_connections.toLocaleString("en")}`;
 
 export function RecoveryPoint({ database: { recovery_point, archive_up_to_date } }: { database: Database }) {

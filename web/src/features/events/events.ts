@@ -33,6 +33,8 @@ const TONE_RULES: [RegExp, Tone][] = [
   [/^pipeline pipeline run \d+ of (pull )?\w+ \S+ failed/, "bad"],
   [/^pipeline pipeline run \d+ of (pull )?\w+ \S+ waiting/, "warn"],
   [/^pipeline pipeline run \d+ of (pull )?\w+ \S+ succeeded/, "good"],
+  [/^database_failover |^database_standby .*(did not take over|cannot fail over)/, "warn"],
+  [/^database_standby .*is in sync$/, "good"],
   [/^copy_exited exited with status 0\b/, "idle"],
   [/^(copy_exited|copy_failed|node_down|token_refused|certificate_failed) /, "bad"],
   [/^(deployment_ended|run_ended|backup|build) [^:]*(failed|could not be|may be lost|database changes since)/, "bad"],

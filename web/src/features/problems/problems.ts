@@ -71,6 +71,7 @@ export function nextPage(problem: HealthProblem): Destination {
   const key = workloadOf(problem);
   if (!key) return subjectPage(problem);
   const openTab = (label: string, tab: WorkloadTab) => ({ label, tab, link: workloadLink(key, { tab }) });
+  if (/^(primary_down|no_redundancy|database_failover|too_few_servers|async_commits|unlogged_tables)$/.test(code)) return openTab("View database", "overview");
   if (isAboutBackups(problem)) return openTab("View backups", "backups");
   if (code.startsWith("deployment_")) return openTab("View deployments", "deployments");
   if (code.startsWith("auth_")) return openTab("View settings", "settings");

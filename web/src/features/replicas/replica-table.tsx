@@ -48,6 +48,7 @@ export function ReplicaTable({ workload, node }: { workload?: Workload; node?: s
         {replica.name}
       </Link>{" "}
       <RoleTag release={replica.release} deployment={deploymentOf(replica)} />
+      {replica.database_role && <span className="ml-1 text-xs text-soft">{replica.database_role}</span>}
     </>
   );
   const columns: Column<Allocation>[] = [

@@ -126,12 +126,12 @@ function Service({ workloadKey: key }: { workloadKey: Key }) {
   );
 }
 
-/** The terminal opens in the selected replica, or else in any running one. */
+/** The terminal opens in the selected replica, or else in any running one that is not a database's standby. */
 function useActions(workload?: Workload, replica?: string) {
   const navigate = useNavigate();
   const mayExec = useMay(["exec", workload]);
   const filter = all(is("phase", "running"), any(is("id", replica), is("name", replica)));
-  const running = useGet<Page<Allocation>>(workload && `${workloadPath(workload)}/allocations`, { filter, page_size: 1, fields: "id,project,environment,workload,phase" }).data?.items[0];
+  const running = useGet<Page<Allocation>>(workload && `${workloadPath(workload)}/allocations`, { filter, page_size: 3, fields: "id,project,environment,workload,phase,database_role" }).data?.items.find(({ database_role }) => replica || database_role !== "standby");
   if (!workload) return {};
   const { project, environment, workload: name } = workload;
   const isJob = workload.spec.kind === "job";
