@@ -16,6 +16,7 @@ mod post_hook;
 mod remote;
 mod repositories;
 mod staging;
+mod standby;
 pub mod wal;
 mod wal_shipping;
 mod worker;
@@ -415,6 +416,14 @@ impl Backups {
                 path: volumes.join(name.as_str()),
             })
             .collect();
+        if sources.iter().any(standby::is_standby_source) {
+            return failed(
+                FailureKind::Refused,
+                "the volume has the files of a standby, and only a primary can be backed up",
+            );
+        }
+        let mut exclude = exclude.clone();
+        exclude.extend(sources.iter().flat_map(standby::instance_files));
         match self.directories(order, directories) {
             Ok(found) => sources.extend(
                 found
@@ -456,7 +465,6 @@ impl Backups {
                 }));
                 let may_create = order.first;
                 let tolerate = tolerate.clone();
-                let exclude = exclude.clone();
                 let freeze = coordinator.as_ref().map(FreezeCoordinator::initial_freeze);
                 let backup = BackupParams {
                     id,

@@ -23,8 +23,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
-use super::Backups;
 use super::repositories::require_mounted;
+use super::{Backups, standby};
 use crate::data_dir::WAL_SOCKET;
 use crate::runtime::Runtime;
 
@@ -213,6 +213,12 @@ impl Backups {
         let owner =
             owner.ok_or_else(|| refused("only workload replicas can push WAL files".into()))?;
         let spec = owner.spec().map_err(|error| refused(error.to_string()))?;
+        let paired_volume = spec
+            .placement
+            .volumes
+            .first()
+            .filter(|_| spec.has_standby())
+            .map(|name| self.volumes(&owner.key, None).join(name.as_str()));
         let policy = spec
             .backup
             .filter(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
@@ -243,7 +249,12 @@ impl Backups {
                     recipient: recipient.trim().to_owned(),
                 }),
             },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(WalResponse::Unneeded),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if paired_volume.is_some_and(|volume| standby::should_hold_wal(&volume)) {
+                    return Err(refused("archiving starts with the first backup of the new primary; PostgreSQL keeps the file until then".into()));
+                }
+                Err(WalResponse::Unneeded)
+            }
             Err(error) => Err(refused(format!("{}: {error}", dir.display()))),
         }
     }

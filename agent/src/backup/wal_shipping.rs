@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::continuous::RESTART_DELAY;
 use super::repositories::Tunnels;
-use super::{Backups, Requester, archive_settings, failed};
+use super::{Backups, Requester, archive_settings, failed, standby};
 use crate::data_dir::wal_inbox;
 use crate::runtime::Runtime;
 
@@ -572,6 +572,9 @@ fn segments_written_since(volumes: &[PathBuf], archived_at: SystemTime) -> usize
     let Some((volume, data)) = volumes.iter().find_map(|volume| find_database(volume)) else {
         return 0;
     };
+    if standby::is_standby(&volume) {
+        return 0;
+    }
     let files = volume
         .list(&data.join("pg_wal"))
         .into_iter()
@@ -601,7 +604,12 @@ fn system_identifier(volume: &Path) -> Option<u64> {
 /// and nothing that could block is opened.
 fn find_database(volume: &Path) -> Option<(ConfinedDir, PathBuf)> {
     let volume = ConfinedDir::open(volume).ok()?;
-    let data = data_dir(&volume, Path::new("."), 0)?;
+    let top = if standby::is_managed(&volume) {
+        "data"
+    } else {
+        "."
+    };
+    let data = data_dir(&volume, Path::new(top), 0)?;
     Some((volume, data))
 }
 

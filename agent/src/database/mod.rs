@@ -34,6 +34,7 @@ fn script(spec: &WorkloadSpec, database: &Database, volume_variable: &str) -> St
         Engine::Postgres if spec.has_standby() => concat!(
             include_str!("postgres.sh"),
             include_str!("standby.sh"),
+            include_str!("standby_archive.sh"),
             include_str!("standby_watch.sh")
         ),
         Engine::Postgres => include_str!("postgres.sh"),

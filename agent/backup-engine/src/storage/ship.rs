@@ -13,8 +13,11 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, SystemTime};
 
 use optimus_common::backup::{RepositoryStorage, UnarchivedChanges, WalShippingParams};
+use optimus_common::wal::ENCRYPTED_SUFFIX;
 
-use super::wal_files::{ARCHIVE_INTERVAL, list, list_except, redundant_files, unneeded_files};
+use super::wal_files::{
+    ARCHIVE_INTERVAL, CONFLICT, list, list_except, redundant_files, unneeded_files,
+};
 use super::{Kind, Storage, WalFile, open_throttled};
 use crate::clock::{Clock, wall_time};
 
@@ -150,7 +153,15 @@ impl<'a> Shipper<'a> {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // trimmed: no backup needs it
                 content => content?,
             };
-            storage.write_wal(name, &file, content.into())?;
+            let has_checksum = file
+                .path
+                .strip_suffix(ENCRYPTED_SUFFIX)
+                .is_some_and(|stem| self.skipped_paths.contains(&format!("{stem}.sha256")));
+            match storage.write_wal(name, &file, content.into()) {
+                // An old and a new primary may both ship a segment. Its checksum is the same, but its encryption is not.
+                Err(error) if has_checksum && error.to_string().contains(CONFLICT) => {}
+                written => written?,
+            }
             self.skipped_paths.insert(file.path);
         }
         let remaining = self

@@ -21,6 +21,8 @@ use crate::clock::wall_time;
 
 /// Maximum delay until a database change is archived.
 pub const ARCHIVE_INTERVAL: Duration = Duration::from_secs(7);
+/// Ends the error for a file that may not be replaced.
+pub(super) const CONFLICT: &str = "already exists with different content";
 /// Grace period for a redundant file, during which a restore may still be reading it.
 const READ_GRACE: Span = Span::secs(3600);
 /// A temporary file that has not changed for this long is abandoned.
@@ -120,7 +122,7 @@ pub fn put(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
             } else {
                 Err(io::Error::new(
                     error.kind(),
-                    format!("{} already exists with different content", file.path),
+                    format!("{} {CONFLICT}", file.path),
                 ))
             }
         }

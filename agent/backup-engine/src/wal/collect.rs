@@ -21,12 +21,17 @@ use optimus_common::wal::{
 use rustix::fs::OFlags;
 use sha2::{Digest as _, Sha256};
 
+use super::history::last_promotion;
+use super::instance::{Role, role};
 use super::plan::Segment;
 use super::records::{SEGMENT_HEADER_LEN, SegmentHeader};
 use super::recovery::{CONTROL, RECOVERY_SIGNAL, find_data_dirs, system_identifier};
 use super::{recipient, seal};
 use crate::source::{SourceRoot, fd_path};
 use crate::storage::{WalFile, wal_files};
+
+/// Maximum number of files that a new primary's inbox keeps until its node has an archive. Older segments are dropped.
+const HELD_FILES_MAX: usize = 128;
 
 /// Archives all pending files and returns their number. Inbox files are discarded if there is no backup to continue.
 ///
@@ -51,8 +56,16 @@ pub fn collect_pending(request: &CollectWalParams) -> io::Result<u64> {
     Ok(archived)
 }
 
-/// Archives the files in a server's data directory that it has not archived itself.
-fn collect_from_data_dir(
+/// Returns whether `path` is the history file of a promoted standby.
+fn records_promotion(root: &SourceRoot, path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|extension| extension == "history")
+        && read_file(root, path)
+            .is_ok_and(|text| last_promotion(&String::from_utf8_lossy(&text)).is_some())
+}
+
+/// Archives the complete files in a server's data directory that it has not archived itself.
+pub(super) fn collect_ready(
     request: &CollectWalParams,
     recipient: &str,
     root: &SourceRoot,
@@ -72,6 +85,11 @@ fn collect_from_data_dir(
                 .map(str::to_owned),
         );
     }
+    // Restores need the record of a promotion, even if it was dropped while the node had no archive.
+    let history = current_segment(root, data)?.map(|name| format!("{}.history", &name[..8]));
+    let history =
+        history.filter(|name| !ready.contains(name) && records_promotion(root, &dir.join(name)));
+    ready.extend(history);
     ready.sort(); // oldest first, so that an interruption leaves no gap
     let system = system_identifier(&read_file(root, &data.join(CONTROL))?).unwrap_or(0);
     for name in ready {
@@ -86,6 +104,22 @@ fn collect_from_data_dir(
             Err(error) => return Err(error),
         }
     }
+    Ok(archived)
+}
+
+/// Like [`collect_ready`], and also captures the current segment.
+fn collect_from_data_dir(
+    request: &CollectWalParams,
+    recipient: &str,
+    root: &SourceRoot,
+    data: &Path,
+) -> io::Result<u64> {
+    if role(root, data) == Role::Standby {
+        return Ok(0);
+    }
+    let mut archived = collect_ready(request, recipient, root, data)?;
+    let dir = data.join("pg_wal");
+    let system = system_identifier(&read_file(root, &data.join(CONTROL))?).unwrap_or(0);
     let now = time(SystemTime::now());
     if let Some(newest) = current_segment(root, data)?.filter(|name| {
         !request
@@ -191,6 +225,17 @@ fn drain_inbox(
         }
     }
     found.sort();
+    if recipient.is_none() {
+        // The WAL of a new primary continues the backups of its predecessor.
+        let root = SourceRoot::new(&fs::canonicalize(inbox)?)?;
+        if found
+            .iter()
+            .any(|(_, name)| records_promotion(&root, Path::new(name)))
+        {
+            found.retain(|(_, name)| !name.ends_with(".history"));
+            found.truncate(found.len().saturating_sub(HELD_FILES_MAX));
+        }
+    }
     let mut archived = 0;
     for (at, name) in found {
         let path = inbox.join(&name);

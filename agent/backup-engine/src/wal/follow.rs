@@ -18,7 +18,8 @@ use optimus_common::time::{Span, Timestamp};
 use optimus_common::wal::{DELTA_INFIX, ENCRYPTED_SUFFIX, UNFINISHED_INFIX};
 use rustix::fs::OFlags;
 
-use super::collect::{collect_pending, current_segment, last_part_time, read_file};
+use super::collect::{collect_pending, collect_ready, current_segment, last_part_time, read_file};
+use super::instance::{Role, role};
 use super::records::{PAGE_SIZE, SEGMENT_HEADER_LEN, SegmentHeader, page_position};
 use super::recovery::{CONTROL, find_data_dirs, system_identifier};
 use super::{recipient, seal};
@@ -207,6 +208,22 @@ fn drain_inbox(request: &WalWatchParams, root: &SourceRoot, data_dir: &Path) -> 
     .map(drop)
 }
 
+/// Archives the files that a new primary has held back, because the server retries only after a minute. Returns `false`
+/// if the node has no archive yet.
+fn catch_up(archive_dir: &Path, root: &SourceRoot, data_dir: &Path) -> io::Result<bool> {
+    let Some(recipient) = recipient(archive_dir)? else {
+        return Ok(false);
+    };
+    let request = CollectWalParams {
+        inbox: None,
+        volumes: vec![],
+        wal_dir: archive_dir.to_owned(),
+        system: 0,
+        clear_before: None,
+    };
+    collect_ready(&request, &recipient, root, data_dir).map(|_| true)
+}
+
 /// Follows a workload's server until `stop` is set. Calls `report` when changes become at risk, and again when that
 /// ends.
 pub fn follow(
@@ -219,6 +236,7 @@ pub fn follow(
     let mut segment_capture = SegmentCapture::default();
     let mut archived_until = wall_time();
     let mut reported_failing = false;
+    let mut has_caught_up = false;
     let mut next_capture = clock.now();
     loop {
         let is_stopping = stop.load(Ordering::Relaxed);
@@ -237,7 +255,16 @@ pub fn follow(
                 return Ok(());
             };
             drain_inbox(request, root, data_dir)?;
-            if is_capture_due {
+            let role = role(root, data_dir);
+            if matches!(role, Role::Standby | Role::Demoted) {
+                has_caught_up = false;
+                return Ok(());
+            }
+            let is_new_primary = role == Role::Primary && !has_caught_up;
+            if is_new_primary {
+                has_caught_up = catch_up(&request.wal_dir, root, data_dir)?;
+            }
+            if is_capture_due || is_new_primary {
                 segment_capture.capture(&request.wal_dir, root, data_dir)
             } else {
                 Ok(())

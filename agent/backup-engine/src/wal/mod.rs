@@ -6,6 +6,8 @@
 
 pub mod collect;
 pub mod follow;
+mod history;
+mod instance;
 pub(crate) mod plan;
 pub(crate) mod preview;
 pub mod push;

@@ -6,8 +6,12 @@ use std::io::{self, Read as _};
 use optimus_common::time::Timestamp;
 use optimus_common::wal::{UNFINISHED_INFIX, complete_file_name};
 
+use super::history::{self, Promotion, ancestors, history_name};
 use super::records::SegmentHeader;
 use super::{ArchivedFile, WalArchive, WalKey};
+
+/// Maximum number of empty history files in a restore. The workload controls the numbers in the archive.
+const SKIPPED_TIMELINES_MAX: usize = 10_000;
 
 /// The position of a backup in its database's WAL.
 #[derive(Debug, Clone, Copy)]
@@ -47,13 +51,8 @@ impl<'a> ReplayPlan<'a> {
     ) -> io::Result<Self> {
         let size = base.segment_size;
         let undone = archive.undone();
-        let timeline = timeline_at(
-            files,
-            &archive.restores(),
-            &undone,
-            base.segment.timeline,
-            until,
-        );
+        let mut promoted = BTreeMap::new();
+        let mut restored = vec![];
         let mut histories = BTreeMap::new();
         for file in files.iter().filter(|file| file.name.ends_with(".history")) {
             // The backup has the history files from before it. The archived ones may be encrypted for an earlier
@@ -62,18 +61,52 @@ impl<'a> ReplayPlan<'a> {
             if text.is_empty() {
                 archive.open(key, file)?.read_to_end(&mut text)?;
             }
+            let content = String::from_utf8_lossy(&text);
+            if !is_undone(file, &undone) {
+                promoted.extend(
+                    history::promotions(&content).map(|promotion| (promotion.timeline, promotion)),
+                );
+            }
+            if history::last_promotion(&content).is_none() {
+                restored.push(file.clone());
+            }
             histories.insert(file.name.clone(), text);
+        }
+        let promotions: Vec<Promotion> = promoted.into_values().collect();
+        let mut timeline = timeline_at(
+            &restored,
+            &archive.restores(),
+            &undone,
+            base.segment.timeline,
+            until,
+        );
+        for promotion in &promotions {
+            histories
+                .entry(history_name(promotion.timeline))
+                .or_insert_with(|| promotion.history.clone().into_bytes());
+            if promotion.at <= until && until > base.at {
+                timeline = timeline.max(promotion.timeline);
+            }
         }
         let text = histories
             .get(&history_name(timeline))
             .map(|text| String::from_utf8_lossy(text));
         let history = text.unwrap_or_default();
         let lineage = lineage(timeline, &history, size);
-        let (complete, gap) = chain(files, &lineage, base.segment, size);
+        let has_diverged = history::promotions(&history).any(|promotion| {
+            promotion.parent == base.segment.timeline
+                && promotion.position / u64::from(size) < base.segment.number
+        });
+        if has_diverged {
+            return Err(io::Error::other(
+                "the backup has changes that a later failover discarded; restore to a time before that failover",
+            ));
+        }
+        let (complete, mut gap) = chain(files, &lineage, base.segment, size);
         let next_number = base.segment.number + complete.len() as u64;
         let own_parts = segment_parts(files, &lineage, next_number, size, base.at)
             .map(|(name, parts)| (name.to_owned(), parts));
-        let (incomplete, incomplete_length) = match own_parts {
+        let (mut incomplete, mut incomplete_length) = match own_parts {
             Some(own) => (Some(own), None),
             None => {
                 let inherited = inherited_start(files, &history, next_number, base);
@@ -86,6 +119,35 @@ impl<'a> ReplayPlan<'a> {
             .as_ref()
             .and_then(|(_, parts)| parts.last())
             .map_or(base.at, |part| part.at);
+        let incomplete_lsn = next_number * u64::from(size);
+        let successor = promotions
+            .iter()
+            .find(|next| next.parent == timeline && next.position > incomplete_lsn);
+        if let Some(successor) = successor.filter(|_| until > captured_until) {
+            // After a forced promotion, the old primary's own parts may go further, and its end is unknown.
+            let end = handed_over_end(files, &promotions, successor, next_number, base)
+                .filter(|_| !successor.is_forced || incomplete.is_none());
+            if end.is_none() || successor.is_forced {
+                gap = Some(next_number);
+            }
+            if let Some(parts) = end {
+                incomplete = Some((
+                    Segment {
+                        number: next_number,
+                        timeline,
+                    }
+                    .name(size),
+                    parts,
+                ));
+                incomplete_length = Some(successor.position - incomplete_lsn);
+            }
+        }
+        // The timeline started in a later segment, even if none of its own is archived.
+        if history::last_promotion(&history)
+            .is_some_and(|own| own.position / u64::from(size) > next_number)
+        {
+            gap = Some(next_number);
+        }
         // A restored server that archives nothing leaves parts of a timeline whose start is unknown.
         let missing_history = files
             .iter()
@@ -99,20 +161,73 @@ impl<'a> ReplayPlan<'a> {
             .map(|segment| segment.name(size))
             .or(missing_history)
             .filter(|_| until > captured_until);
+        // The server takes the first number without a history file, and promotions skip numbers.
+        let highest = promotions
+            .last()
+            .map(|last| last.timeline)
+            .into_iter()
+            .chain(restored.iter().filter_map(timeline_of))
+            .max();
+        for skipped in (timeline..highest.unwrap_or(0))
+            .skip(1)
+            .take(SKIPPED_TIMELINES_MAX)
+        {
+            histories.entry(history_name(skipped)).or_default();
+        }
         Ok(ReplayPlan {
             timeline,
             histories,
             complete,
             incomplete,
             incomplete_length,
-            incomplete_lsn: next_number * u64::from(size),
+            incomplete_lsn,
             missing,
         })
     }
 }
 
-fn history_name(timeline: u32) -> String {
-    format!("{timeline:08X}.history")
+/// Returns the files of a promoted standby that hold the end of its predecessor's timeline, in segment `number`.
+///
+/// A lost primary does not archive its last segment, but the next timeline's first segment begins as a copy of it.
+fn handed_over_end<'a>(
+    files: &'a [ArchivedFile],
+    promotions: &[Promotion],
+    successor: &Promotion,
+    number: u64,
+    base: BaseBackup,
+) -> Option<Vec<&'a ArchivedFile>> {
+    let size = base.segment_size;
+    std::iter::successors(Some(successor), |last| {
+        promotions
+            .iter()
+            .find(|next| next.parent == last.timeline && next.position >= last.position)
+    })
+    .take_while(|promotion| promotion.position / u64::from(size) == number)
+    .find_map(|promotion| {
+        segment_files(
+            files,
+            Segment {
+                number,
+                timeline: promotion.timeline,
+            },
+            base,
+        )
+    })
+}
+
+/// Returns the file of a segment or, if it is incomplete, its captured parts.
+fn segment_files(
+    files: &[ArchivedFile],
+    segment: Segment,
+    base: BaseBackup,
+) -> Option<Vec<&ArchivedFile>> {
+    let size = base.segment_size;
+    let only = vec![(segment.timeline, 0)];
+    let (complete, _) = chain(files, &only, segment, size);
+    match complete.first() {
+        Some(file) => Some(vec![*file]),
+        None => segment_parts(files, &only, segment.number, size, base.at).map(|(_, parts)| parts),
+    }
 }
 
 /// Returns whether a file was archived during a restore that was later undone.
@@ -173,18 +288,6 @@ impl Segment {
 /// Timelines with the segment number at which each starts, newest first.
 type Lineage = Vec<(u32, u64)>;
 
-/// Parses a timeline's history file, which has a line such as `1 0/3000158 reason` for each ancestor. Returns the
-/// ancestors with the positions at which they ended, oldest first.
-fn ancestors(history: &str) -> impl DoubleEndedIterator<Item = (u32, u64)> {
-    history.lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        let ancestor = words.next()?.parse().ok()?;
-        let (high, low) = words.next()?.split_once('/')?;
-        let [high, low] = [high, low].map(|half| u64::from_str_radix(half, 16).ok());
-        Some((ancestor, (high? << 32) | low?))
-    })
-}
-
 fn lineage(timeline: u32, history: &str, size: u32) -> Lineage {
     let mut first_segment = 0;
     let mut lineage = Vec::new();
@@ -214,13 +317,7 @@ fn inherited_start<'a>(
     });
     for (timeline, end) in ended_here {
         length = length.min(end % u64::from(size));
-        let only = vec![(timeline, 0)];
-        let (complete, _) = chain(files, &only, Segment { number, timeline }, size);
-        let parts = match complete.first() {
-            Some(file) => Some(vec![*file]),
-            None => segment_parts(files, &only, number, size, base.at).map(|(_, parts)| parts),
-        };
-        if let Some(parts) = parts {
+        if let Some(parts) = segment_files(files, Segment { number, timeline }, base) {
             return (length > 0).then_some((parts, length));
         }
     }
@@ -283,7 +380,11 @@ fn segment_parts<'a>(
     Some((complete_file_name(&last.name)?, parts.split_off(first)))
 }
 
-/// Returns the timeline that was current at `until`. Each timeline starts at the restore that preceded its history
+fn timeline_of(history: &ArchivedFile) -> Option<u32> {
+    u32::from_str_radix(history.name.strip_suffix(".history")?, 16).ok()
+}
+
+/// Returns the timeline of the last restore before `until`. Each one starts at the restore that preceded its history
 /// file. Timelines of restores that were undone (the ranges in `undone`) are ignored.
 fn timeline_at(
     files: &[ArchivedFile],
@@ -292,11 +393,6 @@ fn timeline_at(
     backup_timeline: u32,
     until: Timestamp,
 ) -> u32 {
-    let history = |file: &ArchivedFile| {
-        file.name
-            .strip_suffix(".history")
-            .and_then(|id| u32::from_str_radix(id, 16).ok())
-    };
     let started_at = |file: &ArchivedFile| {
         restores
             .iter()
@@ -309,7 +405,7 @@ fn timeline_at(
         .iter()
         .filter(|file| !is_undone(file, undone))
         .filter(|file| started_at(file) <= until)
-        .filter_map(history)
+        .filter_map(timeline_of)
         .fold(backup_timeline, u32::max)
 }
 
@@ -360,6 +456,52 @@ mod tests {
                 (1, fifth.to_owned())
             );
         }
+    }
+
+    #[test]
+    fn promotions_select_the_timeline_and_complete_their_parent() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = WalArchive::read(dir.path(), None).unwrap();
+        let key = WalKey::generate();
+        let base = BaseBackup {
+            at: Timestamp(0),
+            segment: Segment {
+                timeline: 1,
+                number: 4,
+            },
+            segment_size: SIZE,
+        };
+        // The primary of timeline 2 was lost before it archived anything.
+        let history = "1\t0/5000100\tx\n# promotion 2 100 promote\n\n2\t0/5000200\tx\n# promotion 5 200 promote\n";
+        let all = files(&[
+            "00000005.history",
+            "000000010000000000000004",
+            "000000050000000000000005.unfinished-1",
+        ]);
+        let plan = |count: usize, until| {
+            ReplayPlan::new(
+                &archive,
+                &key,
+                &all[..count],
+                base,
+                Timestamp(until),
+                |_| Some(history.into()),
+            )
+            .unwrap()
+        };
+        for (until, timeline, length) in
+            [(99, 1, Some(0x100)), (100, 2, Some(0x200)), (200, 5, None)]
+        {
+            let plan = plan(3, until);
+            assert_eq!(
+                (plan.timeline, plan.incomplete_length, plan.missing),
+                (timeline, length, None)
+            );
+            assert_eq!(plan.incomplete.unwrap().1, [&all[2]]);
+        }
+        assert_eq!(plan(3, 99).histories.len(), 4, "skipped numbers stay taken");
+        assert_eq!(plan(2, 99).missing.unwrap(), "000000010000000000000005");
+        assert_eq!(plan(1, 200).missing.unwrap(), "000000010000000000000004");
     }
 
     fn files(names: &[&str]) -> Vec<ArchivedFile> {

@@ -18,6 +18,7 @@ use optimus_common::backup::WalReplayEnd;
 use optimus_common::time::Timestamp;
 
 use super::collect::read_file;
+use super::instance::is_scratch_dir;
 use super::plan::{BaseBackup, ReplayPlan, Segment};
 use super::records::{PAGE_SIZE, RecordReader, SegmentHeader, WalTime, page_position};
 use super::recovery_settings::{self, RECOVERY_SETTINGS, RESTORE_DIR, SETTINGS};
@@ -112,7 +113,7 @@ pub(super) fn find_data_dirs(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf
     if depth < DEPTH_MAX {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            if entry.file_type()?.is_dir() {
+            if entry.file_type()?.is_dir() && !is_scratch_dir(&entry.path()) {
                 found.extend(find_data_dirs(&entry.path(), depth + 1)?);
             }
         }

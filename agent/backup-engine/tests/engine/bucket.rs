@@ -2,7 +2,7 @@
 #![allow(dead_code)] // each binary that includes this file uses only a part of it
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use optimus_common::backup::{RepositoryConfig, RepositoryStorage, S3Credentials, S3Location};
 
-use crate::support::{PASSWORD, secret};
+use super::support::{PASSWORD, secret};
 
 pub const KEY_ID: &str = "AKIDOPTIMUS";
 pub const KEY: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
@@ -26,6 +26,7 @@ pub fn access_key(id: &str, key: &str) -> S3Credentials {
 
 pub struct Server {
     child: Child,
+    address: Ipv4Addr,
     port: u16,
 }
 
@@ -42,6 +43,10 @@ fn python() -> PathBuf {
 
 impl Server {
     pub fn new() -> Self {
+        Server::listen(Ipv4Addr::LOCALHOST)
+    }
+
+    pub fn listen(address: Ipv4Addr) -> Self {
         let script = Path::new(env!("CARGO_MANIFEST_DIR"))
             .ancestors()
             .map(|dir| dir.join("agent/backup-engine/tests/engine/s3_server.py"));
@@ -49,7 +54,7 @@ impl Server {
         let mut command = Command::new(python());
         command
             .arg(script)
-            .args([BUCKET, KEY_ID, KEY])
+            .args([BUCKET, KEY_ID, KEY, &address.to_string()])
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         let mut child = command
@@ -63,11 +68,15 @@ impl Server {
             .trim()
             .parse()
             .expect("the S3 server must print its port");
-        Server { child, port }
+        Server {
+            child,
+            address,
+            port,
+        }
     }
 
     pub fn endpoint(&self) -> String {
-        format!("http://127.0.0.1:{}", self.port)
+        format!("http://{}:{}", self.address, self.port)
     }
 
     /// Returns a repository on this server, reached through `endpoint`.

@@ -1,7 +1,7 @@
 """An S3 server for tests: moto's, behind a check of each request's signature (by botocore) and checksum.
 It says at which port it listens. Keys called KEY_ID-LEAVING-anything are revoked once two files of data were asked for with them.
 
-usage: s3_server.py BUCKET KEY_ID KEY
+usage: s3_server.py BUCKET KEY_ID KEY [ADDRESS]
 """
 import base64, collections, hashlib, io, sys, threading
 from urllib.parse import parse_qsl, quote
@@ -80,6 +80,6 @@ def create_bucket():
 
 
 create_bucket()
-server = make_server("127.0.0.1", 0, serve, threaded=True)
+server = make_server(sys.argv[4] if len(sys.argv) > 4 else "127.0.0.1", 0, serve, threaded=True)
 print(server.port, flush=True)
 server.serve_forever()

@@ -22,13 +22,13 @@ use optimus_common::backup::{
 };
 use optimus_common::spec::backup::destination::BackupDestination as BackupPlace;
 use optimus_common::spec::backup::directory::{self, DIRECTORIES_MAX};
-use optimus_common::{RunId, WorkloadKey};
+use optimus_common::{RunId, Timestamp, WorkloadKey};
 use optimus_control_plane::leader::backups::{self, BackupKeys, RepositoryLocation};
 use optimus_core::state::{
     self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger,
 };
 use optimus_core::view::{self, OperationRow};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use utoipa::IntoParams;
 
@@ -340,11 +340,14 @@ fn select_point<'a>(
     request: &RestoreRequest,
 ) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let row = backup_row(state, key)?;
+    let check = |point: &state::RecoveryPoint| {
+        optimus_core::backups::check_restore(state, row, point, request.at)
+    };
     let is_available = |point: &&Arc<state::RecoveryPoint>| {
         let node = optimus_core::backups::node_for_repository(state, point)
             .ok()
             .and_then(|node| state.nodes.get(&node));
-        node.is_some_and(|node| node.up)
+        node.is_some_and(|node| node.up) && check(point).is_ok()
     };
     let or_copy = |point: &'a Arc<state::RecoveryPoint>| {
         let copy = || {
@@ -359,7 +362,7 @@ fn select_point<'a>(
             copy().unwrap_or(point)
         }
     };
-    match (&request.backup, request.at) {
+    let point = match (&request.backup, request.at) {
         (Some(_), Some(_)) => Err(ApiError::bad_request(
             "specify either `backup` or `at`, not both",
         )),
@@ -372,11 +375,26 @@ fn select_point<'a>(
             ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
         }),
         (None, None) => row
-            .points
-            .last()
+            .current_points()
+            .next_back()
+            .or(row.points.last())
             .map(or_copy)
             .ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
+    }?;
+    // A new database gets the data of a removed one only on an explicit request.
+    if request.backup.is_none()
+        && !request.beside
+        && optimus_core::databases::release(state, key).is_some()
+        && !row.covers(point, request.at.unwrap_or(Timestamp(u64::MAX)))
+        && let Some(choices) = row.describe_removal(point)
+    {
+        return Err(ApiError::conflict(format!(
+            "the current data of {key} has no backup for that time"
+        ))
+        .hint(choices));
     }
+    check(point).map_err(ApiError::conflict)?;
+    Ok(point)
 }
 
 async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest), ApiError> {
@@ -637,6 +655,14 @@ async fn call_agent(
     }
 }
 
+#[derive(Serialize)]
+struct PreviewResponse {
+    #[serde(flatten)]
+    preview: RestorePreview,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
 /// Preview what a restore would write.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:preview-restore", tag = "backups",
     operation_id = "preview_restore", request_body = Option<RestoreRequest>, responses((status = 200, body = RestorePreview)))]
@@ -671,11 +697,14 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             let backup = view::recovery_point(&state, &point);
             ctx.json(
                 state.index,
-                &RestorePreview {
-                    backup,
-                    files: preview.files,
-                    bytes: preview.bytes,
-                    reached: preview.replay_end,
+                &PreviewResponse {
+                    warning: backup_row(&state, &key)?.describe_removal(&point),
+                    preview: RestorePreview {
+                        backup,
+                        files: preview.files,
+                        bytes: preview.bytes,
+                        reached: preview.replay_end,
+                    },
                 },
             )
         }

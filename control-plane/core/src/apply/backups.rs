@@ -8,7 +8,10 @@ use optimus_common::spec::backup::directory;
 use optimus_common::{Name, NodeId, RunId};
 
 use super::*;
-use crate::backups::{CHECK_PARTS, point_of, policy, restore_start_result, snapshots_to_copy};
+use crate::backups::{
+    CHECK_PARTS, is_outdated_node, is_primary_in_doubt, point_of, policy, restore_start_result,
+    snapshots_to_copy,
+};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
     BACKUP_MESSAGE_MAX, BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase,
@@ -108,6 +111,13 @@ impl Applier<'_> {
                 }
                 self.new_backup_run(&mut row, id, task, trigger);
                 Some(())
+            }
+            BackupStep::EnterPhase { number, node, .. }
+                if row
+                    .run(number)
+                    .is_some_and(|run| is_outdated_node(self.state, &key, &row, run, node)) =>
+            {
+                None
             }
             BackupStep::EnterPhase {
                 number,
@@ -294,7 +304,7 @@ impl Applier<'_> {
     }
 
     /// Modifies an unfinished run. Returns `None` if the run has ended or does not exist.
-    fn change_run(
+    pub(super) fn change_run(
         &self,
         row: &mut BackupRow,
         number: u64,
@@ -326,7 +336,7 @@ impl Applier<'_> {
         self.end_backup_run(key, row, number, Err("it had not begun".to_owned()), start)
     }
 
-    fn end_backup_run(
+    pub(super) fn end_backup_run(
         &mut self,
         key: &WorkloadKey,
         row: &mut BackupRow,
@@ -334,8 +344,14 @@ impl Applier<'_> {
         outcome: Result<BackupOutcome, String>,
         start: Option<optimus_common::DeploymentId>,
     ) -> Option<()> {
-        let run = row.run(number)?;
+        let run = row.run(number)?.clone();
         let task = run.task.clone();
+        let outcome = match outcome {
+            Ok(_) if task == BackupTask::Backup && is_primary_in_doubt(self.state, key) => {
+                Err("the database's primary was being replaced during the backup".to_owned())
+            }
+            outcome => outcome,
+        };
         let previous_phase = run.phase;
         let since = run.since;
         let cancelled = run.cancelled;
@@ -355,6 +371,7 @@ impl Applier<'_> {
                 run.trial = Some(deployment);
                 run.cancelled = false; // A pending cancellation came too late.
             })?;
+            self.follow_restore(key, row, &run, true);
             self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
             return Some(());
         }
@@ -519,6 +536,7 @@ impl Applier<'_> {
             }
             _ => {}
         }
+        self.follow_restore(key, row, &run, phase == BackupPhase::Succeeded);
         let ended = row.runs.iter().filter(|run| run.phase.is_final()).count();
         let mut excess = ended.saturating_sub(BACKUP_RUNS_KEPT);
         row.runs.retain(|run| {

@@ -45,6 +45,7 @@ mod secrets;
 mod security_policy;
 mod servers;
 mod standby;
+mod standby_backups;
 mod subscribers;
 mod volume_moves;
 mod volumes;

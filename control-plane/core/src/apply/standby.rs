@@ -5,6 +5,9 @@ use crate::{databases, standby};
 
 /// Number of diverged copies remembered per database.
 const DIVERGED_MAX: usize = 16;
+/// Timelines that a new pair skips, because the archive may have some that no primary has reported: those of undone
+/// restores, and those that a restored cluster state has forgotten.
+const UNREPORTED_TIMELINES: u32 = 16;
 
 impl Applier<'_> {
     pub(super) fn change_pair(
@@ -40,14 +43,28 @@ impl Applier<'_> {
             PairChange::Dissolve => {
                 self.dissolve_pair(key);
                 if let Some(standby) = old.standby {
+                    if old.health.primary_down {
+                        self.keep_diverged(key, standby.copy);
+                    }
                     self.report_leftover(key, standby.node);
                 }
                 return self.done();
             }
         };
-        let Some(new) = new.filter(|new| *new != old) else {
+        let Some(mut new) = new.filter(|new| *new != old) else {
             return self.unchanged();
         };
+        let has_backups = self
+            .state
+            .backups
+            .get(key)
+            .is_some_and(|row| !row.points.is_empty());
+        if has_backups
+            && new.phase != old.phase
+            && matches!(old.phase, PairPhase::Starting | PairPhase::Recovering)
+        {
+            new.timeline = new.timeline.saturating_add(UNREPORTED_TIMELINES);
+        }
         self.state.databases.pairs.insert(key.clone(), new.clone());
         if old.is_routed() != new.is_routed() || old.primary != new.primary {
             self.bump_endpoints(key);
@@ -63,22 +80,25 @@ impl Applier<'_> {
 
     /// Moves the volume's record, and with it the backups, to a new primary.
     fn follow_primary(&mut self, key: &WorkloadKey, old: &Pair, new: &Pair) {
-        if let Some(volume) = databases::volume_key(key) {
-            let row = Volume {
-                key: volume.clone(),
-                node: new.primary.node,
-            };
-            self.state.volumes.insert(volume, Arc::new(row));
-        }
-        if new
+        self.bind_database_volume(key, new.primary.node);
+        let is_forced = new
             .handover
-            .is_some_and(|handover| handover.cause == HandoverCause::Forced)
-        {
+            .is_some_and(|handover| handover.cause == HandoverCause::Forced);
+        if is_forced {
             self.keep_diverged(key, old.primary.copy);
+        }
+        self.hand_over_backups(key, new.primary.node, is_forced);
+    }
+
+    pub(super) fn bind_database_volume(&mut self, key: &WorkloadKey, node: NodeId) {
+        if let Some(key) = databases::volume_key(key) {
+            self.state
+                .volumes
+                .insert(key.clone(), Arc::new(Volume { key, node }));
         }
     }
 
-    fn keep_diverged(&mut self, key: &WorkloadKey, copy: CopyId) {
+    pub(super) fn keep_diverged(&mut self, key: &WorkloadKey, copy: CopyId) {
         let diverged = &mut self.pair_history(key).diverged;
         diverged.insert(0, copy);
         diverged.truncate(DIVERGED_MAX);
@@ -194,7 +214,9 @@ impl Applier<'_> {
         let Some(pair) = self.state.databases.pairs.remove(key) else {
             return;
         };
-        self.pair_history(key).timeline = pair.timeline;
+        // A restored or promoted server may have taken the next timeline without reporting it.
+        let is_unreported = matches!(pair.phase, PairPhase::Starting | PairPhase::Promoting);
+        self.pair_history(key).timeline = pair.timeline.saturating_add(is_unreported.into());
         let allocs: Vec<AllocId> = self.state.allocs_of(key).map(|alloc| alloc.id).collect();
         for id in allocs {
             self.stop_alloc(id, Reason::StopRequested);

@@ -116,6 +116,7 @@ pub(super) fn volume_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
 fn running_replica_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
     state
         .allocs_of(key)
+        .filter(|alloc| !crate::standby::is_standby(state, alloc))
         .find(|alloc| alloc.run && alloc.phase() == Phase::Running)
         .map(|alloc| alloc.node)
 }
@@ -173,6 +174,11 @@ pub(super) fn select_node(
     }
     let point = point_of(row, task).ok_or_else(|| format!("no matching backups of {key} found"))?;
     let is_local = BackupDestination::is_local(point.to.as_deref());
+    if let BackupTask::Restore { until, .. } = task
+        && !task.is_restore_for_move()
+    {
+        super::check_restore(state, row, point, *until)?;
+    }
     match task {
         BackupTask::Restore { on: Some(node), .. } if *node == point.node || point.to.is_some() => Ok(*node),
         BackupTask::Restore { on: Some(_), .. } => {
@@ -259,6 +265,15 @@ fn restore_node(
         let (host, volume) = locate_volume(state, key, name);
         match host {
             Some(host) if host == node => {}
+            // The node with the backup becomes the primary.
+            Some(_) if super::is_paired(state, key) => {
+                if let Some(host) = state.nodes.get(&node).filter(|host| host.cordoned) {
+                    return Err(format!(
+                        "the backup is on node {}, which is cordoned; uncordon it, or restore with `--to-new-volume`",
+                        host.facts.name
+                    ));
+                }
+            }
             Some(_) => {
                 return Err(format!(
                     "volume {volume} is not on the node that has its backups; restore with `--to-new-volume`"

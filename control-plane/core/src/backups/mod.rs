@@ -6,6 +6,7 @@
 
 mod deletion;
 mod destinations;
+mod pairs;
 mod replication;
 mod restore_check;
 mod retention;
@@ -14,11 +15,11 @@ mod verification;
 mod wal;
 mod wal_status;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use optimus_common::spec::{BackupPolicy, Consistency};
-use optimus_common::{DeploymentId, Name, Span, Timestamp, WorkloadKey};
+use optimus_common::{DeploymentId, Name, NodeId, Span, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
@@ -31,6 +32,8 @@ use destinations::can_forget_now;
 pub use destinations::{
     authorize_repository_access, is_local_only, node_for_repository, node_named, repository_host,
 };
+pub use pairs::check_restore;
+pub(crate) use pairs::{is_outdated_node, is_paired, is_primary_in_doubt, replaces_data};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
 pub use retention::expired_snapshots;
@@ -40,8 +43,8 @@ pub use wal::{
     DEFAULT_RPO, WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config,
 };
 pub use wal_status::{
-    WalTarget, unknown_backlog, update_wal_status, wal_complete_until, wal_status_of_silent_node,
-    wal_targets,
+    WalTarget, unknown_backlog, update_wal_status, wal_complete_until, wal_status_of_new_primary,
+    wal_status_of_silent_node, wal_targets,
 };
 
 /// A run fails after this long if its node is unreachable or its workload does not stop.
@@ -56,6 +59,9 @@ const FORGET_INTERVAL: Span = Span::secs(20 * 3600);
 /// forever.
 const POINTS_HIGH_WATER_MARK: usize = POINTS_MAX - 500;
 const URGENT_FORGET_INTERVAL: Span = Span::secs(3600);
+
+/// The nodes that are using each repository.
+type BusyRepositories = BTreeMap<(String, SecretScope), Vec<NodeId>>;
 
 /// Result of one backup scheduling pass.
 #[derive(Debug, Default, PartialEq)]
@@ -84,15 +90,18 @@ pub fn decide(
         .iter()
         .flat_map(|(key, row)| row.live().map(move |run| (key, row, run)));
     // Only one run at a time may use a repository.
-    let mut busy: BTreeSet<(String, SecretScope)> = working
-        .filter(|(_, _, run)| !matches!(run.phase, BackupPhase::Waiting | BackupPhase::Starting))
-        .filter_map(|(key, row, run)| {
-            Some(destinations::locked_repositories(
-                state, key, row, &run.task, run.node?,
-            ))
-        })
-        .flatten()
-        .collect();
+    let mut busy = BusyRepositories::new();
+    for (key, row, run) in working {
+        let Some(node) = run
+            .node
+            .filter(|_| !matches!(run.phase, BackupPhase::Waiting | BackupPhase::Starting))
+        else {
+            continue;
+        };
+        for repository in destinations::locked_repositories(state, key, row, &run.task, node) {
+            busy.entry(repository).or_default().push(node);
+        }
+    }
     let mut repositories = BTreeSet::new();
     for (key, row) in &state.backups {
         // The first workload of each repository is responsible for its checks.
@@ -120,8 +129,10 @@ pub fn decide(
         }
         // A run that waits for its backup window does not block other runs.
         let in_progress = row.live().find(|run| run.phase != BackupPhase::Waiting);
+        let is_in_doubt = is_primary_in_doubt(state, key);
         let next = || {
             row.live()
+                .filter(|run| !is_in_doubt || run.task != BackupTask::Backup)
                 .find(|run| !outside_window || run.trigger != Trigger::Schedule)
         };
         if let Some(run) = in_progress.or_else(next) {
@@ -236,6 +247,19 @@ fn schedule(
             }
         }
     }
+    // A new primary archives no WAL without a backup, so that one does not wait for the backup window.
+    match wal::new_primary_backup_due(state, key, row, now) {
+        Some(due) if due <= now => {
+            let step = BackupStep::Request {
+                id: row.next_id(key),
+                task: BackupTask::Backup,
+                trigger: Trigger::Request,
+            };
+            return decision.steps.push((key.clone(), step));
+        }
+        Some(due) => decision.wake(due),
+        None => {}
+    }
     if row.live().next().is_none() && backup_schedule.window_opens_at.is_none() {
         match wal::first_backup_due(state, key, row, now) {
             Some(due) if due <= now => {
@@ -317,7 +341,10 @@ fn due_retention_task(
             .last_successful_drill
             .as_ref()
             .map(|proof| proof.snapshot.as_str());
-        let mut snapshots = expired_snapshots(&points, &policy.keep, drilled, now);
+        let mut candidates = pairs::retention_candidates(row, &points);
+        let protected = row.last_backups_of_removed_volumes(now);
+        candidates.retain(|point| !protected.contains(&point.original()));
+        let mut snapshots = expired_snapshots(&candidates, &policy.keep, drilled, now);
         if snapshots.is_empty() {
             let newest = points.last().map(|point| point.snapshot.as_str());
             let is_removable = |id: &&str| Some(*id) != newest && Some(*id) != drilled;
@@ -352,7 +379,7 @@ fn advance_run(
     run: &Arc<BackupRun>,
     now: Timestamp,
     new_id: &mut dyn FnMut() -> DeploymentId,
-    busy: &mut BTreeSet<(String, SecretScope)>,
+    busy: &mut BusyRepositories,
     decision: &mut BackupDecision,
 ) {
     let number = run.number;
@@ -368,12 +395,18 @@ fn advance_run(
             },
         )
     };
+    let forgets_lost_point = run.phase == BackupPhase::Waiting
+        && matches!(run.task, BackupTask::Forget { .. })
+        && point_of(row, &run.task).is_some_and(|point| destinations::is_lost(state, point));
+    if let Some(node) = pairs::lost_node_of(state, key, row, run).filter(|_| !forgets_lost_point) {
+        let name = state.volume_node_name(node);
+        return decision
+            .steps
+            .push(fail(format!("node {name} is not responding")));
+    }
     match run.phase {
         BackupPhase::Waiting => {
-            let is_lost = |point: &Arc<RecoveryPoint>| destinations::is_lost(state, point);
-            if matches!(run.task, BackupTask::Forget { .. })
-                && point_of(row, &run.task).is_some_and(is_lost)
-            {
+            if forgets_lost_point {
                 let message = "their node was removed from the cluster, so the backup data remains on its disk".into();
                 let outcome = Ok(BackupOutcome {
                     message,
@@ -404,13 +437,19 @@ fn advance_run(
                 return decision.wake(until);
             }
             let repositories = destinations::locked_repositories(state, key, row, &run.task, node);
+            // A new primary must not wait for the runs of other workloads on the node that it has replaced.
+            let blocks = |user: &NodeId| pairs::is_up(state, *user) || state.pair(key).is_none();
             if repositories
                 .iter()
-                .any(|repository| busy.contains(repository))
+                .filter_map(|repository| busy.get(repository))
+                .flatten()
+                .any(blocks)
             {
                 return; // The end of the other run triggers the next pass.
             }
-            busy.extend(repositories);
+            for repository in repositories {
+                busy.entry(repository).or_default().push(node);
+            }
             let runs = state.workload(key).is_some_and(|w| !w.stopped);
             let phase = if runs && requires_stop(state, key, &run.task) {
                 BackupPhase::Stopping
@@ -482,10 +521,13 @@ fn advance_run(
 }
 
 /// Returns whether a replica may be using the workload's data. One on the lost node that the volumes have left cannot, and
-/// that node may never confirm its stop.
+/// that node may never confirm its stop. Neither can a lost instance of a pair, which has its own copy.
 pub fn may_be_running(state: &State, key: &WorkloadKey, row: &BackupRow) -> bool {
     state
         .allocs_of(key)
+        .filter(|alloc| {
+            pairs::is_up(state, alloc.node) || !state.databases.pair_histories.contains_key(key)
+        })
         .any(|alloc| !alloc.has_ended() && (alloc.run || row.lost_node != Some(alloc.node)))
 }
 

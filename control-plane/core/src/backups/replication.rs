@@ -93,11 +93,16 @@ pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
 
 /// Returns whether a run ended before the volumes left their lost node, so that its failure says nothing about the new one.
 fn ended_on_lost_node(row: &BackupRow, run: &BackupRun) -> bool {
-    row.lost_node.is_some()
+    let was_moved = row.lost_node.is_some()
         && row
             .rewinds
             .last()
-            .is_some_and(|restore| run.since <= restore.at)
+            .is_some_and(|restore| run.since <= restore.at);
+    was_moved
+        || row
+            .primary_changes
+            .last()
+            .is_some_and(|change| run.created_at <= change.at)
 }
 
 pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> ReplicationDue {

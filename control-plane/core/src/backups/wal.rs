@@ -10,6 +10,8 @@ use crate::state::{BackupRow, BackupStep, BackupTask, State, Trigger};
 pub const DEFAULT_RPO: Span = Span::secs(15 * 60);
 /// Minimum interval between automatic base backups, after repeated WAL gaps or failures.
 const MIN_BASE_BACKUP_INTERVAL: Span = Span::secs(5 * 60);
+/// Delay after a new primary's first backup has failed. It doubles with each attempt.
+const FIRST_RETRY_DELAY: Span = Span::secs(10);
 
 /// WAL archiving settings of one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,9 +44,15 @@ pub fn wal_archive_config(
             .map(|point| point.at)
             .min()
     };
+    // Each node's own repository has its own WAL key, which reaches a secondary destination with a backup.
+    let has_key = |to: &str| {
+        !BackupDestination::is_local(policy.to.as_deref())
+            || row.change_without_backup(Some(to)).is_none()
+    };
     Some(WalArchiveConfig {
         node: destinations::volume_node(state, key)?,
         destinations: remote
+            .filter(|to| has_key(to))
             .filter_map(|to| Some((to.clone(), from(to)?)))
             .collect(),
         rpo: policy.rpo.unwrap_or(DEFAULT_RPO),
@@ -99,11 +107,11 @@ pub(super) fn first_backup_due(
         return None;
     }
     let has_base = row
-        .points
-        .iter()
+        .current_points()
         .any(|point| (point.continuous || !is_continuous) && point.to == policy.to);
     let is_ready = state
         .allocs_of(key)
+        .filter(|alloc| !crate::standby::is_standby(state, alloc))
         .any(|alloc| alloc.run && alloc.release == release.number && alloc.is_ready());
     if has_base || !is_ready {
         return None;
@@ -111,9 +119,42 @@ pub(super) fn first_backup_due(
     let attempt = row.runs.iter().rev().find(|run| {
         run.task == BackupTask::Backup && run.created_at >= zero_if_future(release.created_at, now)
     });
+    // After a restore across the removal of a volume, an earlier backup was of other data.
+    let replaced_at = row.rewinds.last().map(|rewind| rewind.at);
+    let attempt =
+        attempt.filter(|run| row.removed_volumes.is_empty() || Some(run.since) > replaced_at);
     Some(attempt.map_or(now, |run| {
         zero_if_future(run.since, now) + MIN_BASE_BACKUP_INTERVAL
     }))
+}
+
+/// Returns when to start the first backup of a new primary. `None` if it exists, or cannot start yet.
+pub(super) fn new_primary_backup_due(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let (_, policy) = policy(state, key)?;
+    let change = row
+        .change_without_backup(policy.to.as_deref())
+        .filter(|change| change.at < now)?;
+    crate::databases::ready_replica(state, key)?;
+    if row
+        .live()
+        .any(|run| run.trigger != Trigger::Schedule || run.node.is_some())
+    {
+        return None;
+    }
+    let mut attempts = row.runs.iter().filter(|run| {
+        run.task == BackupTask::Backup && run.node == Some(change.to) && run.since > change.at
+    });
+    let Some(last) = attempts.next_back() else {
+        return Some(now);
+    };
+    // The destination may still be recovering from the same failure.
+    let delay = Span(FIRST_RETRY_DELAY.0 << attempts.count().min(5));
+    Some(zero_if_future(last.since, now) + delay.min(MIN_BASE_BACKUP_INTERVAL))
 }
 
 pub(super) fn base_backup_step(key: &WorkloadKey, row: &BackupRow) -> BackupStep {

@@ -13,6 +13,7 @@ const SHIPPING_DELAY: Span = Span::secs(10);
 /// of the 30 seconds between checks, the shipping delay, and the 5 seconds until a silent node is down.
 const UNCONFIRMED_MAX: Span = Span::secs(45);
 const NODE_SILENT: &str = "the database's node is not responding";
+const NEW_PRIMARY: &str = "the destination has no backup of the new primary yet";
 
 /// A destination of a continuous backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,8 +35,7 @@ pub fn wal_targets(state: &State, key: &WorkloadKey, row: &BackupRow) -> Vec<Wal
     };
     let target = |to: Option<String>| {
         let base_backup = row
-            .points
-            .iter()
+            .current_points()
             .filter(|point| point.continuous && point.to == to)
             .map(|point| point.at)
             .max();
@@ -56,6 +56,9 @@ pub fn update_wal_status(
     previous_report: Option<Timestamp>,
 ) -> Option<BackupStep> {
     let status = |target: &WalTarget| {
+        if let Some(change) = row.change_without_backup(target.to.as_deref()) {
+            return wal_status_of_new_primary(row, target.to.clone(), change.at);
+        }
         let unshipped = target.to.as_ref().and_then(|to| backlog.unshipped.get(to));
         let oldest = backlog
             .unarchived
@@ -91,6 +94,20 @@ pub fn update_wal_status(
         .map(status)
         .collect();
     (statuses != row.wal).then_some(BackupStep::WalStatus { statuses })
+}
+
+/// Returns the status of a destination between a change of the primary and the next backup there.
+pub fn wal_status_of_new_primary(
+    row: &BackupRow,
+    to: Option<String>,
+    changed_at: Timestamp,
+) -> WalStatus {
+    let lag = WalLag {
+        complete_until: wal_complete_until(row, to.as_deref(), changed_at),
+        why: NEW_PRIMARY.into(),
+        silent_since: None,
+    };
+    WalStatus { to, lag: Some(lag) }
 }
 
 /// Returns the backlog to assume without a report: no change since the previous report has arrived anywhere.

@@ -27,7 +27,7 @@ pub use messages::{Action, Instruction, Link, Report, Role};
 pub use monitor::{Conditions, Monitor};
 use optimus_common::WorkloadKey;
 
-use crate::state::{Alloc, BackupPhase, BackupTask, PairPhase, State};
+use crate::state::{Alloc, BackupPhase, BackupTask, Pair, PairPhase, State};
 
 /// Returns the allocation that should run the instance with this role.
 pub fn alloc_of<'s>(state: &'s State, key: &WorkloadKey, role: Role) -> Option<&'s Arc<Alloc>> {
@@ -62,7 +62,28 @@ pub fn instruction(state: &State, key: &WorkloadKey, role: Role) -> Option<Instr
     if let Some(history) = state.databases.pair_histories.get(key) {
         instruction.diverged.clone_from(&history.diverged);
     }
+    // The standby's node may have the data to which a failed restore returns.
+    if role == Role::Standby
+        && state
+            .backups
+            .get(key)
+            .is_some_and(|row| row.replaced_primary.is_some())
+    {
+        instruction.action = Action::Report;
+    }
     Some(instruction)
+}
+
+/// Returns whether the standby has every commit, and is able to become the primary.
+pub(crate) fn can_take_over(state: &State, pair: &Pair) -> bool {
+    let node = pair
+        .standby
+        .and_then(|standby| state.nodes.get(&standby.node));
+    matches!(
+        pair.phase,
+        PairPhase::InSync | PairPhase::Draining | PairPhase::Promoting
+    ) && pair.health.standby_error.is_none()
+        && node.is_some_and(|node| node.up)
 }
 
 pub fn conditions(state: &State, key: &WorkloadKey) -> Conditions {

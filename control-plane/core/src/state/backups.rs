@@ -1,5 +1,6 @@
 //! Stored backup state: recovery points, backup runs and encrypted repository keys.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
@@ -57,6 +58,9 @@ pub struct BackupRow {
     /// In-place restores, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewinds: Vec<Rewind>,
+    /// The time at which each backed-up volume was last removed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed_volumes: BTreeMap<Name, Timestamp>,
     /// The newest backup that passed a restore drill.
     #[serde(rename = "proof", default, skip_serializing_if = "Option::is_none")]
     pub last_successful_drill: Option<DrillRecord>,
@@ -78,6 +82,21 @@ pub struct BackupRow {
     /// The node from which the volumes were last moved with a backup, because it was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_node: Option<NodeId>,
+    /// The moves of a database's primary to another node, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub primary_changes: Vec<PrimaryChange>,
+    /// The node of the primary that an unfinished restore has replaced. An undo returns to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_primary: Option<NodeId>,
+}
+
+/// A failover, a switchover, or a restore on another node than the primary's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrimaryChange {
+    pub at: Timestamp,
+    pub to: NodeId,
+    /// Earlier backups may have commits that the new primary lacks.
+    pub forced: bool,
 }
 
 /// A backup that a user has deleted.
@@ -496,10 +515,28 @@ impl BackupRow {
             .iter()
             .any(|r| r.at <= at && point.at > r.to && point.reported_at <= r.at)
     }
-    /// Returns whether the point is on the disk of the lost node. No automatic task uses it, because a run that waits
-    /// for that node would block the next backups.
+    /// Returns whether the point is on the disk of the lost node or of a former primary. No automatic task uses it,
+    /// because a run that waits for that node would block the next backups.
     pub fn is_left_behind(&self, point: &RecoveryPoint) -> bool {
-        self.lost_node == Some(point.node) && BackupDestination::is_local(point.to.as_deref())
+        let is_former = self
+            .primary_changes
+            .last()
+            .is_some_and(|change| change.to != point.node && point.reported_at <= change.at);
+        (is_former || self.lost_node == Some(point.node))
+            && BackupDestination::is_local(point.to.as_deref())
+    }
+    /// Returns whether the destination `to` has a backup that was made after a change of the primary.
+    pub fn has_backup_after(&self, change: &PrimaryChange, to: Option<&str>) -> bool {
+        self.points
+            .iter()
+            .rev()
+            .any(|point| point.to.as_deref() == to && point.reported_at > change.at)
+    }
+    /// Returns the last change of the primary, unless the destination `to` has a later backup.
+    pub fn change_without_backup(&self, to: Option<&str>) -> Option<&PrimaryChange> {
+        self.primary_changes
+            .last()
+            .filter(|change| !self.has_backup_after(change, to))
     }
     /// Returns the newest original, or the newest copy in the given destination.
     pub fn newest_in(&self, copies_in: Option<&str>) -> Option<&Arc<RecoveryPoint>> {

@@ -253,14 +253,18 @@ impl MoveContext<'_> {
         }
     }
 
-    /// Returns the allocations that use the volumes on the old node and have not ended.
+    /// Returns the allocations that use the volumes on the old node, or as a reachable standby, and have not ended.
     fn holders(self) -> Vec<Arc<Alloc>> {
         let mut by_id = BTreeMap::new();
         for volume in self.row.keys(self.key) {
             by_id.extend(
                 self.state
                     .volume_holders(&volume)
-                    .filter(|a| a.node == self.row.from)
+                    .filter(|a| {
+                        a.node == self.row.from
+                            || (crate::standby::is_standby(self.state, a)
+                                && is_up(self.state, a.node))
+                    })
                     .map(|a| (a.id, a.clone())),
             );
         }
@@ -293,7 +297,9 @@ impl MoveContext<'_> {
         // An unreachable node cannot confirm a stop. That matters only if the data comes from it.
         let is_abandoned =
             self.row.source != VolumeSource::Node && !is_up(self.state, self.row.from);
-        holders.iter().all(|alloc| !alloc.run && is_abandoned)
+        holders
+            .iter()
+            .all(|alloc| !alloc.run && is_abandoned && alloc.node == self.row.from)
     }
 
     fn run(self) -> Option<Arc<BackupRun>> {

@@ -10,10 +10,10 @@ use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 
 use super::recovery::{Outage, VolumeBackup, is_reachable, latest_backup};
 use super::{is_up, users};
-use crate::scheduler;
 use crate::state::{
     AllocatedResources, BackupTask, Node, RecoveryPoint, State, VolumeKey, VolumeMove,
 };
+use crate::{databases, scheduler, standby};
 
 /// The time that a move may take unless its request sets another.
 pub const DEFAULT_DEADLINE: Span = Span::secs(6 * 3600);
@@ -128,6 +128,27 @@ pub(super) fn check_source(
     source: VolumeSource,
 ) -> Result<(), MoveRefusal> {
     let name = state.volume_node_name(from);
+    for database in group.iter().filter_map(databases::owner_of) {
+        match state.pair(&database) {
+            Some(_) if is_up(state, from) => {
+                return refuse(
+                    format!(
+                        "database {database} has a standby, so its data leaves {name} by a switchover"
+                    ),
+                    "run `optimus db switchover`, or drain the node while the database runs",
+                );
+            }
+            Some(pair) if standby::can_take_over(state, pair) => {
+                return refuse(
+                    format!(
+                        "the standby of {database} has every commit, and can take over from {name}"
+                    ),
+                    "start the database if it is stopped, and wait for the failover; `optimus db` shows the roles",
+                );
+            }
+            _ => {}
+        }
+    }
     if !is_up(state, from) {
         if source != VolumeSource::Node {
             return Ok(());

@@ -15,7 +15,7 @@ use optimus_common::backup::{BackupEvent, BackupRequest, BackupTaskOutput};
 use optimus_common::{DeploymentId, NodeId, RunId, WorkloadKey};
 use optimus_core::backups::{self, START_TIMEOUT};
 use optimus_core::state::{
-    ApplyResult, BackupOutcome, BackupRun, BackupStep, Command, SecretScope,
+    ApplyResult, BackupOutcome, BackupRun, BackupStep, BackupTask, Command, SecretScope,
 };
 use tokio::task::{JoinError, JoinSet};
 
@@ -157,7 +157,19 @@ async fn drive_run(
     let mut last_heard = clock.monotonic();
     let outcome = loop {
         let requested = clock.monotonic();
-        match request_run(&store, &*agents, &keys, &key, &run).await {
+        let response = tokio::select! {
+            biased;
+            () = wait_until_ended(&store, &key, run.id) => {
+                // The agent may still be working, as on a demoted primary.
+                let cancelled = BackupRun { cancelled: true, ..BackupRun::clone(&run) };
+                if !matches!(run.task, BackupTask::Restore { .. }) {
+                    let _ = request_run(&store, &*agents, &keys, &key, &cancelled).await; // its node may be lost
+                }
+                return (run.id, run.cancelled);
+            }
+            response = request_run(&store, &*agents, &keys, &key, &run) => response,
+        };
+        match response {
             Ok(outcome) => break outcome,
             Err(AgentCallError::Refused(why)) => break Err(why),
             Err(error)
@@ -201,6 +213,18 @@ async fn drive_run(
         }
     }
     (run.id, run.cancelled)
+}
+
+/// Returns when the state records a run as ended.
+async fn wait_until_ended(store: &Store, key: &WorkloadKey, id: RunId) {
+    while store
+        .state()
+        .backups
+        .get(key)
+        .is_some_and(|row| row.live().any(|run| run.id == id))
+    {
+        store.env.clock.sleep(RETRY_INTERVAL).await;
+    }
 }
 
 type Outcome = Result<BackupOutcome, String>;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use optimus_common::backup::{
     BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalBacklog, WalDestination,
 };
-use optimus_common::{RunId, Timestamp, WorkloadKey};
+use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
     WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy, request_base_backup,
     unknown_backlog, update_wal_status, volumes_of, wal_archive_config, wal_status_of_silent_node,
@@ -56,6 +56,8 @@ struct Tracker {
     /// The destinations of the last request, and whether the workload was running then.
     targets: Vec<WalTarget>,
     was_running: bool,
+    /// The node of the last request.
+    node: Option<NodeId>,
     /// When the agent last reported.
     reported_at: Option<Timestamp>,
     /// When shipping first failed, for failures in which the agent cannot report that time itself.
@@ -125,11 +127,14 @@ impl LeaderTask for WalTask {
             let is_running = may_be_running(&state, key, row);
             let tracker = self.trackers.entry(key.clone()).or_default();
             // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
-            let has_changed = tracker.targets != targets || (tracker.was_running && !is_running);
+            let has_changed = tracker.targets != targets
+                || tracker.node != Some(log.node)
+                || (tracker.was_running && !is_running);
             if self.jobs.len() < MAX_CONCURRENT && (has_changed || now >= tracker.next_request) {
                 tracker.next_request = now + REQUEST_INTERVAL;
                 tracker.targets = targets.clone();
                 tracker.was_running = is_running;
+                tracker.node = Some(log.node);
                 if has_changed {
                     tracker.rechecks = 0;
                 }

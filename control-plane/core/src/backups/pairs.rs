@@ -1,0 +1,161 @@
+//! Backups of a database with a standby, whose primary moves between nodes.
+
+use std::sync::Arc;
+
+use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
+
+use super::destinations::{node_for_repository, select_node};
+use crate::standby;
+use crate::state::{
+    BackupPhase, BackupRow, BackupRun, BackupTask, PairPhase, PrimaryChange, RecoveryPoint, State,
+};
+
+/// The changes of this period before a failover may be archived only by the new primary.
+const HANDOVER_MARGIN: Span = Span::secs(60);
+
+pub(super) fn is_up(state: &State, node: NodeId) -> bool {
+    state.nodes.get(&node).is_some_and(|node| node.up)
+}
+
+/// Returns whether a database has a standby, or will get one when it starts on restored data.
+pub fn is_paired(state: &State, key: &WorkloadKey) -> bool {
+    state.pair(key).is_some()
+        || crate::databases::release(state, key).is_some_and(|release| release.spec.has_standby())
+}
+
+/// Returns whether the recorded primary may be writing WAL that its successor will not have.
+pub fn is_primary_in_doubt(state: &State, key: &WorkloadKey) -> bool {
+    standby::is_active(state, key)
+        && state.pair(key).is_some_and(|pair| {
+            matches!(
+                pair.phase,
+                PairPhase::Draining | PairPhase::Promoting | PairPhase::Recovering
+            )
+        })
+}
+
+/// Returns whether `node` was selected for a waiting run before the primary changed.
+pub fn is_outdated_node(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    run: &BackupRun,
+    node: NodeId,
+) -> bool {
+    run.phase == BackupPhase::Waiting
+        && state.pair(key).is_some()
+        && select_node(state, key, row, &run.task) != Ok(node)
+}
+
+/// Returns the node of a run if that node is down, and the database could continue without the run.
+pub(super) fn lost_node_of(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    run: &BackupRun,
+) -> Option<NodeId> {
+    let pair = state.pair(key)?;
+    let node = run
+        .node
+        .or_else(|| select_node(state, key, row, &run.task).ok())?;
+    // A stopped database does not fail over.
+    let prevents_failover =
+        run.stopped && (run.phase == BackupPhase::Stopping || standby::can_take_over(state, pair));
+    let is_abandoned = node != pair.primary.node || prevents_failover;
+    (is_abandoned && !is_up(state, node) && run.is_cancellable() && !run.task.is_restore_for_move())
+        .then_some(node)
+}
+
+/// Returns whether a task replaces a workload's data at a user's request.
+pub fn replaces_data(task: &BackupTask) -> bool {
+    matches!(
+        task,
+        BackupTask::Restore {
+            in_place: true,
+            on: None,
+            ..
+        }
+    )
+}
+
+/// Returns the points that may expire. A primary's first backup stays as long as an older one, if no older one leads to
+/// its WAL.
+pub(super) fn retention_candidates(
+    row: &BackupRow,
+    points: &[Arc<RecoveryPoint>],
+) -> Vec<Arc<RecoveryPoint>> {
+    let starts_archive = |before: &RecoveryPoint, point: &RecoveryPoint| {
+        row.primary_changes.iter().any(|change| {
+            point.continuous
+                && (before.reported_at..point.reported_at).contains(&change.at)
+                && (change.forced || point.repository().0.is_some())
+        })
+    };
+    let later = points
+        .windows(2)
+        .filter(|two| !starts_archive(&two[0], &two[1]))
+        .map(|two| &two[1]);
+    points.first().into_iter().chain(later).cloned().collect()
+}
+
+/// Refuses a restore that a change of the primary would make wait for a lost node, or end before `until`.
+pub fn check_restore(
+    state: &State,
+    row: &BackupRow,
+    point: &RecoveryPoint,
+    until: Option<Timestamp>,
+) -> Result<(), String> {
+    let is_undone = |change: &PrimaryChange| {
+        row.rewinds.iter().any(|rewind| {
+            Some(rewind.at) <= until && rewind.to < change.at && change.at <= rewind.at
+        })
+    };
+    let is_local = point.repository().0.is_some();
+    for change in row
+        .primary_changes
+        .iter()
+        .filter(|change| change.at >= point.reported_at && !is_undone(change))
+    {
+        let host = node_for_repository(state, point)?;
+        let name = state.volume_node_name(host);
+        if !is_up(state, host) {
+            return Err(format!(
+                "the backup for that time is on node {name}, which is down; start that node, or restore a later backup"
+            ));
+        }
+        let Some(until) = until.filter(|until| point.continuous && *until > point.at) else {
+            break;
+        };
+        let (limit, why) = if change.forced {
+            (
+                change.at,
+                "the promotion was forced, so earlier backups do not lead to its data".to_owned(),
+            )
+        } else if is_local {
+            (
+                change.at,
+                format!("the backups on {name} do not have its WAL"),
+            )
+        } else if !row.has_backup_after(change, point.to.as_deref()) {
+            (
+                change.at - HANDOVER_MARGIN,
+                "its WAL may not be archived yet".to_owned(),
+            )
+        } else {
+            continue;
+        };
+        if until > limit {
+            let next = row.points.iter().find(|next| next.at > until);
+            let later = next.map_or_else(
+                || "wait for its first backup".to_owned(),
+                |next| format!("from {} on", next.at),
+            );
+            return Err(format!(
+                "{} became the primary at {}, and {why}; choose a time up to {limit}, or {later}",
+                state.volume_node_name(change.to),
+                change.at
+            ));
+        }
+    }
+    Ok(())
+}
