@@ -128,7 +128,13 @@ supervise() {
   fi
   # A clean shutdown would wait for the standby, and discard WAL that a rewind needs.
   echo "stopping the server, to become a standby of the current primary"
-  while kill -s QUIT "$server" 2>/dev/null; do sleep 0.1 || true; done
+  tries=0
+  while kill -s QUIT "$server" 2>/dev/null; do
+    tries=$((tries + 1))
+    # The end of the replica's main process kills the others.
+    [ "$tries" -lt 100 ] || fail "the server does not respond"
+    sleep 0.1 || true
+  done
   rm -f "$RUN/provisioned" "$ERROR" "$DATA/postmaster.pid"
 }
 
@@ -153,6 +159,7 @@ is_ready() {
 
 # The standby's role can copy and rewind the data, but not change it.
 provision_primary() {
+  mark_primary
   admin <<SQL
 set log_min_error_statement = panic;
 set password_encryption = 'scram-sha-256';
@@ -176,6 +183,7 @@ get_data() {
     adopt)
       [ -e "$DATA" ] || create_data
       require_primary_data
+      skip_reserved_timelines
       ;;
     force)
       if [ ! -e "$DATA" ] || [ -e "$VOLUME/rewinding" ]; then fail "it has no complete copy of the data"; fi
@@ -191,14 +199,17 @@ get_data() {
 on_primary() { psql -X -q -At -v ON_ERROR_STOP=1 -d "$UPSTREAM dbname=postgres" -c "$1"; }
 
 rebuild() {
-  export PGOPTIONS="$OWN_OPTIONS"
+  export PGOPTIONS='-c statement_timeout=0'
   # Only the current primary has this slot, so an outdated route cannot lead to wrong data.
   tries=0
-  until [ "$(on_primary "select 1 from pg_replication_slots where slot_name = 'optimus_$copy'")" = 1 ]; do
+  until found=$(on_primary "select 1 from pg_replication_slots where slot_name = 'optimus_$copy'" 2>&1) && [ "$found" = 1 ]; do
+    # A newer instruction replaces this one.
+    grep -q "^# [^ ]* $version " "$ROLE" || exit 0
     tries=$((tries + 1))
-    if [ "$tries" = 20 ] || ! grep -q "^# [^ ]* $version " "$ROLE"; then fail "it cannot reach the primary"; fi
+    [ "$tries" -lt 20 ] || fail "it cannot reach the primary${found:+: ${found#*failed: }}"
     sleep 0.2
   done
+  archive_remaining_wal
   save_diverged
   if ! rewind; then
     echo "copying the data from the primary"
@@ -223,11 +234,12 @@ rebuild() {
 }
 
 # Archives data that may have the only record of some commits: that of a primary before a forced promotion, or of a
-# database that ran here without a standby.
+# database that ran here without a standby. A restored cluster, whose numbers jump by a billion, may also have forgotten
+# that a primary ran here.
 save_diverged() {
   saved=$VOLUME/diverged-$copy.tar
   if [ ! -e "$DATA" ] || [ -e "$VOLUME/rewinding" ] || [ -e "$saved" ]; then return 0; fi
-  case ,0$diverged in *",$data_copy,"*) ;; *) return 0 ;; esac
+  case ,0$diverged in *",$data_copy,"*) ;; *) [ ! -e "$DATA/standby.signal" ] && [ $((copy - data_copy)) -ge 500000000 ] || return 0 ;; esac
   echo "saving the previous data in $saved"
   tar -C "$VOLUME" -cf "$saved.tmp" data || { rm -f "$saved.tmp" && fail "it cannot save its previous data; the disk may be full"; }
   sync "$saved.tmp"
@@ -253,7 +265,7 @@ engine_command() {
   case $1 in
     watch) watch ;;
     get-data) get_data ;;
-    provision-primary) provision_primary ;;
+    provision-primary) provision_primary >/dev/null ;;
     *) fail "unknown command $1" ;;
   esac
 }

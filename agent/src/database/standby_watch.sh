@@ -16,7 +16,8 @@ watch() {
     store_role $instruction || error='it cannot write to its volume; the disk may be full'
     read_role
     report="version=$version epoch=$epoch copy=$data_copy"
-    if is_primary; then report="$report primary=t"; fi
+    choose_standby_name
+    if is_primary && [ "$data_copy" = "$copy" ]; then report="$report primary=t awaits=${standby_name#optimus_}"; fi
     if has_role && [ "$data_copy" = "$copy" ]; then act </dev/null; fi
     if [ "$probe" = true ]; then
       if pg_isready -q -d "$UPSTREAM dbname=postgres connect_timeout=2" -t 2; then reaches=t; else reaches=f; fi
@@ -66,7 +67,6 @@ choose_standby_name() {
 # Carries out the stored instruction, and adds the server's state to the report.
 act() {
   case $action in rebuild | follow) return 0 ;; esac
-  choose_standby_name
   if [ "$completed" != "$version" ] && complete_action >/dev/null; then completed=$version; fi
   is_open && state=$(server_state) || return 0
   [ $((polls % 30)) != 0 ] || find_unlogged_tables
@@ -79,8 +79,10 @@ act() {
 is_open() { grep -qs '^ready' "$DATA/postmaster.pid"; }
 
 complete_action() {
+  # The stored action may wait forever for a standby that has left, and a restored cluster needs the reply.
+  case $instruction in *' report '*) return 1 ;; esac
   case $action in
-    sync) ;;
+    sync) is_open && admin -c 'select pg_reload_conf()' ;;
     promote | force) promote ;;
     adopt | alone) is_open && commit_alone && { [ -e "$RUN/provisioned" ] || [ -s "$ERROR" ]; } ;;
     verify) is_open && verify_synchronous ;;
@@ -125,6 +127,8 @@ SQL
 # The setting and pg_stat_replication change before the checkpointer enforces synchronous mode. Only a waiting commit
 # shows that it does. Every commit that was acknowledged before then is below the position that the standby must flush.
 verify_synchronous() {
+  # The session that stored the role may have ended before it was durable.
+  sync "$VOLUME" || return 1
   admin -c 'select pg_reload_conf()' -c 'set synchronous_commit = remote_apply' -c "do \$\$ begin
     for attempt in 1..20 loop perform pg_sleep(0.01), $PROBE; commit; end loop; end \$\$" >/dev/null 2>&1 &
   verified=$(admin -c "do \$\$ declare target pg_lsn; begin
@@ -166,4 +170,5 @@ promote() {
     sleep 0.02
   done
   release_timelines
+  take_over_archive
 }
