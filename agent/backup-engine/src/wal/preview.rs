@@ -24,17 +24,21 @@ fn join_parts(parts: impl Iterator<Item = io::Result<impl Read>>) -> io::Result<
     let mut page = [0; PAGE_SIZE];
     for part in parts {
         let mut part = part?;
+        let mut previous = None;
         loop {
             match part.read_exact(&mut page) {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
                 done => done?,
             }
-            // Pages past the written ones are left over from a recycled segment.
+            // Pages past the written ones are left over from a recycled segment, or are outdated copies of a page.
             let offset = page_position(&page)
                 .and_then(|position| position.checked_sub(*segment_start.get_or_insert(position)));
-            let Some(offset) = offset.filter(|offset| *offset <= segment.len() as u64) else {
+            let Some(offset) =
+                offset.filter(|offset| *offset <= segment.len() as u64 && Some(*offset) > previous)
+            else {
                 break;
             };
+            previous = Some(offset);
             let start = offset as usize;
             let end = offset as usize + PAGE_SIZE;
             segment.resize(segment.len().max(end), 0);

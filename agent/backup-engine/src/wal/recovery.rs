@@ -47,16 +47,19 @@ pub(super) fn assemble_segment(
     file.set_len(size.into())?;
     for part in parts {
         let mut content = archive.open(key, part)?;
+        let mut previous = None;
         loop {
             match content.read_exact(&mut page) {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
                 done => done?,
             }
-            // Pages past the written ones are left over from a recycled segment.
+            // Pages past the written ones are left over from a recycled segment. In a timeline's first segment, they
+            // are outdated copies of the page on which it began.
             let offset = page_position(&page)
                 .and_then(|offset| offset.checked_sub(start_lsn))
-                .filter(|offset| *offset < u64::from(size));
+                .filter(|offset| *offset < u64::from(size) && Some(*offset) > previous);
             let Some(offset) = offset else { break };
+            previous = Some(offset);
             file.write_all_at(&page, offset)?;
         }
     }
@@ -390,6 +393,24 @@ mod tests {
             "{at}"
         );
         prepared.map(|_| fs::symlink_metadata(&link).unwrap().is_file())
+    }
+
+    #[test]
+    fn outdated_copies_of_a_page_do_not_replace_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let key = WalKey::generate();
+        let (_, archive) = restored(dir.path(), &key);
+        let mut pages = [[1; PAGE_SIZE], [2; PAGE_SIZE]];
+        pages.iter_mut().for_each(|page| page[8..16].fill(0));
+        let mut sealed =
+            File::create(archive.join(format!("7/{FOURTH}{ENCRYPTED_SUFFIX}"))).unwrap();
+        seal(&key.recipient(), &mut pages.as_flattened(), &mut sealed).unwrap();
+        let archive = WalArchive::read(&archive, None).unwrap();
+        let file = tempfile::tempfile().unwrap();
+        assemble_segment(&archive, &key, &[&archive.files(7)[0]], 0, SIZE, &file).unwrap();
+        let mut first = [0; PAGE_SIZE];
+        file.read_exact_at(&mut first, 0).unwrap();
+        assert_eq!(first, pages[0]);
     }
 
     #[test]
