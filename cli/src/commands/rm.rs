@@ -60,7 +60,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             );
         }
         terminal.note(&format!(
-            "Its data and backups are kept, and a database of the same name will use them. To delete the data: optimus volume rm {key}-data --files"
+            "Its data and backups are kept, and a database of the same name will use them. To delete the data once it has stopped: optimus volume rm {key}-data --files"
         ));
     }
     Ok(())

@@ -7,10 +7,19 @@ use super::format::{format_destination, format_size, short_id};
 use super::resolve_backup_workload;
 use super::wait::wait_for_result;
 use crate::client::{Session, target};
+use crate::ui::change_report;
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::format::{ago, local_time};
 use crate::ui::output::{now, pluralize};
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct PreviewResponse {
+    #[serde(flatten)]
+    preview: RestorePreview,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
 
 pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
@@ -35,7 +44,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     let preview = format!("{workload_path}:preview-restore");
     let planned = session
         .client
-        .post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}"))
+        .post::<PreviewResponse>(&preview, &request, &format!("cannot restore {key}"))
         .await?
         .value;
     if args.dry_run && terminal.json {
@@ -47,7 +56,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         files,
         bytes,
         reached,
-    } = &planned;
+    } = &planned.preview;
     let summary = format!(
         "{}, {}, as of {} ({})",
         pluralize(*files, "file", "files"),
@@ -72,6 +81,9 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         }
     } else if backup.continuous && args.paths.is_empty() {
         terminal.note("point-in-time recovery is available after this backup\n  hint: pass --at \"2026-05-04 12:30\", or --at 0s for the latest state");
+    }
+    if let Some(warning) = &planned.warning {
+        change_report::warn(&terminal, warning);
     }
     if args.dry_run {
         return Ok(());

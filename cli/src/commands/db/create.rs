@@ -27,6 +27,9 @@ pub struct Args {
     /// container or process [default: container, if a node has a container engine]
     #[arg(long)]
     driver: Option<String>,
+    /// Run a synchronous standby on another node, for automatic failover (PostgreSQL only)
+    #[arg(long)]
+    standby: bool,
     #[command(flatten)]
     scope: ScopeArgs,
     #[command(flatten)]
@@ -55,7 +58,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             toml::Value::from((*value)?.as_str())
         ))
     });
-    let source = format!("[database.{name}]\n{}", lines.collect::<String>());
+    let standby = if args.standby { "standby = true\n" } else { "" };
+    let source = format!("[database.{name}]\n{}{standby}", lines.collect::<String>());
     let context = ParseContext {
         default_project: Some(project),
         base_dir: "/".into(),
@@ -74,14 +78,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         environment: parsed.spec.environment.clone(),
         workload: name.clone(),
     };
-    if session
+    let exists = session
         .client
         .get::<Workload>(&target::path(&key), &[], &headline)
         .await
-        .is_ok()
-    {
-        return Err(Failure::new(Exit::Conflict, headline).because(format!("{key} already exists")));
-    }
+        .is_ok();
     let request = DeployRequest {
         spec: parsed.spec,
         source: Some(source),
@@ -91,6 +92,31 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         unsaid: parsed.inherited,
         file: None,
     };
+    if exists {
+        // Only a deploy reports that a workload is being removed.
+        let request = DeployRequest {
+            if_revision: None,
+            ..request
+        };
+        let dry_run = session
+            .client
+            .post_query::<DeployResponse>(
+                "/v1/deploy",
+                &[("dry_run", "true".into())],
+                &request,
+                &headline,
+            )
+            .await;
+        let removal = dry_run.err().filter(|failure| {
+            failure
+                .causes
+                .iter()
+                .any(|cause| cause.contains("is being removed"))
+        });
+        return Err(removal.unwrap_or_else(|| {
+            Failure::new(Exit::Conflict, headline).because(format!("{key} already exists"))
+        }));
+    }
     let response = session
         .client
         .post::<DeployResponse>("/v1/deploy", &request, &headline)

@@ -33,6 +33,8 @@ impl Applier<'_> {
             return too_many("volumes", VOLUMES_MAX as u64);
         }
         self.dissolve_pair_of(&volume.key);
+        // A volume that is created again on another node leaves its data behind.
+        self.record_removal(&volume.key);
         self.state
             .volumes
             .insert(volume.key.clone(), Arc::new(volume));
@@ -64,6 +66,29 @@ impl Applier<'_> {
         }
     }
 
+    /// Ensures that the backups of an existing volume will not count for a later one of the same name.
+    fn record_removal(&mut self, volume: &VolumeKey) {
+        if !self.state.supports(Feature::Failover) || !self.state.volumes.contains_key(volume) {
+            return;
+        }
+        let rows: Vec<_> = self
+            .state
+            .backups
+            .iter()
+            .filter(|(key, _)| {
+                key.project == volume.project && key.environment == volume.environment
+            })
+            .filter_map(|(key, row)| {
+                Some((key.clone(), row.with_removed_volume(&volume.name, self.at)?))
+            })
+            .collect();
+        for (key, mut row) in rows {
+            // The recorded status is that of the removed volume's WAL.
+            row.wal.clear();
+            self.state.backups.insert(key, Arc::new(row));
+        }
+    }
+
     pub(super) fn remove_volume(&mut self, key: &VolumeKey) -> ApplyResult {
         if self.state.volumes.contains_key(key)
             && let Some(by) = self.state.volume_user(key)
@@ -74,6 +99,7 @@ impl Applier<'_> {
                 moving: false,
             });
         }
+        self.record_removal(key);
         self.forget_database(key);
         self.state.volume_moves.remove(key);
         match self.state.volumes.remove(key) {

@@ -164,7 +164,8 @@ fn wal_lag(state: &State, key: &WorkloadKey, row: &BackupRow, now: Timestamp) ->
 }
 
 fn pending(key: &WorkloadKey, policy: &BackupPolicy, row: &BackupRow) -> Option<Problem> {
-    let summary = if policy.continuous.is_some() && !row.points.iter().any(|point| point.continuous)
+    let summary = if policy.continuous.is_some()
+        && !row.current_points().any(|point| point.continuous)
     {
         "there is no recovery point: point-in-time recovery is not possible until the first backup has finished"
     } else if row.points.is_empty() {

@@ -41,6 +41,7 @@ mod pipeline_changes;
 mod pipelines;
 mod pools;
 mod quotas;
+mod removed_volumes;
 mod resources;
 mod secrets;
 mod security_policy;

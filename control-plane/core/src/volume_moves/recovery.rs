@@ -44,7 +44,10 @@ pub(super) fn latest_backup<'a>(
         .iter()
         .filter(|(key, _)| key.project == volume.project && key.environment == volume.environment);
     let candidates = rows.filter_map(|(owner, row)| {
-        let has_volume = |point: &RecoveryPoint| point.volumes.contains(&volume.name);
+        let has_volume = |point: &RecoveryPoint| {
+            point.volumes.contains(&volume.name)
+                && row.covers_volume(point, &volume.name, Timestamp(u64::MAX))
+        };
         let backups = newest_per_repository(row, has_volume, is_usable)
             .into_iter()
             .map(|point| VolumeBackup {
