@@ -179,6 +179,7 @@ last_error() { echo "$1" | grep -a '^ERROR' | tail -n 1 | cut -c 1-300 | grep . 
 # On failure, records that the database needs repair.
 restore_previous() {
   output=$({ empty_database && load_dump "$PREVIOUS" admin; } 2>&1) && return
+  accepts_connections 2>/dev/null || fail "the server stopped during the import; the next start restores the previous data"
   echo "clients are locked out, because the previous data could not be restored after a failed import: $(last_error "$output");" \
     "that data is in $PREVIOUS; load a corrected copy or another dump with \`optimus db import\`" >"$NEEDS_REPAIR"
   return 1

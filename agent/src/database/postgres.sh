@@ -108,9 +108,13 @@ SQL
   done
 }
 
+# Prints nothing on a promoted server that cannot acknowledge commits yet.
 info() {
-  admin -F ' ' -c "select pg_database_size('app'), count(*), current_setting('max_connections')
-    from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()"
+  admin -F ' ' -c "select pg_database_size('app'), count(*), current_setting('max_connections'),
+      (select max(greatest(pg_current_wal_flush_lsn() - replay_lsn, 0)) from pg_stat_replication
+        where application_name ~ '^optimus_[0-9]+\$' and replay_lsn is not null)
+    from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()
+    having current_setting('synchronous_standby_names') <> 'optimus_0'"
 }
 
 open_shell() {
@@ -169,6 +173,12 @@ adapt_dump() {
     { line = $0; sub(/\r$/, "", line); was_quoted = quote != ""; scan() }
     was_quoted { if (!skipping) print; next }
     line ~ /^-- PostgreSQL database dump complete/ { error = "" }
+    line == "-- PostgreSQL database dump" && !error { error = "the dump is truncated"; in_preamble = 1; skipping = 0; is_merged = 1 }
+    line ~ /^-- Name: .*; Type: DATABASE;/ {
+      name = substr(line, 1, index(line, "; Type: "))
+      if (database != "" && database != name) { error = "the input has dumps of several databases; import only one"; exit }
+      database = name
+    }
     line ~ /^-- (Data for )?Name: .*; Type: / {
       in_preamble = 0
       skipping = /; Type: (ACL|DEFAULT ACL|DATABASE|DATABASE PROPERTIES);/ || /Name: public; Type: SCHEMA;/ ||
@@ -187,6 +197,7 @@ adapt_dump() {
     { print }
     END {
       if (error) { print error > "/dev/stderr"; exit 1 }
+      if (is_merged) print "warning: the input has several dumps, which are loaded into one database" > "/dev/stderr"
       if (!is_dump) print "warning: the input is not from pg_dump, so a truncated file cannot be detected" > "/dev/stderr"
     }'
 }
@@ -199,10 +210,55 @@ discard_import() {
   exit 1
 }
 
+# The listed extensions already exist, so CREATE EXTENSION IF NOT EXISTS would ignore the schema that the input names.
+# Only the superuser can move them, which this trigger does until the input is loaded.
+create_extension_trigger() {
+  admin -d app_import <<'SQL'
+create schema optimus_import;
+create function optimus_import.move_extension() returns event_trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+declare
+  names text[] := regexp_match(current_query(),
+    '^\s*create\s+extension\s+if\s+not\s+exists\s+("[^"]+"|\w+)\s+(?:with\s+)?schema\s+((?:"[^"]*")+|[^\s;"]+)', 'i');
+  target text := (parse_ident(names[2]))[1];
+  installed record;
+begin
+  select extname, extrelocatable into installed from pg_extension join pg_namespace n on n.oid = extnamespace
+    where extname = (parse_ident(names[1]))[1] and nspname <> target and extname <> 'plpgsql' and extowner <> 'app'::regrole;
+  if not found then return; end if;
+  if to_regnamespace(quote_ident(target)) is null then execute format('create schema %I authorization app', target); end if;
+  if installed.extrelocatable then
+    execute format('alter extension %I set schema %I', installed.extname, target);
+  else
+    execute format('drop extension %1$I; create extension %1$I schema %2$I', installed.extname, target);
+  end if;
+end $$;
+create event trigger optimus_import on ddl_command_start when tag in ('CREATE EXTENSION')
+  execute function optimus_import.move_extension();
+SQL
+}
+
+# Prints the next step for the error that ended an import, if one is known.
+import_hint() {
+  remove="remove that statement from the dump (\`pg_restore -f -\` converts an archive to SQL)"
+  case $(grep -a -A 2 'ERROR: ' "$RUN/import.log") in
+    *'permission denied to create extension'*) echo "add the extension to \`extensions\` of the database, and deploy" ;;
+    *'extension "'*'" is not available'* | *'could not open extension control file'*)
+      echo "use an \`image\` that has the extension and list it in \`extensions\`, or $remove" ;;
+    *'must be owner of extension'* | *'extension "'*'" already exists'*)
+      echo "the superuser creates and owns the listed extensions; $remove" ;;
+    *'role "'*'" does not exist'*)
+      echo "create the role with \`optimus db shell DATABASE --admin -- -c 'create role ROLE; grant ROLE to app'\`, or $remove" ;;
+    *superuser* | *SUPERUSER* | *'permission denied'* | *'must be '*' role'* | *'must be able to SET ROLE'* | *'must be owner'*)
+      echo "the import runs as \`app\`, which is not a superuser; $remove, and run it afterwards in \`optimus db shell DATABASE --admin\`" ;;
+  esac
+}
+
 # Loads the input into a separate database, so that a failure changes nothing.
 load_import() {
   export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0'
   admin -c 'drop database if exists app_import with (force)' -c 'create database app_import owner app'
+  create_extension_trigger
   database_settings | admin -d app_import
   rm -f "$RUN/import.failed"
   # The last statement shows that the input has left no quotation, COPY or transaction open.
@@ -218,12 +274,12 @@ load_import() {
   )
   cat "$RUN/import.log" >&2
   if [ -e "$RUN/import.failed" ]; then
-    ! grep -q 'ERROR: .*extension' "$RUN/import.log" || discard_import "add the extension to \`extensions\` of the database, and deploy"
+    import_hint >&2
     discard_import
   fi
   [ "$last" = 'committed: true' ] || discard_import "the input ends inside a transaction or a statement; it may be truncated"
   [ "$(count_tables app_import)" != 0 ] || [ "$(count_tables app)" = 0 ] || discard_import "the input creates no table"
-  admin -d app_import -c analyze
+  admin -d app_import -c 'set default_transaction_read_only = off' -c 'drop schema optimus_import cascade' -c analyze
 }
 
 commit_import() {

@@ -2,6 +2,12 @@
 # Valkey and Redis, whose programs differ only in name. The administrator gets a random password at each start. See
 # common.sh.
 
+# Exists from before an import changes the data until the result is on disk. A start then restores the previous data.
+INCOMPLETE=$VOLUME/import-incomplete
+PREVIOUS=$VOLUME/before-import.rdb
+# Exists while an import makes writes wait.
+PAUSED=$RUN/paused
+
 client() { "$ENGINE-cli" -s "$SOCKETS/socket" "$@"; }
 
 admin() { REDISCLI_AUTH=$(cat "$RUN/admin") client --user admin "$@"; }
@@ -16,6 +22,22 @@ initialize() {
     *) fail "the database needs $ENGINE $VERSION, but the program is $found" ;;
   esac
   mkdir "$1"
+}
+
+# Undoes an interrupted import, by making the previous data the base of a new log.
+before_start() {
+  rm -f "$PAUSED"
+  [ -e "$INCOMPLETE" ] || return 0
+  [ -s "$PREVIOUS" ] || fail "an import was interrupted, and ${PREVIOUS##*/} is missing from the volume; restore a backup"
+  echo "restoring the previous data after an interrupted import"
+  log=$DATA/appendonlydir
+  rm -rf "$log" "$DATA/dump.rdb" "$DATA"/temp-*
+  mkdir "$log"
+  cp "$PREVIOUS" "$log/appendonly.aof.1.base.rdb"
+  echo 'file appendonly.aof.1.base.rdb seq 1 type b' >"$log/appendonly.aof.manifest"
+  sync "$log"/* "$log" "$DATA"
+  rm "$INCOMPLETE"
+  sync "$VOLUME"
 }
 
 serve() {
@@ -35,6 +57,16 @@ CONF
 
 accepts_connections() { [ "$(admin ping)" = PONG ]; }
 
+is_ready() {
+  [ -e "$RUN/provisioned" ] || return 1
+  if [ -e "$PAUSED" ]; then
+    # An import that was killed has released its lock.
+    exec 7>"$RUN/import.lock"
+    if flock -n 7; then end_import; fi
+  fi
+  accepts_connections
+}
+
 # The server has everything from its configuration file.
 provision() { :; }
 
@@ -44,10 +76,38 @@ set_password() {
 
 info() { echo "$(statistic used_memory) $(($(statistic connected_clients) - 1)) $(statistic maxclients)"; }
 
+as_role() {
+  if [ "$role" = app ]; then REDISCLI_AUTH=$(password) client -e "$@"; else admin -e "$@"; fi
+}
+
 open_shell() {
   role=$1
   shift
-  if [ "$role" = app ]; then REDISCLI_AUTH=$(password) client -e "$@"; else admin -e "$@"; fi
+  case ${1:--} in
+    -*) [ -t 0 ] || { run_piped_commands "$@"; return; } ;;
+  esac
+  as_role "$@"
+}
+
+# The client ignores -e for commands from standard input, and prints an error like a value followed by an empty line.
+# Such output counts as an error if the server has also counted one with that code.
+run_piped_commands() {
+  dir=$(mktemp -d "$RUN/shell.XXXXXX")
+  trap 'rm -rf "$dir"' EXIT
+  admin info errorstats >"$dir/before"
+  mkfifo "$dir/output"
+  LC_ALL=C cut -c 1-40 "$dir/output" | LC_ALL=C awk '
+    function report(code) { if (code != "" && !seen[code]++) print code }
+    $0 == "Invalid argument(s)" { report("syntax") }
+    $0 == "" { report(previous) }
+    { is_marked = sub(/^(\(error\) |ERROR,"|error:")/, ""); previous = /^[A-Za-z_]+( |$)/ ? $1 : "" }
+    is_marked { report(previous) }' >"$dir/codes" &
+  { as_role "$@" || echo $? >"$dir/status"; } | tee "$dir/output"
+  wait
+  [ ! -e "$dir/status" ] || exit "$(cat "$dir/status")"
+  admin info errorstats >"$dir/after"
+  counted=$(grep -vxFf "$dir/before" "$dir/after" | sed -n 's/^errorstat_\([^:]*\):.*/\1/p')
+  if code=$(grep -m 1 -xF -e syntax -e "$counted" "$dir/codes"); then fail "at least one command failed ($code)"; fi
 }
 
 # The client cannot remove the replication trailer from a pipe, so it writes a file first.
@@ -87,33 +147,60 @@ wait_for_rewrite() {
   done
 }
 
-# Replaces the data in memory by dump.rdb. The same connection starts a rewrite of the log, from which a restart loads.
-# A transaction would be refused when the server is full.
-reload() {
-  printf '%s\n' 'debug reload nosave' bgrewriteaof | admin 2>&1 | grep -c '^OK' >/dev/null
+reload() { [ "$(admin debug reload nosave 2>&1)" = OK ]; }
+
+# Replaces the data in memory by file $1. The allocator keeps freed memory for a while, which can double the server's
+# size. So an empty file is loaded first, and the memory is released. FLUSHALL would wait like any write.
+load_file() {
+  rm -f "$DATA/dump.rdb" || return
+  printf 'REDIS0009\377\0\0\0\0\0\0\0\0' >"$DATA/dump.rdb" && reload || return
+  admin memory purge >/dev/null
+  ln -sf "../${1##*/}" "$DATA/dump.rdb" && reload && rm "$DATA/dump.rdb"
+}
+
+# Writes the data in memory to the log, from which a restart loads.
+rewrite_log() {
+  wait_for_rewrite
+  admin -e bgrewriteaof >/dev/null || return
+  wait_for_rewrite
+  [ "$(statistic aof_last_bgrewrite_status)" = ok ]
+}
+
+# Lets writes continue, unless the server may have the data of an unfinished import.
+end_import() {
+  if [ -e "$INCOMPLETE" ]; then
+    admin shutdown nosave >/dev/null 2>&1 || true
+    fail "the import did not finish; the next start restores the previous data"
+  fi
+  rm -f "$VOLUME/import.tmp" "$RUN/import"
+  sync "$VOLUME"
+  if admin -e client unpause >/dev/null 2>&1; then rm -f "$PAUSED"; fi
 }
 
 commit_import() {
+  [ ! -e "$INCOMPLETE" ] || fail "an earlier import is being undone; try again when the database is ready"
+  trap end_import EXIT
+  # Writes wait, so that an undo loses none that was acknowledged. The pause also suspends eviction.
+  : >"$PAUSED"
+  admin -e client pause 86400000 write >/dev/null
   wait_for_rewrite
-  admin -e save >/dev/null
-  mv "$DATA/dump.rdb" "$VOLUME/before-import.rdb"
-  mv "$VOLUME/import.tmp" "$DATA/dump.rdb"
-  evicted=$(statistic evicted_keys)
+  admin -e save >/dev/null || fail "the previous data could not be saved, and was not changed"
+  mv "$DATA/dump.rdb" "$PREVIOUS"
+  sync "$PREVIOUS" "$VOLUME"
+  : >"$INCOMPLETE"
+  sync "$VOLUME"
   error=
-  if ! reload; then
+  if ! load_file "$VOLUME/import.tmp"; then
     error='the server could not load the input'
-  elif exceeds_limit "$(statistic used_memory)" || [ "$(statistic evicted_keys)" != "$evicted" ]; then
+  elif exceeds_limit "$(statistic used_memory)"; then
     error=$TOO_LARGE
+  elif ! rewrite_log; then
+    error='the input could not be written to disk'
   fi
   if [ -n "$error" ]; then
-    cp "$VOLUME/before-import.rdb" "$DATA/dump.rdb"
-    wait_for_rewrite
-    reload || fail "$error; the previous data could not be restored, and is in before-import.rdb in the volume"
-    wait_for_rewrite
-    fail "$error; the previous data was restored"
+    { load_file "$PREVIOUS" && rewrite_log; } || fail "$error"
   fi
-  wait_for_rewrite
-  rm -f "$DATA/dump.rdb"
-  [ "$(statistic aof_last_bgrewrite_status)" = ok ] || fail "the data was loaded, but could not be written to disk"
-  echo "the previous data is in the file before-import.rdb in the volume, until you import again" >&2
+  rm "$INCOMPLETE"
+  [ -z "$error" ] || fail "$error; the previous data was restored"
+  echo "the previous data is in the file ${PREVIOUS##*/} in the volume, until you import again" >&2
 }

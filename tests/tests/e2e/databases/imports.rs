@@ -16,7 +16,7 @@ fn start(section: &str) -> Sandbox {
 }
 
 #[track_caller]
-fn shell(sandbox: &Sandbox, arguments: &[&str]) -> String {
+pub(super) fn shell(sandbox: &Sandbox, arguments: &[&str]) -> String {
     let output = sandbox.run(&[&["db", "shell", "db", "--"], arguments].concat());
     output.expect(0).stdout.trim().to_owned()
 }
@@ -249,4 +249,106 @@ fn database_without_replicas_is_stopped() {
     wait_for("the database to be listed as stopped", || {
         (database(&sandbox)["phase"] == "stopped").then_some(())
     });
+}
+
+#[test]
+fn full_redis_keeps_its_data_after_a_refused_or_killed_import() {
+    let version = installed_version("redis-server", "v=", 1);
+    let sandbox = start(&format!(
+        "engine = 'redis'\nversion = {version}\nmemory = '64M'"
+    ));
+    let pipe = |commands: &str| {
+        let path = sandbox.path("commands");
+        fs::write(&path, commands).unwrap();
+        let mut command = sandbox.command(&["db", "shell", "db"]);
+        CliOutput::from_output(
+            command
+                .stdin(fs::File::open(path).unwrap())
+                .output()
+                .unwrap(),
+        )
+    };
+    let dump = || {
+        sandbox
+            .command(&["db", "dump", "db"])
+            .output()
+            .unwrap()
+            .stdout
+    };
+    pipe("set marker 'ERR in the dump'\nget marker\nget missing\n").expect(0);
+    assert_fails(&pipe("nosuch\nping\n"), "command failed (ERR)");
+    let small = dump();
+    shell(&sandbox, &["config", "set", "maxmemory", "0"]);
+    let fill = "redis.call('setrange', redis.call('incr', 'n'), 9999, 'x')";
+    shell(&sandbox, &["-r", "3300", "eval", fill, "0"]);
+    shell(&sandbox, &["config", "set", "maxmemory", "32mb"]);
+    assert_fails(&pipe("set more 1\n"), "command failed (OOM)");
+    let full = dump();
+    shell(
+        &sandbox,
+        &["eval", "for i = 1, 300 do redis.call('del', i) end", "0"],
+    );
+    shell(&sandbox, &["set", "marker", "kept"]);
+    let marker = || {
+        sandbox
+            .run(&["db", "shell", "db", "--", "get", "marker"])
+            .stdout
+    };
+    assert_fails(&import(&sandbox, &full), "raise `memory`");
+    assert_eq!(marker(), "kept\n");
+
+    let path = sandbox.path("small.rdb");
+    fs::write(&path, small).unwrap();
+    for kills_server in [true, false] {
+        // Saving a key takes ten minutes, so the import cannot finish. The previous data has no key to save.
+        pipe("flushall\nfunction load replace \"#!lua name=l\\nredis.register_function('f', function() return 'kept' end)\"\n").expect(0);
+        shell(
+            &sandbox,
+            &["config", "set", "rdb-key-save-delay", "600000000"],
+        );
+        let mut command = sandbox.command(&["db", "import", "db", path.to_str().unwrap(), "--yes"]);
+        let mut importer = command.stderr(Stdio::null()).spawn().unwrap();
+        wait_for("the input to be loaded", || {
+            marker().contains("in the dump").then_some(())
+        });
+        match kills_server {
+            true => send_signal(pid_of(&sandbox.ready_replicas("db", 1)[0]), libc::SIGKILL),
+            false => importer.kill().unwrap(),
+        }
+        assert!(!importer.wait().unwrap().success());
+        wait_for("the previous data", || (marker() == "\n").then_some(()));
+        sandbox.ready_replicas("db", 1);
+        assert_eq!(shell(&sandbox, &["fcall", "f", "0"]), "kept");
+    }
+}
+
+#[test]
+fn postgres_import_moves_extensions_and_names_the_next_step() {
+    let sandbox = start("engine = 'postgres'\nversion = 17\nextensions = ['uuid-ossp']");
+    let foreign = br#"CREATE SCHEMA heroku_ext;
+        CREATE EXTENSION IF NOT EXISTS "uuid-ossp" WITH SCHEMA heroku_ext;
+        CREATE TABLE public.t (id uuid DEFAULT heroku_ext.uuid_generate_v4());"#;
+    import(&sandbox, foreign).expect(0);
+    shell(&sandbox, &["-c", "insert into t default values"]);
+    let line = format!("{INSTALLS}/postgres/bin/pg_dump --create \"${{URL%app}}$1\"");
+    let pg_dump = |name: &str| in_client(&sandbox, &line, name).expect(0).stdout;
+    let dump = pg_dump("app");
+    import(&sandbox, dump.as_bytes()).expect(0);
+    let two = dump + &pg_dump("postgres");
+    for (input, message) in [
+        (two.as_str(), "several databases"),
+        (
+            "comment on extension \"uuid-ossp\" is '';",
+            "owns the listed extensions",
+        ),
+        (
+            "create table t (); create policy p on t to anon;",
+            "create the role",
+        ),
+        ("create publication p for all tables;", "run it afterwards"),
+    ] {
+        assert_fails(&import(&sandbox, input.as_bytes()), message);
+    }
+    let query = "select count(id), (select count(*) from pg_event_trigger) from t";
+    assert_eq!(shell(&sandbox, &["-Atc", query]), "1|0");
 }
