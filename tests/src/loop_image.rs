@@ -51,9 +51,14 @@ impl LoopImage {
     /// # Errors
     /// Fails if a system tool fails. The tools need root and loop devices.
     pub fn new() -> io::Result<Self> {
+        Self::with_size(SIZE)
+    }
+
+    /// Like [`new`](Self::new), with a size in bytes.
+    pub fn with_size(size: u64) -> io::Result<Self> {
         let image = Self::prepare()?;
         let file = fs::File::create(image.file())?;
-        file.set_len(SIZE)?;
+        file.set_len(size)?;
         run(
             "mkfs.ext4",
             &["-q", "-F", &image.file().display().to_string()],

@@ -193,15 +193,12 @@ fn redis_as_a_process() {
     exercise_process(&format!("engine = 'redis'\nversion = {version}"), &VALKEY);
 }
 
-#[test]
-fn postgres_as_a_container() {
-    let engine = Engine::new();
-    let sandbox = crate::images::cluster(&engine, 4);
+/// Gives the engines an image under the official image's name. `tar` is a path for its files.
+pub(super) fn import_postgres_image(engines: &[&Engine], tar: &std::path::Path) {
     let (dir, version) = debian_postgres();
-    let tar = sandbox.path("image.tar");
     let built = Command::new(repo_root().join("tests/tests/e2e/databases/image"))
         .arg(&dir)
-        .stdout(fs::File::create(&tar).unwrap())
+        .stdout(fs::File::create(tar).unwrap())
         .status();
     assert!(built.unwrap().success());
     let path = format!("ENV PATH=/usr/bin:/bin:{dir}/bin");
@@ -213,14 +210,22 @@ fn postgres_as_a_container() {
         "CMD [\"postgres\"]",
     ];
     let settings = settings.into_iter().flat_map(|line| ["--change", line]);
-    engine.docker(
-        &["import"]
-            .into_iter()
-            .chain(settings)
-            .chain([tar.to_str().unwrap(), &image])
-            .collect::<Vec<_>>(),
-    );
+    let arguments: Vec<_> = ["import"]
+        .into_iter()
+        .chain(settings)
+        .chain([tar.to_str().unwrap(), &image])
+        .collect();
+    for engine in engines {
+        engine.docker(&arguments);
+    }
+}
 
+#[test]
+fn postgres_as_a_container() {
+    let engine = Engine::new();
+    let sandbox = crate::images::cluster(&engine, 4);
+    let (_, version) = debian_postgres();
+    import_postgres_image(&[&engine], &sandbox.path("image.tar"));
     exercise(
         &sandbox,
         &format!("engine = 'postgres'\nversion = {version}\nextensions = ['pg_trgm']"),

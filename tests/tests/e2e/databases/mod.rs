@@ -3,6 +3,8 @@
 mod engines;
 mod imports;
 mod postgres;
+mod recreation;
+mod standby;
 
 use std::fs;
 use std::process::Command;

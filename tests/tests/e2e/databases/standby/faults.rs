@@ -1,0 +1,130 @@
+//! Random faults while clients write. `OPTIMUS_STANDBY_FAULTS` sets their number, and `OPTIMUS_SEED` their order.
+
+use std::time::Duration;
+
+use optimus_tests::loop_image::{LoopImage, run};
+use optimus_tests::rng::{TestRng, number_from_env, seed_from_env};
+
+use super::*;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Kind {
+    PowerOff,
+    PowerOffWithLeader,
+    Kill,
+    Stop,
+    Isolate,
+    DropIncoming,
+    DropOutgoing,
+    CutReplication,
+    FullDisk,
+}
+
+/// A file system of its own for a host's volumes.
+struct Disk {
+    image: LoopImage,
+    mount: String,
+}
+
+impl Disk {
+    fn mount(site: &Site, host: usize) -> Self {
+        let image = LoopImage::with_size(3 << 30).unwrap();
+        let mount = site.hosts.cluster.agents[host]
+            .data()
+            .join("volumes")
+            .display()
+            .to_string();
+        fs::create_dir_all(&mount).unwrap();
+        run("mount", &["--bind", image.path().to_str().unwrap(), &mount]).unwrap();
+        Disk { image, mount }
+    }
+
+    fn filler(&self) -> String {
+        self.image.path().join("filler").display().to_string()
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = run("umount", &["--lazy", &self.mount]);
+    }
+}
+
+#[test]
+fn random_faults_lose_no_acknowledged_row() {
+    use Kind::*;
+    let mut rng = TestRng(seed_from_env("OPTIMUS_SEED"));
+    // The disks must outlive the cluster.
+    let mut disks = Vec::new();
+    let mut site = Site::start(0);
+    disks.extend((0..HOSTS).map(|host| Disk::mount(&site, host)));
+    site.deploy("standby = true").expect(0);
+    site.start_writers();
+    let (mut primary, mut standby) = site.wait_in_sync();
+    let mut is_settled = true;
+    for round in 1..=number_from_env("OPTIMUS_STANDBY_FAULTS", 100) {
+        let kind = rng.pick(&[
+            PowerOff,
+            PowerOffWithLeader,
+            Kill,
+            Stop,
+            Isolate,
+            DropIncoming,
+            DropOutgoing,
+            CutReplication,
+            FullDisk,
+        ]);
+        let host = rng.pick(&[primary, primary, primary, standby]);
+        let partner = primary + standby - host;
+        eprintln!(
+            "fault {round}: {kind:?} of host-{host}; the primary is on host-{primary}; settled: {is_settled}"
+        );
+        match kind {
+            PowerOff | PowerOffWithLeader => {
+                site.hosts
+                    .make_leader(if kind == PowerOff { partner } else { host });
+                site.inject(Fault::PowerOff, host);
+            }
+            Kill => site
+                .server_pids(host)
+                .into_iter()
+                .for_each(|pid| send_signal(pid, libc::SIGKILL)),
+            Stop => site
+                .server_pids(host)
+                .into_iter()
+                .for_each(|pid| site.hosts.freeze(pid)),
+            Isolate => site.inject(Fault::Isolate, host),
+            DropIncoming => site.inject(Fault::DropIncoming, host),
+            DropOutgoing => site.inject(Fault::DropOutgoing, host),
+            CutReplication => site.hosts.inject(Fault::CutOneWay(host, partner)),
+            FullDisk => {
+                run("fallocate", &["--length", "4G", &disks[host].filler()]).unwrap_err();
+                // The server fails only once it has used up its recycled segments.
+                site.try_sql("do $$ begin for i in 1..24 loop perform pg_logical_emit_message(false, 'test', ''), pg_switch_wal(); end loop; end $$");
+            }
+        }
+        // Some faults end in the middle of the failover. One that hits an unsettled pair may need its end.
+        if is_settled && rng.below(4) > 0 {
+            site.wait_for_writes([HOSTS - primary - standby]);
+        } else {
+            std::thread::sleep(Duration::from_millis(rng.below(5000)));
+        }
+        if kind == FullDisk {
+            fs::remove_file(disks[host].filler()).unwrap();
+        }
+        site.hosts.heal();
+        is_settled = rng.below(5) > 0;
+        if is_settled {
+            site.wait_for_writes(0..HOSTS);
+            eprintln!("{} rows are present", site.assert_no_loss());
+            (primary, standby) = site.wait_in_sync();
+        }
+    }
+    site.wait_in_sync();
+    site.wait_for_writes(0..HOSTS);
+    eprintln!(
+        "{} rows are present after {} failovers",
+        site.assert_no_loss(),
+        site.events().matches("failed over from").count()
+    );
+}
