@@ -103,9 +103,17 @@ impl WalKey {
             .map_err(|error| with_path(io::Error::other(error)))?;
         let compressed =
             sealed.decrypt(self.0.iter().map(|identity| identity as &dyn age::Identity));
-        zstd::Decoder::new(compressed.map_err(|error| with_path(io::Error::other(error)))?)
+        zstd::Decoder::new(compressed.map_err(|error| {
+            with_path(match error {
+                age::DecryptError::NoMatchingKeys => io::Error::new(FOREIGN_KEY, "the file was archived for another destination; restore to a time after the next backup"),
+                error => io::Error::other(error),
+            })
+        })?)
     }
 }
+
+/// The kind of error for a file that is encrypted for the key of another repository.
+const FOREIGN_KEY: io::ErrorKind = io::ErrorKind::Unsupported;
 
 /// One archived file of a database.
 #[derive(Debug, Clone, PartialEq, Eq)]

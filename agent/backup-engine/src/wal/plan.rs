@@ -53,13 +53,23 @@ impl<'a> ReplayPlan<'a> {
         let undone = archive.undone();
         let mut promoted = BTreeMap::new();
         let mut restored = vec![];
+        let mut foreign = vec![];
         let mut histories = BTreeMap::new();
         for file in files.iter().filter(|file| file.name.ends_with(".history")) {
             // The backup has the history files from before it. The archived ones may be encrypted for an earlier
             // destination.
             let mut text = backed_up(&file.name).unwrap_or_default();
             if text.is_empty() {
-                archive.open(key, file)?.read_to_end(&mut text)?;
+                let own = history_name(base.segment.timeline);
+                let is_needed = file.name == own
+                    || (file.name > own && file.at <= until && !is_undone(file, &undone));
+                match archive.open(key, file) {
+                    Err(error) if error.kind() == super::FOREIGN_KEY && !is_needed => {
+                        foreign.push(file.name.clone());
+                        continue;
+                    }
+                    opened => opened?.read_to_end(&mut text)?,
+                };
             }
             let content = String::from_utf8_lossy(&text);
             if !is_undone(file, &undone) {
@@ -161,6 +171,10 @@ impl<'a> ReplayPlan<'a> {
             .map(|segment| segment.name(size))
             .or(missing_history)
             .filter(|_| until > captured_until);
+        // An empty file keeps the server from using that number again.
+        for name in foreign {
+            histories.entry(name).or_default();
+        }
         // The server takes the first number without a history file, and promotions skip numbers.
         let highest = promotions
             .last()

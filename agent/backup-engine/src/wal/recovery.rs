@@ -414,6 +414,36 @@ mod tests {
     }
 
     #[test]
+    fn history_of_another_destination_fails_only_a_restore_that_needs_it() {
+        for (until, succeeds) in [
+            (Timestamp(1000), true),
+            (Timestamp(4_000_000_000_000), false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let key = WalKey::generate();
+            let (_, archive) = restored(dir.path(), &key);
+            let mut sealed =
+                File::create(archive.join(format!("7/00000002.history{ENCRYPTED_SUFFIX}")))
+                    .unwrap();
+            seal(
+                &WalKey::generate().recipient(),
+                &mut &b"1 0/4000100 reason"[..],
+                &mut sealed,
+            )
+            .unwrap();
+            let archive = WalArchive::read(&archive, None).unwrap();
+            let prepared = prepare(
+                &dir.path().join("restored"),
+                &archive,
+                &key,
+                Timestamp(0),
+                until,
+            );
+            assert_eq!(prepared.is_ok(), succeeds, "{:?}", prepared.err());
+        }
+    }
+
+    #[test]
     fn symlinks_in_restored_data_are_not_followed() {
         let refused = prepare_with_symlink("pg_wal/archive_status").unwrap_err();
         assert!(refused.to_string().contains("is a symlink"), "{refused}");
