@@ -4,7 +4,7 @@
 #
 # The role file holds the leader's newest instruction as a comment, followed by the server settings for it, so that one
 # rename changes both. standby_watch.sh writes it. This part gets the data that it names, and runs the server on it.
-# shellcheck disable=SC2034,SC2154 # Variables are shared with the other parts of the script.
+# shellcheck disable=SC2034,SC2153,SC2154 # Variables are shared with the other parts of the script.
 
 export ROLE="$VOLUME/role"
 # The identity of the data. It is inside the data directory, so that it cannot outlive the data.

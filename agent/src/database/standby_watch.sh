@@ -1,7 +1,7 @@
 #!/bin/sh
 # An instance of PostgreSQL with a standby: the leader's session. It reads instructions, and answers each with a report.
 # The session can end at any moment, so every step is idempotent. control-plane/core/src/standby has the protocol.
-# shellcheck disable=SC2154 # Variables are shared with the other parts of the script.
+# shellcheck disable=SC2153,SC2154 # Variables are shared with the other parts of the script.
 
 # A commit that changes no data, but waits for the standby like any other.
 PROBE="pg_logical_emit_message(true, 'optimus', '')"

@@ -4,7 +4,7 @@ use optimus_common::WorkloadKey;
 use optimus_common::protocol::Phase;
 
 use crate::standby::{self, Role};
-use crate::state::{HandoverCause, Pair, PairPhase, PairRequest, State};
+use crate::state::{HandoverCause, Pair, PairPhase, PairRequest, State, Transition};
 
 /// Number of servers that keep a quorum when any one host is lost.
 const SERVERS_MIN: usize = 3;
@@ -151,6 +151,17 @@ impl<'a> Replication<'a> {
         }
     }
 
+    /// Returns the step of a forced promotion. A recovery without a standby can end only with the recorded primary.
+    pub fn forced_transition(&self) -> Transition {
+        match self.pair.phase {
+            PairPhase::Recovering if self.running_standby().is_err() => Transition::Reinstate,
+            _ => Transition::Promote {
+                cause: HandoverCause::Forced,
+                floor: 0,
+            },
+        }
+    }
+
     /// Returns what a forced promotion would lose, or why it is refused.
     pub fn check_forced_promotion(&self) -> Result<String, String> {
         let pair = self.pair;
@@ -160,6 +171,11 @@ impl<'a> Replication<'a> {
             return Err(format!(
                 "the primary on {primary} is not down; to change the primary without losing data, run `optimus db switchover {}`",
                 self.key
+            ));
+        }
+        if self.forced_transition() == Transition::Reinstate {
+            return Ok(format!(
+                "no standby runs, so the instance on {primary} will be confirmed as the primary; if the database failed over after the restored state was saved, all commits since then will be lost"
             ));
         }
         let standby = self.running_standby()?;

@@ -30,6 +30,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for an open session to a standby, which a failover waits for. Its probe takes at most two seconds.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a new session to a primary that commits alone. It repeats all steps, which is slow on a busy host.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between probes of a suspected primary's agent.
 const AGENT_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between two writes of a pair's health.
@@ -282,6 +284,7 @@ impl Watcher {
         let timeout = match (&session, instruction.action) {
             (Some(_), Action::Follow) if instruction.probe => PROBE_TIMEOUT,
             (Some(_), Action::Follow) => STANDBY_TIMEOUT,
+            (None, Action::Adopt | Action::Alone) => SETUP_TIMEOUT,
             _ => REPLY_TIMEOUT,
         };
         let exchange = async {

@@ -13,14 +13,6 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::format::{ago, local_time};
 use crate::ui::output::{now, pluralize};
 
-#[derive(serde::Serialize, serde::Deserialize)]
-struct PreviewResponse {
-    #[serde(flatten)]
-    preview: RestorePreview,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
-}
-
 pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
     let key = resolve_backup_workload(session, &args.workload, "backup restore").await?;
@@ -44,7 +36,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     let preview = format!("{workload_path}:preview-restore");
     let planned = session
         .client
-        .post::<PreviewResponse>(&preview, &request, &format!("cannot restore {key}"))
+        .post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}"))
         .await?
         .value;
     if args.dry_run && terminal.json {
@@ -56,7 +48,8 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         files,
         bytes,
         reached,
-    } = &planned.preview;
+        warning: removal,
+    } = &planned;
     let summary = format!(
         "{}, {}, as of {} ({})",
         pluralize(*files, "file", "files"),
@@ -82,7 +75,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     } else if backup.continuous && args.paths.is_empty() {
         terminal.note("point-in-time recovery is available after this backup\n  hint: pass --at \"2026-05-04 12:30\", or --at 0s for the latest state");
     }
-    if let Some(warning) = &planned.warning {
+    if let Some(warning) = removal {
         change_report::warn(&terminal, warning);
     }
     if args.dry_run {

@@ -272,6 +272,9 @@ pub struct RestorePreview {
     /// The point that WAL replay would reach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<WalReplayEnd>,
+    /// Set if the workload has backups of a removed volume. It states which volume this backup is from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The body of `POST …/workloads/{workload}:check-backups`.

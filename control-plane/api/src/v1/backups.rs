@@ -28,7 +28,7 @@ use optimus_core::state::{
     self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger,
 };
 use optimus_core::view::{self, OperationRow};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::sync::mpsc;
 use utoipa::IntoParams;
 
@@ -655,14 +655,6 @@ async fn call_agent(
     }
 }
 
-#[derive(Serialize)]
-struct PreviewResponse {
-    #[serde(flatten)]
-    preview: RestorePreview,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
-}
-
 /// Preview what a restore would write.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:preview-restore", tag = "backups",
     operation_id = "preview_restore", request_body = Option<RestoreRequest>, responses((status = 200, body = RestorePreview)))]
@@ -697,14 +689,12 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             let backup = view::recovery_point(&state, &point);
             ctx.json(
                 state.index,
-                &PreviewResponse {
+                &RestorePreview {
                     warning: backup_row(&state, &key)?.describe_removal(&point),
-                    preview: RestorePreview {
-                        backup,
-                        files: preview.files,
-                        bytes: preview.bytes,
-                        reached: preview.replay_end,
-                    },
+                    backup,
+                    files: preview.files,
+                    bytes: preview.bytes,
+                    reached: preview.replay_end,
                 },
             )
         }

@@ -10,8 +10,7 @@ use optimus_common::spec::database::{command, password_secret};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::replication::Replication;
 use optimus_core::state::{
-    ApplyResult, Command, DatabaseChange, HandoverCause, PairChange, PairRequest, SecretKey, State,
-    Transition,
+    ApplyResult, Command, DatabaseChange, PairChange, PairRequest, SecretKey, State,
 };
 use optimus_core::{databases, view};
 
@@ -184,10 +183,7 @@ pub(crate) async fn switch_over(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn promote_standby(ctx: Ctx) -> Result<Response, ApiError> {
     change_roles(ctx, |replication| {
         replication.check_forced_promotion()?;
-        Ok(PairChange::Transition(Transition::Promote {
-            cause: HandoverCause::Forced,
-            floor: 0,
-        }))
+        Ok(PairChange::Transition(replication.forced_transition()))
     })
     .await
 }

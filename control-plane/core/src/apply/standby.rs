@@ -109,7 +109,7 @@ impl Applier<'_> {
         let standby = self.state.volume_node_name(new.standby?.node);
         let ended = new
             .handover
-            .filter(|_| new.handover != old.handover)
+            .filter(|_| new.handover != old.handover && old.phase != PairPhase::Recovering)
             .and_then(|handover| Some((handover.cause, handover.succeeded?)));
         let failover = |why: &str| {
             (

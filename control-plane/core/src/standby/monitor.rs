@@ -37,6 +37,8 @@ const BACKLOG_MAX: u64 = 16 << 20;
 pub struct Conditions {
     /// The time for which a running backup may freeze the primary.
     pub freeze: Duration,
+    /// Whether the primary passes its health check, on a node that is up.
+    pub is_ready: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -396,8 +398,9 @@ impl Monitor {
         } else if now >= self.served_at + SERVER_TIMEOUT + conditions.freeze
             && pair.phase != PairPhase::Starting
         {
-            health.primary_down =
-                self.is_reachable() != Some(true) || self.is_outdated(Role::Primary, now);
+            // Late replies alone may come from a busy host, and the alert suggests a promotion that loses data.
+            let is_up = self.is_reachable().unwrap_or(conditions.is_ready);
+            health.primary_down = !is_up || self.is_outdated(Role::Primary, now);
         }
         if pair.phase == PairPhase::Recovering
             && now >= self.created_at + STEP_TIMEOUT

@@ -122,6 +122,17 @@ impl Pair {
                 next.floor = 0;
                 next.begin_epoch()
             }
+            (Recovering, Transition::Reinstate) => {
+                next.floor = 0;
+                next.handover = Some(Handover {
+                    cause: HandoverCause::Forced,
+                    from: self.primary.node,
+                    to: self.primary.node,
+                    at,
+                    succeeded: Some(true),
+                });
+                next.begin_epoch()
+            }
             _ => return None,
         };
         let is_forced = self
@@ -129,7 +140,9 @@ impl Pair {
             .is_some_and(|handover| handover.cause == HandoverCause::Forced);
         next.behind_since = match (self.phase, transition) {
             (InSync, Transition::Detach) => Some(at),
-            (_, Transition::Confirm { .. } | Transition::Reinstate) if !is_forced => Some(at),
+            (Promoting, Transition::Confirm { .. } | Transition::Reinstate) if !is_forced => {
+                Some(at)
+            }
             (Recovering, _)
             | (
                 _,

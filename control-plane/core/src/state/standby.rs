@@ -128,7 +128,7 @@ pub enum Transition {
     Confirm {
         timeline: u32,
     },
-    /// Abandons a promotion.
+    /// Confirms the recorded primary: after a promotion has failed, or at a user's request during a recovery.
     Reinstate,
     /// Takes the roles from the instances, after the cluster state was restored.
     Recovered {

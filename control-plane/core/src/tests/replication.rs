@@ -207,3 +207,43 @@ fn dry_run_replaces_the_standby_and_then_the_primary() {
     assert_eq!(Vec::from_iter(placed.map(|change| change.slot)), [1, 0]);
     assert!(!plan.truncated && plan.workloads[0].unplaced.is_empty());
 }
+
+#[test]
+fn user_ends_a_recovery_whose_standby_is_gone() {
+    let mut world = in_sync();
+    let before = pair(&world);
+    crate::standby::begin_recovery(&mut world.state);
+    let node = before.standby.unwrap().node;
+    world.apply(Command::NodeDown { node });
+    let risk = roles(&world).promotion_risk.unwrap();
+    assert!(risk.contains("will be confirmed"), "{risk}");
+    let forced = Replication::of(&world.state, &key("db"))
+        .unwrap()
+        .forced_transition();
+    change(&mut world, PairChange::Transition(forced));
+    let after = pair(&world);
+    assert_eq!(
+        (after.phase, after.primary),
+        (PairPhase::Alone, before.primary)
+    );
+    assert!(after.epoch > before.epoch);
+}
+
+#[test]
+fn slow_primary_is_not_reported_as_down_while_it_is_ready() {
+    let mut world = in_sync();
+    change(&mut world, PairChange::Transition(Transition::Detach));
+    let pair = pair(&world);
+    let monitor = crate::standby::Monitor::new(&pair, Default::default());
+    let is_down = |world: &World| {
+        let conditions = crate::standby::conditions(&world.state, &key("db"));
+        monitor
+            .health(&pair, conditions, std::time::Duration::from_secs(30))
+            .primary_down
+    };
+    assert!(!is_down(&world));
+    world.apply(Command::NodeDown {
+        node: pair.primary.node,
+    });
+    assert!(is_down(&world));
+}

@@ -24,7 +24,12 @@ pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api:
         .get(key)
         .and_then(|row| row.current_points().next_back())
         .map(|point| point.at);
-    let is_up_to_date = newest.is_some() && archives().any(|archive| archive.up_to_date);
+    // The status of the archive is checked less often than the node.
+    let is_node_up = databases::volume_node(state, key)
+        .and_then(|node| state.nodes.get(&node))
+        .is_some_and(|node| node.up);
+    let is_up_to_date =
+        is_node_up && newest.is_some() && archives().any(|archive| archive.up_to_date);
     let archived = archives().filter_map(|archive| archive.recovery_point);
     let workload = state.workload(key)?;
     let phase = match super::workload(state, workload, now).phase {

@@ -51,6 +51,11 @@ function Summary({ workload, point, body }: { workload: Key; point: RecoveryPoin
           {describeContents(point)} on {point.node_name}, as of {absolute(data?.reached?.missing ? (data.reached.last ?? point.at) : (body.at ?? point.at))}. {data?.reached && describeReplay(data.reached)}
         </Banner>
       )}
+      {data?.warning && (
+        <Banner tone="warn" title="Removed volume">
+          {data.warning}
+        </Banner>
+      )}
       <input type="hidden" name="previewed" value={data?.reached?.last ?? ""} />
       {!data && <PreventSubmit reason="The restore needs a successful preview." />}
     </>
