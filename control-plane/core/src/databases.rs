@@ -1,4 +1,4 @@
-//! Decisions about managed databases. To the scheduler, the ingress and backups, they are ordinary services.
+//! Decisions about managed databases. One without a standby is an ordinary service to the scheduler and backups.
 
 use std::sync::Arc;
 

@@ -49,8 +49,6 @@ pub use wal_status::{
 
 /// A run fails after this long if its node is unreachable or its workload does not stop.
 pub const START_TIMEOUT: Span = Span::secs(3600);
-/// Longest time that a workload is frozen for a backup.
-pub const FREEZE_MAX: Span = Span::secs(10);
 const DAY: Span = Span::secs(24 * 3600);
 /// Minimum interval between removals of old backups, because a removal blocks all other writers.
 const FORGET_INTERVAL: Span = Span::secs(20 * 3600);

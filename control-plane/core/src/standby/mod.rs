@@ -97,7 +97,7 @@ pub fn conditions(state: &State, key: &WorkloadKey) -> Conditions {
     Conditions {
         is_ready: alloc_of(state, key, Role::Primary)
             .is_some_and(|alloc| alloc.is_ready() && crate::state::is_node_reachable(state, alloc)),
-        freeze: crate::backups::FREEZE_MAX.as_duration() * u32::from(is_backing_up),
+        freeze: crate::state::FREEZE_MAX.as_duration() * u32::from(is_backing_up),
     }
 }
 

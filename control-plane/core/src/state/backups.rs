@@ -13,6 +13,8 @@ use super::{Trigger, scheduled_run_id};
 
 /// Maximum number of workloads with backup state.
 pub const BACKUPS_MAX: usize = 100_000;
+/// Longest time that a workload is frozen for a backup.
+pub const FREEZE_MAX: Span = Span::secs(10);
 /// Number of ended runs kept per workload.
 pub const BACKUP_RUNS_KEPT: usize = 20;
 /// Maximum number of recovery points per workload. Retention normally removes the oldest earlier; beyond this limit

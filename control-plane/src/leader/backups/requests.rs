@@ -68,7 +68,7 @@ pub fn request_for_run(
                 directories,
                 pre: argv(backup_policy.and_then(|policy| policy.pre.as_ref())),
                 post: argv(backup_policy.and_then(|policy| policy.post.as_ref())),
-                freeze: frozen.then_some(optimus_core::backups::FREEZE_MAX),
+                freeze: frozen.then_some(optimus_core::state::FREEZE_MAX),
                 continuous: backup_policy.is_some_and(|policy| policy.continuous.is_some()),
                 dump,
                 tolerate: backup_policy
