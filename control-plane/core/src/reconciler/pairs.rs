@@ -94,9 +94,13 @@ impl<'a> ReconcilePass<'a> {
         });
         let blocker = preparing.and_then(|deployment| {
             let reason = missing_second_node(state, target)?;
+            let is_searching = state
+                .nodes
+                .values()
+                .any(|node| node.up && scheduler::may_find_toolchains(node, &target.spec));
             Some((
                 reason,
-                self.has_waited(deployment.created_at, SECOND_NODE_GRACE),
+                !is_searching && self.has_waited(deployment.created_at, SECOND_NODE_GRACE),
             ))
         });
         let gate = self.open_rollout(workload, target, blocker);

@@ -94,7 +94,7 @@ fn has_reported(node: &Node) -> bool {
 }
 
 /// Returns whether a spec needs a toolchain, and the node has reported none. An agent that has just started is still searching.
-fn may_find_toolchains(node: &Node, spec: &WorkloadSpec) -> bool {
+pub(crate) fn may_find_toolchains(node: &Node, spec: &WorkloadSpec) -> bool {
     let mut attributes = node.facts.attributes.keys();
     !Requirement::for_run(spec).is_empty() && !attributes.any(|name| name.starts_with("toolchain."))
 }

@@ -151,7 +151,12 @@ impl Monitor {
         if let Some(reaches) = report.reaches_primary {
             self.probe = Some((observed.requested_at, reaches));
             // A standby that was away needs time to reconnect, unless it is away because it keeps crashing.
-            let was_away = self.recent(Role::Standby, now).is_none() && report.error.is_none();
+            let had_failed = self
+                .standby
+                .as_ref()
+                .is_some_and(|last| last.report.error.is_some());
+            let was_away =
+                self.recent(Role::Standby, now).is_none() && report.error.is_none() && !had_failed;
             let since = self.stuck_since.filter(|_| !was_away);
             let has_copy = pair
                 .standby

@@ -201,10 +201,14 @@ pub fn request_for_run(
                 .and_then(|policy| policy.restore_test.clone())
                 .unwrap_or_default();
             let check = argv(drill.check.as_ref());
-            // Replay all available WAL, so that the drill verifies it too.
+            // Replay all available WAL, so that the drill verifies it too. The WAL since a restore does not continue a
+            // backup that the restore abandoned.
+            let abandoned = point
+                .as_ref()
+                .filter(|point| row.is_some_and(|row| row.is_rewound(point, run.created_at)));
             BackupOperation::Drill(DrillParams {
                 snapshot: snapshot.clone(),
-                until: until(Some(run.created_at)),
+                until: until(Some(abandoned.map_or(run.created_at, |point| point.at))),
                 check,
                 timeout: drill.within,
             })

@@ -122,9 +122,5 @@ fn random_faults_lose_no_acknowledged_row() {
     }
     site.wait_in_sync();
     site.wait_for_writes(0..HOSTS);
-    eprintln!(
-        "{} rows are present after {} failovers",
-        site.assert_no_loss(),
-        site.events().matches("failed over from").count()
-    );
+    eprintln!("{} rows are present", site.assert_no_loss(),);
 }

@@ -263,7 +263,8 @@ fn new_destination_restores_after_local_backups_on_both_nodes() {
     site.assert_restores(&start, "1");
     site.wait_in_sync();
 
-    site.deploy(&format!("{TWO_HOSTS}\nbackup.to = 'node:host-2'")).expect(0);
+    site.deploy(&format!("{TWO_HOSTS}\nbackup.to = 'node:host-2'"))
+        .expect(0);
     site.wait_for_archive_of(second);
     let before = site.order(2);
     site.switch_over_to(first);
