@@ -31,9 +31,9 @@ pub(super) fn add(case: &Case<'_>, proofs: &mut Vec<Proof>) {
                         Cause::UnhealthyNode | Cause::Unschedulable
                     )
                 });
-                let proof = match problem.node {
-                    Some(_) => restate(case, problem, Cause::UnhealthyNode),
-                    None => restate(case, problem, Cause::Unknown).subcause(code),
+                let proof = match code == codes::VOLUME_NODE_DOWN || problem.node.is_some() {
+                    true => restate(case, problem, Cause::UnhealthyNode),
+                    false => restate(case, problem, Cause::Unknown).subcause(code),
                 };
                 proofs.insert(0, proof);
             }
