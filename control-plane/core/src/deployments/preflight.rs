@@ -209,15 +209,18 @@ pub fn preflight(
     None
 }
 
-/// Returns why the next replica cannot be placed, if the release would not fit even with the nodes to itself.
+/// Returns whether the deployment is placing a release that would not fit even with the nodes to itself.
 pub(crate) fn never_fits(
     state: &State,
     workload: &Workload,
     deployment: &Deployment,
     now: Timestamp,
-) -> Option<Reason> {
+) -> bool {
     let key = &workload.key;
-    let spec = &state.release(key, deployment.release)?.spec;
+    let Some(release) = state.release(key, deployment.release) else {
+        return false;
+    };
+    let spec = &release.spec;
     let replicas = match spec.kind {
         Kind::Service => workload.replicas,
         Kind::Daemon => 1,
@@ -226,8 +229,5 @@ pub(crate) fn never_fits(
     let is_placing = deployment.phase <= DeploymentPhase::Placing
         && deployment.paused.is_none()
         && deployment.trigger != "scale";
-    if !is_placing || scheduler::could_ever_fit(state, key, spec, replicas, now) {
-        return None;
-    }
-    scheduler::unschedulable_reason(state, key, spec, now)
+    is_placing && !scheduler::could_ever_fit(state, key, spec, replicas, now)
 }

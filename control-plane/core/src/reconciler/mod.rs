@@ -407,11 +407,16 @@ impl<'a> ReconcilePass<'a> {
 
     /// Fails a deployment ahead of its deadline if no amount of waiting would let its replicas fit.
     fn fail_if_never_fits(&mut self, workload: &Workload, deployment: &Deployment) {
-        let Some(reason) = deployments::never_fits(self.state, workload, deployment, self.now)
-        else {
+        if !deployments::never_fits(self.state, workload, deployment, self.now) {
+            return;
+        }
+        self.uncacheable = true; // Whether its next replica fits depends on the other workloads.
+        let release = self.state.release(&workload.key, deployment.release);
+        let Some(reason) = release.and_then(|release| {
+            scheduler::unschedulable_reason(self.state, &workload.key, &release.spec, self.now)
+        }) else {
             return;
         };
-        self.uncacheable = true;
         let fails_at = deployment.progress_at + deployments::NEVER_FITS_GRACE;
         if self.now < fails_at {
             return self.wake(fails_at);

@@ -503,3 +503,31 @@ proptest! {
         }
     }
 }
+
+/// While its release command runs, `w2` has room for one replica, until the replacements of `w1` take it.
+#[test]
+fn release_that_never_fits_is_rechecked_when_others_take_the_room() {
+    let deploy = |workload, copies, cpu, way| Act::Deploy {
+        workload,
+        copies,
+        cpu,
+        version: 0,
+        fixed: false,
+        way,
+    };
+    let mut world = World::new(3);
+    for act in [
+        deploy(1, 0, 1822, 0),
+        Act::Behave { release: 1, how: 3 },
+        Act::Scale {
+            workload: 1,
+            copies: 3,
+        },
+        deploy(2, 4, 2179, 13),
+        Act::Turn,
+    ] {
+        perform(&mut world, &act);
+        // Each pass asserts that it skipped no workload with pending work.
+        assert!((0..6).any(|_| !world.reconcile()), "not idle after {act:?}");
+    }
+}
