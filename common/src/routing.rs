@@ -214,7 +214,7 @@ impl Peer {
     }
 }
 
-/// A workload that has ports.
+/// A workload that has ports, or sets `all_ports`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub key: WorkloadKey,
@@ -248,6 +248,12 @@ pub struct Service {
     /// forward their requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<Vec<Route>>,
+    /// Whether callers may also use port numbers that are not in `ports`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_ports: bool,
+    /// Further names in the service's own environment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
 }
 
 impl Service {
@@ -263,6 +269,17 @@ impl Service {
     pub fn admits(&self, caller: &WorkloadKey) -> bool {
         self.shares_environment_with(caller)
             || self.allow_from.iter().any(|grant| grant.admits(caller))
+    }
+
+    /// Returns the host names by which `caller` knows the service.
+    pub fn names_for(&self, caller: &WorkloadKey) -> Vec<String> {
+        let mut names = Vec::new();
+        if self.shares_environment_with(caller) {
+            names.push(self.key.workload.to_string());
+            names.extend(self.aliases.iter().cloned());
+        }
+        names.push(internal_name(&self.key));
+        names
     }
 
     pub fn shares_environment_with(&self, caller: &WorkloadKey) -> bool {

@@ -127,6 +127,9 @@ pub struct BuildProduct {
     /// The versions of the tools that the steps used. Older agents report none, and use the node's default versions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tools: BTreeMap<String, String>,
+    /// The declarations of the image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<crate::spec::ImageDeclarations>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

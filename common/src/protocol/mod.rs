@@ -19,6 +19,7 @@ mod build;
 mod certificates;
 mod desired;
 mod fingerprint;
+mod image;
 mod join;
 mod logs;
 mod otlp;
@@ -35,6 +36,7 @@ pub use build::*;
 pub use certificates::*;
 pub use desired::*;
 pub use fingerprint::*;
+pub use image::*;
 pub use join::*;
 pub use logs::*;
 pub use otlp::*;
@@ -180,6 +182,8 @@ messages! {
         OtlpSettingsFrame = 95 v 1,
         OtlpStatusRequest = 96 v 1,
         OtlpStatusResponse = 97 v 1,
+        ImageRequest = 100 v 1,
+        ImageResponse = 101 v 1,
     }
 }
 
@@ -252,6 +256,7 @@ mod tests {
             limits: None,
             volumes: vec![],
             child_oom_kills: None,
+            uncovered_volumes: vec![],
         };
         assert_eq!(
             Blob::encode(&status).decode::<AllocStatus>().unwrap(),

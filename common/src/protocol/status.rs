@@ -102,6 +102,9 @@ pub struct AllocStatus {
     /// The number of processes that were OOM-killed since `started_at` while the main process kept running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub child_oom_kills: Option<u64>,
+    /// The paths that the container's image declares as a `VOLUME`, and that the workload does not mount.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncovered_volumes: Vec<String>,
 }
 
 /// The space used by a volume.
@@ -137,7 +140,16 @@ impl AllocStatus {
             limits: None,
             volumes: vec![],
             child_oom_kills: None,
+            uncovered_volumes: vec![],
         }
+    }
+
+    /// Returns whether the replica of a service exited successfully and is not restarted. It keeps its slot and counts
+    /// as ready, so its phase is still `Running`.
+    pub fn is_completed(&self) -> bool {
+        self.phase == Phase::Running
+            && self.pid.is_none()
+            && matches!(&self.reason, Some(Reason::Exited { exit }) if exit.code == Some(0))
     }
 
     /// Returns the reason for the last exit, if it was a failure and the replica has not been ready since.

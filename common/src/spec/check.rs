@@ -324,7 +324,13 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.driver(spec);
     rules.dir(dir.as_deref(), artifact.is_some(), in_container);
     rules.user(user.as_deref(), in_container);
-    rules.env(env, in_container);
+    rules.env(env, in_container, spec.network.all_ports);
+    if let Some(container) = spec.container() {
+        rules.engine_options(spec, container);
+    }
+    let keeps_image_volumes = spec
+        .container()
+        .is_some_and(|container| container.options.image_volumes);
     rules.require(replicas.unwrap_or(0) <= 10_000, "replicas", || {
         "`replicas` must be from 0 to 10000".into()
     });
@@ -354,7 +360,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.secrets(secrets, env);
     super::runtime::check(&mut rules, spec);
     rules.labels(labels);
-    rules.placement(placement, *kind);
+    rules.placement(placement, *kind, keeps_image_volumes);
     if placement.exclusive {
         rules.exclusive(spec);
     }
@@ -364,7 +370,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     }
     rules.fields_of_kind(spec);
     rules.job(*kind, schedule.as_ref(), runs.as_ref());
-    rules.backup(backup.as_deref(), placement);
+    rules.backup(backup.as_deref(), placement, keeps_image_volumes);
     if let Some(timeout) = timeout {
         rules.spans("", &[("timeout", *timeout)]);
         rules.require(*timeout >= Span(100), "timeout", || {
@@ -698,7 +704,7 @@ impl Validator {
         );
     }
 
-    fn env(&mut self, env: &BTreeMap<String, String>, in_container: bool) {
+    fn env(&mut self, env: &BTreeMap<String, String>, in_container: bool, may_set_port: bool) {
         self.require(env.len() <= LIST_MAX, "env", || {
             format!("at most {LIST_MAX} environment variables are allowed")
         });
@@ -709,7 +715,8 @@ impl Validator {
             self.require_key(is_valid, "env", key, || {
                 format!("`{}` {NOT_A_VARIABLE}", printable(key))
             });
-            self.require_key(!is_reserved_variable(key), "env", key, || {
+            let is_allowed = may_set_port && key.starts_with("PORT");
+            self.require_key(is_allowed || !is_reserved_variable(key), "env", key, || {
                 format!("`{}` is set by Optimus", printable(key))
             });
             self.require_entry(value.len() <= TEXT_MAX, "env", key, || {
@@ -750,7 +757,7 @@ impl Validator {
         }
     }
 
-    fn placement(&mut self, placement: &Placement, kind: Kind) {
+    fn placement(&mut self, placement: &Placement, kind: Kind, may_nest_volumes: bool) {
         let Placement {
             constraints,
             affinity,
@@ -830,7 +837,13 @@ impl Validator {
             };
             let duplicate = mounts[..n]
                 .iter()
-                .any(|other| inside(&other.path, &mount.path) || inside(&mount.path, &other.path));
+                .map(|other| {
+                    [
+                        inside(&other.path, &mount.path),
+                        inside(&mount.path, &other.path),
+                    ]
+                })
+                .any(|[below, above]| (below && above) || ((below || above) && !may_nest_volumes));
             self.require_entry(!duplicate, "volumes", &at, || {
                 format!(
                     "the mount paths of two volumes overlap at `{}`",

@@ -8,7 +8,9 @@ use utoipa::ToSchema;
 use super::build::PLACEHOLDER_IMAGE;
 use super::check::Validator;
 use super::container_options::{PortProtocol, Ulimit};
+use super::engine_options::EngineOptions;
 use super::error::{nearest, printable};
+use super::image_declarations::ImageDeclarations;
 use super::mounts::Mount;
 use super::node::{Node, Value};
 use super::read::{Fields, SpecReader};
@@ -66,6 +68,11 @@ pub struct Container {
     /// Whether a `stop.signal` of TERM overrides the image's `STOPSIGNAL`. Any other signal always does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub explicit_stop_signal: bool,
+    #[serde(default, skip_serializing_if = "EngineOptions::is_default")]
+    pub options: EngineOptions,
+    /// The image's declarations, if `options` asks for them. The server sets them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<ImageDeclarations>,
 }
 
 fn pull_timeout() -> Span {
@@ -90,6 +97,8 @@ impl Container {
             ulimits: BTreeMap::new(),
             auth_secret: None,
             explicit_stop_signal: false,
+            options: EngineOptions::default(),
+            declared: None,
         }
     }
 
@@ -159,11 +168,15 @@ impl SpecReader<'_> {
             }
             container.bind = get("bind").and_then(|n| r.text("bind", n));
             container.capabilities = get("capabilities")
-                .map(|n| r.capabilities(n))
+                .map(|n| r.capabilities("capabilities", n))
                 .unwrap_or_default();
             container.ulimits = get("ulimits").map(|n| r.ulimits(n)).unwrap_or_default();
             container.auth_secret = get("auth_secret").and_then(|n| r.text("auth_secret", n));
             container.mounts = get("mounts").map(|n| r.mounts(n)).unwrap_or_default();
+            container.options = table
+                .as_ref()
+                .map(|f| r.engine_options(f))
+                .unwrap_or_default();
         });
         container.explicit_stop_signal = f.get("stop").is_some_and(names_sigterm);
         Some(container)

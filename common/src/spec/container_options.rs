@@ -39,6 +39,10 @@ pub struct Ulimit {
     pub hard: i64,
 }
 
+pub(super) fn is_capability(name: &str) -> bool {
+    CAPABILITIES.split_whitespace().any(|known| known == name)
+}
+
 impl WorkloadSpec {
     /// Returns the container settings, or `None` for a process.
     pub fn container(&self) -> Option<&Container> {
@@ -142,9 +146,9 @@ impl SpecReader<'_> {
         parsed
     }
 
-    pub(super) fn capabilities(&mut self, node: &Node) -> Vec<String> {
+    pub(super) fn capabilities(&mut self, key: &str, node: &Node) -> Vec<String> {
         let names = self
-            .list("capabilities", node)
+            .list(key, node)
             .into_iter()
             .map(|name| name.to_uppercase());
         names
@@ -256,11 +260,11 @@ impl Validator {
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::spec::{ParseContext, parse_toml};
 
-    fn parse(fields: &str) -> Result<WorkloadSpec, String> {
+    pub fn parse(fields: &str) -> Result<WorkloadSpec, String> {
         let context = ParseContext {
             default_project: "shop".parse().ok(),
             base_dir: "/srv".into(),

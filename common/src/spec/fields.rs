@@ -62,6 +62,43 @@ fields! {
         "Capabilities to add to the container. The node's configuration must allow them.";
     "container.ulimits", "a table of limits", "the engine's defaults", "container = { ulimits = { nofile = [1024, 65536], memlock = -1 } }", true,
         "Resource limits, such as nofile, nproc and memlock. Each is one number, or [SOFT, HARD]. -1 means unlimited.";
+    "container.hostname", "a host name", "the container's ID", "container = { hostname = \"rabbit\" }", true,
+        "The container's own host name. Other workloads resolve it only if it is also in `aliases`.";
+    "container.workdir", "an absolute path", "`dir`, or the image's WORKDIR", "container = { workdir = \"/app\" }", true,
+        "The working directory in the container. Use it with `build`, where `dir` is the source directory.";
+    "container.shm_size", "a size", "64M", "container = { shm_size = \"256M\" }", true, "The size of /dev/shm. Its contents count towards `memory`.";
+    "container.tmpfs", "a table of mount options by path", "none", "container = { tmpfs = { \"/cache\" = \"size=64m,mode=1777\" } }", true,
+        "In-memory file systems. Their contents count towards `memory`.";
+    "container.sysctls", "a table of strings", "none", "container = { sysctls = { \"net.core.somaxconn\" = \"1024\" } }", true,
+        "Kernel parameters of the container's own network and IPC namespaces.";
+    "container.extra_hosts", "a list of NAME:ADDRESS", "none", "container = { extra_hosts = [\"host.docker.internal:host-gateway\"] }", true,
+        "Further entries of /etc/hosts. The address host-gateway stands for the node.";
+    "container.read_only", "true or false", "false", "container = { read_only = true }", true, "Whether the root file system is read-only.";
+    "container.read_only_volumes", "a list of volume names", "none", "volumes = [\"shared html at /srv\"]\ncontainer = { read_only_volumes = [\"html\"] }", true,
+        "The entries of `volumes` that are mounted read-only.";
+    "container.init", "true or false", "false", "container = { init = true }", true,
+        "Runs the engine's init as process 1, which forwards signals and reaps orphaned processes.";
+    "container.tty", "true or false", "false", "container = { tty = true }", true,
+        "Gives the program a terminal. Its logs then do not distinguish standard output from standard error.";
+    "container.stdin_open", "true or false", "false", "container = { stdin_open = true }", true, "Keeps standard input open, so that a program that reads it does not exit.";
+    "container.drop_capabilities", "a list of Linux capabilities, or ALL", "none", "container = { drop_capabilities = [\"ALL\"] }", true,
+        "Capabilities to remove from the engine's default set.";
+    "container.groups", "a list of group names or numbers", "none", "container = { groups = [\"video\"] }", true, "Supplementary groups of the container's user.";
+    "container.new_privileges", "true or false", "false", "container = { new_privileges = true }", true,
+        "Lets setuid programs such as sudo gain privileges in the container. It has no effect in a strict sandbox, or if the security \
+         policy forbids root.";
+    "container.privileged", "true or false", "false", "container = { privileged = true }", true,
+        "Gives the container all capabilities and devices. The node must list \"privileged\" in `container.allow`.";
+    "container.host_devices", "a list of SOURCE[:TARGET[:PERMISSIONS]]", "none", "container = { host_devices = [\"/dev/net/tun\"] }", true,
+        "Device files of the node. The node must list \"devices\" in `container.allow`. For GPUs, use `devices`.";
+    "container.host_pid", "true or false", "false", "container = { host_pid = true }", true,
+        "Shares the node's process namespace. The node must list \"host-pid\" in `container.allow`.";
+    "container.image_volumes", "true or false", "false", "container = { image_volumes = true }", true,
+        "Keeps the data at each path that the image declares as a VOLUME and that no mount covers. A service with one replica gets an \
+         ordinary volume for it. With several replicas, each gets an engine volume, which stays on its node and is not backed up.";
+    "container.image_health", "true or false", "false", "container = { image_health = true }", true,
+        "Uses the image's HEALTHCHECK, if it has one, instead of `health`. A replica gets no traffic while it fails, so a Compose service \
+         needs this only if another one waits for it with `service_healthy`.";
     "container.mounts", "a list of SOURCE:TARGET[:ro]", "none", "container = { mounts = [\"/srv/data:/data:ro\", \"cache:/cache\"] }", true,
         "Node paths, project files or named volumes to mount in the container. A node path must exist. A file or directory that \
          starts with ./ is uploaded with the deploy, and each replica gets its own copy. A volume is created on first use, belongs to the \
@@ -94,7 +131,7 @@ fields! {
          (with a port) WEB_CONCURRENCY; then these variables; then PORT, PORT_<NAME> and OPTIMUS_*. A value can refer to a secret with \
          `{{ secret.NAME }}` or `{{ secret.NAME | urlencode }}`, and to a service of the same environment with `{{ services.NAME }}` \
          (host:port), `{{ services.NAME.host }}` or `{{ services.NAME.port }}`. `{{ services.NAME.public_url }}` is the URL that visitors \
-         use, and `{{ services.NAME.own_port }}` is the port that the service listens on. `{{ databases.NAME.url }}` is the connection \
+         use, `{{ services.NAME.public_host }}` is its host, and `{{ services.NAME.own_port }}` is the port that the service listens on. `{{ databases.NAME.url }}` is the connection \
          URL of a database, whose parts are `host`, `port`, `user`, `password` and `name`. Any other braces are text.";
     "user", "a user on the node", "the agent's default for workloads", "user = \"www-data\"", true,
         "The user that the process runs as. For a container, it is a user in the image or UID:GID, and defaults to the image's user.";
@@ -145,10 +182,10 @@ fields! {
          Takes the same table as `health`.";
     "cpu", "cores (0.001 to 4096), a range of cores, or \"auto\"", "0.25", "cpu = \"0.1..2\"", true,
         "CPU in cores, as request..limit. The request is reserved during scheduling and sets the replica's share of a busy node. At the \
-         limit, which is at least 0.01, the replica is throttled. A single number sets both. `auto` is the environment's default, or \
+         limit, which is at least 0.01, the replica is throttled. A single number sets both, and a limit of `max` is none but the environment's maximum. `auto` is the environment's default, or \
          else 0.05..2 within the environment's maximum.";
     "memory", "a size, or a range of sizes", "\"128M\"", "memory = \"128M..256M\"", true,
-        "Memory, as request..limit. Above the limit, the kernel kills the process (out of memory). A single size sets both.";
+        "Memory, as request..limit. Above the limit, the kernel kills the process (out of memory). A single size sets both, and a limit of `max` is none but the environment's maximum.";
     "pids", "1 to 4194304", "512", "pids = 64", true, "The maximum number of processes and threads.";
     "io", "a table", "no limits", "io = { read = \"100M\", write = \"50M\" }", true,
         "Per-second limits for reading from and writing to the node's disk. Buffered writes, which the kernel flushes from the page \
@@ -158,7 +195,10 @@ fields! {
     "io.read_ops", "a number", "no limit", "io = { read_ops = 1000 }", true, "The maximum read operations per second (IOPS).";
     "io.write_ops", "a number", "no limit", "io = { write_ops = 500 }", true, "The maximum write operations per second (IOPS).";
     "restart", "a table", "see its fields", "restart = { delay = \"1s\", delay_max = \"1m\" }", true,
-        "The restart policy. A service is always restarted: immediately the first time, then with exponential backoff.";
+        "The restart policy. A service is restarted immediately the first time, then with exponential backoff.";
+    "restart.when", "always or on-failure", "always", "restart = { when = \"on-failure\" }", true,
+        "With on-failure, a replica that exits with status 0 is complete, and runs again only with the next release or restart. It is still \
+         restarted if it has a readiness check, had run for over an hour, or exited while the agent or the container engine was down.";
     "restart.delay", "a duration", "1s", "restart = { delay = \"500ms\" }", true, "The delay before the second consecutive restart. It doubles with each further restart.";
     "restart.delay_max", "a duration", "1m", "restart = { delay_max = \"5m\" }", true,
         "The maximum restart delay. From the 20th consecutive restart, the delay is at least 5s.";
@@ -370,6 +410,11 @@ fields! {
         "Private ports, which workloads of the same environment reach by service name, such as db:5432. Each replica gets its own \
          network namespace, so the ports reserve nothing on the node. The first port is named `main` and the others `pNUMBER`, \
          unless a table names them: { sql = 5432 }. Changing `expose` restarts the replicas.";
+    "all_ports", "true or false", "false", "image = \"registry/app:1.2\"\nall_ports = true", true,
+        "Gives a container the names of a Docker network. Its service name leads to every TCP port that it listens on, its own names lead \
+         to itself, and its resolver is 127.0.0.11. `env` and the image can then set PORT.";
+    "aliases", "a host name, or a list of them", "none", "expose = 5432\naliases = [\"my_db\", \"db.example\"]", true,
+        "Further names of the service in its environment. They can contain dots and underscores.";
     "allow_from", "a list of PROJECT, PROJECT/ENVIRONMENT or PROJECT/ENVIRONMENT/WORKLOAD", "only the same environment", "allow_from = [\"billing\", \"ops/prod/exporter\"]", true,
         "The workloads in other environments that may connect by service name. They use WORKLOAD.ENVIRONMENT.PROJECT.internal.";
     "publish", "a port number, or a table of them by port name", "none", "publish = 15432", true,
@@ -516,9 +561,8 @@ impl Field {
         match self.name.split('.').next().unwrap_or("") {
             "schedule" | "timeout" | "runs" => &[Kind::Job],
             "replicas" => &[Kind::Service, Kind::Job],
-            "domain" | "expose" | "allow_from" | "publish" | "ingress" => {
-                &[Kind::Service, Kind::Daemon]
-            }
+            "domain" | "expose" | "all_ports" | "aliases" | "allow_from" | "publish"
+            | "ingress" => &[Kind::Service, Kind::Daemon],
             "autoscale" => &[Kind::Service],
             "project" | "pipeline" | "database" | "secret" => &[],
             _ => ALL_KINDS,

@@ -18,11 +18,13 @@ mod container_options;
 mod cron;
 pub mod database;
 mod edited;
+mod engine_options;
 mod env_references;
 mod error;
 pub mod fields;
 mod files;
 mod generated_secrets;
+mod image_declarations;
 mod inherited;
 pub mod job;
 mod job_fields;
@@ -58,11 +60,15 @@ pub use container::{Container, ContainerNetwork, PullPolicy};
 pub use container_options::{BIND_NODE, PortProtocol, Ulimit};
 pub use cron::{CronError, CronOccurrence, CronSchedule};
 pub use edited::parse_edited;
+pub use engine_options::{
+    COMPOSE_ATTRIBUTE, EngineOptions, HOST_GATEWAY, HostAccess, is_engine_socket,
+};
 pub use env_references::{Bindings, BoundName};
 pub use error::{FieldError, SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
 pub use generated_secrets::{SecretFormat, SecretGenerator};
+pub use image_declarations::{ImageDeclarations, image_volume_name};
 pub use inherited::InheritedFields;
 pub use job::{
     KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule,
@@ -75,7 +81,7 @@ pub use placement::{
     VolumeMount,
 };
 pub use promote::{PromotedSpec, promote_spec};
-pub use read::MIN_READY_UNCHECKED;
+pub use read::{DEFAULT_ENVIRONMENT, MIN_READY_UNCHECKED};
 pub use read_build::BuildSource;
 pub use runtime::{RuntimeSpec, SandboxProfile, Sidecar};
 pub use template::template;

@@ -39,6 +39,8 @@ impl PromotedSpec {
         if !self.from_file {
             self.spec.network = NetworkSpec {
                 expose: std::mem::take(&mut self.spec.network.expose),
+                all_ports: self.spec.network.all_ports,
+                aliases: std::mem::take(&mut self.spec.network.aliases),
                 ..current.network.clone()
             };
         }
@@ -178,6 +180,11 @@ fn merge_driver(release: &Driver, old: &Driver, new: Driver) -> Driver {
         && container.image == PLACEHOLDER_IMAGE
     {
         container.image.clone_from(&built.image);
+    }
+    if let (Driver::Container(container), Driver::Container(source)) = (&mut driver, release)
+        && container.image == source.image
+    {
+        container.declared.clone_from(&source.declared);
     }
     driver
 }

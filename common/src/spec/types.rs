@@ -318,6 +318,24 @@ pub struct Restart {
     pub delay_max: Span,
     /// The backoff resets after the replica has run for this long.
     pub reset_after: Span,
+    #[serde(default, skip_serializing_if = "RestartCondition::is_always")]
+    pub when: RestartCondition,
+}
+
+/// The exits after which a service is restarted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RestartCondition {
+    #[default]
+    Always,
+    /// A replica that exits with status 0 is complete.
+    OnFailure,
+}
+
+impl RestartCondition {
+    pub fn is_always(&self) -> bool {
+        *self == RestartCondition::Always
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -197,6 +197,7 @@ impl SpecReader<'_> {
                 return None;
             }
             return match (parse(low), parse(high)) {
+                (Ok(low), _) if high.trim() == "max" => Some((low, Bytes::MEMORY_MAX)),
                 (Ok(low), Ok(high)) => Some((low, high)),
                 (Err(error), _) | (_, Err(error)) => {
                     self.error(&node.span, Some("memory"), format!("`memory`: {error}"))
@@ -583,6 +584,8 @@ impl SpecReader<'_> {
 
     pub fn restart(&mut self, node: Option<&Node>) -> Restart {
         let f = self.nested("restart", node);
+        let when = f.as_ref().and_then(|f| f.get("when"));
+        let when = when.and_then(|n| self.within("restart", |r| r.restart_condition(n)));
         let mut span = |key: &str, default: Span| {
             f.as_ref()
                 .and_then(|f| f.get(key))
@@ -593,6 +596,22 @@ impl SpecReader<'_> {
             delay: span("delay", Span::secs(1)),
             delay_max: span("delay_max", Span::secs(60)),
             reset_after: span("reset_after", Span::secs(60)),
+            when: when.unwrap_or_default(),
+        }
+    }
+
+    fn restart_condition(&mut self, node: &Node) -> Option<RestartCondition> {
+        match self.text("when", node)?.as_str() {
+            "always" => Some(RestartCondition::Always),
+            "on-failure" => Some(RestartCondition::OnFailure),
+            other => {
+                let message = format!(
+                    "`restart.when` must be always or on-failure, not `{}`",
+                    printable(other)
+                );
+                self.error(&node.span, Some("when"), message);
+                None
+            }
         }
     }
 

@@ -445,7 +445,12 @@ impl Validator {
         });
     }
 
-    pub(super) fn backup(&mut self, policy: Option<&BackupPolicy>, placement: &Placement) {
+    pub(super) fn backup(
+        &mut self,
+        policy: Option<&BackupPolicy>,
+        placement: &Placement,
+        keeps_image_volumes: bool,
+    ) {
         let Some(policy) = policy else { return };
         let BackupPolicy {
             schedule,
@@ -495,7 +500,7 @@ impl Validator {
                 || format!("`{field}` must be a command of at most 16 KiB"),
             );
         }
-        self.require(!placement.volumes.is_empty() || !directories.is_empty() || dump.is_some(), "backup", || {
+        self.require(keeps_image_volumes || !placement.volumes.is_empty() || !directories.is_empty() || dump.is_some(), "backup", || {
             "`backup` has nothing to back up: the workload has no volumes; add volumes = [\"data\"]".into()
         });
         self.require(dump.is_none() || (volumes.is_empty() && directories.is_empty() && continuous.is_none()), "backup.dump", || {

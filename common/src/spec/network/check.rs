@@ -21,6 +21,8 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         domains,
         publish,
         ingress,
+        all_ports,
+        aliases,
     } = &spec.network;
     let lists = [
         ("expose", expose.len(), PORTS_MAX),
@@ -32,7 +34,11 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         let used = lists
             .into_iter()
             .map(|(field, count, _)| (field, count > 0))
-            .chain([("ingress", !ingress.is_default())]);
+            .chain([
+                ("ingress", !ingress.is_default()),
+                ("all_ports", *all_ports),
+                ("aliases", !aliases.is_empty()),
+            ]);
         for (field, is_used) in used {
             rules.require(!is_used, field, || {
                 format!("`{field}` is only valid for a service or a daemon, not for a job")
@@ -45,9 +51,22 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
             format!("`{field}` has {count} entries; at most {max} are allowed")
         });
     }
+    let has_own_network = spec.container().is_some_and(|container| {
+        !matches!(
+            container.network,
+            ContainerNetwork::Host | ContainerNetwork::None
+        )
+    });
+    rules.require(!all_ports || has_own_network, "all_ports", || {
+        "`all_ports` needs a container with its own network".into()
+    });
+    rules.each("aliases", aliases, "a host name", |name| {
+        super::is_host_name(name) && !name.contains(|c: char| c.is_ascii_uppercase())
+    });
     for (field, is_used) in [
         ("domain", !domains.is_empty()),
-        ("allow_from", !allow_from.is_empty()),
+        ("allow_from", !allow_from.is_empty() && !all_ports),
+        ("aliases", !aliases.is_empty() && !all_ports),
     ] {
         rules.require(!is_used || spec.has_ports(), field, || {
             format!("`{field}` needs a port, but the workload has none; add `port` or `expose`")

@@ -42,6 +42,12 @@ pub struct NetworkSpec {
     pub publish: BTreeMap<Name, u16>,
     #[serde(skip_serializing_if = "IngressPolicy::is_default")]
     pub ingress: IngressPolicy,
+    /// Whether the service's name leads to every TCP port of a replica, and not only to the listed ones.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub all_ports: bool,
+    /// Further names of the service in its environment, in lowercase.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
 }
 
 impl NetworkSpec {
@@ -53,9 +59,22 @@ impl NetworkSpec {
     pub(super) fn restart_fields(&self) -> NetworkSpec {
         NetworkSpec {
             expose: self.expose.clone(),
+            all_ports: self.all_ports,
+            aliases: self.aliases.clone(),
             ..NetworkSpec::default()
         }
     }
+}
+
+/// Returns whether a name is valid in a hosts file and in DNS. Like Docker, this allows underscores.
+pub fn is_host_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+    };
+    name.len() <= 253 && name.split('.').all(is_label)
 }
 
 /// A port that only the proxy can reach.

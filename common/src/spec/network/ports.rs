@@ -80,6 +80,7 @@ impl WorkloadSpec {
         let alias = http
             .as_ref()
             .or_else(first_auto)
+            .filter(|_| !self.network.all_ports)
             .map(|name| (HTTP_PORT, name));
         let mut ports: Vec<ServicePort> = Vec::new();
         for (number, name) in host.chain(exposed).chain(alias) {

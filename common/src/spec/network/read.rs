@@ -41,6 +41,14 @@ impl SpecReader<'_> {
                 .get("ingress")
                 .map(|node| self.ingress(node))
                 .unwrap_or_default(),
+            all_ports: f
+                .get("all_ports")
+                .and_then(|node| self.flag("all_ports", node))
+                == Some(true),
+            aliases: f
+                .get("aliases")
+                .map(|node| self.one_or_many("aliases", node, |name| Ok(name.to_ascii_lowercase())))
+                .unwrap_or_default(),
             expose,
         }
     }

@@ -37,6 +37,8 @@ plain_fields! {
     "alerts" => monitoring.alerts;
     "allow_from" => network.allow_from;
     "anti_affinity" => placement.anti_affinity;
+    "aliases" => network.aliases;
+    "all_ports" => network.all_ports;
     "arch" => placement.arch;
     "backup" => backup;
     "before" => runtime.before;
