@@ -99,6 +99,7 @@ async fn main() -> Result<()> {
         network,
         ports: vec![],
         bind: None,
+        all_ports: None,
     };
     client.attach(run).await?;
     let address = control::service_address(subnet, 2);
@@ -151,6 +152,8 @@ fn service(number: u32, backend_port: u16) -> Result<Service> {
         },
         expected: true,
         scales_to_zero: false,
+        all_ports: false,
+        aliases: vec![],
         fails_over: false,
         redirects: Default::default(),
         maintenance: None,

@@ -14,6 +14,7 @@ pub mod control;
 mod http;
 mod listeners;
 mod process;
+mod resolver;
 mod shared;
 mod sockopt;
 mod table;

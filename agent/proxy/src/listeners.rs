@@ -7,14 +7,14 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_host::net::dns;
 use optimus_host::net::steering::Destinations;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::control::{ListenerKey, Purpose, RunNetwork};
+use crate::control::{ListenerKey, Purpose, RunNetwork, has_engine_resolver};
 use crate::http::{self, Ingress};
+use crate::resolver::{EngineSockets, Resolver};
 use crate::shared::Shared;
 use crate::tcp;
 use crate::upstream::tunnel;
@@ -177,15 +177,20 @@ impl Listeners {
             Purpose::Namespace(local.run.alloc),
             RUN_CONNECTIONS_MAX,
         );
+        let engine_sockets =
+            has_engine_resolver(&local.run.ports).then(|| EngineSockets::bind(namespace));
+        let engine_sockets = engine_sockets.transpose().unwrap_or_else(|error| {
+            tracing::warn!(workload = %local.run.workload, %error, "failed to open the DNS server at 127.0.0.11");
+            None
+        });
+        let resolver = Resolver {
+            shared: Arc::clone(&self.acceptor.shared),
+            caller: local.run.workload.clone(),
+        };
+        let answer_dns = resolver.serve(dns_socket, engine_sockets);
         let detached = local.detached.clone();
         let replaced = self.acceptor.shared.replaced.clone();
         self.acceptor.shared.connections.spawn(async move {
-            let answer_dns = async {
-                match dns_socket {
-                    Some(socket) => dns::forward(socket).await,
-                    None => std::future::pending().await,
-                }
-            };
             let hand_over = async {
                 replaced.cancelled().await;
                 drop((steering, interceptor));

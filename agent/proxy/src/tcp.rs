@@ -14,17 +14,16 @@ use optimus_host::net::namespace::OWN_ADDRESS;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use crate::control::FALLBACK_PORT;
+use crate::control::{DNS_PORT, FALLBACK_PORT};
 use crate::shared::Shared;
 use crate::table::backend::{Backend, Lease};
 use crate::table::breaker::Outcome;
 use crate::table::peer::is_network_failure;
 use crate::upstream::{self, Attempts, Caller, Stream, relay};
-use crate::workloads::{Interceptor, LocalRun, Scope, SocketOwner, loopback};
+use crate::workloads::{Interceptor, LocalRun, Scope, SocketOwner, loopback, unlisted_name};
 
 /// Timeout for an outbound connection of a workload with a private network.
 const OUTBOUND_TIMEOUT: Duration = Duration::from_secs(30);
-const DNS_PORT: u16 = 53;
 
 /// Serves a connection that was steered from the network namespace of a run.
 pub async fn serve_namespace(shared: &Shared, alloc: AllocId, client: TcpStream) -> io::Result<()> {
@@ -232,14 +231,12 @@ fn find_service(
             .get(shared.addresses.load().get(&address)?)
             .cloned()?;
         let is_default = is_fallback && destination.port() == FALLBACK_PORT;
-        let port = backend
-            .service
-            .as_ref()?
-            .ports
-            .iter()
-            .find(|port| is_default || port.number == destination.port())?
-            .name
-            .clone();
+        let service = backend.service.as_ref()?;
+        let mut listed = service.ports.iter();
+        let port = match listed.find(|port| is_default || port.number == destination.port()) {
+            Some(port) => port.name.clone(),
+            None => unlisted_name(destination.port()).filter(|_| service.all_ports)?,
+        };
         Some((backend, port))
     };
     find().ok_or_else(|| denied(format!("no service has the address {destination}")))

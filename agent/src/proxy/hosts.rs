@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use optimus_host::files::read_bounded;
-use optimus_host::net::namespace::RESOLVER;
+use optimus_proxy::control::ENGINE_RESOLVER;
 
 use super::nsswitch::{NSSWITCH_PATH, with_files_first};
 use crate::driver::{HOSTS_PATH, RESOLV_CONF_PATH};
@@ -145,10 +145,10 @@ pub fn render(
     text + END_MARKER
 }
 
-/// Writes the resolver configuration of a private network.
-pub fn write_resolv_conf(path: &Path) -> io::Result<()> {
+/// Writes a resolver configuration that leads to the proxy's DNS server at `resolver`.
+pub fn write_resolv_conf(path: &Path, resolver: Ipv4Addr) -> io::Result<()> {
     create_readable(path)?.write_all_at(
-        private_resolv_conf(&read_text(RESOLV_CONF_PATH).unwrap_or_default()).as_bytes(),
+        resolv_conf(resolver, &read_text(RESOLV_CONF_PATH).unwrap_or_default()).as_bytes(),
         0,
     )
 }
@@ -162,8 +162,12 @@ pub fn write_nsswitch_conf(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-fn private_resolv_conf(host_text: &str) -> String {
-    let mut text = format!("nameserver {RESOLVER}\n");
+fn resolv_conf(resolver: Ipv4Addr, host_text: &str) -> String {
+    let mut text = format!("nameserver {resolver}\n");
+    if resolver == ENGINE_RESOLVER {
+        // As in Docker, a service name is tried before the search domains.
+        text += "options ndots:0\n";
+    }
     for line in host_text
         .lines()
         .filter(|line| matches!(line.split_whitespace().next(), Some("search" | "domain")))
@@ -179,6 +183,8 @@ mod tests {
     use std::fs;
     use std::io::Write;
     use std::os::unix::fs::MetadataExt;
+
+    use optimus_host::net::namespace::RESOLVER;
 
     use super::*;
 
@@ -248,7 +254,8 @@ mod tests {
 
     #[test]
     fn private_resolver_keeps_only_the_search_domains() {
-        let text = private_resolv_conf(
+        let text = resolv_conf(
+            RESOLVER,
             "# comment\nnameserver 127.0.0.53\noptions use-vc\nsearch a.example b.example\n",
         );
         assert_eq!(

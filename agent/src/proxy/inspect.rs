@@ -5,14 +5,15 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use optimus_common::WorkloadKey;
 use optimus_common::protocol::DesiredAlloc;
-use optimus_common::spec::{ContainerNetwork, Driver, WorkloadSpec};
+use optimus_common::spec::{ContainerNetwork, Driver, HOST_GATEWAY, WorkloadSpec};
 use optimus_host::net::namespace::NetworkNamespace;
 use optimus_proxy::control::{Run as Attachment, RunNetwork};
 use procfs::process::Process;
 use rustix::thread::LinkNameSpaceType;
 
-use super::hosts::LOCALHOST_ENTRIES;
+use super::hosts::{LOCALHOST_ENTRIES, read_host_entries};
 use crate::driver::{Run, dynamic_user};
 use crate::isolation::cgroup_of;
 use crate::network::ports::run_ports;
@@ -62,7 +63,13 @@ pub fn attachment(
             }
         }
     };
+    let address = || match network {
+        RunNetwork::Private => Some(Ipv4Addr::LOCALHOST),
+        RunNetwork::Bridged => address_of(pid),
+        RunNetwork::Host { .. } => None,
+    };
     Some(Attachment {
+        all_ports: spec.network.all_ports.then(address).flatten(),
         alloc: alloc.id,
         workload: alloc.key.clone(),
         pid,
@@ -94,17 +101,71 @@ fn is_in_host_network(pid: u32) -> bool {
     ids[0].is_some() && ids[0] == ids[1]
 }
 
-/// Returns the hosts entries that the engine would have written for a container. Servers often listen on the address of
-/// their own host name, so that must be the container's real address. Blocks briefly.
-pub fn container_entries(pid: u32) -> String {
-    let Some(name) = host_name(pid) else {
-        return LOCALHOST_ENTRIES.to_owned();
+/// Returns the hosts entries that the engine would have written for a container, or `None` if the host's entries apply.
+/// Servers often listen on the address of their own name, so that must be the container's real address. Blocks briefly.
+pub fn container_entries(pid: u32, key: &WorkloadKey, spec: &WorkloadSpec) -> Option<String> {
+    let container = spec.container()?;
+    let is_in_host_network = container.network == ContainerNetwork::Host;
+    let extra = container.options.extra_hosts.iter();
+    let extra: String = extra
+        .filter_map(|entry| match entry.split_once(':')? {
+            (name, HOST_GATEWAY) => Some(format!(
+                "{} {name}
+",
+                host_gateway(pid, is_in_host_network)?
+            )),
+            (name, address) => Some(format!(
+                "{address} {name}
+"
+            )),
+        })
+        .collect();
+    if is_in_host_network {
+        return (!extra.is_empty()).then(|| {
+            format!(
+                "{}
+{extra}",
+                read_host_entries()
+            )
+        });
+    }
+    let mut names = Vec::from_iter(host_name(pid));
+    // A health check that uses the service's name must work before the replica is ready.
+    if spec.network.all_ports {
+        names.push(key.workload.to_string());
+        names.extend(spec.network.aliases.iter().cloned());
+    }
+    let is_extra = |name: &String| super::hosts::defined_names(&extra).any(|other| other == name);
+    names.retain(|name| !is_extra(name));
+    let address = address_of(pid).unwrap_or(Ipv4Addr::LOCALHOST);
+    let own = match names.is_empty() {
+        true => String::new(),
+        false => format!(
+            "{address} {}
+",
+            names.join(" ")
+        ),
     };
-    let routes = fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).unwrap_or_default();
-    format!(
-        "{LOCALHOST_ENTRIES}{} {name}\n",
-        own_address(&routes).unwrap_or(Ipv4Addr::LOCALHOST)
-    )
+    Some(format!("{LOCALHOST_ENTRIES}{extra}{own}"))
+}
+
+fn address_of(pid: u32) -> Option<Ipv4Addr> {
+    own_address(&fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).ok()?)
+}
+
+/// Returns an address of the host that a container can reach: its default gateway, or else the host's first address.
+fn host_gateway(pid: u32, is_in_host_network: bool) -> Option<Ipv4Addr> {
+    let routes = fs::read_to_string(format!("/proc/{pid}/net/route")).unwrap_or_default();
+    let gateway = routes.lines().find_map(|line| {
+        let mut columns = line.split_whitespace().skip(1);
+        columns
+            .next()
+            .filter(|destination| *destination == "00000000")?;
+        let address = u32::from_str_radix(columns.next()?, 16).ok()?;
+        Some(Ipv4Addr::from(address.to_ne_bytes()))
+    });
+    let gateway = gateway.filter(|address| !is_in_host_network && !address.is_unspecified());
+    gateway.or_else(|| address_of(std::process::id()))
 }
 
 fn host_name(pid: u32) -> Option<String> {

@@ -286,6 +286,8 @@ mod fixtures {
             policy: Default::default(),
             expected: true,
             scales_to_zero: false,
+            all_ports: false,
+            aliases: vec![],
             fails_over: false,
             redirects: Default::default(),
             maintenance: None,

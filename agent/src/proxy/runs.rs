@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::spec::{ContainerNetwork, Driver as SpecDriver, WorkloadSpec};
 use optimus_common::{AllocId, Name, Reason, Span};
-use optimus_host::net::namespace::NetworkNamespace;
-use optimus_proxy::control::{Run as Attachment, RunNetwork};
+use optimus_host::net::namespace::{NetworkNamespace, RESOLVER};
+use optimus_proxy::control::{ENGINE_RESOLVER, Run as Attachment, RunNetwork, has_engine_resolver};
 use tokio::sync::oneshot;
 
 use super::hosts::{self, HostsFile, LOCALHOST_ENTRIES, LookupBlock};
@@ -23,9 +23,10 @@ use crate::driver::{
 };
 use crate::network::ports::run_ports;
 
-/// Files in the allocation's directory. A run has a `resolv.conf` exactly if its network is private.
+/// Files in the allocation's directory. A run has [`RESOLV_CONF_FILE`] exactly if its network is private.
 const HOSTS_FILE: &str = "hosts";
 const RESOLV_CONF_FILE: &str = "resolv.conf";
+const BRIDGED_RESOLV_CONF_FILE: &str = "resolv-bridged.conf";
 const NSSWITCH_FILE: &str = "nsswitch.conf";
 /// Maximum time a start waits for the services that its variables refer to. Well below the start deadline.
 const SERVICES_WAIT: Duration = Duration::from_secs(5);
@@ -143,14 +144,8 @@ impl RunNetworks {
     /// `None` if the run has no ports.
     pub fn drain(&self, alloc: AllocId, limit: Span) -> Option<BoxFuture<'static, ()>> {
         let proxy = Arc::clone(self.0.as_ref()?);
-        let has_ports = !proxy
-            .state()
-            .runs
-            .get(&alloc)?
-            .attachment
-            .as_ref()?
-            .ports
-            .is_empty();
+        let attachment = proxy.state().runs.get(&alloc)?.attachment.clone()?;
+        let has_ports = !attachment.ports.is_empty() || attachment.all_ports.is_some();
         let drain = async move {
             tokio::select! {
                 drained = proxy.client.drain(alloc, limit) => if let Err(error) = drained {
@@ -212,7 +207,7 @@ impl Proxy {
             is_private: exposes_ports && has_names,
             ..NetworkSetup::default()
         };
-        let hosts = self.create_files(alloc.id, &spec, has_names, &mut network);
+        let hosts = self.create_files(&alloc, &spec, has_names, &mut network);
         let hosts = hosts
             .map_err(|error| StartError::step("write the hosts and resolv.conf files", error))?;
 
@@ -234,6 +229,7 @@ impl Proxy {
             network: RunNetwork::Private,
             ports: vec![],
             bind: None,
+            all_ports: None,
         });
         let own_entries = has_own_entries(&spec).then(|| LOCALHOST_ENTRIES.to_owned());
         self.register(
@@ -283,20 +279,30 @@ impl Proxy {
     /// Creates the files that a run needs and adds their mounts to `network`. Returns the hosts file, still empty.
     fn create_files(
         &self,
-        alloc: AllocId,
+        alloc: &DesiredAlloc,
         spec: &WorkloadSpec,
         has_names: bool,
         network: &mut NetworkSetup,
     ) -> io::Result<Option<Arc<HostsFile>>> {
-        let dir = alloc_dir(&self.allocs_dir, alloc);
+        let dir = alloc_dir(&self.allocs_dir, alloc.id);
         make_dir(&dir)?;
-        self.remove_files(alloc);
-        if network.is_private {
-            hosts::write_resolv_conf(&dir.join(RESOLV_CONF_FILE))?;
+        self.remove_files(alloc.id);
+        let uses_engine_resolver =
+            has_names && spec.network.all_ports && has_engine_resolver(&run_ports(alloc, spec));
+        if network.is_private || uses_engine_resolver {
+            let name = if network.is_private {
+                RESOLV_CONF_FILE
+            } else {
+                BRIDGED_RESOLV_CONF_FILE
+            };
+            let resolver = if uses_engine_resolver {
+                ENGINE_RESOLVER
+            } else {
+                RESOLVER
+            };
+            hosts::write_resolv_conf(&dir.join(name), resolver)?;
             if !variables::mounts_over(spec, RESOLV_CONF_PATH) {
-                network
-                    .mounts
-                    .push((dir.join(RESOLV_CONF_FILE), RESOLV_CONF_PATH));
+                network.mounts.push((dir.join(name), RESOLV_CONF_PATH));
             }
         }
         if !has_names || !variables::wants_hosts_file(spec) {
@@ -350,7 +356,12 @@ impl Proxy {
     }
 
     fn remove_files(&self, alloc: AllocId) {
-        for name in [HOSTS_FILE, NSSWITCH_FILE, RESOLV_CONF_FILE] {
+        for name in [
+            HOSTS_FILE,
+            NSSWITCH_FILE,
+            RESOLV_CONF_FILE,
+            BRIDGED_RESOLV_CONF_FILE,
+        ] {
             let _ = fs::remove_file(alloc_dir(&self.allocs_dir, alloc).join(name)); // usually absent
         }
     }
@@ -380,8 +391,9 @@ impl Proxy {
         let run = Arc::clone(run);
         let describe = move || KnownRun {
             workload: alloc.key.clone(),
-            own_entries: (hosts.is_some() && has_own_entries(&spec))
-                .then(|| inspect::container_entries(run.pid())),
+            own_entries: hosts
+                .as_ref()
+                .and_then(|_| inspect::container_entries(run.pid(), &alloc.key, &spec)),
             hosts,
             attachment: inspect::attachment(&alloc, &spec, &*run, is_private),
             error: None,

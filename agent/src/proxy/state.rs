@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use optimus_common::routing::{Entry, EntryKey, RoutingTable, Service, TableUpdate, internal_name};
+use optimus_common::routing::{Entry, EntryKey, RoutingTable, Service, TableUpdate};
 use optimus_common::{AllocId, WorkloadKey};
 use optimus_proxy::control::Run;
 
@@ -85,7 +85,7 @@ impl State {
         let changes_names = |entry: &Entry| match entry {
             Entry::Service(new) => self
                 .service(&new.key)
-                .is_none_or(|old| old.allow_from != new.allow_from),
+                .is_none_or(|old| old.allow_from != new.allow_from || old.aliases != new.aliases),
             _ => false,
         };
         let are_names_stale =
@@ -134,16 +134,7 @@ impl State {
 
     fn hosts_text(&self, caller: &WorkloadKey, own_entries: Option<&str>) -> String {
         let lines = visible_services(&self.table, caller).filter_map(|service| {
-            let short_name = service
-                .shares_environment_with(caller)
-                .then(|| service.key.workload.to_string());
-            Some((
-                self.addresses.get(&service.key)?,
-                short_name
-                    .into_iter()
-                    .chain([internal_name(&service.key)])
-                    .collect(),
-            ))
+            Some((self.addresses.get(&service.key)?, service.names_for(caller)))
         });
         hosts::render(own_entries.unwrap_or(&self.host_entries), lines)
     }

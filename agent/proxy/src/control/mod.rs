@@ -14,10 +14,13 @@ pub use client::Client;
 use optimus_common::protocol::ProxyFacts;
 use optimus_common::routing::{SecretBytes, TableUpdate, Traffic};
 use optimus_common::{AllocId, Name, NodeId, Span, Timestamp, WorkloadKey};
+pub use optimus_host::net::dns::DNS_PORT;
 use serde::{Deserialize, Serialize};
 
 /// The port at which a service's address leads to its default port on a node without service names.
 pub const FALLBACK_PORT: u16 = 7604;
+/// The address of Docker's embedded DNS server, which images and configuration files rely on.
+pub const ENGINE_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The port of the listener to which the host's connections to service addresses are steered.
 const STEERING_PORT: u16 = 7603;
 /// The second octets of the loopback subnets that can hold service addresses.
@@ -57,6 +60,15 @@ pub struct Run {
     /// The address on which the proxy listens for the host ports of a private run. `None` means all addresses.
     #[serde(default)]
     pub bind: Option<IpAddr>,
+    /// The address at which every port of the run is reachable, if it sets `all_ports`.
+    #[serde(default)]
+    pub all_ports: Option<Ipv4Addr>,
+}
+
+/// Returns whether a run with these ports gets a DNS server at [`ENGINE_RESOLVER`]. One that serves DNS itself does not,
+/// because it could then not listen on all addresses.
+pub fn has_engine_resolver(ports: &[RunPort]) -> bool {
+    ports.iter().all(|port| port.inner != DNS_PORT)
 }
 
 /// The network of a run, which determines how the proxy recognizes its connections.

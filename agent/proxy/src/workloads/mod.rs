@@ -23,6 +23,8 @@ use crate::control::{Run, RunNetwork};
 /// and Redis admit that address without a password.
 const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 
+const UNLISTED_PREFIX: &str = "unlisted-";
+
 /// A registered run.
 pub struct LocalRun {
     pub run: Run,
@@ -42,23 +44,44 @@ pub struct LocalRun {
 
 impl LocalRun {
     pub async fn connect(&self, port: &Name) -> io::Result<TcpStream> {
-        let port = self.run.ports.iter().find(|known| known.name == *port);
-        let Some(port) = port.filter(|_| !self.draining.is_cancelled()) else {
+        let is_private = self.run.network == RunNetwork::Private;
+        let listed = self.run.ports.iter().find(|known| known.name == *port);
+        let listed =
+            listed.map(|port| loopback(port.host.filter(|_| !is_private).unwrap_or(port.inner)));
+        let unlisted = || {
+            Some(SocketAddr::from((
+                self.run.all_ports?,
+                unlisted_number(port)?,
+            )))
+        };
+        let Some(address) = listed
+            .or_else(unlisted)
+            .filter(|_| !self.draining.is_cancelled())
+        else {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
         match &self.namespace {
-            Some(namespace) if self.run.network == RunNetwork::Private => {
+            Some(namespace) if is_private => {
                 let socket = namespace.run(TcpSocket::new_v4)?;
                 socket.bind((SOURCE_ADDRESS, 0).into())?;
-                socket.connect(loopback(port.inner)).await
+                socket.connect(address).await
             }
-            _ => TcpStream::connect(loopback(port.host.unwrap_or(port.inner))).await,
+            _ => TcpStream::connect(address).await,
         }
     }
 
     pub fn has_exited(&self) -> bool {
         !std::path::Path::new(&format!("/proc/{}", self.run.pid)).exists()
     }
+}
+
+/// Returns the name under which a port that the workload does not list is requested, also through tunnels.
+pub fn unlisted_name(number: u16) -> Option<Name> {
+    Name::new(format!("{UNLISTED_PREFIX}{number}")).ok()
+}
+
+fn unlisted_number(name: &Name) -> Option<u16> {
+    name.as_str().strip_prefix(UNLISTED_PREFIX)?.parse().ok()
 }
 
 pub fn loopback(port: u16) -> SocketAddr {

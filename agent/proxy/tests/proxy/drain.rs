@@ -36,6 +36,7 @@ async fn publish(port: u16) -> (Proxy, AllocId, SocketAddr) {
             host: Some(port),
         }],
         bind: None,
+        all_ports: None,
     };
     proxy.control.attach(run).await.unwrap();
     let reserved = TcpSocket::new_v4().unwrap();

@@ -177,6 +177,8 @@ pub fn service(workload: &str, host: &str, path: &str, replicas: Vec<Replica>) -
         policy: IngressPolicy::default(),
         expected: true,
         scales_to_zero: false,
+        all_ports: false,
+        aliases: vec![],
         fails_over: false,
         redirects: Default::default(),
         maintenance: None,

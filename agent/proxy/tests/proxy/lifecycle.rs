@@ -36,6 +36,7 @@ async fn drain_refuses_new_requests_and_waits_for_running_ones() {
             host: Some(old_port),
         }],
         bind: None,
+        all_ports: None,
     };
     proxy.control.attach(run).await.unwrap();
     proxy.put([Entry::Service(web(vec![old.clone()]))]).await;

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
-use super::namespace::RESOLVER;
-
+/// Address of the DNS resolver inside an isolated network. From a range that no real host uses (RFC 2544).
+pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 53);
 /// Maximum concurrent DNS queries. Others are dropped, and the client retries.
 const DNS_QUERIES_MAX: usize = 256;
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,8 +24,24 @@ const RESOLVERS_MAX: usize = 3;
 /// Maximum size of a DNS query or response.
 const DATAGRAM_MAX: usize = 4096;
 
-/// Answers the queries that arrive on `socket` until the future is dropped.
+pub const DNS_PORT: u16 = 53;
+
+/// Opens a non-blocking socket for queries. During an upgrade, the old and the new proxy both hold the address.
+pub fn bind(address: Ipv4Addr) -> io::Result<std::net::UdpSocket> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::INET, SocketType::DGRAM, flags, None)?;
+    sockopt::set_socket_reuseport(&socket, true)?;
+    rustix::net::bind(&socket, &SocketAddr::from((address, DNS_PORT)))?;
+    Ok(socket.into())
+}
+
+/// Forwards the queries that arrive on `socket` until the future is dropped.
 pub async fn forward(socket: UdpSocket) -> Infallible {
+    serve(socket, |_| None).await
+}
+
+/// Like [`forward`], except for the queries to which `answer` has a response.
+pub async fn serve(socket: UdpSocket, answer: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Infallible {
     let socket = Arc::new(socket);
     let mut queries = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_MAX];
@@ -32,6 +49,10 @@ pub async fn forward(socket: UdpSocket) -> Infallible {
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             continue;
         };
+        if let Some(response) = answer(&buffer[..length]) {
+            let _ = socket.send_to(&response, from).await; // the client retries
+            continue;
+        }
         while queries.try_join_next().is_some() {}
         if queries.len() >= DNS_QUERIES_MAX {
             continue;

@@ -8,17 +8,14 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
-
+use super::dns;
+pub use super::dns::RESOLVER;
 use super::steering::{self, Destinations};
 
-/// Address of the DNS resolver inside the namespace. From a range that no real host uses (RFC 2544).
-pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 53);
-const DNS_PORT: u16 = 53;
 /// The namespace's own non-loopback address.
 pub const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 
@@ -177,16 +174,7 @@ fn set_up_egress(
     }
     // Any port works, because nothing connects to this address directly.
     let connections = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    let dns_socket = rustix::net::socket_with(
-        AddressFamily::INET,
-        SocketType::DGRAM,
-        SocketFlags::CLOEXEC,
-        None,
-    )?;
-    // During an upgrade, the old and the new proxy both hold this address.
-    sockopt::set_socket_reuseport(&dns_socket, true)?;
-    rustix::net::bind(&dns_socket, &SocketAddrV4::new(RESOLVER, DNS_PORT))?;
-    let dns_socket = UdpSocket::from(dns_socket);
+    let dns_socket = dns::bind(RESOLVER)?;
     let steering = namespace.steer(
         &connections,
         Destinations {
@@ -195,7 +183,6 @@ fn set_up_egress(
         },
     )?;
     connections.set_nonblocking(true)?;
-    dns_socket.set_nonblocking(true)?;
     Ok(EgressSockets {
         connections,
         dns: dns_socket,
