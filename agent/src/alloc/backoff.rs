@@ -56,6 +56,7 @@ mod tests {
             delay: Span::secs(1),
             delay_max: Span::secs(10),
             reset_after: Span::secs(60),
+            when: Default::default(),
         };
         let seconds: Vec<u64> = (0..7)
             .map(|streak| delay(&policy, streak, 0.0).as_secs())
@@ -68,7 +69,7 @@ mod tests {
         fn delays_never_shrink_or_exceed_max(
             first in 0u64..100_000_000, max in 0u64..100_000_000, jitters in prop::collection::vec(0.0f64..1.0, 1..80),
         ) {
-            let policy = Restart { delay: Span(first), delay_max: Span(max), reset_after: Span(0) };
+            let policy = Restart { delay: Span(first), delay_max: Span(max), reset_after: Span(0), when: Default::default() };
             let mut before = Duration::ZERO;
             for (streak, jitter) in jitters.into_iter().enumerate() {
                 let pause = delay(&policy, streak as u32, jitter);

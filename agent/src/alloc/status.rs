@@ -15,6 +15,7 @@ pub fn describe(state: &State, running: Option<Reason>) -> (Phase, Option<Reason
             goal: Goal::Stop, ..
         } => (Phase::Stopping, Some(Reason::StopRequested)),
         State::Running { .. } => (Phase::Running, running),
+        State::Completed { reason } => (Phase::Running, Some(reason.clone())),
         State::Ending {
             goal: Goal::Restart(why) | Goal::Fail(why),
             ..

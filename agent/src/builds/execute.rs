@@ -325,11 +325,10 @@ impl BuildExecutor<'_> {
             Reason::Exited { exit } if exit.code == Some(0) => Ok(()),
             Reason::ExitUnknown { what } => Err(ExecuteError::NodeFault(what)),
             reason => {
-                let why = format!("{}: {reason}", self.describe_step(number));
-                Err(ExecuteError::Failed(BuildFailure {
-                    why,
-                    last_lines: self.last_lines(attempt),
-                }))
+                let last_lines = self.last_lines(attempt);
+                let hint = super::version_hint::for_output(&last_lines).unwrap_or_default();
+                let why = format!("{}: {reason}{hint}", self.describe_step(number));
+                Err(ExecuteError::Failed(BuildFailure { why, last_lines }))
             }
         }
     }
@@ -460,6 +459,7 @@ impl BuildExecutor<'_> {
         let packed = packed.await?;
         upload_artifact(self.builds, self.job, &packed, &file).await?;
         Ok(BuildProduct {
+            declared: None,
             artifact: packed.digest,
             image: None,
             tools,

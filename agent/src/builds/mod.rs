@@ -18,6 +18,7 @@ mod image;
 mod sandbox;
 mod secrets;
 mod shebang;
+mod version_hint;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -25,7 +25,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Resources, WorkloadSpec};
+use optimus_common::spec::{ImageDeclarations, Resources, WorkloadSpec};
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
 use optimus_host::net::namespace::NetworkNamespace;
@@ -172,6 +172,14 @@ pub trait Driver: Send + Sync + 'static {
     fn fetch(&self, _spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
         Box::pin(async { Ok(()) })
     }
+
+    /// Returns the declarations of a workload's image, which is pulled if the spec's policy says so.
+    fn inspect_image(
+        &self,
+        _spec: Arc<WorkloadSpec>,
+    ) -> BoxFuture<'static, Result<ImageDeclarations, StartError>> {
+        Box::pin(async { Ok(ImageDeclarations::default()) })
+    }
     /// Returns whether a start of the spec is waiting for a toolchain download.
     fn is_fetching_toolchain(&self, _spec: &WorkloadSpec) -> bool {
         false
@@ -215,6 +223,14 @@ pub trait Run: Send + Sync + 'static {
     fn uptime(&self) -> Duration;
     /// Requested limits that are not enforced.
     fn unenforced(&self) -> Vec<String>;
+    /// The paths that the image declares as a `VOLUME`, and that the spec does not mount.
+    fn uncovered_volumes(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Whether the run ended during an outage of its container engine, which may have stopped it.
+    fn was_unsupervised(&self) -> bool {
+        false
+    }
     /// Resolves when the run ends, or immediately if it already has. Cancel-safe, and allows any number of waiters.
     fn wait(&self) -> BoxFuture<'_, RunEnd>;
     /// Sends `signal`, then SIGKILL to all processes after `grace`. Returns once the stop is under way. A container

@@ -64,9 +64,7 @@ pub fn create(
         }),
         otlp,
         attach: Arc::new(AttachRequests::new(ctx.clone())),
-        prefetch: Arc::new(PrefetchRequests {
-            manager: manager.clone(),
-        }),
+        prefetch: Arc::new(PrefetchRequests::new(manager.clone())),
         volumes: Arc::new(VolumeRequests {
             volumes_dir: ctx.allocs_dir.with_file_name(VOLUMES),
         }),

@@ -44,6 +44,7 @@ fn record(n: u128) -> AllocRecord {
         limits: None,
         volumes: vec![],
         child_oom_kills: None,
+        uncovered_volumes: vec![],
     };
     AllocRecord {
         attempt: 3,

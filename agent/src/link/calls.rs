@@ -8,8 +8,9 @@ use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channe
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
     Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame,
-    BuildUpdateFrame, Message, OtlpStatusResponse, PeerRejection, PrefetchRequestFrame,
-    PrefetchResponseFrame, Scrape, ScrapeRequest, StreamChunk, VolumeDeleteResponse,
+    BuildUpdateFrame, ImageRequest, ImageResponse, Message, OtlpStatusResponse, PeerRejection,
+    PrefetchRequestFrame, PrefetchResponseFrame, Scrape, ScrapeRequest, StreamChunk,
+    VolumeDeleteResponse,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -81,6 +82,14 @@ pub(super) async fn serve(
                 Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
             }
         }
+        Ok(Ok(Some(Message::ImageRequest(ImageRequest { spec })))) => match spec.decode() {
+            Ok(spec) => {
+                let inspection = Blob::encode(&handlers.prefetch.inspect_image(spec).await);
+                let sent = writer.send(ImageResponse { inspection }).await;
+                sent.and_then(|()| writer.finish())
+            }
+            Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
+        },
         Ok(Ok(Some(Message::OtlpStatusRequest(_)))) => {
             let sent = writer
                 .send(OtlpStatusResponse {

@@ -12,9 +12,9 @@ use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
-    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, LogChunk,
-    LogRequest, NodeFingerprint, OtlpSettingsFrame, Report, RepositoryServe, Scrape, ServiceList,
-    VolumeDeleteRequest,
+    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, ImageInspection,
+    LogChunk, LogRequest, NodeFingerprint, OtlpSettingsFrame, Report, RepositoryServe, Scrape,
+    ServiceList, VolumeDeleteRequest,
 };
 use optimus_common::routing::{ProxyReport, TableUpdate};
 use optimus_common::spec::WorkloadSpec;
@@ -147,6 +147,8 @@ pub trait PrefetchHandler: Send + Sync {
     /// Prefetches a workload's image or artifact, so that its replicas start quickly. The error is a user-facing
     /// message.
     fn prefetch(&self, spec: WorkloadSpec) -> BoxFuture<'_, Result<(), String>>;
+    /// Returns the declarations of a workload's image. It answers within seconds, even if a pull takes longer.
+    fn inspect_image(&self, spec: WorkloadSpec) -> BoxFuture<'_, ImageInspection>;
 }
 
 /// Manages volumes.

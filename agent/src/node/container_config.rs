@@ -4,12 +4,14 @@
 //! [container]
 //! bind = "node"
 //! capabilities = ["NET_ADMIN"]
+//! allow = ["devices"]
 //! registries = { "ghcr.io" = { login = "company" }, "gcr.io" = { helper = "gcloud" } }
 //! ```
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use optimus_common::spec::HostAccess;
 use serde::Deserialize;
 
 /// Capabilities that any workload may add: those that Docker grants by default, and `IPC_LOCK`, whose effect is bounded
@@ -40,6 +42,8 @@ pub struct ContainerSection {
     pub bind: Option<BindAddress>,
     /// Further capabilities that workloads may add. `ALL` allows every capability.
     pub capabilities: Vec<String>,
+    /// The access to the host that workloads may request.
+    pub allow: Vec<HostAccess>,
     /// The credentials for each registry host, used for pulls that name none.
     pub registries: BTreeMap<String, RegistryAuth>,
 }

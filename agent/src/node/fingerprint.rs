@@ -61,6 +61,13 @@ pub fn gather(
     labels.extend(config.labels.clone());
     let mut attributes = attributes(&host, cgroup, drivers);
     attributes.extend(tools);
+    attributes.extend(
+        config
+            .container
+            .allow
+            .iter()
+            .map(|access| (access.attribute(), "1".to_owned())),
+    );
     NodeFingerprint {
         attributes,
         pool: config.pool.clone(),
@@ -119,6 +126,10 @@ fn attributes(
         (
             optimus_common::security_policy::NON_ROOT_ATTRIBUTE.to_owned(),
             "true".to_owned(),
+        ),
+        (
+            optimus_common::spec::COMPOSE_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
         ),
         (SECRETS_ATTRIBUTE.to_owned(), "1".to_owned()),
         (

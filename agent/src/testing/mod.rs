@@ -109,6 +109,7 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
             delay: Span::secs(1),
             delay_max: Span::secs(30),
             reset_after: Span::secs(60),
+            when: Default::default(),
         },
         stop: Stop {
             signal: "TERM".into(),

@@ -9,8 +9,8 @@ use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupFailure, BackupRequest, FailureKind};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
-    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, LogChunk, OtlpSettingsFrame,
-    RepositoryServe, Scrape, ServiceList, VolumeDeleteRequest,
+    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, ImageInspection, LogChunk,
+    OtlpSettingsFrame, RepositoryServe, Scrape, ServiceList, VolumeDeleteRequest,
 };
 use optimus_common::routing::{ProxyReport, TableUpdate};
 use optimus_common::spec::WorkloadSpec;
@@ -82,6 +82,10 @@ impl AttachHandler for Unsupported {
 }
 
 impl PrefetchHandler for Unsupported {
+    fn inspect_image(&self, _spec: WorkloadSpec) -> BoxFuture<'_, ImageInspection> {
+        Box::pin(async { ImageInspection::Unavailable("this agent has no images".to_owned()) })
+    }
+
     fn prefetch(&self, _spec: WorkloadSpec) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async { Ok(()) })
     }

@@ -12,6 +12,8 @@
 //!  StopRequested:  Pending, Backoff -> Stopped;  Starting, Running, Ending -> Ending(Stop) -> Ended -> Stopped
 //! ```
 //!
+//! A service that is restarted only on failure can go from `Running` to `Completed`, where it stays until it is stopped.
+//!
 //! A job allocation runs once. It ends in `Stopped` (exit 0) or `Failed`, and `Running` ends at its timeout.
 //!
 //! `Starting`, `Ending` and `Backoff` always have a deadline: [`Machine::deadline`] returns when the next
@@ -115,6 +117,8 @@ pub enum State {
         until: Duration,
         reason: Reason,
     },
+    /// A service's run has exited successfully, and is not restarted.
+    Completed { reason: Reason },
     /// Stopped on request, or completed successfully. Final.
     Stopped { reason: Reason },
     /// Cannot run on this node. Final.
@@ -148,6 +152,10 @@ pub enum Event {
         attempt: u32,
         reason: Reason,
         jitter: f64,
+    },
+    /// Like `Ended`, for a run that needs no restart.
+    Completed {
+        reason: Reason,
     },
     LivenessFailed {
         attempt: u32,
@@ -237,7 +245,10 @@ impl Machine {
                 .policy
                 .timeout
                 .map(|timeout| *since + timeout.as_duration()),
-            State::Pending | State::Stopped { .. } | State::Failed { .. } => None,
+            State::Pending
+            | State::Completed { .. }
+            | State::Stopped { .. }
+            | State::Failed { .. } => None,
         }
     }
 
@@ -276,7 +287,10 @@ impl Machine {
                 },
                 vec![],
             ),
-            (Backoff { .. }, Event::StopRequested) => (
+            (Pending | Running { .. }, Event::Completed { reason }) => {
+                (Completed { reason }, vec![])
+            }
+            (Backoff { .. } | Completed { .. }, Event::StopRequested) => (
                 Stopped {
                     reason: Reason::StopRequested,
                 },

@@ -13,6 +13,7 @@ fn policy() -> Policy {
             delay: Span::secs(1),
             delay_max: Span::secs(60),
             reset_after: Span::secs(60),
+            when: Default::default(),
         },
         stop_grace: Span::secs(10),
         run_once: false,
@@ -166,6 +167,7 @@ fn crash_loop_restarts_at_most_twelve_times_a_minute() {
         delay: Span(0),
         delay_max: Span(0),
         reset_after: Span(0),
+        when: Default::default(),
     };
     for uptime_ms in [0, 10, 4_999, 5_000] {
         let mut m = Machine::new(

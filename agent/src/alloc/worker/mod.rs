@@ -297,6 +297,16 @@ impl Worker {
 
     /// Recovers the run left by a previous agent, or starts a new one.
     async fn recover_or_start(&mut self) {
+        if let Some(reason) = self
+            .status
+            .reason
+            .clone()
+            .filter(|_| self.status.is_completed())
+        {
+            self.has_run = true;
+            self.clean_up(self.attempt);
+            return self.dispatch(Event::Completed { reason }).await;
+        }
         let was_ready = self.status.phase == Phase::Running && self.status.ready;
         let resumes = self.status.phase == Phase::Pending
             && self.status.reason == Some(Reason::StopRequested)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use optimus_common::AllocId;
 use optimus_common::protocol::ONE_OFF_SLOT;
 use optimus_common::reason::Reason;
-use optimus_common::spec::Kind;
+use optimus_common::spec::{Kind, RestartCondition};
 use optimus_common::time::Span;
 use optimus_host::failpoint;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,9 @@ use crate::driver::environment::missing_secret;
 use crate::driver::{ExecOutput, Run, RunEnd, StartError, StartRequest, exec_captured};
 use crate::logs;
 use crate::storage::config_files;
+
+/// The longest run that can complete a service.
+const ONE_SHOT_MAX: optimus_common::Span = optimus_common::Span::secs(3600);
 
 impl Worker {
     pub(super) async fn perform(&mut self, action: Action, events: &mut VecDeque<Event>) {
@@ -244,6 +247,7 @@ impl Worker {
         self.status.pid = replica_run.map(|run| run.pid());
         self.status.started_at = replica_run.map(|run| run.started_at());
         self.status.unenforced = run.unenforced();
+        self.status.uncovered_volumes = run.uncovered_volumes();
         self.status
             .unenforced
             .extend(self.ctx.networks.unenforced(self.alloc.id, &self.spec));
@@ -284,14 +288,34 @@ impl Worker {
         failpoint::hit("agent.ended");
         let attempt = self.attempt;
         let ended = ended.with_limit(self.status.limits.map(|limits| limits.memory_limit));
-        self.run = None;
+        let was_supervised = self.run.take().is_some_and(|run| !run.was_unsupervised());
         self.follow_guard = None;
         self.ctx.run_registry.remove(self.alloc.id);
         self.health.probes = None;
         if let Some(metrics) = &self.ctx.metrics {
             metrics.forget(self.alloc.id);
         }
+        if was_supervised && self.is_completed_by(&ended) {
+            self.ctx.networks.detach(self.alloc.id).await;
+            self.status.last_exit = ended.exit().cloned();
+            self.dispatch(Event::Completed {
+                reason: ended.reason,
+            })
+            .await;
+            return self.clean_up(attempt);
+        }
         self.finish_run(attempt, attempt, ended).await;
+    }
+
+    /// Returns whether an exit completes a service. A server also exits with status 0 when it is signalled, so one that
+    /// has a readiness check or has run for long is restarted.
+    fn is_completed_by(&self, ended: &RunEnd) -> bool {
+        let is_success = matches!(&ended.reason, Reason::Exited { exit } if exit.code == Some(0) && exit.ran_for <= ONE_SHOT_MAX);
+        is_success
+            && self.spec.restart.when == RestartCondition::OnFailure
+            && self.spec.kind != Kind::Job
+            && self.spec.health.readiness.is_none()
+            && matches!(self.machine.state(), State::Running { .. })
     }
 
     /// Records how a run ended and lets the machine decide the next step. Attempt numbers continue after `newest`.

@@ -31,7 +31,9 @@ use super::execute::{
 };
 use super::{Builds, egress_proxy, sandbox, secrets};
 use crate::data_dir::make_dir;
-use crate::driver::container::build::{BuildError, Builder, ImageBuild, save_image};
+use crate::driver::container::build::{
+    BuildError, Builder, ImageBuild, image_declarations, save_image,
+};
 use crate::driver::container::engine::CALL_TIMEOUT;
 use crate::logs;
 
@@ -239,6 +241,7 @@ pub(super) async fn build(
     updates.send_replace(BuildUpdate::Step(2));
     let tar = dir.join(sandbox::IMAGE);
     let file = dir.join(sandbox::ARTIFACT);
+    let declared = Some(image_declarations(&engine, &image).await?);
     save_image(&engine, &image, &tar, IMAGE_MAX).await?;
     let this = builds.clone();
     let id = job.id;
@@ -283,6 +286,7 @@ pub(super) async fn build(
     Ok(BuildProduct {
         artifact: packed.digest,
         image: Some(image),
+        declared,
         tools: Default::default(),
     })
 }

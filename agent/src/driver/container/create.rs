@@ -18,7 +18,7 @@ use optimus_common::spec::{
 use optimus_common::units::{Bytes, Millicores};
 use optimus_common::wal::{INBOX_IN_CONTAINER, INBOX_VARIABLE};
 
-use super::{privileges, publish, sidecars};
+use super::{engine_options, privileges, publish, sidecars};
 use crate::driver::NetworkSetup;
 use crate::driver::environment::{commit_variable, job_run_variables, port_variables};
 use crate::isolation::{Version, weights};
@@ -99,6 +99,19 @@ pub fn body(
         ),
     };
     let mut environment = environment(alloc, spec, context.node);
+    if spec.network.all_ports {
+        // The file and the image know best where the program listens.
+        let mut of_image = context.image.iter().flat_map(|image| &image.env).flatten();
+        if of_image.any(|entry| entry.starts_with("PORT=")) {
+            environment.remove("PORT");
+        }
+        environment.extend(
+            spec.env
+                .clone()
+                .into_iter()
+                .filter(|(name, _)| name.starts_with("PORT")),
+        );
+    }
     environment.extend(context.devices.env.clone());
     environment.extend(job_run_variables(spec, Path::new(PAYLOAD_MOUNT)));
     environment.extend(
@@ -117,7 +130,7 @@ pub fn body(
     if context.inbox.is_some() {
         environment.insert(INBOX_VARIABLE.to_owned(), INBOX_IN_CONTAINER.to_owned());
     }
-    ContainerCreateBody {
+    let mut body = ContainerCreateBody {
         image: Some(container.image.clone()),
         user: spec.user.clone(),
         working_dir: spec.dir.clone(),
@@ -135,7 +148,9 @@ pub fn body(
             .map(|bindings| bindings.into_keys().collect()),
         host_config: Some(host_config(alloc, spec, container, context)),
         ..ContainerCreateBody::default()
-    }
+    };
+    engine_options::apply(&mut body, spec, &container.options, context.network);
+    body
 }
 
 /// Returns the ports that the engine publishes. The proxy publishes those of a private network.
@@ -169,7 +184,7 @@ fn host_config(
         .iter()
         .map(|(source, target)| read_only(source, (*target).to_owned()));
     let network_files = network_files.map(|mount| EngineMount {
-        read_only: Some(is_strict),
+        read_only: Some(is_strict || container.options.read_only),
         ..mount
     });
     let log = HashMap::from([
@@ -318,6 +333,9 @@ pub fn cores(quota: i64) -> Millicores {
 }
 
 pub fn quota(resources: &Resources) -> i64 {
+    if resources.cpu == optimus_common::Millicores::MAX {
+        return -1; // No limit. With cgroup v1, a quota above that of a parent cgroup is refused.
+    }
     (i64::from(resources.cpu.0) * PERIOD_USEC / 1000).max(QUOTA_MIN_USEC)
 }
 

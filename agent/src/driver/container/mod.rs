@@ -14,7 +14,9 @@ pub mod build;
 mod cgroup;
 mod create;
 mod credential_helper;
+mod declarations;
 pub mod engine;
+mod engine_options;
 mod exec;
 mod exit_status;
 mod image_files;
@@ -40,7 +42,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bollard::models::ContainerInspectResponse;
@@ -48,7 +50,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::Env;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Resources, WorkloadSpec};
+use optimus_common::spec::{ImageDeclarations, Resources, WorkloadSpec};
 use optimus_common::units::Bytes;
 use optimus_host::spawn::restart_on_panic;
 use parking_lot::{Mutex, MutexGuard};
@@ -322,6 +324,8 @@ impl Shared {
             started_at: record.started_at,
             started,
             unenforced: record.unenforced,
+            uncovered_volumes: record.uncovered_volumes,
+            lost_engine: AtomicBool::new(false),
             ended: watch::Sender::new(None),
             dropped: AtomicU64::new(0),
             degraded: Mutex::new(None),
@@ -393,6 +397,7 @@ impl Shared {
                 let stop_signal = None;
                 let bind = None;
                 ContainerRecord {
+                    uncovered_volumes: vec![],
                     name,
                     started: true,
                     pid,
@@ -578,6 +583,26 @@ impl Driver for ContainerDriver {
     fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         Box::pin(Arc::clone(&self.shared).start(request))
     }
+    fn inspect_image(
+        &self,
+        spec: Arc<WorkloadSpec>,
+    ) -> BoxFuture<'static, Result<ImageDeclarations, StartError>> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            let container = spec
+                .container()
+                .ok_or_else(|| StartError::step("read the spec", "not a container spec"))?;
+            let login = container
+                .auth_secret
+                .as_ref()
+                .and_then(|name| spec.secret_values.get(name));
+            Box::pin(shared.images.ensure_with_login(container, login)).await?;
+            let image = shared.images.inspect(&container.image).await;
+            let image = image.map_err(start::engine_start_error)?;
+            Ok(declarations::of(&image.config.unwrap_or_default()))
+        })
+    }
+
     fn fetch(&self, spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {

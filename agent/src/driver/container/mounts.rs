@@ -6,7 +6,9 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use bollard::models::ImageConfig;
-use optimus_common::spec::{Container, MountSource, Upload, WorkloadSpec};
+use optimus_common::spec::{
+    Container, HostAccess, MountSource, Upload, WorkloadSpec, is_engine_socket,
+};
 use optimus_common::units::Bytes;
 use optimus_host::safe_tar::ConfinedDir;
 use rustix::fs::{Mode, fchmod, fstat};
@@ -160,6 +162,20 @@ impl Shared {
         Ok(())
     }
 
+    /// Makes a mount of the engine's socket lead to this node's engine, wherever its socket is.
+    pub(super) fn locate_engine_socket(&self, container: &mut Container) {
+        let Some(socket) = self.engine.socket() else {
+            return;
+        };
+        for mount in &mut container.mounts {
+            if let MountSource::Path(path) = &mut mount.source
+                && is_engine_socket(path)
+            {
+                *path = socket.display().to_string();
+            }
+        }
+    }
+
     /// Rejects host paths that would expose the agent's secrets or the engine's socket. Blocking.
     pub(super) fn check_mount_allowed(&self, path: &Path) -> Result<(), String> {
         let real = fs::canonicalize(path).map_err(|e| e.to_string())?;
@@ -168,8 +184,14 @@ impl Shared {
             return Err("the path overlaps the agent's data directory".to_owned());
         }
         let socket = self.engine.socket().and_then(|s| fs::canonicalize(s).ok());
-        if socket.is_some_and(|socket| socket.starts_with(&real)) {
-            return Err("the path contains the container engine's socket, which grants root access to the node".to_owned());
+        let access = HostAccess::EngineSocket;
+        if socket.is_some_and(|socket| socket.starts_with(&real))
+            && !self.config.settings.allow.contains(&access)
+        {
+            return Err(format!(
+                "the path contains the container engine's socket, which grants root access to the node; to allow that, {}",
+                access.remedy()
+            ));
         }
         Ok(())
     }

@@ -18,6 +18,14 @@ const PRIORITY_ULIMITS: [&str; 2] = ["nice", "rtprio"];
 
 /// Refuses privileges that the node's operator has not allowed.
 pub fn check(container: &Container, settings: &ContainerSection) -> Result<(), StartError> {
+    let mut access = container.host_access().into_iter();
+    if let Some(access) = access.find(|access| !settings.allow.contains(access)) {
+        let why = format!("the node does not allow it; {}", access.remedy());
+        return Err(StartError::step(
+            &format!("grant {} access", access.as_str()),
+            why,
+        ));
+    }
     let added = container
         .capabilities
         .iter()

@@ -44,6 +44,9 @@ pub struct ContainerRecord {
     /// The address on which the host ports are published, if not all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bind: Option<IpAddr>,
+    /// The paths that the image declares as a `VOLUME`, and that the spec does not mount.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncovered_volumes: Vec<String>,
 }
 
 /// Exit reason of a container.

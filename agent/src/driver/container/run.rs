@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bollard::query_parameters::{
@@ -69,6 +69,9 @@ pub(super) struct ContainerRun {
     /// Start time on the agent's monotonic clock.
     pub started: Duration,
     pub unenforced: Vec<String>,
+    pub uncovered_volumes: Vec<String>,
+    /// Whether the engine has been unavailable since the container was last seen running.
+    pub lost_engine: AtomicBool,
     pub ended: watch::Sender<Option<RunEnd>>,
     pub dropped: AtomicU64,
     /// The reason the container's state is currently unknown.
@@ -108,8 +111,9 @@ impl ContainerRun {
                     drop(store);
                     break ended;
                 }
-                Ok(None) => {}
+                Ok(None) => self.lost_engine.store(false, Ordering::Relaxed),
                 Err(error) => {
+                    self.lost_engine.store(true, Ordering::Relaxed);
                     tracing::debug!(alloc = %self.alloc, %error, "failed to inspect a container")
                 }
             }
@@ -474,6 +478,12 @@ impl Run for ContainerHandle {
     }
     fn unenforced(&self) -> Vec<String> {
         self.0.unenforced.clone()
+    }
+    fn uncovered_volumes(&self) -> Vec<String> {
+        self.0.uncovered_volumes.clone()
+    }
+    fn was_unsupervised(&self) -> bool {
+        self.0.lost_engine.load(Ordering::Relaxed)
     }
     fn wait(&self) -> BoxFuture<'_, RunEnd> {
         let mut ended = self.0.ended.subscribe();

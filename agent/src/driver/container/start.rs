@@ -22,8 +22,8 @@ use super::output::OutputStore;
 use super::record::{self, CONTAINER_FILE, ContainerRecord, container_name};
 use super::run::run_blocking;
 use super::{
-    RunParts, Shared, cgroup, exit_status, lease, mounts, privileges, publish, selinux, sidecars,
-    stop_signal,
+    RunParts, Shared, cgroup, declarations, exit_status, lease, mounts, privileges, publish,
+    selinux, sidecars, stop_signal,
 };
 use crate::data_dir::{alloc_dir, create_wal_inbox, make_dir};
 use crate::driver::environment;
@@ -175,6 +175,12 @@ impl Shared {
             .map_err(engine_start_error)?
             .config
             .unwrap_or_default();
+        let uncovered_volumes = declarations::uncovered(&request.alloc, spec, &image);
+        let mut container = container.clone();
+        let kept = declarations::engine_volumes(&request.alloc, &container, &uncovered_volumes)?;
+        container.mounts.extend(kept);
+        self.locate_engine_socket(&mut container);
+        let container = &container;
         let bind = self.bind_address(request, container).await?;
         let this = Arc::clone(self);
         let start_request = request.clone();
@@ -287,6 +293,7 @@ impl Shared {
         let record = ContainerRecord {
             stop_signal,
             bind,
+            uncovered_volumes,
             ..record
         };
         if stop_signal.is_some() || bind.is_some() {
@@ -426,6 +433,7 @@ impl Shared {
             locked_paths: volumes::locks(&self.config.volumes_dir, alloc, spec),
             stop_signal: None,
             bind: None,
+            uncovered_volumes: vec![],
         };
         let enforced = if in_our_group {
             // The engine configures device access itself.

@@ -14,7 +14,7 @@ use bollard::query_parameters::{ImportImageOptions, TagImageOptionsBuilder};
 use futures_util::{Stream, StreamExt, stream};
 use optimus_common::Bytes;
 use optimus_common::protocol::BaseImagePull;
-use optimus_common::spec::{Container, PullPolicy};
+use optimus_common::spec::{Container, ImageDeclarations, PullPolicy};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 pub use self::request::{BUILDKIT_VERSION_MIN, Builder, ImageBuild};
@@ -37,6 +37,20 @@ fn file_chunks(
         chunk.truncate(n);
         Ok((n > 0).then(|| (chunk.into(), file)))
     })
+}
+
+/// Returns the declarations of an image in an engine.
+pub async fn image_declarations(
+    engine: &Engine,
+    image: &str,
+) -> Result<ImageDeclarations, BuildError> {
+    let image = image.to_owned();
+    let found = engine.call(CALL_TIMEOUT, |docker| async move {
+        docker.inspect_image(&image).await
+    });
+    Ok(super::declarations::of(
+        &found.await?.config.unwrap_or_default(),
+    ))
 }
 
 /// Exports an image to a file. Fails if it exceeds `size_max`.
