@@ -11,8 +11,8 @@ use optimus_common::attach::{AttachExit, AttachRequest, channel};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
-    Attach, Blob, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Message,
-    Scrape, ScrapeRequest, StreamChunk, VolumeDeleteRequest,
+    Attach, Blob, BuildLogRequest, BuildRequest, BuildUpdate, ImageInspection, LogChunk,
+    LogRequest, Message, Scrape, ScrapeRequest, StreamChunk, VolumeDeleteRequest,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -116,6 +116,9 @@ pub type BackupCall<'a> =
 
 pub type FetchCall<'a> = Pin<Box<dyn Future<Output = Result<(), AgentCallError>> + Send + 'a>>;
 
+pub type ImageCall<'a> =
+    Pin<Box<dyn Future<Output = Result<ImageInspection, AgentCallError>> + Send + 'a>>;
+
 /// Progress updates of a build. The last update is the result.
 pub type BuildCall<'a> =
     Pin<Box<dyn Future<Output = Result<mpsc::Receiver<BuildUpdate>, AgentCallError>> + Send + 'a>>;
@@ -151,6 +154,8 @@ pub trait AgentCalls: Send + Sync + 'static {
     /// Makes an agent download a workload's image or artifact, and returns when it is done. The agent enforces the
     /// timeout.
     fn prefetch(&self, node: NodeId, spec: Arc<WorkloadSpec>) -> FetchCall<'_>;
+    /// Returns the declarations of a workload's image. The agent answers within seconds.
+    fn inspect_image(&self, node: NodeId, spec: &WorkloadSpec) -> ImageCall<'_>;
     /// Makes an agent delete a volume and its contents, and returns when it is gone.
     fn erase_volume(&self, node: NodeId, volume: VolumeDeleteRequest) -> FetchCall<'_>;
     /// Starts a build on an agent, or follows one in progress. Dropping the receiver does not cancel the build.
@@ -199,6 +204,9 @@ impl AgentCalls for NoAgents {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     fn prefetch(&self, _node: NodeId, _spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
+        Box::pin(async { Err(AgentCallError::NotConnected) })
+    }
+    fn inspect_image(&self, _node: NodeId, _spec: &WorkloadSpec) -> ImageCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     fn erase_volume(&self, _node: NodeId, _volume: VolumeDeleteRequest) -> FetchCall<'_> {

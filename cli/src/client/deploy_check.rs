@@ -78,6 +78,11 @@ async fn check_problems(
     if let Some(warning) = &workload.url_warning {
         warn(session, key, warning);
     }
+    if workload.completed {
+        session.terminal.note(&format!(
+            "{key}: exited with status 0, and is not restarted"
+        ));
+    }
     let query = [
         ("project", key.project.to_string()),
         ("environment", key.environment.to_string()),
@@ -93,10 +98,13 @@ async fn check_problems(
         .iter()
         .partition(|problem| problem.fails_deploy(is_freshly_proven));
     // A user who has just made a site private must learn that it is not, or that its settings have no effect. The
-    // same goes for a database that cannot fail over.
+    // same goes for a database that cannot fail over, and for data that is not kept.
     let notices = list.notices.iter().filter(|notice| {
         notice.code.starts_with("auth_")
-            || matches!(notice.code.as_str(), "no_redundancy" | "too_few_servers")
+            || matches!(
+                notice.code.as_str(),
+                "no_redundancy" | "too_few_servers" | "volume_not_kept"
+            )
     });
     for problem in others.into_iter().chain(notices) {
         warn(

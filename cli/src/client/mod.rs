@@ -3,6 +3,7 @@
 
 pub mod context;
 pub mod deploy_check;
+pub mod deploy_request;
 pub mod follow;
 mod http;
 pub mod imported_secrets;

@@ -236,6 +236,7 @@ pub fn workload(text: &str) -> Workload {
         copies_wanted: 2,
         copies_ready: 2,
         copies_running: 2,
+        completed: false,
         restarts: 0,
         created_at: Timestamp(1_700_000_000_000),
         updated_at: Timestamp(1_700_000_000_000),

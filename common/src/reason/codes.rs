@@ -195,6 +195,8 @@ codes! {
      `RateLimit` header shows the remaining quota, and `Retry-After` shows when to retry.";
     PRECONDITION_FAILED = "OPT-1131", "precondition failed", "The object does not satisfy `If-Match` or `If-None-Match`. Fetch it again and check it before you retry.";
     PRECONDITION_REQUIRED = "OPT-1132", "precondition required", "From /v2 on, a request that replaces or deletes an object must state the revision that it is based on.";
+    IMAGE_PENDING = "OPT-1150", "image is being pulled",
+        "A node is pulling an image whose volumes the deploy must know. Nothing has changed yet; repeat the request.";
     TOKEN_REFUSED = "OPT-1201", "join token refused", "The token is invalid, expired, used up or revoked. Create a new one with `optimus nodes join-token`.";
     NODE_REFUSED = "OPT-1202", "node refused",
         "The cluster rejected the node's certificate: the node was removed, its key does not match the registered key, or the \

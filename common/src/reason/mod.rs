@@ -709,7 +709,12 @@ impl fmt::Display for Reason {
                 total: Bytes(0), ..
             } => write!(f, "downloading the image, artifact or toolchain"),
             Fetching { done, total } => {
-                write!(f, "downloading the image or artifact: {done} of {total}")
+                write!(
+                    f,
+                    "downloading the image or artifact: {} of {}",
+                    done.human(),
+                    total.human()
+                )
             }
             NotReady {
                 probe,

@@ -17,6 +17,7 @@ pub(crate) fn bind(
     spec: &Arc<WorkloadSpec>,
     deployed: &[(&WorkloadKey, &WorkloadSpec)],
 ) -> Result<Arc<WorkloadSpec>, DatabaseError> {
+    let spec = &state.with_declarations(key, Arc::clone(spec));
     let find = |name: &Name| match *name == key.workload {
         true => Some(&**spec),
         false => {

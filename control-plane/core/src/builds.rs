@@ -223,6 +223,7 @@ pub fn success_step(state: &State, node: NodeId, product: BuildProduct) -> Build
         artifact,
         image,
         mut tools,
+        declared,
     } = product;
     let is_recorded = state.supports(Feature::Toolchains);
     tools.retain(|_, version| is_recorded && version.len() <= VERSION_LENGTH_MAX);
@@ -231,6 +232,7 @@ pub fn success_step(state: &State, node: NodeId, product: BuildProduct) -> Build
         artifact,
         image,
         tools,
+        declared: declared.filter(|_| state.supports(Feature::Compose)),
     }
 }
 

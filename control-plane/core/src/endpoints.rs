@@ -50,12 +50,14 @@ pub fn serving<'s>(state: &'s State, key: &WorkloadKey) -> Vec<(&'s Alloc, u32)>
     weighted_replicas(state, key, |a| has_ports(state, a))
 }
 
-/// Returns whether a replica has a host port or an exposed port.
+/// Returns whether a replica has a host port or an exposed port, or is reachable on all ports.
 pub(crate) fn has_ports(state: &State, alloc: &Alloc) -> bool {
     let exposes = || {
         state
             .release(&alloc.key, alloc.release)
-            .is_some_and(|release| !release.spec.network.expose.is_empty())
+            .is_some_and(|release| {
+                release.spec.network.all_ports || !release.spec.network.expose.is_empty()
+            })
     };
     !alloc.is_command() && (!alloc.ports.is_empty() || exposes())
 }
@@ -72,7 +74,9 @@ fn weighted_replicas<'s>(
     // The leader knows sooner than a health check whether a primary accepts connections.
     let pair = state.pair(key);
     let is_ready = |a: &Alloc| pair.map_or_else(|| a.is_ready(), |pair| pair.serves_from(a));
-    let serves = |a: &&Alloc| a.run && is_ready(a) && a.draining_since.is_none() && is_routable(a);
+    let serves = |a: &&Alloc| {
+        a.run && is_ready(a) && !a.is_completed() && a.draining_since.is_none() && is_routable(a)
+    };
     let mut replicas: Vec<&Alloc> = state
         .allocs_of(&workload.key)
         .map(|a| &**a)

@@ -23,7 +23,12 @@ const WAKE_HOLD_MIN: Span = Span::secs(60);
 pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
     let workload = state.workload(key)?;
     let spec = &state.release(key, workload.release)?.spec;
-    let http_port = spec.http_port().filter(|_| spec.kind != Kind::Job)?;
+    // Without a listed port there is no route, so the name is never used.
+    let placeholder = || "http".parse().ok().filter(|_| spec.network.all_ports);
+    let http_port = spec
+        .http_port()
+        .or_else(placeholder)
+        .filter(|_| spec.kind != Kind::Job)?;
     let to_replica = |(alloc, weight): (&Alloc, u32)| Replica {
         alloc: alloc.id,
         name: alloc.name(),
@@ -73,6 +78,8 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
             .collect(),
         redirects: redirects_of(state, key),
         maintenance,
+        all_ports: spec.network.all_ports,
+        aliases: spec.network.aliases.clone(),
     })
 }
 

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
     Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildLogRequest, BuildRequest,
-    BuildRequestFrame, BuildUpdateFrame, LogChunk, LogRequest, LogSearch, Message,
+    BuildRequestFrame, BuildUpdateFrame, ImageRequest, LogChunk, LogRequest, LogSearch, Message,
     OtlpStatusRequest, Ping, PrefetchRequestFrame, PrefetchResponseFrame, SCRAPE_FRAME_MAX,
     ScrapeRequest, VolumeDeleteRequest, VolumeDeleteResponse,
 };
@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use super::{Gateway, Shared, relay};
 use crate::agent_calls::{
     AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, FetchCall,
-    HistoryCall, LogCall, OtlpCall, RequestCountersCall, ScrapeCall, UsagesCall,
+    HistoryCall, ImageCall, LogCall, OtlpCall, RequestCountersCall, ScrapeCall, UsagesCall,
 };
 use crate::breakers::Downstream;
 use crate::telemetry::cluster_usage::ClusterUsageHistory;
@@ -360,6 +360,26 @@ impl AgentCalls for Gateway {
                 }))) => Err(AgentCallError::Refused(why)),
                 // An older agent does not support the request; its replicas fetch when they start.
                 Ok(Some(Message::PeerRejection(_))) => Ok(()),
+                _ => Err(AgentCallError::NotConnected),
+            }
+        })
+    }
+
+    fn inspect_image(&self, node: NodeId, spec: &WorkloadSpec) -> ImageCall<'_> {
+        let spec = Blob::encode(spec);
+        Box::pin(async move {
+            let (send, receive) = open(&self.shared, node).await?;
+            let mut to_agent = FrameWriter::new(send);
+            let sent = to_agent
+                .send(ImageRequest { spec })
+                .await
+                .and_then(|()| to_agent.finish());
+            sent.map_err(|_| AgentCallError::NotConnected)?;
+            match FrameReader::new(receive, CHUNK_MAX).next().await {
+                Ok(Some(Message::ImageResponse(response))) => {
+                    let inspection = response.inspection.decode();
+                    inspection.map_err(|error| AgentCallError::Refused(error.to_string()))
+                }
                 _ => Err(AgentCallError::NotConnected),
             }
         })

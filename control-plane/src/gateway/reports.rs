@@ -83,6 +83,9 @@ impl ReportQueue {
             if !state.supports(Feature::EventRepeats) {
                 status.child_oom_kills = None; // an older server does not know this field
             }
+            status
+                .uncovered_volumes
+                .retain(|_| state.supports(Feature::Compose));
             match state.allocs.get(&status.id) {
                 Some(alloc) if alloc.node != node => foreign += 1,
                 Some(alloc) if alloc.status.as_ref().is_some_and(|s| s.seq >= status.seq) => {}
@@ -320,6 +323,7 @@ mod tests {
             limits: None,
             volumes: vec![],
             child_oom_kills: None,
+            uncovered_volumes: vec![],
         }
     }
 

@@ -69,7 +69,7 @@ pub enum ProposeError {
         "the control plane lost its leader while the command was in flight; it may still take effect"
     )]
     Unknown { retry_after: Span },
-    #[error("the change needs {size} in the Raft log, which exceeds the limit of {most}")]
+    #[error("the change needs {} bytes in the Raft log, which exceeds the limit of {} bytes", size.0, most.0)]
     TooLarge { size: Bytes, most: Bytes },
     #[error("the disk of server {server} is nearly full, so the change was refused")]
     DiskFull { server: u64 },
@@ -161,7 +161,7 @@ impl Store {
 
     /// Commits a command that has no idempotency key.
     pub async fn propose(&self, command: Command) -> Result<ApplyResult, ProposeError> {
-        let command = self.with_actor(command);
+        let command = self.with_actor(self.compacted(command));
         self.consensus
             .propose(Proposal {
                 at: self.env.clock.now(),
@@ -189,7 +189,7 @@ impl Store {
         digest: Vec<u8>,
         command: Command,
     ) -> Result<ApplyResult, ProposeError> {
-        let command = self.with_actor(command);
+        let command = self.with_actor(self.compacted(command));
         self.consensus
             .propose(Proposal {
                 at: self.env.clock.now(),
@@ -197,6 +197,18 @@ impl Store {
                 command,
             })
             .await
+    }
+
+    /// Keeps one copy of a deploy's project file, once every server supports that.
+    fn compacted(&self, mut command: Command) -> Command {
+        if let Command::Deploy { items }
+        | Command::DeployIf { items, .. }
+        | Command::Promote { items, .. } = &mut command
+            && self.state().supports(Feature::Compose)
+        {
+            optimus_core::state::command::DeployItem::compact_sources(items);
+        }
+        command
     }
 
     /// Wraps the command with its actor for the audit log, once every server supports that.

@@ -97,6 +97,7 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
             delay: Span::millis(200),
             delay_max: Span::secs(2),
             reset_after: Span::secs(5),
+            when: Default::default(),
         },
         stop: Stop {
             signal: "TERM".into(),

@@ -291,6 +291,7 @@ impl Agents {
             limits: None,
             volumes: vec![],
             child_oom_kills: None,
+            uncovered_volumes: vec![],
         })
     }
 }

@@ -88,6 +88,7 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         limits: None,
         volumes: vec![],
         child_oom_kills: None,
+        uncovered_volumes: vec![],
     };
     let key = WorkloadKey {
         project: project.project.clone(),

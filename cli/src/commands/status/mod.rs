@@ -242,6 +242,7 @@ fn row(
     let status = match (problem, workload.phase) {
         (Some(problem), _) => problems::status(workload, problem, paint),
         (None, WorkloadPhase::Ready) if !is_list_complete => paint.dim("unknown"),
+        (None, WorkloadPhase::Ready) if workload.completed => paint.dim("completed"),
         (None, WorkloadPhase::Ready) => paint.good(if is_idle { "idle" } else { "ready" }),
         (None, WorkloadPhase::Deploying) => paint.busy("deploying"),
         (None, WorkloadPhase::Degraded) => paint.bad("degraded"),

@@ -40,6 +40,9 @@ pub struct Workload {
     pub copies_wanted: u32,
     pub copies_ready: u32,
     pub copies_running: u32,
+    /// Whether every replica of a service has exited with status 0 and is not restarted. Such replicas count as ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub completed: bool,
     pub restarts: u32,
     pub created_at: Timestamp,
     pub updated_at: Timestamp,

@@ -32,6 +32,10 @@ use crate::request::idempotency::RequestFingerprint;
 pub const SOURCE_MAX: usize = 256 * 1024;
 /// Maximum length of the identifier of a project file.
 const FILE_ID_MAX: usize = 1024;
+/// Maximum size of a deploy, which is the limit of a Raft entry.
+const DEPLOY_MAX: usize = 1 << 20;
+/// The approximate size of a workload's key and deployment id in a Raft entry.
+const ITEM_OVERHEAD: usize = 128;
 /// Maximum number of workloads in one deploy.
 pub const WORKLOADS_PER_DEPLOY_MAX: usize = 500;
 
@@ -56,13 +60,14 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     )?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let DeployRequest {
-        spec,
+        mut spec,
         source,
         if_revision,
         if_plan,
         unsaid: inherited,
         file,
     } = request;
+    super::image_declarations::record(&ctx, &mut spec, !query.dry_run).await?;
     let declared = DeclaredWorkloads::new(&spec, file.as_deref());
     let source: Option<Arc<str>> = source.map(Into::into);
     let env = ctx.store().env.clone();
@@ -334,7 +339,29 @@ pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> 
             vec![error],
         ));
     }
+    check_size(request)?;
     check_spec(&request.spec)
+}
+
+/// Refuses a deploy that would not fit into one Raft entry, so that a plan or dry run refuses it too.
+fn check_size(request: &DeployRequest) -> Result<(), ApiError> {
+    let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
+    let per_workload = ITEM_OVERHEAD + length(&request.file);
+    let size = optimus_common::codec::to_msgpack(&request.spec).len()
+        + length(&request.source)
+        + per_workload * request.spec.workloads.len();
+    if size <= DEPLOY_MAX {
+        return Ok(());
+    }
+    let detail = format!(
+        "the deploy needs {} KiB, which exceeds the limit of {} KiB",
+        size.div_ceil(1024),
+        DEPLOY_MAX / 1024
+    );
+    Err(
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, detail)
+            .hint("split the workloads between two project files"),
+    )
 }
 
 /// Validates a spec, regardless of where it came from.

@@ -41,7 +41,7 @@ const LISTED_CHANGES_MAX: usize = 200;
 pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
-    let request: DeployRequest = json::parse(&bytes)?;
+    let mut request: DeployRequest = json::parse(&bytes)?;
     validate_request(&request)?;
     ctx.require(
         Permission::Deploy,
@@ -50,6 +50,7 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
             request.spec.environment.clone(),
         ),
     )?;
+    super::image_declarations::record(&ctx, &mut request.spec, false).await?;
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();
     let spec = apply_environment_defaults(&state, request.spec, &request.unsaid)?;

@@ -299,6 +299,13 @@ impl AgentCalls for FakeAgents {
     fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_> {
         NoAgents.attach(node, request)
     }
+    fn inspect_image(
+        &self,
+        node: NodeId,
+        spec: &WorkloadSpec,
+    ) -> optimus_control_plane::agent_calls::ImageCall<'_> {
+        NoAgents.inspect_image(node, spec)
+    }
     fn prefetch(&self, node: NodeId, spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
         NoAgents.prefetch(node, spec)
     }

@@ -34,7 +34,12 @@ impl Applier<'_> {
             })
         });
         let build = tested.or_else(|| cached(key))?;
-        build.applied_to(spec).map(Arc::new)
+        let built = build.applied_to(spec)?;
+        // An older build did not record its image's declarations.
+        let lacks_declarations = built
+            .container()
+            .is_some_and(|found| found.uses_declarations() && found.declared.is_none());
+        (!lacks_declarations).then(|| self.state.with_declarations(key, Arc::new(built)))
     }
 
     /// Returns the build that a held release must wait for, or `None` if it needs none or can reuse an earlier one.
@@ -172,6 +177,7 @@ impl Applier<'_> {
                 artifact,
                 image,
                 tools: used,
+                declared,
             } if is_running_on(&build, node) => {
                 let Some(row) = self.state.artifacts.get(&artifact) else {
                     return ApplyResult::Refused(CommandError::ArtifactNotStored(artifact));
@@ -195,6 +201,7 @@ impl Applier<'_> {
                     image,
                     tools,
                     arch,
+                    declared,
                 });
                 phase = BuildPhase::Succeeded;
                 self.touch_artifact(artifact);
@@ -255,11 +262,13 @@ impl Applier<'_> {
             else {
                 continue;
             };
-            let Some(release) = self.state.releases.get_mut(&(key.clone(), number)) else {
+            let release = self.state.release(key, number);
+            let Some(spec) = release.and_then(|release| build.applied_to(&release.spec)) else {
                 continue;
             };
-            if let Some(spec) = build.applied_to(&release.spec) {
-                Arc::make_mut(release).spec = Arc::new(spec);
+            let spec = self.state.with_declarations(key, Arc::new(spec));
+            if let Some(release) = self.state.releases.get_mut(&(key.clone(), number)) {
+                Arc::make_mut(release).spec = spec;
             }
         }
     }

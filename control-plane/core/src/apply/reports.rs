@@ -78,6 +78,8 @@ impl Applier<'_> {
         new.child_oom_kills = new
             .child_oom_kills
             .filter(|_| self.state.supports(Feature::EventRepeats));
+        new.uncovered_volumes
+            .retain(|_| self.state.supports(Feature::Compose));
         new.ready_since = new
             .ready
             .then(|| ready_since(old.as_deref(), &new, self.at));

@@ -9,8 +9,8 @@ use optimus_common::Name;
 use optimus_common::preview::{FORK_VARIABLE, PREVIEW_LABEL, PREVIEW_VARIABLE};
 use optimus_common::spec::network::{ExposedPort, NetworkSpec};
 use optimus_common::spec::{
-    Container, ContainerNetwork, Driver, Kind, Monitoring, MountSource, Placement, Port,
-    ProjectSpec, RuntimeSpec, SandboxProfile, WorkloadSpec,
+    Container, ContainerNetwork, Driver, EngineOptions, Kind, Monitoring, MountSource, Placement,
+    Port, ProjectSpec, RuntimeSpec, SandboxProfile, WorkloadSpec,
 };
 
 /// Maximum number of workloads in a pull request's file. Each may need a build and a certificate, which no quota limits.
@@ -201,7 +201,10 @@ fn confine_container(container: &mut Container, removed: &mut Removed) {
         ulimits: _,
         auth_secret: _,
         explicit_stop_signal: _,
+        declared: _,
+        options,
     } = container;
+    confine_options(options, removed);
     // The node would send its login to whichever registry the image names.
     removed.note("`container.auth`", auth.take().is_some());
     if matches!(network, ContainerNetwork::Host | ContainerNetwork::Named(_)) {
@@ -224,6 +227,34 @@ fn confine_container(container: &mut Container, removed: &mut Removed) {
     );
 }
 
+fn confine_options(options: &mut EngineOptions, removed: &mut Removed) {
+    let EngineOptions {
+        privileged,
+        host_devices,
+        host_pid,
+        // These stay within the container and its limits.
+        hostname: _,
+        workdir: _,
+        shm_size: _,
+        tmpfs: _,
+        sysctls: _,
+        extra_hosts: _,
+        read_only: _,
+        read_only_volumes: _,
+        init: _,
+        tty: _,
+        stdin_open: _,
+        drop_capabilities: _,
+        groups: _,
+        new_privileges: _,
+        image_volumes: _,
+        image_health: _,
+    } = options;
+    removed.note("`container.privileged`", take(privileged));
+    removed.note("`container.host_devices`", !take(host_devices).is_empty());
+    removed.note("`container.host_pid`", take(host_pid));
+}
+
 fn confine_network(network: &mut NetworkSpec, removed: &mut Removed) {
     let NetworkSpec {
         allow_from,
@@ -231,6 +262,8 @@ fn confine_network(network: &mut NetworkSpec, removed: &mut Removed) {
         publish,
         ingress,
         expose: _,
+        all_ports: _,
+        aliases: _,
     } = network;
     // The URL under the base domain replaces the custom domains.
     ingress.default_url |= !domains.is_empty();

@@ -49,3 +49,4 @@ pub const TUNNEL_UNREACHABLE: &str = "tunnel_unreachable";
 pub const UNAVAILABLE: &str = "unavailable";
 pub const UNLOGGED_TABLES: &str = "unlogged_tables";
 pub const VOLUME_NODE_DOWN: &str = "volume_node_down";
+pub const VOLUME_NOT_KEPT: &str = "volume_not_kept";

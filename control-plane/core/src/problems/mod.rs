@@ -145,6 +145,7 @@ impl<'a> Health<'a> {
         }
         if !facts.is_idle() {
             found.extend(volumes::node_down(self, facts));
+            found.extend(volumes::not_kept(facts));
             found.extend(crashes::problem(self, facts));
             found.extend(replicas::problems(self, facts));
             standbys::add(self, facts, &mut found);

@@ -177,7 +177,7 @@ fn not_ready(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Option<Problem> 
 fn warning(facts: &WorkloadFacts<'_>) -> Option<Problem> {
     facts
         .replicas()
-        .filter(|alloc| alloc.is_ready())
+        .filter(|alloc| alloc.is_ready() && !alloc.is_completed())
         .find_map(|alloc| {
             let reason = alloc
                 .status

@@ -1,4 +1,4 @@
-//! Detects a workload that cannot run because the node of its volume is lost.
+//! Detects a workload that cannot run because the node of its volume is lost, and data that is in no volume.
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::RunId;
@@ -10,6 +10,40 @@ use crate::volume_moves::{DEFAULT_DEADLINE, MoveRequest, plan_move};
 
 /// Maximum number of suitable nodes that are tried as the target of a move.
 const TARGETS_MAX: usize = 5;
+
+/// Reports the paths that the image declares as a `VOLUME` and that are in no Optimus volume.
+pub(super) fn not_kept(facts: &WorkloadFacts<'_>) -> Option<Problem> {
+    let current = facts
+        .replicas()
+        .filter(|alloc| alloc.release == facts.release.number);
+    let mut statuses = current.filter_map(|alloc| alloc.status.as_ref());
+    let paths = &statuses
+        .find(|status| !status.uncovered_volumes.is_empty())?
+        .uncovered_volumes;
+    let first = paths.first()?;
+    let (effect, next_step) = match facts.release.spec.container()?.options.image_volumes {
+        true => (
+            "each replica keeps that data on its node, where it is not backed up and is lost if the replica moves",
+            format!("if the data matters, run one replica or mount a named volume at {first}"),
+        ),
+        false => (
+            "no volume covers it, so that data is lost at every restart",
+            format!(
+                "add `volumes = [\"data at {first}\"]`, or list the path in `container.tmpfs` if the data is temporary"
+            ),
+        ),
+    };
+    let summary = format!(
+        "the image declares VOLUME {}, but {effect}",
+        paths.join(" and ")
+    );
+    Some(Problem::new(
+        codes::VOLUME_NOT_KEPT,
+        ProblemSeverity::Notice,
+        summary,
+        next_step,
+    ))
+}
 
 pub(super) fn node_down(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let Health { state, now, .. } = *health;

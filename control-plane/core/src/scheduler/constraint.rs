@@ -10,7 +10,7 @@ use optimus_common::spec::build::toolchains::{self, Availability, Requirement};
 use optimus_common::spec::database;
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{
-    Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec,
+    Affinity, Attribute, COMPOSE_ATTRIBUTE, Constraint, Driver, NodeField, Placement, WorkloadSpec,
 };
 
 use super::report::Report;
@@ -111,6 +111,25 @@ pub(super) fn report_constraints(
             ),
             found: None,
         })?;
+    }
+    let attributes = &node.facts.attributes;
+    if spec.uses_compose_features() && !attributes.contains_key(COMPOSE_ATTRIBUTE) {
+        report(InfeasibleReason::Constraint {
+            rule: format!("{COMPOSE_ATTRIBUTE} (these container settings require a newer agent)"),
+            found: None,
+        })?;
+    }
+    for access in spec
+        .container()
+        .into_iter()
+        .flat_map(|found| found.host_access())
+    {
+        if !attributes.contains_key(&access.attribute()) {
+            report(InfeasibleReason::Constraint {
+                rule: format!("{} ({})", access.attribute(), access.remedy()),
+                found: None,
+            })?;
+        }
     }
     if spec.labels.contains_key(NON_ROOT_LABEL)
         && !node.facts.attributes.contains_key(NON_ROOT_ATTRIBUTE)

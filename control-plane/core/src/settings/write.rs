@@ -182,13 +182,16 @@ fn container(container: &Container) -> Value {
         "image": null,
         "protocols": null,
         "explicit_stop_signal": null,
+        "declared": null,
+        "options": null,
+        "shm_size": text(container.options.shm_size),
         "network": network,
         "ports": table(ports),
         "ulimits": table(ulimits),
         "mounts": container.mounts.iter().map(mount).collect::<Value>(),
     });
     without(
-        with(json!(container), changes),
+        with(with(json!(container), json!(container.options)), changes),
         json!(Container::from_image("")),
     )
 }
@@ -271,6 +274,8 @@ fn network(spec: &WorkloadSpec) -> Value {
     });
     let rest = json!({
         "expose": expose,
+        "all_ports": network.all_ports.then_some(true),
+        "aliases": network.aliases,
         "allow_from": grants.collect::<Value>(),
         "domain": network.domains.iter().map(ToString::to_string).collect::<Value>(),
         "publish": network.publish,

@@ -119,6 +119,13 @@ impl Alloc {
                 .as_ref()
                 .is_some_and(|s| s.ready && s.phase == Phase::Running)
     }
+
+    /// Returns whether the replica of a service exited successfully and is not restarted. It still counts as ready.
+    pub fn is_completed(&self) -> bool {
+        self.status
+            .as_ref()
+            .is_some_and(|status| status.is_completed())
+    }
     /// Returns whether the allocation runs with other limits than those of `spec`, because its agent has not applied
     /// them yet or cannot.
     pub fn awaits_limits(&self, spec: &WorkloadSpec) -> bool {

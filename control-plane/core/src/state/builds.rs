@@ -11,7 +11,7 @@ use optimus_common::artifact::Digest;
 use optimus_common::model::builds::BuildPhase;
 use optimus_common::model::pipelines::CI_ENVIRONMENT;
 use optimus_common::spec::build::{BuildPlan, BuildProvenance};
-use optimus_common::spec::{Driver, WorkloadSpec};
+use optimus_common::spec::{Driver, ImageDeclarations, WorkloadSpec};
 use optimus_common::{BuildId, Name, NodeId, Reason, Timestamp, WorkloadKey, codec};
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +78,9 @@ pub struct BuildOutputRecord {
     pub tools: BTreeMap<String, String>,
     /// Architecture of the node that ran the build.
     pub arch: String,
+    /// The declarations of the image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<ImageDeclarations>,
 }
 
 /// A change to a build, validated again when it is applied.
@@ -111,6 +114,9 @@ pub enum BuildStep {
         /// The versions of the tools that the steps used. If empty, they are the node's default versions.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         tools: BTreeMap<String, String>,
+        /// The declarations of the image.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        declared: Option<ImageDeclarations>,
     },
     Fail {
         reason: Reason,
@@ -154,6 +160,7 @@ impl Build {
             image,
             tools,
             arch,
+            declared,
         } = self.output.as_ref()?;
         let mut spec = spec.clone();
         let plan = spec.build.as_mut()?;
@@ -165,6 +172,9 @@ impl Build {
         spec.artifact = Some(*artifact);
         if let (Driver::Container(container), Some(image)) = (&mut spec.driver, image) {
             container.image = image.clone();
+        }
+        if let Some(declared) = declared {
+            spec.set_declarations(declared.clone());
         }
         Some(spec)
     }

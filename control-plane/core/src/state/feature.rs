@@ -22,6 +22,8 @@ pub enum Feature {
     Alerts,
     /// Builds can receive secrets.
     BuildSecrets,
+    /// Containers have engine options, aliases and image volumes, and a deploy holds its project file once.
+    Compose,
     Council,
     /// A workload can reserve less CPU than its limit.
     CpuRanges,
@@ -90,6 +92,7 @@ impl Feature {
             BuildSecrets | ErrorWatch | ExecFaults | FlatUrls | IngressAuthority
             | PipelineTrust | ProblemAlerts | ReleaseCommits | SecurityPolicies => 7,
             AcmeExtensions => 7,
+            Compose => 7,
             CpuRanges => 7,
             Databases => 7,
             Failover => 7,

@@ -43,6 +43,8 @@ pub enum PolicyViolation {
         "it may run as root, because it was deployed before root was forbidden; deploy or restart it"
     )]
     UnverifiedUser,
+    #[error("{0} access reaches beyond the container; remove the setting that requests it")]
+    HostAccess(String),
 }
 
 /// Returns the settings of `spec` that `policy` forbids.
@@ -72,6 +74,11 @@ fn forbidden_settings(policy: SecurityPolicy, spec: &WorkloadSpec) -> Vec<Policy
                 .iter()
                 .filter(|name| !is_confined_capability(name));
             found.extend(privileged.cloned().map(PolicyViolation::Capability));
+            let access = container
+                .host_access()
+                .into_iter()
+                .map(|access| access.as_str().to_owned());
+            found.extend(access.map(PolicyViolation::HostAccess));
         }
         if forbid_sandbox_none
             && matches!(

@@ -44,7 +44,11 @@ pub fn allocation(state: &State, row: &Alloc) -> api::Allocation {
         node: Some(*node),
         node_name: node_row.map(|n| n.facts.name.clone()),
         desired_run: *run,
-        phase: row.phase(),
+        phase: if row.is_completed() {
+            optimus_common::protocol::Phase::Stopped
+        } else {
+            row.phase()
+        },
         ready: row.is_ready(),
         current: is_node_reachable(state, row),
         restarts: status.map_or(0, |s| s.restarts),

@@ -330,6 +330,7 @@ fn workload_of_orphan(row: &Alloc) -> api::Workload {
         copies_wanted: 0,
         copies_ready: 0,
         copies_running: 0,
+        completed: false,
         restarts: 0,
         created_at: row.created_at,
         updated_at: row.created_at,

@@ -52,6 +52,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         .or_else(|| {
             allocs
                 .iter()
+                .filter(|a| !a.is_completed())
                 .find_map(|a| a.status.as_ref()?.reason.clone())
                 .filter(|r| !r.is_benign())
         })
@@ -71,8 +72,9 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         copies_ready: ready,
         copies_running: allocs
             .iter()
-            .filter(|a| a.phase() == Phase::Running)
+            .filter(|a| a.phase() == Phase::Running && !a.is_completed())
             .count() as u32,
+        completed: !allocs.is_empty() && allocs.iter().all(|a| a.is_completed()),
         restarts: allocs
             .iter()
             .filter_map(|a| a.status.as_ref())
@@ -87,7 +89,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         reason: reason.as_ref().map(ReasonView::from),
         endpoints: allocs
             .iter()
-            .filter(|a| a.run && a.is_ready())
+            .filter(|a| a.run && a.is_ready() && !a.is_completed())
             .filter_map(|a| endpoint(state, a))
             .take(ENDPOINTS_SHOWN)
             .collect(),
@@ -128,6 +130,7 @@ pub(super) fn missing_spec() -> optimus_common::spec::WorkloadSpec {
             delay: Span(0),
             delay_max: Span(0),
             reset_after: Span(0),
+            when: Default::default(),
         },
         stop: Stop {
             signal: "TERM".into(),

@@ -402,6 +402,7 @@ fn default_spec() -> WorkloadSpec {
             delay: Span::secs(1),
             delay_max: Span::secs(60),
             reset_after: Span::secs(60),
+            when: Default::default(),
         },
         stop: Stop {
             signal: "TERM".into(),

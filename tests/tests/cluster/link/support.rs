@@ -432,6 +432,7 @@ pub fn status(id: AllocId, seq: u64) -> AllocStatus {
         limits: None,
         volumes: vec![],
         child_oom_kills: None,
+        uncovered_volumes: vec![],
     }
 }
 

@@ -186,3 +186,31 @@ pub struct DeployItem {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<Arc<str>>,
 }
+
+/// Stands in the Raft log for a source that equals that of the previous item.
+const SAME_SOURCE: &str = "";
+
+impl DeployItem {
+    /// Leaves out each repetition of a project file, which would otherwise be in the log once per workload.
+    pub fn compact_sources(items: &mut [DeployItem]) {
+        let mut previous = None;
+        for item in items {
+            match &item.source {
+                Some(_) if item.source == previous => item.source = Some(SAME_SOURCE.into()),
+                _ => previous.clone_from(&item.source),
+            }
+        }
+    }
+
+    /// Reverses [`DeployItem::compact_sources`].
+    pub(crate) fn expand_sources(mut items: Vec<DeployItem>) -> Vec<DeployItem> {
+        let mut previous = None;
+        for item in &mut items {
+            match item.source.as_deref() {
+                Some(SAME_SOURCE) if previous.is_some() => item.source.clone_from(&previous),
+                _ => previous.clone_from(&item.source),
+            }
+        }
+        items
+    }
+}

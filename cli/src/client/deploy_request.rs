@@ -1,0 +1,34 @@
+//! Sends a deploy, and repeats it while a node is pulling an image whose volumes the deploy must know.
+
+use std::time::{Duration, Instant};
+
+use optimus_api_types::v1::{DeployRequest, DeployResponse};
+use optimus_common::reason::code;
+
+use super::{ApiResponse, Session};
+use crate::ui::error::Failure;
+
+/// The longest wait for pulls. Each pull also has its own timeout.
+const PULLS_MAX: Duration = Duration::from_secs(30 * 60);
+
+pub async fn send(
+    session: &Session,
+    request: &DeployRequest,
+    headline: &str,
+) -> Result<ApiResponse<DeployResponse>, Failure> {
+    let started = Instant::now();
+    loop {
+        match session.client.post("/v1/deploy", request, headline).await {
+            Err(failure)
+                if failure.code.as_deref() == Some(code::IMAGE_PENDING.code)
+                    && started.elapsed() < PULLS_MAX =>
+            {
+                failure
+                    .causes
+                    .iter()
+                    .for_each(|cause| session.terminal.note(cause));
+            }
+            result => return result,
+        }
+    }
+}
