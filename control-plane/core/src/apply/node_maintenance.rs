@@ -22,7 +22,10 @@ impl Applier<'_> {
                 EventDetail::NodeLabelled
             }
             NodeChange::Pool(pool) => {
-                new.pool = pool.filter(|p| p.as_str() != DEFAULT_POOL);
+                // An explicit default must be stored to override the pool in `node.toml`.
+                let keeps_default =
+                    new.facts.pool.is_some() && self.state.supports(crate::state::Feature::Compose);
+                new.pool = pool.filter(|p| keeps_default || p.as_str() != DEFAULT_POOL);
                 EventDetail::NodePoolChanged(new.pool().to_owned())
             }
             NodeChange::Cordon => {

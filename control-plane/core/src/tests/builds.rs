@@ -109,6 +109,9 @@ fn deployment_waits_for_build_and_reuses_its_output() {
     );
     // Another workload of the project with the same inputs shares the build.
     world.deploy("worker", unbuilt_spec(SOURCE));
+    let worker = world.state.workload(&key("worker")).unwrap();
+    let phase = view::workload(&world.state, worker, worker.created_at).phase;
+    assert_eq!(phase, optimus_api_types::v1::WorkloadPhase::Deploying);
     let work = world.schedule_builds();
     let [(node, build)] = work.as_slice() else {
         panic!("{work:?}")
@@ -128,6 +131,7 @@ fn deployment_waits_for_build_and_reuses_its_output() {
     world.apply(Command::Build {
         id,
         step: BuildStep::Succeed {
+            declared: None,
             node,
             artifact: BUILD_OUTPUT,
             image: None,
@@ -204,6 +208,7 @@ fn lost_build_is_retried_a_limited_number_of_times() {
     world.apply(Command::Build {
         id,
         step: BuildStep::Succeed {
+            declared: None,
             node: first,
             artifact: BUILD_OUTPUT,
             image: None,
@@ -466,6 +471,7 @@ fn node_with_a_side_by_side_version_is_preferred_and_the_version_is_recorded() {
         &world.state,
         node,
         BuildProduct {
+            declared: None,
             artifact: BUILD_OUTPUT,
             image: None,
             tools: tools.clone(),
@@ -631,6 +637,7 @@ fn edit_during_a_build_applies_at_once_and_outlasts_the_built_release() {
 
     let (node, build) = world.schedule_builds().remove(0);
     let step = BuildStep::Succeed {
+        declared: None,
         node,
         artifact: BUILD_OUTPUT,
         image: None,

@@ -507,6 +507,15 @@ fn operator_labels_and_pool_override_agent() {
         ),
         ("b", "ssd", "batch")
     );
+    let mut pooled = facts("host-1");
+    pooled.pool = Some(Name::new("gpu").unwrap());
+    let mut other = Fleet::new(1);
+    other.apply(Command::NodeUp {
+        node: node(0),
+        facts: pooled,
+    });
+    other.change(0, NodeChange::Pool(Some(Name::new(DEFAULT_POOL).unwrap())));
+    assert_eq!(other.state.nodes[&node(0)].pool(), DEFAULT_POOL);
     assert!(matches!(
         fleet.change(0, NodeChange::Labels(set)),
         ApplyResult::Unchanged { .. }

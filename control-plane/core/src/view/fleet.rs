@@ -31,8 +31,15 @@ pub(super) fn phase(
         .deployment
         .and_then(|id| state.deployments.get(&id))
         .is_some_and(|d| !d.phase.is_final());
+    let is_building = || {
+        let held = state
+            .held_deployment(row)
+            .and_then(|held| state.release(&row.key, held.release));
+        held.is_some_and(|release| release.is_unbuilt())
+    };
     let failing = job_problem(state, row, release).is_some();
     let phase = match (row.stopped, is_deploying, ready >= wanted && !failing) {
+        (true, ..) if is_building() => WorkloadPhase::Deploying,
         (true, ..) => WorkloadPhase::Stopped,
         (_, true, _) => WorkloadPhase::Deploying,
         (_, _, true) => WorkloadPhase::Ready,
