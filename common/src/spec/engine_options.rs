@@ -124,10 +124,10 @@ impl HostAccess {
     }
 }
 
-/// Returns whether a host path names the socket of Docker or Podman.
+/// Returns whether a host path is the usual one of Docker's or Podman's socket.
 pub fn is_engine_socket(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or(path);
-    matches!(name, "docker.sock" | "podman.sock")
+    let path = path.strip_prefix("/var").unwrap_or(path);
+    matches!(path, "/run/docker.sock" | "/run/podman/podman.sock")
 }
 
 impl Container {

@@ -45,6 +45,8 @@ pub enum PolicyViolation {
     UnverifiedUser,
     #[error("{0} access reaches beyond the container; remove the setting that requests it")]
     HostAccess(String),
+    #[error("`container.groups` lists {0}, which is root's group; remove it")]
+    RootGroup(String),
 }
 
 /// Returns the settings of `spec` that `policy` forbids.
@@ -67,6 +69,10 @@ fn forbidden_settings(policy: SecurityPolicy, spec: &WorkloadSpec) -> Vec<Policy
         found.push(PolicyViolation::SandboxNone);
     }
     if let Some(container) = spec.container() {
+        let root_group = container.options.groups.iter().find(|name| names_root(name));
+        if let Some(group) = root_group.filter(|_| forbid_root) {
+            found.push(PolicyViolation::RootGroup(group.clone()));
+        }
         // A capability such as SYS_ADMIN would circumvent each of the rules.
         if policy != SecurityPolicy::default() {
             let privileged = container
