@@ -25,6 +25,15 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
     entries(bytes, "$")?.into_iter().map(pair).collect()
 }
 
+/// Like [`parse`], but a line with only a name has an empty value.
+///
+/// # Errors
+/// Returns the line and the cause.
+pub fn parse_with_bare_names(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
+    let pair = |entry: Entry| (entry.name, entry.value.unwrap_or_default());
+    Ok(entries(bytes, "$")?.into_iter().map(pair).collect())
+}
+
 /// Returns the assignments for interpolation: each `$` that is quoted or escaped is doubled.
 pub(crate) fn parse_templates(bytes: &[u8]) -> Result<Vec<Entry>, String> {
     entries(bytes, "$$")

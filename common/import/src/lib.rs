@@ -4,16 +4,21 @@ pub mod compose;
 pub mod envfile;
 mod model;
 mod nomad;
+mod notes;
 mod procfile;
 mod routing;
 mod source;
+pub mod templates;
 #[cfg(test)]
 mod tests;
 pub mod text;
 
 use std::path::Path;
 
-pub use model::{ImportWarning, Imported, ImportedSecret, ImportedWorkload};
+pub use model::{
+    ImportWarning, Imported, ImportedSecret, ImportedVariable, ImportedWorkload, Severity,
+};
+pub use notes::Notes;
 
 pub const PROCFILE: &str = "Procfile";
 

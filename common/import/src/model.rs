@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use optimus_common::ids::NAME_MAX;
 use optimus_common::secret::SecretValue;
-use optimus_common::spec::field_names;
+use optimus_common::spec::{SecretFormat, SecretGenerator, field_names};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -22,6 +22,10 @@ pub struct Imported {
     pub lost: Vec<ImportWarning>,
     /// The secrets that the workloads refer to, by name. Their values are never part of the project file.
     pub secrets: BTreeMap<String, ImportedSecret>,
+    /// The secrets that the cluster generates at the first deploy. They are not in `secrets`.
+    pub generated: BTreeMap<String, SecretGenerator>,
+    /// The variables without a value, sorted by name.
+    pub variables: Vec<ImportedVariable>,
 }
 
 /// A secret that the converted project needs.
@@ -42,6 +46,18 @@ pub struct ImportedWorkload {
     pub fields: Map<String, Value>,
 }
 
+/// How much a dropped or changed setting matters, most serious first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The application is unlikely to work, or its data is at risk, until the user acts.
+    Breaks,
+    /// The application runs, but not as it does under the original tool.
+    Differs,
+    /// The application is unlikely to notice.
+    Detail,
+}
+
 /// A setting that was dropped or changed in the conversion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ImportWarning {
@@ -49,25 +65,36 @@ pub struct ImportWarning {
     pub what: String,
     /// Explanation for the user.
     pub why: String,
+    pub severity: Severity,
+}
+
+/// A variable that a Compose file uses and that has no value, for a form. Answers go into
+/// [`Options::environment`](crate::compose::Options::environment).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ImportedVariable {
+    pub name: String,
+    /// Whether the file demands a value, as in `${NAME:?message}`.
+    pub required: bool,
+    /// Whether the value would be stored as a secret.
+    pub secret: bool,
+    /// The default as written in the file, which applies without an answer.
+    pub default: Option<String>,
+    /// The message of `${NAME:?message}`.
+    pub message: Option<String>,
 }
 
 impl Imported {
-    /// Records a dropped or changed setting, unless the same warning exists.
-    pub(crate) fn warn(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        let warning = ImportWarning {
-            what: what.into(),
-            why: why.into(),
-        };
-        if !self.lost.contains(&warning) {
-            self.lost.push(warning);
-        }
-    }
-
     /// Renders the project file. `from` is the name of the original file.
     pub fn to_project_file(&self, from: &str) -> String {
         let mut text = format!("# Generated from {from} by `optimus import`.\n");
         if let Some(project) = &self.project {
             let _ = writeln!(text, "project = {}", json!(project));
+        }
+        for (name, SecretGenerator { length, format }) in &self.generated {
+            let _ = writeln!(text, "\n[secret.{name}]\ngenerate = {length}");
+            if *format != SecretFormat::default() {
+                let _ = writeln!(text, "format = {}", json!(format));
+            }
         }
         let order = field_names();
         for ImportedWorkload { kind, name, fields } in &self.workloads {
@@ -76,6 +103,7 @@ impl Imported {
             let mut fields: Vec<_> = fields.iter().collect();
             fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key));
             for (key, value) in fields {
+                let key = toml_key(key);
                 let inline = inline_toml(value);
                 match value
                     .as_object()

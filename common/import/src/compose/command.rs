@@ -2,8 +2,8 @@
 
 use super::known_images;
 use super::project::{Project, Service};
-use super::secrets::{has_placeholder, pieces, placeholder};
-use crate::model::unused_name;
+use super::secrets::{Deferred, has_placeholder, pieces, placeholder};
+use crate::model::{Severity, unused_name};
 use crate::source::Node;
 
 const RUN: &str = "run";
@@ -19,7 +19,8 @@ pub(super) fn read(project: &mut Project<'_>, service: &mut Service<'_>) -> Resu
         .filter(|entrypoint| entrypoint.iter().all(String::is_empty))
     {
         if command.is_empty() {
-            project.report(
+            project.report_as(
+                Severity::Breaks,
                 &node.get("entrypoint"),
                 "the image's entrypoint can only be replaced; set `container.entrypoint`",
             );
@@ -110,15 +111,18 @@ pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
         .filter_map(|field| commands.get(field))
         .any(has_secret)
     {
-        match commands.remove(ENTRYPOINT).or_else(|| known_images::entrypoint(service).map(|program| vec![program.to_owned()])) {
+        match commands
+            .remove(ENTRYPOINT)
+            .or_else(|| known_images::entrypoint(service).map(|program| vec![program.to_owned()]))
+        {
             Some(mut entrypoint) => {
                 entrypoint.extend(commands.remove(RUN).unwrap_or_default());
                 commands.insert(ENTRYPOINT, entrypoint);
             }
-            None => project.warn(
+            None => report_shell(
+                project,
                 &service.node.get("command"),
-                "the command contains a secret, so it now starts with /bin/sh; if the image's entrypoint does not run its arguments as a \
-                 command, set `entrypoint` in the Compose file",
+                commands.get(RUN).map_or("", |run| &run[0]),
             ),
         }
     }
@@ -132,12 +136,25 @@ pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
     }
 }
 
+/// Reports that a command, which starts with `program`, now reaches the image's entrypoint as a call of /bin/sh.
+fn report_shell(project: &mut Project<'_>, command: &Node<'_>, program: &str) {
+    let remedy = "set `entrypoint` to that of the image, or pass the value in a variable";
+    if program.starts_with('-') {
+        project.refuse(command, format!("the options contain a secret or a generated value, which only a shell can insert; {remedy}"));
+    } else if !["sh", "bash", "ash"].contains(&program.rsplit('/').next().unwrap_or(program)) {
+        let why = format!(
+            "it contains a secret or a generated value, so it now starts with /bin/sh; if the image's entrypoint does not run its arguments as a command, {remedy}"
+        );
+        project.note(Severity::Breaks, command, why);
+    }
+}
+
 /// Returns a command that runs `arguments` with each secret taken from a variable, which is added if necessary.
 fn through_shell(service: &mut Service<'_>, arguments: &[String]) -> Vec<String> {
     let mut script = "exec".to_owned();
     for argument in arguments {
         script.push_str(if argument.is_empty() { " ''" } else { " " });
-        for (text, secret) in pieces(argument) {
+        for (text, secret) in pieces(&Deferred::with_urls(argument)) {
             if text
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "-_./:=@,".contains(c))
@@ -156,6 +173,8 @@ fn through_shell(service: &mut Service<'_>, arguments: &[String]) -> Vec<String>
             };
             let name = if service.env.get(secret) == Some(&value) {
                 secret.into()
+            } else if let Some(deferred) = Deferred::parse(secret) {
+                deferred.variable()
             } else {
                 unused_name(&format!("SECRET_{secret}"), |name| !is_usable(name))
             };

@@ -2,16 +2,33 @@
 
 use serde_json::json;
 
-use super::paths;
 use super::project::{Project, Service, flag};
 use super::secrets::is_secret_name;
 use super::variables::{Scope, Variable};
-use crate::model::field_mut;
+use super::{Format, coolify, paths};
+use crate::model::{Severity, field_mut};
 use crate::source::Node;
 use crate::text::decode;
 
 /// Collects the variables in `service.env`.
 pub(super) fn read(project: &mut Project<'_>, service: &mut Service<'_>) -> Result<(), String> {
+    let is_coolify = project.template.format == Format::Coolify;
+    if is_coolify {
+        // Coolify passes the variables of the stack to every service.
+        let shared = project
+            .template
+            .dotenv
+            .iter()
+            .chain(project.interpolator.shared_defaults.keys());
+        for name in shared
+            .filter(|name| !is_reserved(name))
+            .cloned()
+            .collect::<Vec<_>>()
+        {
+            let value = project.interpolator.inherit(&name, service.scope);
+            service.env.extend(value.map(|value| (name, value)));
+        }
+    }
     for (name, Variable { value, origin }) in
         read_files(project, &service.node.get("env_file"), service.scope)?
     {
@@ -25,7 +42,11 @@ pub(super) fn read(project: &mut Project<'_>, service: &mut Service<'_>) -> Resu
     }
     for variable in service.node.get("environment").entries() {
         let name = variable.key();
-        let is_inherited = !variable.exists()
+        let is_path = is_coolify
+            && variable
+                .read(|value| coolify::is_path_of_url(name, value).then_some(()))
+                .is_some();
+        let is_inherited = (is_path || !variable.exists())
             && (service.scope.contains_key(name) || !service.env.contains_key(name));
         let value = if is_inherited {
             project.interpolator.inherit(name, service.scope)
@@ -34,7 +55,8 @@ pub(super) fn read(project: &mut Project<'_>, service: &mut Service<'_>) -> Resu
         };
         match value {
             Some(value) => _ = service.env.insert(name.to_owned(), value),
-            None if is_inherited => project.warn(
+            None if is_inherited => project.note(
+                Severity::Detail,
                 &variable,
                 "omitted, because it is not set in the shell or in .env",
             ),
@@ -58,8 +80,19 @@ pub(super) fn read_files(
         let is_required = flag(&file.get("required")).unwrap_or(true);
         let is_raw = file.get("format").accept(&["raw"]);
         let origin = paths::display(&path);
+        if path == "./.env" && project.template.format != Format::Compose {
+            variables.extend(project.template.dotenv(scope));
+            if !project.dir.exists(&path) {
+                continue;
+            }
+        }
         if !project.dir.exists(&path) && (!is_required || project.allow_missing_files) {
-            project.warn(
+            project.note(
+                if is_required {
+                    Severity::Breaks
+                } else {
+                    Severity::Detail
+                },
                 list,
                 format!("{origin} was not found, so its variables are missing"),
             );
@@ -90,6 +123,10 @@ pub(super) fn read_files(
     Ok(variables)
 }
 
+fn is_reserved(name: &str) -> bool {
+    name == "PORT" || name.starts_with("PORT_") || name.starts_with("OPTIMUS_")
+}
+
 /// Writes `service.env` to the workload.
 pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
     for (name, value) in std::mem::take(&mut service.env) {
@@ -103,11 +140,12 @@ pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
                 &node,
                 "skipped, because variable names can contain only letters, digits and _ . -",
             );
-        } else if name == "PORT" || name.starts_with("PORT_") || name.starts_with("OPTIMUS_") {
-            project.report(&node, "skipped, because Optimus sets PORT, PORT_* and OPTIMUS_*; PORT is the workload's first port");
+        } else if name.starts_with("OPTIMUS_") {
+            project.report(&node, "skipped, because Optimus sets OPTIMUS_*");
+        } else if is_reserved(&name) && !service.has_name() {
+            project.report(&node, "skipped, because a job or a container without its own network cannot set PORT and PORT_*");
         } else {
-            field_mut(&mut service.fields, "env")[name] =
-                json!(project.render(&value, str::to_owned));
+            field_mut(&mut service.fields, "env")[name] = json!(project.render(&value));
         }
     }
 }

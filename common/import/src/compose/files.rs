@@ -5,7 +5,7 @@ use serde_json::json;
 use super::paths;
 use super::project::{Project, Service, flag};
 use super::volumes::add_mount;
-use crate::model::{add_file, escape_template};
+use crate::model::add_file;
 use crate::source::Node;
 
 pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) -> Result<(), String> {
@@ -28,6 +28,22 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) -> R
     Ok(())
 }
 
+/// Mounts a file whose text is in the Compose file or its template.
+pub(super) fn add_inline(
+    project: &mut Project<'_>,
+    service: &mut Service<'_>,
+    name: &str,
+    content: &str,
+    target: &str,
+) {
+    let text = project.render_file(service, content);
+    add_file(
+        &mut service.fields,
+        name,
+        json!({ "text": text, "at": target }),
+    );
+}
+
 /// Adds a config from inline content or a file of the project. Returns false for any other config.
 fn add_config(
     project: &mut Project<'_>,
@@ -36,13 +52,7 @@ fn add_config(
     target: &str,
 ) -> bool {
     if let Some(content) = definition.get("content").text() {
-        let text = project.render(&content, escape_template);
-        add_file(
-            &mut service.fields,
-            definition.key(),
-            json!({ "text": text, "at": target }),
-        );
-        service.config_texts.push(content);
+        add_inline(project, service, definition.key(), &content, target);
         return true;
     }
     let Some(path) = definition
@@ -53,12 +63,8 @@ fn add_config(
         return false;
     };
     if !project.dir.exists(&path) {
-        project.warn(
-            definition,
-            format!("{path} was not found; create it before you deploy"),
-        );
+        project.missing_file(definition, &path);
     }
-    service.config_texts.extend(project.dir.read_text(&path));
     add_mount(service, &path, target, true);
     true
 }
@@ -85,6 +91,12 @@ fn add_secret(
     } else if let Some(variable) = definition.get("environment").text() {
         name = variable;
         let found = service.scope.get(&name);
+        if let Some(generated) =
+            found.filter(|found| !project.interpolator.secrets.is_known(&found.value))
+        {
+            add_inline(project, service, definition.key(), &generated.value, target);
+            return Ok(());
+        }
         let value = found.map(|found| project.interpolator.secrets.reveal(&found.value));
         (
             value,

@@ -3,6 +3,7 @@
 use optimus_common::Span;
 
 use super::project::{Project, Service, duration, flag};
+use crate::model::Severity;
 use crate::source::Node;
 
 /// Docker's default for both `interval` and `timeout`.
@@ -15,7 +16,11 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     service.set("update.deadline", DEADLINE_MIN.to_string());
     if service.is_job() {
         if check.exists() {
-            project.report(&check, "a job runs to completion and has no health check");
+            project.report_as(
+                Severity::Detail,
+                &check,
+                "a job runs to completion and has no health check",
+            );
         }
         return;
     }
@@ -38,13 +43,12 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         Some((kind, words @ [_, ..])) if kind == "CMD-SHELL" => {
             [shell(words[0].clone()), words[1..].to_vec()].concat()
         }
-        _ if check.exists() => {
-            return project.report(
-                &check,
-                "`test` is not a command, and the image's HEALTHCHECK is not used; set `health`",
-            );
+        _ => {
+            if check.exists() {
+                project.report(&check, "`test` is not a command, so the image's HEALTHCHECK applies, with its own timing");
+            }
+            return service.set("container.image_health", true);
         }
-        _ => return,
     };
     service.commands.insert("health.command", command);
     let period = |key: &str| {

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::merge::is_remote;
 use super::paths;
 use super::project::{Project, Service};
-use crate::model::field_mut;
+use crate::model::{Severity, field_mut};
 use crate::source::Node;
 
 pub(super) fn convert<'s>(
@@ -67,6 +67,7 @@ pub(super) fn convert<'s>(
     if is_built {
         policy.accept(&["build", "never"]);
     }
+    node.get("platform").accept(&[""]);
     let arch = node
         .get("platform")
         .read(|text| match text.trim_start_matches("linux/") {
@@ -108,7 +109,7 @@ fn convert_build(
         if has_image {
             return Err(cause);
         }
-        project.warn(build, cause);
+        project.note(Severity::Breaks, build, cause);
     }
     service.set("build.dockerfile", dockerfile);
     service.set_some("dir", (context != ".").then(|| paths::display(&context)));
@@ -146,14 +147,5 @@ fn convert_build(
         .flat_map(str::split_whitespace)
         .filter_map(|port| port.trim_end_matches("/tcp").parse().ok())
         .collect();
-    // A reverse proxy's upstreams are often in a config file that is copied into its image.
-    let configs = project
-        .dir
-        .list(&context)
-        .into_iter()
-        .filter(|path| path.ends_with("conf") || path.ends_with("/Caddyfile"));
-    service
-        .config_texts
-        .extend(configs.filter_map(|path| project.dir.read_text(&path)));
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::project::Service;
 
-/// The class of an image, which selects its default resource limits.
+/// The class of an image, which selects its default memory request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Size {
     Small,
@@ -55,13 +55,17 @@ const IMAGES: [(&str, &[u16], Size); 29] = [
     ("eclipse-mosquitto", &[1883], Size::Small),
     ("mailpit mailhog", &[1025, 8025], Size::Small),
     ("gotenberg grafana", &[3000], Size::Database),
-    ("nginx httpd caddy", &[80], Size::Small),
+    ("nginx httpd caddy wordpress", &[80], Size::Small),
     ("immich-machine-learning", &[3003], Size::Jvm),
 ];
 
 /// Official images whose entrypoint is `docker-entrypoint.sh`.
-const STANDARD_ENTRYPOINT: [&str; 8] = [
+const STANDARD_ENTRYPOINT: [&str; 12] = [
     "postgres",
+    "postgis/postgis",
+    "pgvector/pgvector",
+    "timescale/timescaledb",
+    "eqalpha/keydb",
     "mysql",
     "mariadb",
     "mongo",
@@ -90,6 +94,14 @@ pub(super) fn lookup(service: &Service<'_>) -> (&'static [u16], Size) {
             .any(|name| path.ends_with(&format!("/{name}")))
     });
     known.map_or((&[], Size::Small), |(_, ports, size)| (ports, *size))
+}
+
+/// Returns whether the image stores data for other services, as opposed to serving a website.
+pub(super) fn is_backend(service: &Service<'_>) -> bool {
+    lookup(service)
+        .0
+        .first()
+        .is_some_and(|port| ![80, 1025, 3000, 3003, 8080, 9998].contains(port))
 }
 
 pub(super) fn entrypoint(service: &Service<'_>) -> Option<&'static str> {

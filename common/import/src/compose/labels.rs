@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::environment::read_files;
 use super::project::{Project, Service};
-use crate::model::field_mut;
+use crate::model::{Severity, field_mut};
 use crate::routing;
 
 pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) -> Result<(), String> {
@@ -31,16 +31,22 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) -> R
     let labels: Vec<(String, String)> = labels.into_iter().filter_map(public).collect();
     service.routing = routing::convert(&labels);
     for (key, why) in &service.routing.lost {
-        project.warn(&table.get(key), *why);
+        let severity = if why.contains("authentication") {
+            Severity::Breaks
+        } else {
+            Severity::Differs
+        };
+        project.note(severity, &table.get(key), *why);
     }
     if service.routing.domains.is_empty()
+        && !project.template.routes.contains_key(service.node.key())
         && labels
             .iter()
             .any(|(key, value)| key == "traefik.enable" && value == "true")
     {
         project.warn(
             &table,
-            "no label gives a host name, so the service has no domain; set `domain`",
+            "no label gives a host name, so the service has no domain; set `domain` in `x-optimus`",
         );
     }
     for (key, value) in labels
@@ -54,7 +60,8 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) -> R
         if is_valid_key && value.len() <= 255 && !value.contains(char::is_control) {
             field_mut(&mut service.fields, "labels")[key] = json!(value);
         } else {
-            project.warn(
+            project.note(
+                Severity::Detail,
                 &table.get(&key),
                 "skipped, because the key or the value is too long or has unsupported characters",
             );

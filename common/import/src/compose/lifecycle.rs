@@ -1,6 +1,8 @@
 //! Converts the settings for when and how often a service runs: `depends_on`, `restart`, `deploy` and stopping.
 
 use super::project::{FALSE, Project, Service, duration, flag};
+use super::{Format, extension};
+use crate::model::Severity;
 use crate::source::Node;
 
 const COMPLETED: &str = "service_completed_successfully";
@@ -29,7 +31,9 @@ pub(super) fn kind(project: &mut Project<'_>, node: &Node<'_>) -> &'static str {
     }
     let serves = ["ports", "expose", "healthcheck", "labels"]
         .into_iter()
-        .any(|key| node.get(key).exists());
+        .any(|key| node.get(key).exists())
+        || node.get(extension::KEY).get("domain").exists()
+        || project.template.routes.contains_key(node.key());
     let runs_command = node.get("command").exists() || node.get("entrypoint").exists();
     if services.len() > 1
         && runs_command
@@ -46,8 +50,9 @@ pub(super) fn kind(project: &mut Project<'_>, node: &Node<'_>) -> &'static str {
     "service"
 }
 
-pub(super) fn convert(service: &mut Service<'_>) {
+pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     let node = service.node.clone();
+    let is_excluded = flag(&node.get("exclude_from_hc")) == Some(true);
     let deploy = node.get("deploy");
     if service.kind != "daemon" {
         let count = |node: Node<'_>| {
@@ -92,8 +97,12 @@ pub(super) fn convert(service: &mut Service<'_>) {
             retries.or_else(on_failure).map(|retries| retries.min(100)),
         );
     } else {
-        restart.accept(&["always", "unless-stopped"]);
-        policy.get("condition").accept(&["any"]);
+        // Coolify restarts every service by default. Those that it excludes from health checks usually run once.
+        restart_policy(
+            project,
+            service,
+            project.template.format == Format::Coolify && !is_excluded,
+        );
         let update = deploy.get("update_config");
         service.set_some(
             "update.parallel",
@@ -120,6 +129,40 @@ pub(super) fn convert(service: &mut Service<'_>) {
     );
 }
 
+/// Lets a service stay exited after a success, unless the file asks for restarts or the service takes requests.
+fn restart_policy(project: &mut Project<'_>, service: &mut Service<'_>, restarts_by_default: bool) {
+    let restart = service.node.get("restart");
+    let condition = service
+        .node
+        .get("deploy")
+        .get("restart_policy")
+        .get("condition");
+    let stated = if condition.exists() {
+        &condition
+    } else {
+        &restart
+    };
+    let is_always = match stated.text().map(|text| text.to_lowercase()).as_deref() {
+        None => restarts_by_default || service.node.get("deploy").get("restart_policy").exists(),
+        Some("always" | "unless-stopped" | "any") => true,
+        Some("on-failure") => false,
+        Some(_) => {
+            project.note(
+                Severity::Detail,
+                stated,
+                "a service that fails is restarted without limit",
+            );
+            false
+        }
+    };
+    restart.mark_used();
+    if service.kind == "service" && !service.is_routed() && !service.node.get("ports").exists() {
+        service.set_some("restart.when", (!is_always).then_some("on-failure"));
+    } else if !is_always && stated.exists() {
+        project.note(Severity::Detail, stated, "a daemon, or a service with ports or a domain, is also restarted after it exits with 0");
+    }
+}
+
 /// Converts `depends_on` to `after`. A link is also a dependency.
 pub(super) fn order(project: &mut Project<'_>, services: &mut [Service<'_>]) {
     for index in 0..services.len() {
@@ -140,10 +183,7 @@ pub(super) fn order(project: &mut Project<'_>, services: &mut [Service<'_>]) {
         );
         for name in names {
             let dependency = node.get("depends_on").get(&name);
-            let Some(target) = services
-                .iter_mut()
-                .find(|service| service.node.key() == name)
-            else {
+            let Some(target) = services.iter().find(|service| service.node.key() == name) else {
                 project.report(
                     &dependency,
                     "skipped, because the service is not defined or its profile is not enabled",
@@ -151,21 +191,15 @@ pub(super) fn order(project: &mut Project<'_>, services: &mut [Service<'_>]) {
                 continue;
             };
             let condition = dependency.get("condition");
-            if condition.accept(&["service_healthy"]) && !target.node.get("healthcheck").exists() {
-                project.warn(
-                    &condition,
-                    format!("{name} has no `healthcheck`, and its image's HEALTHCHECK is not used"),
-                );
-            }
-            condition.accept(&["service_started", COMPLETED]);
+            condition.accept(&["service_started", "service_healthy", COMPLETED]);
             dependency.get("restart").accept(&FALSE);
             if flag(&dependency.get("required")) == Some(false) {
-                project.warn(
+                project.note(
+                    Severity::Detail,
                     &dependency.get("required"),
                     "the dependency is deployed, so it is required",
                 );
             }
-            target.clients.insert(node.key().to_owned());
             let workload = target.name.clone();
             services[index].push("after", workload);
         }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::merge::{is_remote, merge, normalize};
 use super::paths::{self, ProjectDir};
 use super::variables::{Interpolator, Scope};
-use super::yaml;
+use super::{Format, coolify, extension, yaml};
 use crate::text::decode;
 
 /// Maximum length of a chain of `extends` or `include`.
@@ -23,6 +23,7 @@ pub(super) struct Loader<'d> {
     pub interpolator: Interpolator,
     /// The variables of the services from included files, which have their own `.env`.
     pub included_scopes: BTreeMap<String, Scope>,
+    pub format: Format,
     reads: usize,
 }
 
@@ -42,6 +43,7 @@ impl<'d> Loader<'d> {
             dir,
             interpolator: Interpolator::default(),
             included_scopes: BTreeMap::new(),
+            format: Format::Compose,
             reads: 0,
         }
     }
@@ -54,7 +56,7 @@ impl<'d> Loader<'d> {
         outer: &Scope,
     ) -> Result<Scope, String> {
         let default = Some(paths::join(base, ".env"))
-            .filter(|path| env_files.is_empty() && self.dir.path.join(path).is_file());
+            .filter(|path| env_files.is_empty() && self.dir.is_file(path));
         let mut scope = outer.clone();
         for path in env_files.iter().chain(&default) {
             let variables =
@@ -128,7 +130,10 @@ impl<'d> Loader<'d> {
             let table = document
                 .as_object_mut()
                 .ok_or_else(|| in_file("the top level must be a mapping with `services`".into()))?;
-            table.retain(|key, _| !key.starts_with("x-"));
+            table.retain(|key, _| !key.starts_with("x-") || key == extension::KEY);
+            if self.format == Format::Coolify {
+                coolify::protect_contents(document);
+            }
             self.interpolator
                 .document(document, scope)
                 .map_err(in_file)?;

@@ -56,6 +56,7 @@ fn normalize_service(service: &mut Value, base: &str) {
         "/labels",
         "/build/args",
         "/deploy/labels",
+        "/sysctls",
         "/networks",
         "/depends_on",
     ] {
@@ -122,7 +123,7 @@ fn long_volume(text: &str) -> Value {
     {
         match option {
             "ro" => volume["read_only"] = json!("true"),
-            "rw" | "cached" | "delegated" | "consistent" => {}
+            "" | "rw" | "cached" | "delegated" | "consistent" | "private" | "rprivate" => {}
             "z" | "Z" => volume["selinux"] = json!(option),
             option => volume[option] = json!("true"),
         }

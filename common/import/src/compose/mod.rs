@@ -4,8 +4,12 @@
 //! of keys, and `unsupported` reports the keys that are left.
 
 mod command;
+mod coolify;
+mod dokploy;
 mod environment;
+mod extension;
 mod files;
+mod format;
 mod health;
 mod hosts;
 mod image;
@@ -20,6 +24,7 @@ mod ports;
 mod project;
 mod resources;
 mod secrets;
+mod template;
 #[cfg(test)]
 mod tests;
 mod unsupported;
@@ -32,13 +37,18 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::model::{Imported, ImportedWorkload, sanitize_name, unused_name};
+use crate::model::{
+    Imported, ImportedVariable, ImportedWorkload, Severity, sanitize_name, unused_name,
+};
 use crate::routing::Routing;
 use crate::source::Source;
 use load::Loader;
 use paths::ProjectDir;
 use project::{Project, Service};
 use variables::{Scope, Variable};
+
+pub(crate) use coolify::header_field;
+pub use dokploy::FILE as DOKPLOY_FILE;
 
 /// The names of the default Compose file, in order of precedence.
 const FILE_NAMES: [&str; 4] = [
@@ -54,9 +64,13 @@ const OVERRIDE_NAMES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 const SERVICES_MAX: usize = 500;
+/// The origin of the variables in [`Options::environment`].
+const SHELL: &str = "the shell";
+/// Maximum number of refused settings that an error lists.
+const REFUSALS_SHOWN: usize = 5;
 
 /// The inputs other than the project directory. They correspond to the flags of `docker compose`.
-#[derive(Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Options {
     /// The files to merge, absolute or relative to the project directory. If empty, those in `COMPOSE_FILE` are read, or
     /// the default file and its override file.
@@ -67,18 +81,47 @@ pub struct Options {
     pub profiles: Vec<String>,
     /// The variables of the shell, which take precedence over env files.
     pub environment: BTreeMap<String, String>,
-    /// Whether a missing `env_file` is a warning instead of an error.
+    /// Whether a missing `env_file` or mounted file is a warning instead of an error.
     pub allow_missing_files: bool,
-    /// Whether a service without CPU settings gets `cpu = "auto"` instead of a fixed range.
-    pub inherit_cpu: bool,
-    /// If set, no file outside this canonical directory is read.
+    /// If set, nothing outside this canonical directory is read or examined.
     pub confine_to: Option<PathBuf>,
+    /// The names of the secrets that the target environment has. A password variable without a value refers to the
+    /// secret of its name if that is listed here, and is otherwise empty or omitted, as in Compose.
+    pub stored_secrets: BTreeSet<String>,
+}
+
+/// The dialect of a Compose project.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Format {
+    #[default]
+    Compose,
+    Coolify,
+    Dokploy,
+}
+
+/// Returns the variables of the project that have no value, for a form. Unlike [`read`], it succeeds while required
+/// variables are missing.
+///
+/// # Errors
+/// Returns the cause if a file cannot be read or parsed.
+pub fn variables(dir: &Path, options: &Options) -> Result<Vec<ImportedVariable>, String> {
+    convert_project(dir, options).map(|(imported, _)| imported.variables)
+}
+
+/// Returns the project name that the files state, if any. It succeeds even if the project would be refused.
+///
+/// # Errors
+/// Returns the cause if a file cannot be read or parsed.
+pub fn project_name(dir: &Path, options: &Options) -> Result<Option<String>, String> {
+    convert_project(dir, options).map(|(imported, _)| imported.project)
 }
 
 /// Returns whether a file has the extension of a Compose file.
 pub fn is_compose_file(path: &Path) -> bool {
-    path.extension()
-        .is_some_and(|extension| extension == "yaml" || extension == "yml")
+    path.extension().is_some_and(|extension| {
+        extension.eq_ignore_ascii_case("yaml") || extension.eq_ignore_ascii_case("yml")
+    })
 }
 
 /// Returns the name of the default Compose file in a directory, if it has one.
@@ -86,16 +129,34 @@ pub fn find_file(dir: &Path) -> Option<&'static str> {
     FILE_NAMES.into_iter().find(|name| dir.join(name).is_file())
 }
 
-/// Converts the Compose project in the absolute directory `dir`.
+/// Converts the Compose project in the absolute directory `dir`. Coolify's and Dokploy's templates are detected.
 ///
 /// # Errors
-/// Returns the cause if a file cannot be read or is not a valid Compose file.
+/// Returns the cause if a file cannot be read, is not a valid Compose file, or has settings that cannot work.
 pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
+    let (imported, mut refusals) = convert_project(dir, options)?;
+    if refusals.len() > REFUSALS_SHOWN {
+        let more = refusals.split_off(REFUSALS_SHOWN).len();
+        refusals.push(format!("and {more} more"));
+    }
+    if refusals.is_empty() {
+        Ok(imported)
+    } else {
+        Err(refusals.join(". "))
+    }
+}
+
+/// Returns the converted project, and the reasons to refuse it.
+fn convert_project(dir: &Path, options: &Options) -> Result<(Imported, Vec<String>), String> {
     let dir = ProjectDir {
         path: dir.to_owned(),
         confine_to: options.confine_to.clone(),
     };
     let mut loader = Loader::new(&dir);
+    loader
+        .interpolator
+        .stored_secrets
+        .clone_from(&options.stored_secrets);
     let mut imported = Imported::default();
     let shell = options
         .environment
@@ -108,7 +169,7 @@ pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
                 name,
                 Variable {
                     value,
-                    origin: "the shell".into(),
+                    origin: SHELL.into(),
                 },
             )
         })
@@ -136,6 +197,8 @@ pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
             origin: "the directory name".into(),
         });
 
+    let (template, template_name) = format::detect(&mut loader, &files, &mut scope, &mut imported)?;
+    loader.format = template.format;
     let mut document = loader.load(&files, ".", &scope, 0)?;
     merge::remove_tags(&mut document);
     let profiles = if options.profiles.is_empty() {
@@ -151,15 +214,18 @@ pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
     let has_valid_default = dir_name.contains(|c: char| c.is_ascii_lowercase());
     let name = project_name
         .or(root.get("name").text())
+        .or(template_name)
         .or((!has_valid_default).then_some(dir_name));
     imported.project = name.map(|name| sanitize_name(&name));
     let Loader {
-        interpolator,
+        mut interpolator,
         included_scopes,
         ..
     } = loader;
     let mut project = Project {
-        inherit_cpu: options.inherit_cpu,
+        refusals: std::mem::take(&mut interpolator.missing),
+        template,
+        public_names: BTreeMap::new(),
         dir: &dir,
         root,
         interpolator,
@@ -170,7 +236,7 @@ pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
     let mut services = new_services(&mut project, |name| {
         included_scopes.get(name).unwrap_or(&scope)
     });
-    convert(&mut project, &mut services)?;
+    convert(&mut project, &mut services);
     unsupported::report(&mut project, &source);
     Ok(finish(project, services))
 }
@@ -181,14 +247,14 @@ fn select_files(
     variable: Option<String>,
     imported: &mut Imported,
 ) -> Result<Vec<String>, String> {
-    let default = find_file(&dir.path);
+    let default = FILE_NAMES.into_iter().find(|name| dir.is_file(name));
     let overrides = OVERRIDE_NAMES.into_iter().find(|name| dir.exists(name));
     if let ([only], Some(overrides)) = (given, overrides)
         && Some(only.as_str()) == default
     {
         imported.warn(
             overrides,
-            "not merged, as with `docker compose -f`; specify the directory to merge it",
+            "not merged, as with `docker compose -f`; specify the directory, with --compose, to merge it",
         );
     }
     Ok(match (given, variable) {
@@ -270,32 +336,47 @@ fn new_services<'s>(
             env: BTreeMap::new(),
             commands: BTreeMap::new(),
             routing: Routing::default(),
-            config_texts: Vec::new(),
             image_ports: Vec::new(),
-            requested_ports: BTreeSet::new(),
-            clients: BTreeSet::new(),
+            is_public: false,
         });
     }
     services
 }
 
-fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) -> Result<(), String> {
+fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) {
+    for name in project.template.routes.keys() {
+        match services
+            .iter()
+            .find(|service| service.node.key() == name && !service.is_job())
+        {
+            Some(service) => {
+                _ = project
+                    .public_names
+                    .insert(name.clone(), service.name.clone())
+            }
+            None => project.imported.note(
+                Severity::Breaks,
+                name,
+                "the template gives it a domain, but no such service keeps running",
+            ),
+        }
+    }
     for service in services.iter_mut() {
-        read_service(project, service)
-            .map_err(|cause| format!("service `{}`: {cause}", service.node.key()))?;
+        if let Err(cause) = read_service(project, service) {
+            project
+                .refusals
+                .push(format!("service `{}`: {cause}", service.node.key()));
+        }
     }
     lifecycle::order(project, services);
-    volumes::convert(project, services)?;
-    options::networks(project, services);
-    // A service's ports depend on the settings of all others.
-    hosts::connect(project, services);
-    project.has_domains = services
-        .iter()
-        .any(|service| !service.routing.domains.is_empty());
+    volumes::convert(project, services);
+    hosts::convert(project, services);
+    project.has_domains = services.iter().any(Service::is_routed);
     for service in services.iter_mut() {
         ports::convert(project, service);
         command::write(project, service);
         environment::write(project, service);
+        extension::apply(project, service);
     }
     if !project.has_domains
         && !services.iter().any(|service| {
@@ -307,27 +388,33 @@ fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) -> Resul
             "no service publishes a port or has a domain, so none can be reached from outside",
         );
     }
-    Ok(())
 }
 
 fn read_service<'s>(project: &mut Project<'s>, service: &mut Service<'s>) -> Result<(), String> {
-    image::convert(project, service)?;
     environment::read(project, service)?;
+    image::convert(project, service)?;
     command::read(project, service)?;
     files::convert(project, service)?;
     labels::convert(project, service)?;
+    if let Some(route) = project.template.routes.get(service.node.key()) {
+        service.is_public = true;
+        service.routing.port = route.port.or(service.routing.port);
+        service.routing.domains.extend(route.domain.clone());
+    }
+    extension::read_domains(service);
     health::convert(project, service);
-    lifecycle::convert(service);
-    resources::convert(project, service);
+    lifecycle::convert(project, service);
+    resources::convert(service);
     options::convert(project, service);
     Ok(())
 }
 
-fn finish(project: Project<'_>, services: Vec<Service<'_>>) -> Imported {
+fn finish(project: Project<'_>, services: Vec<Service<'_>>) -> (Imported, Vec<String>) {
     let Project {
         interpolator,
         mut imported,
         root,
+        refusals,
         ..
     } = project;
     let is_used = |service: &Option<String>| {
@@ -340,19 +427,47 @@ fn finish(project: Project<'_>, services: Vec<Service<'_>>) -> Imported {
         .iter()
         .filter(|(_, service)| is_used(service))
     {
-        imported.warn(
-            format!("${name}"),
-            "it has no value, so it is empty; set it in .env",
-        );
+        let (severity, why) = match interpolator.secrets.is_secret(name) {
+            true => (
+                Severity::Differs,
+                "it has no value, so the password or key is empty; set it in .env",
+            ),
+            false => (
+                Severity::Detail,
+                "it has no value, so it is empty; set it in .env",
+            ),
+        };
+        imported.note(severity, format!("${name}"), why);
+    }
+    for path in &interpolator.too_early {
+        let severity = if path.ends_with(".hostname") {
+            Severity::Differs
+        } else {
+            Severity::Breaks
+        };
+        imported.note(severity, path, "a generated value or URL is left out here, because it is only known when the service starts");
     }
     imported.lost.sort_by(|a, b| a.what.cmp(&b.what));
-    imported.workloads = services
-        .into_iter()
-        .map(
-            |Service {
-                 kind, name, fields, ..
-             }| ImportedWorkload { kind, name, fields },
-        )
+    // These two come first, so that they are never folded away.
+    let mut first = Imported::default();
+    if services.iter().any(volumes::lacks_backup) {
+        first.warn("volumes", "the data is not backed up; add `x-optimus: {backup: daily}` at the top of the Compose file");
+    }
+    if !imported.generated.is_empty() {
+        first.warn("secrets", "passwords are generated at the first deploy, and then kept; read one with `optimus exec SERVICE -- printenv VARIABLE`");
+    }
+    imported.lost.splice(..0, first.lost);
+    let is_secret = |variable: &ImportedVariable| interpolator.secrets.is_secret(&variable.name);
+    let variables = interpolator.unset.values();
+    imported.variables = variables
+        .map(|variable| ImportedVariable {
+            secret: is_secret(variable),
+            ..variable.clone()
+        })
         .collect();
-    imported
+    let workload = |Service {
+                        kind, name, fields, ..
+                    }| ImportedWorkload { kind, name, fields };
+    imported.workloads = services.into_iter().map(workload).collect();
+    (imported, refusals)
 }

@@ -40,30 +40,54 @@ pub(super) fn display(path: &str) -> &str {
 /// The directory of the first Compose file, against which all relative paths are resolved.
 pub(super) struct ProjectDir {
     pub path: PathBuf,
-    /// If set, files outside this directory are not read.
+    /// If set, files outside this directory are neither read nor examined.
     pub confine_to: Option<PathBuf>,
 }
 
 impl ProjectDir {
+    /// Returns the location of `path` on disk, or `None` if it leads out of `confine_to`. Symbolic links are followed
+    /// one component at a time, so that nothing outside is examined.
+    fn locate(&self, path: &str) -> Option<PathBuf> {
+        const LINKS_MAX: usize = 40;
+        let mut pending = self.path.join(path);
+        let Some(root) = &self.confine_to else {
+            return Some(pending);
+        };
+        'links: for _ in 0..LINKS_MAX {
+            let mut resolved = root.clone();
+            let mut rest = pending.strip_prefix(root).ok()?.components();
+            while let Some(component) = rest.next() {
+                match component {
+                    Component::Normal(name) => resolved.push(name),
+                    Component::ParentDir if resolved != *root => _ = resolved.pop(),
+                    Component::CurDir => {}
+                    _ => return None,
+                }
+                if let Ok(target) = resolved.read_link() {
+                    let mut next = resolved.parent()?.join(target);
+                    next.extend(rest);
+                    pending = next;
+                    continue 'links;
+                }
+            }
+            return Some(resolved);
+        }
+        None
+    }
+
     pub fn exists(&self, path: &str) -> bool {
-        self.path.join(path).exists()
+        self.locate(path).is_some_and(|path| path.exists())
+    }
+
+    pub fn is_file(&self, path: &str) -> bool {
+        self.locate(path).is_some_and(|path| path.is_file())
     }
 
     pub fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        let failed = |cause: String| format!("cannot read {}: {cause}", display(path));
-        let resolved = self
-            .path
-            .join(path)
-            .canonicalize()
-            .map_err(|error| failed(error.to_string()))?;
-        if self
-            .confine_to
-            .as_ref()
-            .is_some_and(|root| !resolved.starts_with(root))
-        {
-            return Err(failed("it is outside of the repository".into()));
-        }
-        read_bytes(&resolved).map_err(failed)
+        self.locate(path)
+            .ok_or_else(|| "it is outside of the repository".to_owned())
+            .and_then(|located| read_bytes(&located))
+            .map_err(|cause| format!("cannot read {}: {cause}", display(path)))
     }
 
     pub fn read_text(&self, path: &str) -> Option<String> {
@@ -73,11 +97,8 @@ impl ProjectDir {
     /// Returns the paths of the entries of a directory in sorted order, or nothing if it is not a readable directory.
     pub fn list(&self, path: &str) -> Vec<String> {
         const ENTRIES_MAX: usize = 200;
-        let entries = std::fs::read_dir(self.path.join(path))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .take(ENTRIES_MAX);
+        let listing = self.locate(path).and_then(|dir| dir.read_dir().ok());
+        let entries = listing.into_iter().flatten().flatten().take(ENTRIES_MAX);
         let mut paths: Vec<String> = entries
             .map(|entry| format!("{path}/{}", entry.file_name().to_string_lossy()))
             .collect();

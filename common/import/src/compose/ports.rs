@@ -1,4 +1,4 @@
-//! Converts `ports` to host ports, and makes all other known ports private with `expose`.
+//! Converts `ports` to host ports, and routes domains. Other services can reach every TCP port by name.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use serde_json::{Value, json};
 
 use super::project::{Project, Service};
-use super::{command, known_images};
-use crate::model::{set_ports, unused_name};
+use super::{Format, command, extension, known_images};
+use crate::model::{Severity, set_ports, unused_name};
 use crate::source::Node;
 
 /// The most host ports, and the most private ports, that a workload can have.
@@ -30,31 +30,22 @@ struct Published {
 
 pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     let node = service.node.clone();
-    if service.is_job() || node.get("network_mode").accept(&["host", "none"]) {
-        let unused = [node.get("ports"), node.get("expose")]
-            .into_iter()
-            .filter(Node::exists);
-        unused.for_each(|ports| {
-            project.report(
-                &ports,
-                "skipped, because a job or a container without its own network has no ports",
-            )
-        });
-        if !service.routing.domains.is_empty() || !(service.is_job() || service.clients.is_empty())
-        {
-            project.warn(
-                &node,
-                "it has no ports, so neither its name nor a domain leads to it",
-            );
-        }
-        return;
+    if !service.has_name() {
+        return convert_without_network(project, service);
     }
+    service.set("all_ports", true);
     let mut published = read_published(project, &node.get("ports"));
     let port_variable = service
         .env
         .get("PORT")
         .and_then(|port| port.parse::<u16>().ok())
         .filter(|port| *port != 0);
+    if service.is_public {
+        // Templates list a port without a host port for the platform's proxy, not for visitors.
+        published.retain(|port| {
+            port.udp || port.host.is_some() || Some(port.target) != service.routing.port
+        });
+    }
     let mut private = private_ports(project, service, port_variable, published.is_empty());
     private.retain(|port| {
         !published
@@ -62,8 +53,21 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
             .any(|other| other.target == *port && other.tcp)
     });
     restrict_addresses(project, service, &mut published, &mut private);
-    if published.iter().any(|port| port.udp) && !private.is_empty() {
-        project.warn(&node.get("ports"), format!("UDP does not work with private ports, so {private:?} cannot be reached; publish them"));
+    if published.iter().any(|port| port.udp) {
+        // A private network carries no UDP, so the ingress needs a host port. Other services still connect by name.
+        let routed = private.first().filter(|port| {
+            service.is_routed() && service.routing.port.is_none_or(|routed| routed == **port)
+        });
+        if let Some(&target) = routed {
+            project.warn(&node.get("ports"), format!("port {target} is also published on a free host port, because the service has UDP ports"));
+            published.push(Published {
+                target,
+                host: None,
+                address: None,
+                tcp: true,
+                udp: false,
+            });
+        }
         private.clear();
     }
     private.truncate(PORTS_MAX);
@@ -93,8 +97,8 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         .first()
         .map(|(_, port)| port.target)
         .or(private.first().copied());
-    if first.is_some() && first == port_variable {
-        service.env.remove("PORT");
+    if project.template.format != Format::Compose && !service.is_routed() && http.is_some() {
+        service.set("ingress.default_url", false);
     }
     let tcp_ports = named
         .iter()
@@ -120,76 +124,131 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         && !command::is_overridden(service);
     let has_check =
         service.fields.contains_key("health") || service.commands.contains_key("health.command");
-    let is_certain = if named.is_empty() {
-        is_image_default
-    } else {
-        named.len() == 1 || http.is_some()
+    let routed = service.routing.port.filter(|_| service.is_public);
+    let is_certain = match routed {
+        Some(_) => first == routed,
+        None if named.is_empty() => is_image_default,
+        None => named.len() == 1 || http.is_some(),
     };
+    if let Some(port) = routed.filter(|_| first != routed) {
+        // Otherwise PORT would name a port that the URL does not lead to.
+        service
+            .env
+            .entry("PORT".into())
+            .or_insert_with(|| port.to_string());
+    }
+    if !private.is_empty() {
+        let severity = if known_images::is_backend(service) {
+            Severity::Detail
+        } else {
+            Severity::Differs
+        };
+        project.note(
+            severity,
+            &node,
+            "it runs in a private network, so it can use TCP and DNS, but not other UDP or ping",
+        );
+    }
     if first.is_some() && !has_check && !is_certain {
         service.set("health", "none");
     }
-    if let Some(client) = service.clients.first().filter(|_| first.is_none()) {
-        project.warn(
-            &node,
-            format!("{client} may connect to it, but its port is unknown; list the port in `expose` to make its name resolve"),
+}
+
+/// Handles a job, and a container on the host's network or without one.
+fn convert_without_network(project: &mut Project<'_>, service: &mut Service<'_>) {
+    let node = service.node.clone();
+    for ports in [node.get("ports"), node.get("expose")]
+        .into_iter()
+        .filter(Node::exists)
+    {
+        let severity = if service.is_job() {
+            Severity::Differs
+        } else {
+            Severity::Detail
+        };
+        project.report_as(
+            severity,
+            &ports,
+            "skipped, because a job or a container without its own network has no ports",
         );
+    }
+    match service
+        .routing
+        .port
+        .filter(|_| !service.is_job() && node.get("network_mode").accept(&["host"]))
+    {
+        Some(port) if service.is_routed() => {
+            service.set("port", port);
+            route(project, service, &[("http".into(), port)]);
+        }
+        _ if service.is_routed() => project.note(
+            Severity::Breaks,
+            &node,
+            "it has no ports, so no domain leads to it",
+        ),
+        _ => {}
     }
 }
 
-/// Returns the ports that the service is known or likely to listen on, the most certain first.
+/// Returns the ports for `expose`, which moves the service to a private network. The routed port comes first.
 fn private_ports(
-    project: &Project<'_>,
+    project: &mut Project<'_>,
     service: &Service<'_>,
     port_variable: Option<u16>,
     is_unpublished: bool,
 ) -> Vec<u16> {
-    let mut ports: Vec<u16> = port_variable
-        .filter(|_| is_unpublished)
+    let needs_route = service.is_routed() && service.routing.port.is_none() && is_unpublished;
+    let mut ports: Vec<u16> = service
+        .routing
+        .port
+        .or(port_variable.filter(|_| needs_route))
         .into_iter()
-        .chain(service.routing.port)
         .collect();
     for item in service.node.get("expose").items() {
+        if item
+            .peek()
+            .as_str()
+            .is_some_and(|text| text.ends_with("/udp"))
+        {
+            project.report_as(Severity::Breaks, &item, "services cannot reach each other over UDP; publish the port, and use the node's address");
+        }
         ports.extend(
             item.read(|text| range(text.trim_end_matches("/tcp")))
                 .into_iter()
                 .flatten(),
         );
     }
-    let has_peers = project.root.get("services").entries().len() > 1;
-    // A private port moves the replica to a private network, so guesses are only added where they can be of use.
-    if (has_peers || !service.routing.domains.is_empty())
-        && (is_unpublished || !service.clients.is_empty())
-    {
+    if needs_route || (is_unpublished && known_images::is_backend(service)) {
+        ports.extend(known_images::lookup(service).0);
+    }
+    if needs_route && ports.is_empty() {
         ports.extend(
-            known_images::lookup(service)
-                .0
-                .iter()
-                .chain(&service.image_ports),
+            service
+                .image_ports
+                .first()
+                .copied()
+                .or_else(|| checked_port(service)),
         );
     }
-    ports.extend(&service.requested_ports);
-    if ports.is_empty()
-        && is_unpublished
-        && !(service.clients.is_empty() && service.routing.domains.is_empty())
-    {
-        let check = service
-            .commands
-            .get("health.command")
-            .map(|arguments| arguments.join(" "))
-            .unwrap_or_default();
-        let after_host = ["localhost:", "127.0.0.1:"]
-            .into_iter()
-            .find_map(|host| Some(check.split_once(host)?.1));
-        ports.extend(after_host.and_then(|rest| {
-            rest.split(|c: char| !c.is_ascii_digit())
-                .next()?
-                .parse::<u16>()
-                .ok()
-        }));
+    if needs_route && ports.is_empty() && service.is_public {
+        project.warn(&service.node, "the template names no port, so its URL leads to port 80; if that is wrong, list the port in `expose`");
+        ports.push(80);
     }
     let mut seen = std::collections::BTreeSet::from([0]);
     ports.retain(|port| seen.insert(*port));
     ports
+}
+
+/// Returns the local port that the health check connects to.
+fn checked_port(service: &Service<'_>) -> Option<u16> {
+    let check = service.commands.get("health.command")?.join(" ");
+    let rest = ["localhost:", "127.0.0.1:"]
+        .into_iter()
+        .find_map(|host| Some(check.split_once(host)?.1))?;
+    rest.split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()
 }
 
 /// Parses `80` or `8000-8005`.
@@ -219,7 +278,7 @@ fn read_published(project: &mut Project<'_>, list: &Node<'_>) -> Vec<Published> 
             item.read(parse)
         };
         let Some(parsed) = parsed.filter(|parsed| ports.len() + parsed.len() <= PORTS_MAX) else {
-            project.report(&item, format!("skipped, because it is not a valid port mapping or exceeds the limit of {PORTS_MAX} ports"));
+            project.report_as(Severity::Breaks, &item, format!("skipped, because it is not a valid port mapping or exceeds the limit of {PORTS_MAX} ports"));
             continue;
         };
         for port in parsed {
@@ -336,7 +395,7 @@ fn write(
         let taken = host.filter(|host| *tcp && !replaces_ingress && INGRESS_PORTS.contains(host));
         if let Some(host) = taken {
             let why = format!(
-                "host port {host} belongs to the ingress, so {target} gets a free host port; set `domain` to serve it"
+                "host port {host} belongs to the ingress, so {target} gets a free host port; set `domain` in `x-optimus` to serve it"
             );
             project.warn(&service.node.get("ports"), why);
         }
@@ -357,35 +416,36 @@ fn write(
     }
 }
 
-/// Routes the domains from the labels to one of the workload's TCP ports, given with their names.
+/// Routes the service's domains or default URL to one of its TCP ports, given with their names.
 fn route(project: &mut Project<'_>, service: &mut Service<'_>, ports: &[(String, u16)]) {
-    if service.routing.domains.is_empty() {
+    if !service.is_routed() {
         return;
     }
-    let labels = service.node.get("labels");
-    let Some((name, port)) = ports
-        .iter()
-        .find(|(_, port)| service.routing.port.is_none_or(|wanted| wanted == *port))
-    else {
-        let domains = service.routing.domains.join(", ");
-        return project.warn(
-            &labels,
-            format!(
-                "{domains} is not routed, because the port is unknown; list the port in `expose`"
-            ),
-        );
+    let is_wanted =
+        |(_, port): &&(String, u16)| service.routing.port.is_none_or(|wanted| wanted == *port);
+    let Some((name, port)) = ports.iter().find(is_wanted) else {
+        let why =
+            "its domain is not routed, because the port is unknown; list the port in `expose`";
+        let stated = service.node.get(extension::KEY).get("domain");
+        return if stated.exists() {
+            project.refuse(&stated, why)
+        } else {
+            project.note(Severity::Breaks, &service.node, why)
+        };
     };
     if service.routing.port.is_none() && ports.len() > 1 {
         project.warn(
-            &labels,
-            format!("no label names a port, so the domains lead to port {port}"),
+            &service.node,
+            format!("it has several ports, and its domains lead to port {port}"),
         );
     }
-    service.set("domain", service.routing.domains.clone());
     service.set("ingress.port", name.as_str());
-    service.set("ingress.default_url", false);
-    service.set_some(
-        "ingress.strip_prefix",
-        service.routing.strip_prefix.then_some(true),
-    );
+    if !service.routing.domains.is_empty() {
+        service.set("domain", service.routing.domains.clone());
+        service.set("ingress.default_url", false);
+        service.set_some(
+            "ingress.strip_prefix",
+            service.routing.strip_prefix.then_some(true),
+        );
+    }
 }

@@ -1,14 +1,16 @@
 //! The state that the conversion steps share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use optimus_common::Span;
+use optimus_common::spec::SecretFormat;
 use serde_json::{Map, Value};
 
 use super::paths::ProjectDir;
-use super::secrets::{has_placeholder, pieces};
+use super::secrets::{Deferred, has_placeholder, pieces, placeholder};
+use super::template::Template;
 use super::variables::{Interpolator, Scope};
-use crate::model::{Imported, field_mut, set_field};
+use crate::model::{Imported, Severity, escape_template, field_mut, set_field};
 use crate::routing::Routing;
 use crate::source::Node;
 
@@ -17,11 +19,14 @@ pub(super) struct Project<'s> {
     pub root: Node<'s>,
     pub interpolator: Interpolator,
     pub imported: Imported,
-    /// Whether a missing `env_file` is a warning instead of an error.
+    /// Whether a missing `env_file` or mounted file is a warning instead of an error.
     pub allow_missing_files: bool,
-    /// Whether a service without CPU settings gets `cpu = "auto"` instead of a fixed range.
-    pub inherit_cpu: bool,
-    /// Whether the labels of any service define a domain.
+    pub template: Template,
+    /// The workloads that the template gives a URL, by their Compose names.
+    pub public_names: BTreeMap<String, String>,
+    /// The settings that cannot work, each with the reason.
+    pub refusals: Vec<String>,
+    /// Whether any service has a domain or a template's URL.
     pub has_domains: bool,
 }
 
@@ -38,14 +43,10 @@ pub(super) struct Service<'s> {
     /// The commands by the field that they become. Their arguments can contain secret placeholders.
     pub commands: BTreeMap<&'static str, Vec<String>>,
     pub routing: Routing,
-    /// The text of the service's config files, which may name other services.
-    pub config_texts: Vec<String>,
     /// The ports that the Dockerfile exposes.
     pub image_ports: Vec<u16>,
-    /// The ports that settings of any service connect to.
-    pub requested_ports: BTreeSet<u16>,
-    /// The services that depend on this one or name it as a host.
-    pub clients: BTreeSet<String>,
+    /// Whether a template gives the service a URL.
+    pub is_public: bool,
 }
 
 impl Service<'_> {
@@ -72,58 +73,155 @@ impl Service<'_> {
     pub fn is_job(&self) -> bool {
         self.kind == "job"
     }
+
+    /// Returns whether other services can reach this one by name.
+    pub fn has_name(&self) -> bool {
+        !self.is_job()
+            && !matches!(
+                self.node.peek()["network_mode"].as_str(),
+                Some("host" | "none")
+            )
+    }
+
+    pub fn is_routed(&self) -> bool {
+        self.is_public || !self.routing.domains.is_empty()
+    }
 }
 
 impl Project<'_> {
     /// Reports that a setting was dropped or changed, which also accounts for it.
     pub fn report(&mut self, node: &Node<'_>, why: impl Into<String>) {
+        self.report_as(Severity::Differs, node, why);
+    }
+
+    pub fn report_as(&mut self, severity: Severity, node: &Node<'_>, why: impl Into<String>) {
         node.mark_used();
-        self.warn(node, why);
+        self.note(severity, node, why);
     }
 
     /// Adds a warning about a setting without accounting for the keys under it.
     pub fn warn(&mut self, node: &Node<'_>, why: impl Into<String>) {
-        let path = node.path();
-        let path = if path.len() > 1 && path[0] == "services" {
-            &path[1..]
-        } else {
-            path
-        };
-        self.imported.warn(
-            path.join(".").replace('\0', ""),
-            why.into().replace('\0', ""),
-        );
+        self.note(Severity::Differs, node, why);
     }
 
-    /// Renders secret placeholders as `{{ secret.NAME }}`, and the text between them with `escape`.
-    pub fn render(&mut self, text: &str, escape: fn(&str) -> String) -> String {
+    pub fn note(&mut self, severity: Severity, node: &Node<'_>, why: impl Into<String>) {
+        self.imported
+            .note(severity, location(node), why.into().replace('\0', ""));
+    }
+
+    /// Refuses the project because of a setting that cannot work.
+    pub fn refuse(&mut self, node: &Node<'_>, why: impl Into<String>) {
+        node.mark_used();
+        self.add_refusal(format!(
+            "{}: {}",
+            location(node),
+            why.into().replace('\0', "")
+        ));
+    }
+
+    fn add_refusal(&mut self, refusal: String) {
+        if !self.refusals.contains(&refusal) {
+            self.refusals.push(refusal);
+        }
+    }
+
+    /// Reports a file that the project lacks. It is refused unless the user can still create the file.
+    pub fn missing_file(&mut self, node: &Node<'_>, path: &str) {
+        let why = format!("{path} was not found; create it before you deploy");
+        if self.allow_missing_files {
+            self.note(Severity::Breaks, node, why)
+        } else {
+            self.refuse(node, why)
+        }
+    }
+
+    /// Renders the placeholders of a variable's value as references.
+    pub fn render(&mut self, text: &str) -> String {
         let mut out = String::new();
-        for (piece, name) in pieces(text) {
-            out.push_str(&escape(piece));
+        for (piece, name) in pieces(&Deferred::with_urls(text)) {
+            out.push_str(piece);
             let Some(name) = name else { continue };
             // A value that is already known works unchanged in Compose, but a future password may need encoding.
             let in_url = out
                 .rsplit_once("://")
                 .is_some_and(|(_, user)| user.ends_with(':') && !user.contains(['/', '@']));
-            let needs_encoding =
-                in_url && text.contains("\0@") && self.interpolator.secrets.value(name).is_none();
-            out.push_str(&format!(
-                "{{{{ secret.{name}{} }}}}",
-                if needs_encoding { " | urlencode" } else { "" }
-            ));
-            self.use_secret(name);
+            let secrets = &self.interpolator.secrets;
+            let is_safe = secrets.value(name).is_some()
+                || secrets
+                    .generated
+                    .get(name)
+                    .is_some_and(|generator| generator.format != SecretFormat::Base64);
+            let reference = match Deferred::parse(name) {
+                Some(deferred) => self.reference_to(deferred),
+                None if in_url && text.contains("\0@") && !is_safe => {
+                    self.use_secret(name) + " | urlencode"
+                }
+                None => self.use_secret(name),
+            };
+            out.push_str(&format!("{{{{ {reference} }}}}"));
         }
         out
     }
 
-    pub fn use_secret(&mut self, name: &str) {
+    /// Renders the text of a config file as a template. A URL reaches the template through a variable of `service`.
+    pub fn render_file(&mut self, service: &mut Service<'_>, text: &str) -> String {
+        let mut out = String::new();
+        for (piece, name) in pieces(&Deferred::with_urls(text)) {
+            out.push_str(&escape_template(piece));
+            let Some(name) = name else { continue };
+            if out.ends_with('{') {
+                out.push_str("{ '{' }}");
+            }
+            let reference = match Deferred::parse(name) {
+                Some(deferred) => {
+                    service.env.insert(deferred.variable(), placeholder(name));
+                    format!("env.{}", deferred.variable())
+                }
+                None => self.use_secret(name),
+            };
+            out.push_str(&format!("{{{{ {reference} }}}}"));
+        }
+        out
+    }
+
+    fn reference_to(&mut self, deferred: Deferred<'_>) -> String {
+        let (service, part) = match deferred {
+            Deferred::Url(service) => (service, "public_url"),
+            Deferred::Host(service) => (service, "public_host"),
+            Deferred::Refused(why) => {
+                self.add_refusal(why.to_owned());
+                return String::new();
+            }
+        };
+        let name = self
+            .public_names
+            .get(service)
+            .or(self.public_names.values().next())
+            .cloned();
+        if name.is_none() {
+            self.add_refusal(format!(
+                "the template needs the URL of `{service}`, but no such service keeps running"
+            ));
+        }
+        format!("services.{}.{part}", name.unwrap_or_default())
+    }
+
+    /// Records that a workload needs a secret, and returns the expression for it.
+    pub fn use_secret(&mut self, name: &str) -> String {
+        let secrets = &self.interpolator.secrets;
         self.imported.secrets.extend(
-            self.interpolator
-                .secrets
+            secrets
                 .found
                 .get(name)
                 .map(|secret| (name.to_owned(), secret.clone())),
         );
+        self.imported.generated.extend(
+            secrets
+                .generated
+                .get(name)
+                .map(|generator| (name.to_owned(), *generator)),
+        );
+        format!("secret.{name}")
     }
 
     /// Returns the text of a setting that cannot refer to secrets, or reports it if it does.
@@ -131,12 +229,21 @@ impl Project<'_> {
         if has_placeholder(&text) {
             self.report(
                 node,
-                "skipped, because the value contains a secret or an unset required variable",
+                "skipped, because the value contains a secret or a value that is not known yet",
             );
             return None;
         }
         Some(text)
     }
+}
+
+/// Returns the path of a setting as the user would name it, such as `web.ports`.
+fn location(node: &Node<'_>) -> String {
+    let path = match node.path() {
+        [first, rest @ ..] if first == "services" && !rest.is_empty() => rest,
+        path => path,
+    };
+    path.join(".").replace('\0', "")
 }
 
 /// Reads a duration such as `1m30s` or `1.5s`, rounded up to milliseconds.

@@ -1,12 +1,12 @@
 //! Keeps passwords out of the project file.
 //!
 //! Interpolation replaces a password with a placeholder: the secret's name between two NUL characters, which no input
-//! can contain. Each field then renders placeholders in its own syntax.
+//! can contain. Each field then renders placeholders in its own syntax. A [`Deferred`] value has a placeholder too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_common::secret::SecretValue;
-use optimus_common::spec::secret_name_error;
+use optimus_common::spec::{SecretFormat, SecretGenerator, secret_name_error};
 
 use crate::model::{ImportedSecret, unused_name};
 
@@ -66,10 +66,73 @@ pub(super) fn placeholder(name: &str) -> String {
     format!("{DELIMITER}{name}{DELIMITER}")
 }
 
+/// A value of a template, other than a secret, that the converter does not know.
+#[derive(Clone, Copy)]
+pub(super) enum Deferred<'t> {
+    /// The public URL of the service with this Compose name.
+    Url(&'t str),
+    /// That URL without its scheme.
+    Host(&'t str),
+    /// A value that Optimus cannot generate, with the reason. The project is refused only if a service uses it.
+    Refused(&'t str),
+}
+
+impl<'t> Deferred<'t> {
+    /// Parses the name in a placeholder. No secret's name has a colon.
+    pub fn parse(name: &'t str) -> Option<Self> {
+        Some(match name.split_once(':')? {
+            ("url", service) => Deferred::Url(service),
+            ("host", service) => Deferred::Host(service),
+            (_, why) => Deferred::Refused(why),
+        })
+    }
+
+    pub fn placeholder(self) -> String {
+        let (kind, text) = match self {
+            Deferred::Url(service) => ("url", service),
+            Deferred::Host(service) => ("host", service),
+            Deferred::Refused(why) => ("refused", why),
+        };
+        placeholder(&format!("{kind}:{text}"))
+    }
+
+    /// Returns the name of a variable that passes the value to a command or a config file.
+    pub fn variable(self) -> String {
+        match self {
+            Deferred::Url(service) => valid_name(&format!("PUBLIC_URL_{}", service.to_uppercase())),
+            Deferred::Host(service) => {
+                valid_name(&format!("PUBLIC_HOST_{}", service.to_uppercase()))
+            }
+            Deferred::Refused(_) => "REFUSED".into(),
+        }
+    }
+
+    /// Replaces a scheme and a host with the URL, because only the cluster knows whether it serves HTTPS.
+    pub fn with_urls(text: &str) -> String {
+        text.replace("https://\0host:", "\0url:")
+            .replace("http://\0host:", "\0url:")
+    }
+}
+
+/// Converts text to the closest valid name of a secret.
+fn valid_name(text: &str) -> String {
+    let name: String = text
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
+        .take(100)
+        .collect();
+    if secret_name_error(&name).is_some() {
+        format!("APP_{name}")
+    } else {
+        name
+    }
+}
+
 /// All secrets that were found, including those that no workload uses.
 #[derive(Default)]
 pub(super) struct Secrets {
     pub found: BTreeMap<String, ImportedSecret>,
+    pub generated: BTreeMap<String, SecretGenerator>,
     /// Variables that are used as passwords, whatever their names.
     used_as_password: BTreeSet<String>,
 }
@@ -116,21 +179,14 @@ impl Secrets {
 
     /// Records a secret and returns its name. Variables with the same name but different values get different secrets.
     pub fn add(&mut self, variable: &str, value: Option<&str>, origin: &str) -> String {
-        let name: String = variable
-            .chars()
-            .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
-            .take(100)
-            .collect();
-        let name = if secret_name_error(&name).is_some() {
-            format!("APP_{name}")
-        } else {
-            name
-        };
+        let name = valid_name(variable);
         let value = value.and_then(|value| SecretValue::new(value.to_owned()).ok());
         let name = unused_name(&name, |name| {
-            self.found
-                .get(name)
-                .is_some_and(|other| other.value != value)
+            self.generated.contains_key(name)
+                || self
+                    .found
+                    .get(name)
+                    .is_some_and(|other| other.value != value)
         });
         self.found
             .entry(name.clone())
@@ -141,18 +197,26 @@ impl Secrets {
         name
     }
 
+    /// Adds a secret for the cluster to generate, and returns its name.
+    pub fn generate(&mut self, variable: &str, format: SecretFormat, length: u32) -> String {
+        let name = unused_name(&valid_name(variable), |name| {
+            self.generated.contains_key(name) || self.found.contains_key(name)
+        });
+        let length = length.clamp(SecretGenerator::LENGTH_MIN, SecretGenerator::LENGTH_MAX);
+        self.generated
+            .insert(name.clone(), SecretGenerator { length, format });
+        name
+    }
+
     /// Returns a placeholder if the variable holds a secret, and otherwise its value.
     pub fn protect(&mut self, variable: &str, value: &str, origin: &str) -> String {
         let is_plain = ["", "true", "false", "yes", "no"]
             .iter()
             .any(|plain| value.eq_ignore_ascii_case(plain));
         let only_placeholders = pieces(value).all(|(text, _)| text.is_empty());
-        let is_incomplete = pieces(value)
-            .filter_map(|(_, name)| name)
-            .any(|name| self.value(name).is_none());
         if is_plain
             || only_placeholders
-            || is_incomplete
+            || !self.is_known(value)
             || !(self.is_secret(variable) || has_credentials(value))
         {
             return value.to_owned();
@@ -166,6 +230,13 @@ impl Secrets {
             .value
             .as_ref()
             .map(SecretValue::reveal)
+    }
+
+    /// Returns whether the values of all placeholders in `text` are known.
+    pub fn is_known(&self, text: &str) -> bool {
+        pieces(text)
+            .filter_map(|(_, name)| name)
+            .all(|name| self.value(name).is_some())
     }
 
     /// Replaces placeholders with the values that are known.

@@ -1,82 +1,104 @@
 //! Reports every key that no conversion step used.
 
 use super::project::Project;
+use crate::model::Severity::{self, Breaks, Detail, Differs};
 use crate::source::Source;
 
 /// Keys, separated by spaces, with the explanation to show if they were not converted.
-const EXPLANATIONS: [(&str, &str); 21] = [
+const EXPLANATIONS: [(&str, Severity, &str); 21] = [
     (
-        "restart condition max_attempts",
-        "a service is always restarted, and a job is retried according to `runs.retries`",
+        "restart condition max_attempts delay window",
+        Detail,
+        "a service that fails is restarted without limit, and a job is retried according to `runs.retries`",
     ),
     (
         "logging",
+        Detail,
         "logs are stored on the node and read with `optimus logs`; `logs.size` sets the limit",
     ),
     (
-        "privileged",
-        "privileged containers are not supported; add capabilities with `cap_add`",
+        "devices gpus runtime",
+        Breaks,
+        "request a GPU with `x-optimus: {devices: [gpu]}`",
     ),
     (
-        "cap_drop security_opt read_only",
-        "the container runs with the engine's defaults; `sandbox = \"strict\"` restricts it",
-    ),
-    ("devices gpus", "request devices with `devices = [\"gpu\"]`"),
-    (
-        "dns dns_search dns_opt extra_hosts",
-        "the node's DNS settings and hosts file are used",
-    ),
-    (
-        "tmpfs",
-        "not supported; the path is part of the container's own file system",
-    ),
-    (
-        "shm_size",
-        "not supported; /dev/shm has the engine's default size",
+        "dns dns_search dns_opt",
+        Differs,
+        "the node's DNS settings are used",
     ),
     (
         "network_mode",
-        "only `host`, `none` and `bridge` are supported; use `sidecars` for programs that share a network",
+        Breaks,
+        "only `host`, `none` and `bridge` are supported",
     ),
     (
-        "tty stdin_open",
-        "replicas have no terminal or standard input; use `optimus exec`",
+        "ipc uts userns_mode cgroup",
+        Differs,
+        "the container has its own namespace",
     ),
     (
-        "working_dir",
-        "it must be an absolute path, and a built image uses its Dockerfile's WORKDIR",
+        "use_api_socket",
+        Breaks,
+        "not supported; mount /var/run/docker.sock",
     ),
-    (
-        "volumes_from",
-        "not supported; list the named volumes in each service",
-    ),
+    ("working_dir", Breaks, "it must be an absolute path"),
     (
         "external",
-        "objects of the engine are not used; the project gets its own",
+        Breaks,
+        "objects of the engine are not used; the project gets its own, which starts empty",
+    ),
+    (
+        "subpath",
+        Breaks,
+        "not supported; the whole volume is mounted",
+    ),
+    (
+        "nocopy",
+        Differs,
+        "not supported; a new volume starts with the image's files",
     ),
     (
         "internal",
+        Differs,
         "not supported; the services can connect to the internet",
     ),
     (
         "driver driver_opts",
-        "drivers and their options are not supported",
+        Breaks,
+        "drivers and their options are not supported; volumes are directories on the node, and networks are bridges",
     ),
     (
         "ipam ipv4_address ipv6_address",
+        Breaks,
         "replicas have no fixed addresses; use service names",
     ),
     (
         "placement constraints preferences",
-        "use `constraints` and `spread`",
+        Differs,
+        "set `constraints` and `spread` in `x-optimus`",
     ),
     (
         "uid gid mode",
-        "not supported; files belong to the replica's user",
+        Differs,
+        "not supported; the file is read-only, and every user of the container can read it",
     ),
-    ("post_start pre_start", "use `before` or `release_command`"),
-    ("develop", "only `docker compose watch` uses it"),
-    ("selinux", "SELinux labels are not changed"),
+    (
+        "post_start pre_start",
+        Breaks,
+        "the hook does not run; set `before` or `release_command` in `x-optimus`",
+    ),
+    (
+        "propagation rshared shared rslave slave",
+        Breaks,
+        "mounts do not propagate between the node and the container",
+    ),
+    ("develop", Detail, "only `docker compose watch` uses it"),
+    ("selinux", Detail, "SELinux labels are not changed"),
+    (
+        "cpu_shares mem_swappiness memswap_limit oom_score_adj annotations labels pull_policy cache_from cache_to",
+        Detail,
+        "skipped, because the key or its value is not supported",
+    ),
 ];
 
 pub(super) fn report(project: &mut Project<'_>, source: &Source) {
@@ -91,25 +113,29 @@ pub(super) fn report(project: &mut Project<'_>, source: &Source) {
         if is_empty || (node.key().starts_with("x-") && !is_variable) {
             continue;
         }
-        let why = match node.path() {
+        let (severity, why) = match node.path() {
             [section] | [section, _]
                 if ["volumes", "secrets", "configs"].contains(&section.as_str()) =>
             {
-                "no service uses it"
+                (Detail, "no service uses it")
             }
-            [_, _, list, _, key] if list == "depends_on" && key == "restart" => {
-                "a service is not restarted when its dependency changes"
-            }
+            [_, _, list, _, key] if list == "depends_on" && key == "restart" => (
+                Detail,
+                "a service is not restarted when its dependency changes",
+            ),
             _ => {
                 let known = EXPLANATIONS
                     .iter()
-                    .find(|(keys, _)| keys.split(' ').any(|key| key == node.key()));
+                    .find(|(keys, ..)| keys.split(' ').any(|key| key == node.key()));
                 known.map_or(
-                    "skipped, because the key or its value is not supported",
-                    |(_, why)| why,
+                    (
+                        Differs,
+                        "skipped, because the key or its value is not supported",
+                    ),
+                    |(_, severity, why)| (*severity, *why),
                 )
             }
         };
-        project.warn(&node, why);
+        project.note(severity, &node, why);
     }
 }

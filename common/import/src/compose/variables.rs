@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::secrets::{Secrets, placeholder};
 use crate::envfile;
+use crate::model::ImportedVariable;
 
 /// The keys whose values may contain secret placeholders. Anywhere else, a variable is replaced by its value.
 const PROTECTED_KEYS: [&str; 7] = [
@@ -17,9 +18,26 @@ const PROTECTED_KEYS: [&str; 7] = [
     "args",
     "content",
 ];
+/// A database image does not start while one of these is empty, unless a variable with a waiver in its name is set.
+const DATABASE_PASSWORDS: [&str; 3] = [
+    "POSTGRES_PASSWORD",
+    "MYSQL_ROOT_PASSWORD",
+    "MARIADB_ROOT_PASSWORD",
+];
+const DATABASE_IMAGES: [&str; 6] = [
+    "postgres",
+    "postgis",
+    "pgvector",
+    "timescale",
+    "mysql",
+    "mariadb",
+];
+const PASSWORD_WAIVERS: [&str; 3] = ["AUTH_METHOD", "ALLOW_EMPTY", "RANDOM_ROOT"];
+/// Maximum number of shared defaults that are expanded for one project, because they can refer to each other.
+const EXPANSIONS_MAX: usize = 100_000;
 const NESTING_MAX: usize = 16;
 /// Maximum size of a value after interpolation.
-const VALUE_MAX: usize = 256 << 10;
+pub(super) const VALUE_MAX: usize = 256 << 10;
 
 #[derive(Clone)]
 pub(super) struct Variable {
@@ -36,8 +54,22 @@ pub(super) struct Interpolator {
     pub secrets: Secrets,
     /// Variables that became empty although they are unset or look like passwords, each with the service that uses it.
     pub empty: BTreeSet<(String, Option<String>)>,
-    /// The service that is being interpolated.
+    /// The variables that were used without a value.
+    pub unset: BTreeMap<String, ImportedVariable>,
+    /// An error for each required variable that has no value and cannot become a secret.
+    pub missing: Vec<String>,
+    /// The settings that use a generated value, but cannot refer to one.
+    pub too_early: BTreeSet<String>,
+    /// The secrets of the target environment, which stand in for unset passwords.
+    pub stored_secrets: BTreeSet<String>,
+    /// Defaults, before interpolation, that apply wherever their variable is used.
+    pub shared_defaults: BTreeMap<String, String>,
+    /// The variables without which a database does not start.
+    database_passwords: BTreeSet<String>,
+    expansions: usize,
+    /// The service and the setting that are being interpolated.
     service: Option<String>,
+    location: String,
 }
 
 impl Interpolator {
@@ -52,12 +84,29 @@ impl Interpolator {
                 .as_array()
                 .into_iter()
                 .flatten()
-                .filter_map(|item| item.as_str()?.split_once('='));
+                .filter_map(Value::as_str)
+                .map(|item| {
+                    item.split_once('=')
+                        .map_or((item, None), |(name, value)| (name, Some(value)))
+                });
             let mapped = service["environment"].as_object().into_iter().flatten();
-            let mapped = mapped.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
-            listed
-                .chain(mapped)
-                .for_each(|(name, template)| self.secrets.learn(name, template));
+            let mapped = mapped.map(|(name, value)| (name.as_str(), value.as_str()));
+            let assignments: Vec<(&str, Option<&str>)> = listed.chain(mapped).collect();
+            let image = service["image"].as_str().unwrap_or_default();
+            let is_database = DATABASE_IMAGES.iter().any(|word| image.contains(word));
+            let is_waived = assignments
+                .iter()
+                .any(|(name, _)| PASSWORD_WAIVERS.iter().any(|word| name.contains(word)));
+            for (name, template) in assignments {
+                self.secrets.learn(name, template.unwrap_or_default());
+                let variable = template.map_or(Some(name), |template| template.strip_prefix('$'));
+                if let Some(variable) = variable
+                    .filter(|_| is_database && DATABASE_PASSWORDS.contains(&name) && !is_waived)
+                {
+                    self.database_passwords
+                        .insert(variable.trim_matches(['{', '}']).to_owned());
+                }
+            }
         }
         self.value(document, &mut Vec::new(), scope)
     }
@@ -82,10 +131,12 @@ impl Interpolator {
             }
             Value::String(text) => {
                 self.service = path.get(1).filter(|_| path[0] == "services").cloned();
+                self.location = path.join(".");
                 let is_protected = path
                     .iter()
                     .skip(2)
-                    .any(|key| PROTECTED_KEYS.contains(&key.as_str()));
+                    .any(|key| PROTECTED_KEYS.contains(&key.as_str()))
+                    && !path.iter().any(|key| key.starts_with("x-"));
                 *text = self
                     .expand(text, scope, is_protected, 0)
                     .map_err(|cause| format!("{}: {cause}", path.join(".")))?;
@@ -124,12 +175,73 @@ impl Interpolator {
         Ok(own)
     }
 
-    /// Returns the value for a variable that is listed without one. An unset password becomes a required secret.
+    /// Interpolates a value that may contain placeholders.
+    pub fn protected(&mut self, text: &str, scope: &Scope) -> Result<String, String> {
+        self.service = None;
+        self.expand(text, scope, true, 0)
+    }
+
+    /// Returns the value for a variable that is listed without one.
     pub fn inherit(&mut self, name: &str, scope: &Scope) -> Option<String> {
-        match scope.get(name) {
-            Some(Variable { value, origin }) => Some(self.secrets.protect(name, value, origin)),
-            None => self.secrets.is_secret(name).then(|| self.require(name)),
+        if let Some(Variable { value, origin }) = scope.get(name) {
+            return Some(self.secrets.protect(name, value, origin));
         }
+        if let Ok(Some(value)) = self.shared_default(name, scope, true, 0) {
+            return Some(value);
+        }
+        let is_required = self.database_passwords.contains(name);
+        self.record_unset(name, if is_required { "?" } else { "" }, "");
+        (is_required || self.is_stored(name)).then(|| self.require(name))
+    }
+
+    /// Records a use of a variable without a value, given the operator and the text after it.
+    pub fn record_unset(&mut self, name: &str, operator: &str, argument: &str) {
+        let variable = self
+            .unset
+            .entry(name.to_owned())
+            .or_insert_with(|| ImportedVariable {
+                name: name.to_owned(),
+                required: false,
+                secret: false,
+                default: None,
+                message: None,
+            });
+        variable.required |= operator == "?";
+        let text = if operator == "?" {
+            &mut variable.message
+        } else {
+            &mut variable.default
+        };
+        if text.is_none() && operator != "+" && !argument.is_empty() {
+            *text = Some(argument.replace('\0', ""));
+        }
+    }
+
+    fn is_stored(&self, name: &str) -> bool {
+        self.secrets.is_secret(name) && self.stored_secrets.contains(name)
+    }
+
+    fn shared_default(
+        &mut self,
+        name: &str,
+        scope: &Scope,
+        is_protected: bool,
+        depth: usize,
+    ) -> Result<Option<String>, String> {
+        // While a default is expanded, it is out of the table, so it cannot refer to itself.
+        let Some(default) = self.shared_defaults.remove(name) else {
+            return Ok(None);
+        };
+        self.expansions += 1;
+        if self.expansions > EXPANSIONS_MAX {
+            return Err("the defaults of variables refer to each other too often".into());
+        }
+        if !default.contains("SERVICE_") {
+            self.record_unset(name, "-", &default);
+        }
+        let value = self.expand(&default, scope, is_protected, depth + 1);
+        self.shared_defaults.insert(name.to_owned(), default);
+        value.map(Some)
     }
 
     fn require(&mut self, name: &str) -> String {
@@ -190,6 +302,17 @@ impl Interpolator {
         let variable = scope
             .get(name)
             .filter(|variable| !(empty_is_unset && variable.value.is_empty()));
+        if variable.is_none()
+            && operator != "+"
+            && let Some(value) = self.shared_default(name, scope, is_protected, depth)?
+        {
+            return Ok(value);
+        }
+        let is_required =
+            operator == "?" || (operator.is_empty() && self.database_passwords.contains(name));
+        if variable.is_none() {
+            self.record_unset(name, if is_required { "?" } else { operator }, argument);
+        }
         let value = match (operator, variable) {
             ("+", None) => return Ok(String::new()),
             ("+", Some(_)) | ("-", None) => {
@@ -198,17 +321,25 @@ impl Interpolator {
             (_, Some(Variable { value, origin })) if is_protected => {
                 self.secrets.protect(name, value, origin)
             }
-            (_, Some(variable)) => self.secrets.reveal(&variable.value),
+            (_, Some(variable)) => {
+                if !self.secrets.is_known(&variable.value) {
+                    self.too_early
+                        .insert(self.location.trim_start_matches("services.").to_owned());
+                }
+                self.secrets.reveal(&variable.value)
+            }
             // Like Compose, a deploy is then refused until the value is set.
-            (_, None) if is_protected && (operator == "?" || self.secrets.is_secret(name)) => {
+            (_, None) if is_protected && (is_required || self.is_stored(name)) => {
                 self.require(name)
             }
             ("?", None) => {
-                return Err(format!(
-                    "the required variable {name} is not set; set it in .env. {argument}"
-                )
-                .trim_end()
-                .to_owned());
+                let error = format!(
+                    "{}: the required variable {name} is not set; set it in .env. {argument}",
+                    self.location
+                );
+                self.missing
+                    .push(error.trim_end_matches([' ', '.']).to_owned());
+                return Ok(String::new());
             }
             (_, None) => String::new(),
         };
@@ -221,7 +352,18 @@ impl Interpolator {
     }
 }
 
-fn name_length(text: &str) -> usize {
+/// Returns the variable and the text after `:-`, `-`, `:?` or `?`, if `text` starts with such an expression.
+pub(super) fn leading_default(text: &str) -> Option<(&str, &str)> {
+    let (expression, _) = split_at_closing_brace(text.strip_prefix("${")?)?;
+    let (name, modifier) = expression.split_at(name_length(expression));
+    let default = modifier
+        .strip_prefix(':')
+        .unwrap_or(modifier)
+        .strip_prefix(['-', '?'])?;
+    (!default.is_empty()).then_some((name, default))
+}
+
+pub(super) fn name_length(text: &str) -> usize {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return 0;
     }
@@ -256,7 +398,11 @@ mod tests {
             )
         };
         let scope = Scope::from([("A", "a"), ("EMPTY", "")].map(variable));
-        let expand = |text| Interpolator::default().expand(text, &scope, false, 0);
+        let expand = |text| {
+            let mut interpolator = Interpolator::default();
+            let value = interpolator.expand(text, &scope, false, 0);
+            interpolator.missing.pop().map_or(value, Err)
+        };
         for (text, expected) in [
             ("$A ${A}b $Ab $$A $ 5$ $1", "a ab  $A $ 5$ $1"),
             ("${EMPTY:-x}|${EMPTY-x}|${UNSET-x}", "x||x"),

@@ -144,9 +144,15 @@ impl Reader<'_> {
                 value => _ = table.insert(key, value),
             }
         }
+        // Coolify's parser also merges lists: into an empty mapping, or as `NAME=value` items.
+        if table.is_empty() && bases.first().is_some_and(Value::is_string) {
+            return Ok(Value::Array(bases));
+        }
         for base in bases {
-            let Value::Object(base) = base else {
-                return Err("`<<` can only merge mappings".into());
+            let base = match (base.as_str().and_then(|item| item.split_once('=')), &base) {
+                (Some((name, value)), _) => Map::from_iter([(name.to_owned(), json!(value))]),
+                (None, Value::Object(base)) => base.clone(),
+                _ => return Err("`<<` can only merge mappings".into()),
             };
             for (key, value) in base.into_iter().filter(|(key, _)| !replaced.contains(key)) {
                 table.entry(key).or_insert(value);

@@ -13,12 +13,12 @@ const KEYS: &[(&str, &str)] = &[
         "annotations={a:b} attach=false build=. cap_add=[NET_ADMIN] cap_drop=[ALL] cgroup=host cgroup_parent command container_name \
          cpu_count cpu_percent cpu_shares cpu_quota cpu_period cpu_rt_period cpu_rt_runtime cpus cpuset credential_spec={file:x} \
          develop={watch:[{path:x}]} device_cgroup_rules=[x] devices=[/dev/x] dns dns_opt=[x] dns_search domainname entrypoint \
-         environment={A:b} expose=[81] external_links=[x] extra_hosts=[x] gpus=all group_add=[x] hostname image=y init=true ipc=host \
+         environment={A:b} expose=[81] external_links=[x] extra_hosts=[x=10.0.0.1] gpus=all group_add=[x] hostname image=y init=true ipc=host \
          isolation label_file=b.env labels={a:b} links=[other] logging={driver:syslog} mac_address mem_limit=1m mem_reservation=1m \
          mem_swappiness memswap_limit models=[m] network_mode=host oom_kill_disable=true oom_score_adj pid=host pids_limit \
          platform=linux/arm64 post_start=[{command:x}] pre_start=[{command:x}] privileged=true profiles=[x] provider={type:x} \
          pull_policy=always pull_refresh_after=1h read_only=true restart=no runtime scale security_opt=[x] shm_size stdin_open=true \
-         stop_grace_period=7s stop_signal=SIGQUIT storage_opt={size:1G} sysctls={a:b} tmpfs=/tmp tty=true ulimits={nofile:7} \
+         stop_grace_period=7s stop_signal=SIGQUIT storage_opt={size:1G} sysctls={net.a:b} tmpfs=/tmp tty=true ulimits={nofile:7} \
          use_api_socket=true user userns_mode=host uts=host volumes_from=[db] working_dir=/x future_key",
     ),
     (
@@ -134,10 +134,16 @@ const NO_EFFECT: [&str; 16] = [
 ];
 
 fn outcome(document: &Value) -> String {
-    let result = convert(
-        &document.to_string(),
-        &[("Dockerfile", ""), ("a.env", "A='1'"), ("b.env", "A=2")],
-    );
+    let files = [
+        ("compose.yaml", &*document.to_string()),
+        ("Dockerfile", ""),
+        ("a.env", "A='1'"),
+        ("b.env", "A=2"),
+    ];
+    let result = match try_convert(&files, &Options::default()) {
+        Ok(result) => result,
+        Err(refusal) => return refusal,
+    };
     format!(
         "{}{:?}{:?}",
         result.text, result.imported.lost, result.imported.secrets

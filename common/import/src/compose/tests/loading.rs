@@ -34,7 +34,7 @@ services:
 }
 
 #[test]
-fn unset_password_becomes_one_required_secret() {
+fn unset_password_is_required_only_if_a_database_needs_it() {
     let compose = "
 services:
   web: { image: shop, environment: ['DATABASE_URL=postgres://app:${DB_PASSWORD}@db:5432/shop', API_TOKEN, COLOUR, SIZE=$SIZE] }
@@ -49,13 +49,10 @@ services:
         "{{ secret.DB_PASSWORD }}"
     );
     assert_eq!(
-        (
-            result.imported.secrets.len(),
-            result.secret("DB_PASSWORD"),
-            result.secret("API_TOKEN")
-        ),
-        (2, None, None)
+        (result.imported.secrets.len(), result.secret("DB_PASSWORD")),
+        (1, None)
     );
+    result.assert_warns("web.environment.API_TOKEN", "not set");
     result.assert_warns("web.environment.COLOUR", "not set");
     result.assert_warns("$SIZE", "empty");
 }
@@ -206,6 +203,22 @@ fn invalid_projects_are_refused_with_the_cause() {
         (
             "services: { a: { image: x, env_file: none.env } }",
             "cannot read none.env",
+        ),
+        (
+            "services: { a: { image: x, network_mode: 'service:b' } }",
+            "cannot share a namespace",
+        ),
+        (
+            "services: { a: { image: x, volumes_from: ['container:b'] } }",
+            "must name a service",
+        ),
+        (
+            "services: { a: { image: x, volumes: ['./a.conf:/a.conf'] } }",
+            "a.conf was not found",
+        ),
+        (
+            "services: { a: { image: x, x-optimus: { domain: a.example } } }",
+            "port is unknown",
         ),
         ("services: { a: { extends: a } }", "cycle"),
         ("include: [compose.yaml]", "cycle"),

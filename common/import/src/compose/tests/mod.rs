@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod accounting;
+mod behaviour;
 mod loading;
 mod services;
+mod templates;
 
 use std::fs;
 

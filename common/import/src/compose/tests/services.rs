@@ -5,48 +5,41 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn unpublished_ports_stay_private_and_host_names_are_kept() {
-    let compose = "
-services:
-  web: { image: shop, env_file: web.env, environment: { DB_HOST: db, API_HOST: api, API_PORT: 81 }, depends_on: [queue, mail] }
-  db: { image: 'pgvector/pgvector:pg16' }
-  cache: { image: custom }
-  api: { image: custom }
-  queue: { image: 'redis:7' }
-  mail: { image: custom }";
-    let result = convert(compose, &[("web.env", "CACHE=cache:7000")]);
-    assert_eq!(
-        result.service("web")["env"],
-        json!({ "DB_HOST": "db", "API_HOST": "api", "API_PORT": "81", "CACHE": "cache:7000" })
-    );
-    for (name, port) in [("db", 5432), ("cache", 7000), ("api", 81), ("queue", 6379)] {
+fn unpublished_services_are_reachable_but_stay_private() {
+    let compose = "services: { db: { image: 'pgvector/pgvector:pg16' }, api: { image: custom, environment: { PORT: 81 } } }";
+    let result = convert(compose, &[]);
+    for (name, expose) in [("db", json!(5432)), ("api", Value::Null)] {
         let service = result.service(name);
-        assert!(
-            service["expose"] == port && service["port"].is_null() && service["ports"].is_null(),
-            "{service}"
+        assert_eq!(
+            json!([
+                service["all_ports"],
+                service["expose"],
+                service["port"],
+                service["ports"]
+            ]),
+            json!([true, expose, null, null])
         );
     }
-    result.assert_warns("mail", "its port is unknown");
+    assert_eq!(result.service("api")["env"]["PORT"], "81");
 }
 
 #[test]
-fn names_that_do_not_resolve_are_replaced_and_reported() {
+fn other_names_of_a_service_become_aliases() {
     let compose = "
 services:
-  web: { image: x, command: wait -h my_db, environment: { URL: 'postgres://my_db@pg/my_db', NAME: my_db }, depends_on: [my_db] }
-  my_db: { image: postgres, container_name: pg }";
+  web: { image: x, environment: { URL: 'postgres://my_db/shop' }, links: ['my_db:linked'], container_name: pg }
+  my_db: { image: postgres, container_name: PG, hostname: store, networks: { default: { aliases: [db.example] } } }";
     let result = convert(compose, &[]);
     let web = result.service("web");
     assert_eq!(
-        web["env"],
-        json!({ "URL": "postgres://my_db@my-db/my_db", "NAME": "my_db" })
+        json!([web["env"]["URL"], web["after"]]),
+        json!(["postgres://my_db/shop", ["my-db"]])
     );
     assert_eq!(
-        json!([web["run"], web["after"]]),
-        json!([["wait", "-h", "my-db"], ["my-db"]])
+        result.service("my-db")["aliases"],
+        json!(["my_db", "pg", "store", "db.example", "linked"])
     );
-    result.assert_warns("my_db", "does not resolve");
-    result.assert_warns("my_db.container_name", "does not resolve");
+    result.assert_warns("web.container_name", "resolves only to my-db");
 }
 
 #[test]
@@ -71,7 +64,7 @@ services:
     );
     assert_eq!(
         json!([web["ports"], web["expose"], web["env"]]),
-        json!([{ "http": 8080, "p9000": "auto" }, 9229, null])
+        json!([{ "http": 8080, "p9000": "auto" }, 9229, { "PORT": "3000" }])
     );
     result.assert_warns("dns.ports", "belongs to the ingress");
 }
@@ -184,13 +177,15 @@ services:
         json!([db["health"]["command"], db["health"]["timeout"]]),
         json!([["/bin/sh", "-c", "mysqladmin ping"], "30s"])
     );
-    assert_eq!(json!([db["memory"], db["pids"]]), json!(["256M..2G", 4096]));
-    result.assert_warns("db", "2G of memory");
+    assert_eq!(
+        json!([db["memory"], db["pids"]]),
+        json!(["128M..max", 32_768])
+    );
 }
 
 #[test]
 fn secret_in_a_command_reaches_the_program_unchanged() {
-    let compose = r#"services: { a: { image: x, entrypoint: printf, command: ["%s|", "it's $$HOME", "-p${DB_PASSWORD}", ""] } }"#;
+    let compose = r#"services: { a: { image: x, entrypoint: printf, command: ["%s|", "it's $$HOME", "-p${DB_PASSWORD:?}", ""] } }"#;
     let result = convert(compose, &[]);
     let service = result.service("a");
     assert_eq!(
@@ -216,7 +211,7 @@ fn secrets_and_configs_become_files() {
 services:
   a: { image: x, secrets: [db-password, token], configs: [{ source: inline, target: /etc/a.conf }, site] }
 secrets: { db-password: { file: password.txt }, token: { external: true } }
-configs: { inline: { content: '{{ x }} ${API_KEY}' }, site: { file: site.conf } }";
+configs: { inline: { content: '{{ x }} ${API_KEY:?}' }, site: { file: site.conf } }";
     let result = convert(compose, &[("password.txt", "hunter1\n"), ("site.conf", "")]);
     let service = result.service("a");
     assert_eq!(
@@ -240,10 +235,13 @@ configs: { inline: { content: '{{ x }} ${API_KEY}' }, site: { file: site.conf } 
 #[test]
 fn services_reserve_little_cpu_unless_they_set_a_reservation() {
     for (settings, cpu) in [
-        ("", json!("0.05..2")),
-        ("cpus: 1.5", json!("0.05..1.5")),
+        ("", json!("0.02..max")),
+        ("cpus: 1.5", json!("0.02..1.5")),
         ("cpus: 0.02", json!(0.02)),
-        ("deploy: {resources: {reservations: {cpus: 3}}}", json!(3.0)),
+        (
+            "deploy: {resources: {reservations: {cpus: 3}}}",
+            json!("3..max"),
+        ),
         (
             "deploy: {resources: {reservations: {cpus: 0.5}, limits: {cpus: 4}}}",
             json!("0.5..4"),
