@@ -246,6 +246,20 @@ impl EnvironmentRules {
             *own_request = request;
             *own_limit = limit;
         }
+        // A range that ends with `max` ends at the environment's maximum.
+        if let Some(maximum) = self.maximum.cpu.filter(|maximum| {
+            *own_cpu == Millicores::MAX && own_cpu_request.is_some() && maximum.0 > 0
+        }) {
+            *own_cpu = maximum;
+            *own_cpu_request = own_cpu_request.filter(|request| *request < maximum);
+        }
+        if let Some(maximum) = self
+            .maximum
+            .memory
+            .filter(|maximum| *own_limit == Bytes::MEMORY_MAX && *own_request <= *maximum)
+        {
+            *own_limit = maximum;
+        }
     }
 
     /// Returns the first resource that exceeds the maximum, if any.

@@ -33,6 +33,9 @@ pub enum UnitError {
 }
 
 impl Millicores {
+    /// The limit of `cpu = "0.1..max"`: whatever the node has, within the environment's maximum.
+    pub const MAX: Millicores = Millicores(4_096_000);
+
     /// Converts from cores, rounding to a thousandth. The value must be from 0.001 to 4096.
     pub fn from_cores(cores: f64) -> Result<Self, UnitError> {
         if !cores.is_finite() {
@@ -98,6 +101,7 @@ impl CpuRange {
 impl fmt::Display for CpuRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.request {
+            Some(request) if self.limit == Millicores::MAX => write!(f, "{request}..max"),
             Some(request) => write!(f, "{request}..{}", self.limit),
             None => write!(f, "{}", self.limit),
         }
@@ -114,7 +118,10 @@ impl FromStr for CpuRange {
             return Err(UnitError::CpuRange(s.to_owned()));
         }
         let request: Millicores = request.parse()?;
-        let limit: Millicores = limit.parse()?;
+        let limit = match limit.trim() {
+            "max" => Millicores::MAX,
+            _ => limit.parse()?,
+        };
         if request > limit {
             return Err(UnitError::CpuRangeOrder(request, limit));
         }
@@ -177,6 +184,9 @@ impl FromStr for Bytes {
 }
 
 impl Bytes {
+    /// The limit of `memory = "64M..max"`: whatever the node has, within the environment's maximum.
+    pub const MEMORY_MAX: Bytes = Bytes(1 << 40);
+
     pub const fn mib(n: u64) -> Self {
         Bytes(n << 20)
     }

@@ -54,6 +54,7 @@ enum Reference<'t> {
     Service { name: Name, part: AddressPart },
     Database { name: Name, part: DatabasePart },
     PublicUrl(Name),
+    PublicHost(Name),
     OwnPort(Name),
 }
 
@@ -106,6 +107,7 @@ impl<'t> Reference<'t> {
             ("services", Some("host")) => service(AddressPart::Host),
             ("services", Some("port")) => service(AddressPart::Port),
             ("services", Some("public_url")) => Reference::PublicUrl(name),
+            ("services", Some("public_host")) => Reference::PublicHost(name),
             ("services", Some("own_port")) => Reference::OwnPort(name),
             ("databases", Some("url")) => database(DatabasePart::Url),
             ("databases", Some("host")) => database(DatabasePart::Host),
@@ -210,7 +212,9 @@ impl WorkloadSpec {
             .env_references()
             .filter_map(|reference| match reference {
                 Reference::Database { name, .. } => Some(BoundName::Database(name)),
-                Reference::PublicUrl(name) => Some(BoundName::PublicUrl(name)),
+                Reference::PublicUrl(name) | Reference::PublicHost(name) => {
+                    Some(BoundName::PublicUrl(name))
+                }
                 Reference::OwnPort(name) => Some(BoundName::OwnPort(name)),
                 Reference::Secret { .. } | Reference::Service { .. } => None,
             });
@@ -229,6 +233,7 @@ impl WorkloadSpec {
             Reference::Service { name, .. }
             | Reference::Database { name, .. }
             | Reference::PublicUrl(name)
+            | Reference::PublicHost(name)
             | Reference::OwnPort(name) => is_missing(&name),
         })
     }
@@ -253,6 +258,36 @@ impl WorkloadSpec {
                 .map_err(|why| format!("variable `{variable}` {why}"))?;
         }
         Ok(env)
+    }
+
+    /// Returns `env` for config file templates, in which only the references to public URLs are replaced.
+    pub fn env_with_public_urls(&self) -> BTreeMap<String, String> {
+        let resolve = |piece: Piece<'_>| match piece
+            .reference
+            .and_then(|reference| self.public_address(&reference))
+        {
+            Some(address) => format!("{}{address}", piece.text),
+            None => piece.source.to_owned(),
+        };
+        let variable =
+            |(name, value): (&String, &String)| (name.clone(), split(value).map(resolve).collect());
+        self.env.iter().map(variable).collect()
+    }
+
+    /// Resolves `public_url`, or `public_host`, which has a port only if the URL has one.
+    fn public_address(&self, reference: &Reference<'_>) -> Option<String> {
+        match reference {
+            Reference::PublicUrl(name) => self.bindings.public_urls.get(name).cloned(),
+            Reference::PublicHost(name) => Some(
+                self.bindings
+                    .public_urls
+                    .get(name)?
+                    .split('/')
+                    .nth(2)?
+                    .to_owned(),
+            ),
+            _ => None,
+        }
     }
 
     fn resolve_value(
@@ -307,7 +342,9 @@ impl WorkloadSpec {
                         }),
                     }
                 }
-                Some(Reference::PublicUrl(name)) => self.bindings.public_urls.get(&name).cloned(),
+                Some(public @ (Reference::PublicUrl(_) | Reference::PublicHost(_))) => {
+                    self.public_address(&public)
+                }
                 Some(Reference::OwnPort(name)) => {
                     self.bindings.own_ports.get(&name).map(u16::to_string)
                 }

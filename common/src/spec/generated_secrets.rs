@@ -50,6 +50,9 @@ impl std::str::FromStr for SecretFormat {
 }
 
 impl SecretGenerator {
+    pub const LENGTH_MIN: u32 = LENGTH_MIN;
+    pub const LENGTH_MAX: u32 = LENGTH_MAX;
+
     /// Database passwords are alphanumeric, so that they need no quoting in URLs, SQL or configuration files.
     pub const PASSWORD: SecretGenerator = SecretGenerator {
         length: 32,

@@ -20,7 +20,7 @@ use crate::ids::Name;
 use crate::time::Span;
 use crate::units::Bytes;
 
-const DEFAULT_ENVIRONMENT: &str = "dev";
+pub const DEFAULT_ENVIRONMENT: &str = "dev";
 const KINDS: [(&str, Kind); 3] = [
     ("service", Kind::Service),
     ("job", Kind::Job),

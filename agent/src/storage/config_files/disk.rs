@@ -238,7 +238,15 @@ impl RenderedFiles {
             if let Some(subdir) = path.parent().filter(|parent_dir| *parent_dir != self.dir) {
                 make_dir(subdir, 0o755)?;
             }
-            write_atomic(&path, &file.bytes, owner, mode)
+            // A container can use a script as its entrypoint.
+            let is_script =
+                matches!(reader, FileReader::Container) && file.bytes.starts_with(b"#!");
+            write_atomic(
+                &path,
+                &file.bytes,
+                owner,
+                if is_script { 0o555 } else { mode },
+            )
         })
     }
 

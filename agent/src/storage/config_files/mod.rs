@@ -206,7 +206,7 @@ impl ConfigFileRenderer {
             node: self.node.lock().clone(),
             port: ports.first().map(|(_, port)| *port),
             ports: ports.into_iter().collect(),
-            env: spec.env.clone(),
+            env: spec.env_with_public_urls(),
             secret: spec.secret_values.clone(),
             services: BTreeMap::new(),
         };

@@ -1,5 +1,7 @@
 //! Tests that a service keeps the behaviour that it has under Docker Compose, or that the difference is reported.
 
+use optimus_common::environment::EnvironmentRules;
+use optimus_common::{Bytes, Millicores};
 use serde_json::json;
 
 use super::*;
@@ -30,6 +32,25 @@ services:
             "init": true, "drop_capabilities": ["ALL"], "groups": ["100"], "read_only_volumes": ["data"], "image_volumes": true,
             "image_health": true,
         })
+    );
+}
+
+#[test]
+fn service_without_limits_is_limited_only_by_its_environment() {
+    let mut spec = convert("services: { a: { image: x } }", &[]).workload("a");
+    assert_eq!(
+        (spec.resources.cpu, spec.resources.memory_limit),
+        (Millicores::MAX, Bytes::MEMORY_MAX)
+    );
+    let mut rules = EnvironmentRules::default();
+    rules.maximum.cpu = Some(Millicores(500));
+    rules.maximum.memory = Some(Bytes::mib(512));
+    rules.apply_defaults(&mut spec, Default::default());
+    let resources = &spec.resources;
+    assert_eq!(resources.cpu_range().to_string(), "0.02..0.5");
+    assert_eq!(
+        (resources.memory_request, resources.memory_limit),
+        (Bytes::mib(32), Bytes::mib(512))
     );
 }
 

@@ -9,7 +9,7 @@ mod templates;
 
 use std::fs;
 
-use optimus_common::spec::{ParseContext, parse_toml};
+use optimus_common::spec::{ParseContext, ProjectSpec, WorkloadSpec, parse_toml};
 use serde_json::Value;
 
 use super::{Options, read};
@@ -19,11 +19,16 @@ struct Converted {
     imported: Imported,
     text: String,
     file: Value,
+    spec: ProjectSpec,
 }
 
 impl Converted {
     fn service(&self, name: &str) -> &Value {
         &self.file["service"][name]
+    }
+
+    fn workload(&self, name: &str) -> WorkloadSpec {
+        self.spec.workloads[&name.parse::<optimus_common::Name>().unwrap()].clone()
     }
 
     fn secret(&self, name: &str) -> Option<&str> {
@@ -60,9 +65,11 @@ fn try_convert(files: &[(&str, &str)], options: &Options) -> Result<Converted, S
         base_dir: dir,
         environment: None,
     };
-    parse_toml("optimus.toml", &text, &context).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
+    let parsed = parse_toml("optimus.toml", &text, &context)
+        .unwrap_or_else(|errors| panic!("{errors}\n{text}"));
     Ok(Converted {
         imported,
+        spec: parsed.spec,
         file: toml::from_str(&text).unwrap(),
         text,
     })

@@ -180,6 +180,20 @@ fn dokploy_template_gives_variables_domains_and_files() {
         result.service("api-v1")["env"]["PASSWORD"],
         "{{ secret.DB_PASSWORD }}"
     );
+    let mut spec = result.workload("web");
+    spec.bindings.public_urls.insert(
+        "web".parse().unwrap(),
+        "https://shop.example:8443/app".into(),
+    );
+    let env = spec.env_with_public_urls();
+    assert_eq!(
+        [&*env["HOST"], &env["PUBLIC_URL_WEB"], &env["KEY"]],
+        [
+            "shop.example:8443",
+            "https://shop.example:8443/app",
+            "{{ secret.KEY }}"
+        ]
+    );
     let variables = &result.imported.variables;
     assert!(
         variables.len() == 1 && variables[0].default.as_deref() == Some("dark"),
