@@ -1,13 +1,75 @@
 //! Stores the passwords that were found next to a Compose file, so that its deploy can refer to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_api_types::v1::{SecretRequest, SecretResponse};
-use optimus_common::spec::ProjectSpec;
+use optimus_api_types::v1::{Secret, SecretRequest, SecretResponse};
+use optimus_common::spec::{ProjectSpec, SecretGenerator};
 use optimus_import::ImportedSecret;
 
 use super::Session;
-use crate::ui::error::{Failure, escape_control};
+use crate::ui::error::{Exit, Failure, escape_control};
+
+/// Returns the names of the secrets in the project's environment.
+///
+/// # Errors
+/// Fails if the cluster cannot be reached.
+pub async fn stored_names(
+    session: &Session,
+    spec: &ProjectSpec,
+) -> Result<BTreeSet<String>, Failure> {
+    let query = [
+        ("project", spec.project.to_string()),
+        ("environment", spec.environment.to_string()),
+    ];
+    match session
+        .client
+        .list::<Secret>(
+            "/v1/secrets",
+            &query,
+            "cannot list the environment's secrets",
+        )
+        .await
+    {
+        Ok(page) => Ok(page.items.into_iter().map(|secret| secret.name).collect()),
+        Err(failure) if failure.exit == Exit::NotFound => Ok(BTreeSet::new()),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Prepares a preview: reports the secrets that a deploy would store, and makes the server assume the missing ones, as
+/// it does for generated secrets. The changed `spec` must never be deployed.
+pub async fn assume(
+    session: &Session,
+    spec: &mut ProjectSpec,
+    secrets: &BTreeMap<String, ImportedSecret>,
+) {
+    if secrets.values().all(|secret| secret.value.is_none()) {
+        return;
+    }
+    // If the list is unavailable, the preview reports the cause or assumes all of them.
+    let stored = stored_names(session, spec).await.unwrap_or_default();
+    for (name, secret) in secrets.iter().filter(|(_, secret)| secret.value.is_some()) {
+        let origin = escape_control(&secret.origin);
+        if stored.contains(name) {
+            session.terminal.note(&format!(
+                "would update secret {name} from {origin}, if its value has changed"
+            ));
+            continue;
+        }
+        session
+            .terminal
+            .note(&format!("would store secret {name} from {origin}"));
+        for workload in spec
+            .workloads
+            .values_mut()
+            .filter(|workload| workload.all_secrets().contains(name))
+        {
+            workload
+                .generated_secrets
+                .insert(name.clone(), SecretGenerator::PASSWORD);
+        }
+    }
+}
 
 /// Sets each secret that has a value. The cluster adds a version only if the value has changed.
 ///

@@ -56,10 +56,17 @@ impl Session {
         terminal: Terminal,
     ) -> Result<Self, Failure> {
         let client = Client::new(&context)?;
+        // Unlike a project file, a Compose file does not override the context's project.
+        let compose = context
+            .project
+            .is_none()
+            .then(project::compose_dir_scope)
+            .flatten();
         let defaults = project::current_dir_scope().or(&Scope {
             project: context.project,
             environment: context.environment,
         });
+        let defaults = defaults.or(&compose.unwrap_or_default());
         Ok(Session {
             terminal,
             client,

@@ -16,11 +16,13 @@ use serde_json::Value;
 
 use crate::client::short_id::IdArg;
 use crate::client::upload::SourceDirs;
-use crate::client::{Session, deploy_check, follow, site_warnings, target, upload};
+use crate::client::{
+    Session, deploy_check, follow, imported_secrets, site_warnings, target, upload,
+};
 use crate::commands::plan::PlanFile;
 use crate::commands::prune;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
-use crate::project::{ProjectFile, remote_source};
+use crate::project::{ComposeArgs, ProjectFile, remote_source};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::format::short_id;
 use crate::ui::output::Terminal;
@@ -31,6 +33,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus deploy                     deploy this directory and wait
   optimus deploy shop --env prod     deploy another directory to prod
   optimus deploy compose.yaml        deploy the services of a Compose file
+  optimus deploy --compose           deploy this directory's Compose files
   optimus deploy --dry-run           show what would change
   optimus deploy --prune             also remove workloads that left the file
   optimus deploy --resume 7f0e4a11   follow a deployment in progress
@@ -42,11 +45,13 @@ const DIFFERENCES_MAX: usize = 30;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Project directory, project file or Compose file
+    /// Project directory, project file, Compose file or template
     #[arg(value_name = "DIR|FILE", default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
     from: remote_source::RemoteSourceArgs,
+    #[command(flatten)]
+    compose: ComposeArgs,
     #[command(flatten)]
     scope: ScopeArgs,
     #[command(flatten)]
@@ -85,7 +90,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             .clone()
             .or_else(|| cluster?.defaults.project.clone())
     };
-    let origin = args.from.open(&args.path, in_project, &terminal)?;
+    let origin = args
+        .from
+        .open(&args.path, args.compose, in_project, &terminal)?;
     let (mut request, sources) = match &args.plan {
         Some(path) => (read_plan(path)?, None),
         None => {
@@ -100,7 +107,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                     )
                     .await?
                 }
-                None => build_request(&args.path, &args.scope, cluster, &terminal).await?,
+                None => {
+                    let source = ProjectFile::read_as(&args.path, args.compose)?;
+                    build_request_from_source(&source, &args.scope, cluster, &terminal, |_| {})
+                        .await?
+                }
             };
             (
                 DeployRequest {
@@ -123,13 +134,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = session?;
     if let Some(sources) = sources {
         upload::upload_sources(&session, &mut request.spec, &sources).await?;
-        if !args.dry_run {
-            crate::client::imported_secrets::store(&session, &request.spec, &sources.secrets)
-                .await?;
+        if args.dry_run {
+            imported_secrets::assume(&session, &mut request.spec, &sources.secrets).await;
+            return dry_run(&session, &request).await;
         }
-    }
-    if args.dry_run {
-        return dry_run(&session, &request).await;
+        imported_secrets::store(&session, &request.spec, &sources.secrets).await?;
     }
     let to_prune = if args.prune {
         prune::confirm(&session, &request, args.yes).await?
@@ -180,7 +189,7 @@ pub async fn deploy_paths(
         )
         .await?;
         upload::upload_sources(session, &mut request.spec, &sources).await?;
-        crate::client::imported_secrets::store(session, &request.spec, &sources.secrets).await?;
+        imported_secrets::store(session, &request.spec, &sources.secrets).await?;
         deploy(session, &request, limit, &[]).await?;
     }
     Ok(())
@@ -214,7 +223,7 @@ async fn predates_cpu_ranges(session: &Session) -> bool {
     })
 }
 
-async fn build_request_from_source(
+pub async fn build_request_from_source(
     source: &ProjectFile,
     scope: &ScopeArgs,
     cluster: Option<&Session>,
@@ -223,6 +232,14 @@ async fn build_request_from_source(
 ) -> Result<(DeployRequest, SourceDirs), Failure> {
     let read =
         |source: &ProjectFile| source.parse(scope.environment.as_ref(), scope.project.as_ref());
+    let completed = match cluster.filter(|_| source.has_unset_passwords()) {
+        Some(session) => {
+            let stored = imported_secrets::stored_names(session, &read(source)?.spec).await?;
+            Some(source.with_stored_secrets(stored)?)
+        }
+        None => None,
+    };
+    let source = completed.as_ref().unwrap_or(source);
     let parsed = read(source)?;
     let fallback = match cluster {
         Some(session)
@@ -250,6 +267,7 @@ async fn build_request_from_source(
         let evidence = found
             .decisions
             .first()
+            .filter(|decision| !found.title.ends_with(decision.because.as_str()))
             .map(|decision| format!(" from {}", decision.because))
             .unwrap_or_default();
         let title = &found.title;
@@ -283,7 +301,7 @@ async fn build_request_from_source(
     ))
 }
 
-async fn deploy(
+pub(super) async fn deploy(
     session: &Session,
     request: &DeployRequest,
     limit: Option<Duration>,
@@ -295,10 +313,7 @@ async fn deploy(
         workloads: _,
     } = &request.spec;
     let headline = format!("cannot deploy {project} to {environment}");
-    let response = session
-        .client
-        .post::<DeployResponse>("/v1/deploy", request, &headline)
-        .await?;
+    let response = crate::client::deploy_request::send(session, request, &headline).await?;
     follow_and_report(
         session,
         response.value.clone(),
@@ -639,6 +654,8 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
             // The workload may have been scaled since. A file without `copies` keeps the current count.
             spec.replicas = Some(deployed.copies_wanted);
             wanted.replicas = wanted.replicas.or(spec.replicas);
+            // A preview also declares generators for the secrets that a deploy would store.
+            wanted.generated_secrets.clone_from(&spec.generated_secrets);
             diff_json("", &json(&spec)?, &json(&wanted)?, &mut changes);
         }
         let verdict = match deployed {

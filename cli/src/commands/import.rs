@@ -31,10 +31,14 @@ pub struct Args {
     /// Read Compose variables from this file instead of .env (repeatable)
     #[arg(long = "env-file", value_name = "FILE")]
     env_files: Vec<PathBuf>,
+    /// List every setting that was skipped or changed, including the minor ones
+    #[arg(long)]
+    all_notes: bool,
 }
 
 /// Returns `path` itself, or the first importable file if it is a directory.
 fn find_input_file(path: &Path) -> Result<PathBuf, Failure> {
+    let path = compose::template_dir_or(path);
     if !path.is_dir() {
         return Ok(path.to_owned());
     }
@@ -72,17 +76,17 @@ fn convert(args: &Args, file: &Path, base_dir: &Path) -> Result<Imported, String
                 .collect::<Result<Vec<_>, _>>()
         };
         let options = Options {
-            files: if matches!(args.paths.as_slice(), [dir] if dir.is_dir()) {
+            files: if matches!(args.paths.as_slice(), [dir] if compose::template_dir_or(dir).is_dir())
+            {
                 Vec::new()
             } else {
                 relative(&args.paths)?
             },
             env_files: relative(&args.env_files)?,
             profiles: args.profiles.clone(),
-            inherit_cpu: false,
             environment: compose::shell_variables(),
             allow_missing_files: true,
-            confine_to: None,
+            ..Options::default()
         };
         return optimus_import::compose::read(base_dir, &options);
     }
@@ -153,12 +157,8 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     }
     if !imported.lost.is_empty() && !terminal.json {
         terminal.note("settings that were skipped or changed:");
-        for lost in &imported.lost {
-            terminal.note(&format!(
-                "  {}: {}",
-                terminal.stderr_paint().bold(&escape_control(&lost.what)),
-                escape_control(&lost.why)
-            ));
+        for line in compose::note_lines(&imported, args.all_notes) {
+            terminal.note(&format!("  {line}"));
         }
     }
     if !imported.secrets.is_empty() && !terminal.json {

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use optimus_api_types::v1::{ChangeReport, PlanResponse, PlannedWorkload};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Session, upload};
+use crate::client::{Session, imported_secrets, upload};
 use crate::commands::{deploy, env, prune};
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::project::{ComposeArgs, ProjectFile};
 use crate::ui::change_report;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, pluralize};
@@ -44,19 +45,40 @@ pub struct Args {
     /// Write the plan to a file, for `optimus deploy --plan`
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    compose: ComposeArgs,
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal);
+    let source = ProjectFile::read_as(&args.path, args.compose)?;
+    let cluster = session.as_ref().ok();
     let (mut request, sources) =
-        deploy::build_request(&args.path, &args.scope, session.as_ref().ok(), &terminal).await?;
+        deploy::build_request_from_source(&source, &args.scope, cluster, &terminal, |_| {}).await?;
     let session = session?;
     upload::upload_sources(&session, &mut request.spec, &sources).await?;
-    let plan = session
+    // A saved plan has no values of secrets, so it must not assume any.
+    let declared = request.spec.clone();
+    if args.out.is_none() {
+        imported_secrets::assume(&session, &mut request.spec, &sources.secrets).await;
+    }
+    let mut plan = session
         .client
         .post::<PlanResponse>("/v1/plan", &request, "cannot plan the deploy")
         .await?
         .value;
+    // Applying the output of --json must not generate the assumed secrets.
+    for (name, workload) in &mut plan.spec.workloads {
+        let is_declared = |secret: &String| {
+            declared
+                .workloads
+                .get(name)
+                .is_none_or(|own| own.generated_secrets.contains_key(secret))
+        };
+        workload
+            .generated_secrets
+            .retain(|secret, _| is_declared(secret));
+    }
     let file = PlanFile {
         plan,
         source: request.source,

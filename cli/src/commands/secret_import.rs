@@ -8,9 +8,12 @@ use optimus_api_types::v1::{SecretRequest, SecretResponse};
 use optimus_common::Name;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::secret_name_error;
+use optimus_import::compose::find_file;
+use optimus_import::envfile;
 use zeroize::Zeroizing;
 
 use crate::client::Session;
+use crate::project::compose;
 use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::pluralize;
 
@@ -27,8 +30,31 @@ pub async fn run(session: &Session, file: &Path, restart: bool) -> Result<(), Fa
                 .hint("pass --project and --env, or run this in the project's directory"),
         );
     };
+    let mut skipped = Vec::new();
     let secrets = read(file)
-        .and_then(|bytes| validate(&bytes))
+        .and_then(|bytes| {
+            // The env file of a Compose project also has settings, such as PORT, that cannot be secrets.
+            let is_compose = find_file(compose::parent_dir(file)).is_some();
+            let parse = if is_compose {
+                envfile::parse_with_bare_names
+            } else {
+                envfile::parse
+            };
+            let mut variables: BTreeMap<String, String> = parse(&bytes)?.into_iter().collect();
+            variables.retain(|name, value| {
+                let cause = match secret_name_error(name) {
+                    Some(_) if is_compose => "it cannot be the name of a secret",
+                    None if value.is_empty() => "its value is empty",
+                    _ => return true,
+                };
+                skipped.push(escape_control(&format!("skipped   {name}: {cause}")));
+                false
+            });
+            if variables.is_empty() && !skipped.is_empty() {
+                return Err("none of its variables has a value that can be a secret".into());
+            }
+            to_secrets(variables)
+        })
         .map_err(|cause| {
             Failure::usage(format!(
                 "cannot import {}; no secret was set",
@@ -36,6 +62,7 @@ pub async fn run(session: &Session, file: &Path, restart: bool) -> Result<(), Fa
             ))
             .because(escape_control(&cause))
         })?;
+    skipped.iter().for_each(|line| session.terminal.note(line));
     let base = format!("/v1/projects/{project}/envs/{environment}/secrets");
     let mut responses = Vec::new();
     for (name, value) in &secrets {
@@ -97,8 +124,12 @@ pub(super) fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
 
 /// Returns the secrets of an env file, or all of its problems. The last assignment to a name counts.
 pub(super) fn validate(bytes: &[u8]) -> Result<BTreeMap<String, SecretValue>, String> {
-    let variables: BTreeMap<String, String> =
-        optimus_import::envfile::parse(bytes)?.into_iter().collect();
+    to_secrets(envfile::parse(bytes)?.into_iter().collect())
+}
+
+fn to_secrets(
+    variables: BTreeMap<String, String>,
+) -> Result<BTreeMap<String, SecretValue>, String> {
     let mut secrets = BTreeMap::new();
     let mut problems = Vec::new();
     for (name, value) in variables {

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use optimus_common::Name;
 use optimus_common::spec::Driver;
+use optimus_common::{Bytes, Name};
 
-use crate::project::ProjectFile;
+use crate::project::{ComposeArgs, ProjectFile};
 use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, pluralize};
 
@@ -25,10 +25,12 @@ pub struct Args {
     /// Validate the file as this project
     #[arg(long, short = 'p', value_name = "PROJECT")]
     project: Option<Name>,
+    #[command(flatten)]
+    compose: ComposeArgs,
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
-    let source = ProjectFile::read(&args.path)?;
+    let source = ProjectFile::read_as(&args.path, args.compose)?;
     let first = source.parse(args.environment.as_ref(), args.project.as_ref())?;
     let mut projects = vec![first];
     if args.environment.is_none() {
@@ -74,11 +76,13 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
                     Some(policy) => format!("{}..{}", policy.min, policy.max),
                     None => spec
                         .replicas
-                        .map_or_else(|| "unchanged".to_owned(), |copies| copies.to_string()),
+                        .map_or_else(|| "current, or 1".to_owned(), |copies| copies.to_string()),
                 },
                 resources.cpu_range().to_string(),
                 if resources.memory_request == resources.memory_limit {
                     resources.memory_limit.to_string()
+                } else if resources.memory_limit == Bytes::MEMORY_MAX {
+                    format!("{}..max", resources.memory_request)
                 } else {
                     format!("{}..{}", resources.memory_request, resources.memory_limit)
                 },

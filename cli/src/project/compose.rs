@@ -1,28 +1,59 @@
-//! Uses a Compose file in place of a project file.
+//! Uses a Compose file or a template in place of a project file.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use optimus_import::compose::{self, Options};
+use optimus_import::{Imported, Severity};
 
 use super::ProjectFile;
 use crate::ui::error::{Failure, escape_control};
 
+/// The flags of the commands that accept Compose files.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub struct ComposeArgs {
+    /// Use the directory's Compose files, including the override file, even if it has a Dockerfile or optimus.toml
+    #[arg(long)]
+    pub compose: bool,
+    /// List every difference from Docker Compose, including the minor ones
+    #[arg(long)]
+    pub all_notes: bool,
+}
+
+/// How a project file was converted from Compose files.
+#[derive(Debug, Clone)]
+pub(super) struct Conversion {
+    options: Options,
+    file_name: String,
+    all_notes: bool,
+    /// The password variables without a value, for which the environment may have secrets.
+    unset_passwords: BTreeSet<String>,
+    /// The services that are left out because of their profiles.
+    pub skipped: Vec<String>,
+}
+
 /// Converts the Compose file at `path`, or the default files in that directory.
-pub(super) fn project_file(path: &Path, repository: Option<&Path>) -> Result<ProjectFile, Failure> {
+pub(super) fn project_file(
+    path: &Path,
+    repository: Option<&Path>,
+    flags: ComposeArgs,
+) -> Result<ProjectFile, Failure> {
     let file = compose::find_file(path).map_or_else(|| path.to_owned(), |name| path.join(name));
     let display = file
         .strip_prefix("./")
         .unwrap_or(&file)
         .display()
         .to_string();
-    let failed = |cause: String| Failure::usage(format!("cannot read {display}")).because(cause);
     let canonical = |dir: &Path| {
         dir.canonicalize()
-            .map_err(|error| failed(error.to_string()))
+            .map_err(|error| cannot_read(&display, error.to_string()))
     };
-    let base_dir = canonical(parent_dir(&file))?;
-    let name = file
+    let base_dir = canonical(if file.is_dir() {
+        &file
+    } else {
+        parent_dir(&file)
+    })?;
+    let file_name = file
         .file_name()
         .unwrap_or_default()
         .to_string_lossy()
@@ -31,7 +62,7 @@ pub(super) fn project_file(path: &Path, repository: Option<&Path>) -> Result<Pro
         files: if path.is_dir() {
             Vec::new()
         } else {
-            vec![name.clone()]
+            vec![file_name.clone()]
         },
         environment: if repository.is_some() {
             BTreeMap::new()
@@ -39,34 +70,103 @@ pub(super) fn project_file(path: &Path, repository: Option<&Path>) -> Result<Pro
             shell_variables()
         },
         confine_to: repository.map(canonical).transpose()?,
-        inherit_cpu: true,
         ..Options::default()
     };
-    let imported = compose::read(&base_dir, &options).map_err(failed)?;
-    let text = imported.to_project_file(&name);
-    let lost = imported
-        .lost
-        .iter()
-        .map(|lost| format!("{}: {}", lost.what, lost.why));
+    let conversion = Conversion {
+        options,
+        file_name,
+        all_notes: flags.all_notes,
+        unset_passwords: BTreeSet::new(),
+        skipped: Vec::new(),
+    };
+    convert(display, base_dir, conversion)
+}
+
+fn cannot_read(display: &str, cause: String) -> Failure {
+    Failure::usage(format!("cannot read {display}")).because(escape_control(&cause))
+}
+
+fn convert(
+    display: String,
+    base_dir: PathBuf,
+    mut conversion: Conversion,
+) -> Result<ProjectFile, Failure> {
+    let imported = compose::read(&base_dir, &conversion.options)
+        .map_err(|cause| cannot_read(&display, cause))?;
+    let text = imported.to_project_file(&conversion.file_name);
+    let is_stored = |name: &String| conversion.options.stored_secrets.contains(name);
     let unset = imported
         .secrets
         .iter()
-        .filter(|(_, secret)| secret.value.is_none());
+        .filter(|(name, secret)| secret.value.is_none() && !is_stored(name));
     let unset = unset.map(|(name, secret)| {
-        format!(
+        escape_control(&format!(
             "{}: no value was found, so the environment must have secret {name}",
             secret.origin
-        )
+        ))
     });
-    let warnings = lost
-        .chain(unset)
-        .map(|warning| escape_control(&warning))
+    let warnings = unset
+        .chain(note_lines(&imported, conversion.all_notes))
         .collect();
+    let passwords = imported.variables.iter().filter(|variable| variable.secret);
+    conversion.unset_passwords = passwords.map(|variable| variable.name.clone()).collect();
+    let skipped = imported
+        .lost
+        .iter()
+        .filter_map(|note| note.what.strip_suffix(".profiles"));
+    conversion.skipped = skipped.map(str::to_owned).collect();
     Ok(ProjectFile {
         secrets: imported.secrets,
         warnings,
+        conversion: Some(conversion),
         ..ProjectFile::new(display, text, base_dir)
     })
+}
+
+impl ProjectFile {
+    /// Returns whether the result of the conversion depends on the secrets that the environment has.
+    pub fn has_unset_passwords(&self) -> bool {
+        self.conversion
+            .as_ref()
+            .is_some_and(|conversion| !conversion.unset_passwords.is_empty())
+    }
+
+    /// Converts the Compose files again, so that each unset password refers to the stored secret of its name.
+    ///
+    /// # Errors
+    /// Fails if the files can no longer be read.
+    pub fn with_stored_secrets(&self, names: BTreeSet<String>) -> Result<Self, Failure> {
+        let Some(mut conversion) = self.conversion.clone() else {
+            return Ok(self.clone());
+        };
+        conversion.options.stored_secrets = names;
+        convert(self.display_name.clone(), self.base_dir.clone(), conversion)
+    }
+}
+
+/// Returns the notes of an import, most serious first. Unless `all` is set, the minor ones are folded into one line.
+pub fn note_lines(imported: &Imported, all: bool) -> Vec<String> {
+    let mut notes = imported.notes();
+    if all {
+        notes.shown.clone_from(&imported.lost);
+        notes.shown.sort_by_key(|note| note.severity);
+        notes.folded = None;
+    }
+    let lines = notes.shown.iter().map(|note| {
+        let mark = if note.severity == Severity::Breaks {
+            "action needed: "
+        } else {
+            ""
+        };
+        escape_control(&format!("{mark}{}: {}", note.what, note.why))
+    });
+    lines
+        .chain(
+            notes
+                .folded
+                .map(|line| format!("{line}; list them with --all-notes")),
+        )
+        .collect()
 }
 
 /// Returns the variables of this process, which Compose files can refer to.
@@ -81,6 +181,22 @@ pub fn parent_dir(file: &Path) -> &Path {
     file.parent()
         .filter(|dir| !dir.as_os_str().is_empty())
         .unwrap_or(Path::new("."))
+}
+
+/// Returns the directory of a Dokploy template if `path` names its `template.toml`, and otherwise `path`.
+pub fn template_dir_or(path: &Path) -> &Path {
+    let is_template =
+        path.ends_with(compose::DOKPLOY_FILE) && compose::find_file(parent_dir(path)).is_some();
+    let has_config = || {
+        std::fs::read(path).is_ok_and(|bytes| {
+            optimus_import::text::decode(&bytes).is_ok_and(|text| text.contains("[config"))
+        })
+    };
+    if is_template && has_config() {
+        parent_dir(path)
+    } else {
+        path
+    }
 }
 
 /// Returns the path of `file` relative to `base_dir` if it is inside it, and otherwise its absolute path.

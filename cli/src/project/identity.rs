@@ -18,11 +18,10 @@ impl ProjectFile {
             .filter(|_| self.detected.is_none());
         let mut identity = identity_of(&self.base_dir.join(name.unwrap_or(FILE_NAME.as_ref())));
         // A service that a Compose profile leaves out was not dropped, so each selection counts as a separate file.
-        let skipped: Vec<&str> = self
-            .warnings
-            .iter()
-            .filter_map(|warning| Some(warning.split_once(".profiles: ")?.0))
-            .collect();
+        let skipped = self
+            .conversion
+            .as_ref()
+            .map_or(&[][..], |conversion| &conversion.skipped);
         if !skipped.is_empty() {
             identity.push('#');
             identity.extend(

@@ -7,6 +7,7 @@ mod scope;
 #[cfg(feature = "host")]
 pub mod uploaded;
 
+pub use compose::ComposeArgs;
 pub use scope::Scope;
 
 use std::collections::BTreeMap;
@@ -44,6 +45,7 @@ pub struct ProjectFile {
     pub secrets: BTreeMap<String, ImportedSecret>,
     /// Warnings from converting or choosing the file.
     warnings: Vec<String>,
+    conversion: Option<compose::Conversion>,
 }
 
 impl ProjectFile {
@@ -57,6 +59,7 @@ impl ProjectFile {
             containers: true,
             secrets: BTreeMap::new(),
             warnings: Vec::new(),
+            conversion: None,
         }
     }
 
@@ -67,33 +70,48 @@ impl ProjectFile {
     /// # Errors
     /// Exit code 2 if the file cannot be read, or is missing and cannot be generated.
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        ProjectFile::read_with(path, None)
+        ProjectFile::read_as(path, ComposeArgs::default())
+    }
+
+    /// Like [`ProjectFile::read`], with the flags that select and report on Compose files.
+    pub fn read_as(path: &Path, flags: ComposeArgs) -> Result<Self, Failure> {
+        ProjectFile::read_with(path, None, flags)
     }
 
     /// Like [`ProjectFile::read`], for a path in a checked-out `repository`. A Compose file in it gets neither the
     /// shell's variables nor files from elsewhere on this machine.
-    pub fn read_in_repository(repository: &Path, path: &Path) -> Result<Self, Failure> {
-        ProjectFile::read_with(&repository.join(path), Some(repository))
+    pub fn read_in_repository(
+        repository: &Path,
+        path: &Path,
+        flags: ComposeArgs,
+    ) -> Result<Self, Failure> {
+        ProjectFile::read_with(&repository.join(path), Some(repository), flags)
     }
 
-    fn read_with(path: &Path, repository: Option<&Path>) -> Result<Self, Failure> {
+    fn read_with(
+        path: &Path,
+        repository: Option<&Path>,
+        flags: ComposeArgs,
+    ) -> Result<Self, Failure> {
+        let given = path;
+        let path = compose::template_dir_or(given);
         let file = if path.is_dir() {
             path.join(FILE_NAME)
         } else {
             path.to_owned()
         };
-        if is_compose_file(&file) {
-            return compose::project_file(path, repository);
+        if flags.compose || path != given || is_compose_file(&file) {
+            return compose::project_file(path, repository, flags);
         }
         if path.is_dir() && matches!(file.try_exists(), Ok(false)) {
             match (ProjectFile::from_detection(path, true), find_file(path)) {
                 (Ok(Some(mut found)), compose_file) => {
                     found.warnings.extend(compose_file.map(|name| {
-                        format!("{name} is not used; specify that file to deploy its services")
+                        format!("{name} is not used; add --compose to deploy its services")
                     }));
                     return Ok(found);
                 }
-                (_, Some(_)) => return compose::project_file(path, repository),
+                (_, Some(_)) => return compose::project_file(path, repository, flags),
                 (Err(failure), None) => return Err(failure),
                 (Ok(None), None) => {}
             }
@@ -176,16 +194,15 @@ impl ProjectFile {
 
     /// Returns the file for a server that has no CPU ranges, or `None` if Optimus chose no range in it.
     pub fn without_cpu_ranges(&self) -> Option<Self> {
-        let is_converted = is_compose_file(Path::new(&self.display_name));
         let rewrite = |line: &str| {
             let value = line
                 .strip_prefix("cpu = \"")
                 .and_then(|rest| rest.split('"').next())
                 .unwrap_or_default();
-            match value.split_once("..") {
-                Some((_, limit)) if is_converted => format!("cpu = {limit}\n"),
-                None if value == "auto" => String::new(),
-                _ => line.to_owned(),
+            if value == "auto" {
+                String::new()
+            } else {
+                line.to_owned()
             }
         };
         let text: String = self.text.split_inclusive('\n').map(rewrite).collect();
@@ -384,6 +401,25 @@ pub fn current_dir_scope() -> Scope {
     parsed.map_or_else(Scope::default, |parsed| Scope {
         project: Some(parsed.spec.project),
         environment: Some(parsed.spec.environment),
+    })
+}
+
+/// Returns the project and environment that a deploy of the Compose files in the working directory would use.
+pub fn compose_dir_scope() -> Option<Scope> {
+    let dir = std::env::current_dir().ok()?;
+    find_file(&dir).filter(|_| !dir.join(FILE_NAME).exists())?;
+    let options = optimus_import::compose::Options {
+        environment: compose::shell_variables(),
+        ..Default::default()
+    };
+    let stated = optimus_import::compose::project_name(&dir, &options).ok()?;
+    Some(Scope {
+        project: Some(
+            stated
+                .and_then(|name| Name::new(name).ok())
+                .or_else(|| project_name_from_dir(&dir))?,
+        ),
+        environment: Name::new(spec::DEFAULT_ENVIRONMENT).ok(),
     })
 }
 

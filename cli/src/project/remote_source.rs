@@ -9,7 +9,7 @@ use optimus_common::Name;
 use optimus_common::spec::ParsedProject;
 use optimus_host::tree::Temporary;
 
-use crate::project::{ProjectFile, project_name_from_dir};
+use crate::project::{ComposeArgs, ProjectFile, project_name_from_dir};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 use crate::ui::wait::WaitNotice;
@@ -70,11 +70,14 @@ impl RemoteSourceArgs {
     pub fn open(
         &self,
         path: &Path,
+        flags: ComposeArgs,
         project: impl FnOnce() -> Option<Name>,
         terminal: &Terminal,
     ) -> Result<Option<RemoteSource>, Failure> {
         match (&self.git, &self.image) {
-            (Some(url), _) => checkout(url, self.reference.as_deref(), path, terminal).map(Some),
+            (Some(url), _) => {
+                checkout(url, self.reference.as_deref(), path, flags, terminal).map(Some)
+            }
             (_, Some(image)) => {
                 let name = match &self.name {
                     Some(name) => name.clone(),
@@ -176,6 +179,7 @@ fn checkout(
     url: &str,
     reference: Option<&str>,
     path: &Path,
+    flags: ComposeArgs,
     terminal: &Terminal,
 ) -> Result<RemoteSource, Failure> {
     let public_url = display_url(url);
@@ -309,7 +313,7 @@ fn checkout(
         "{public_url} at {}",
         &commit[..commit.len().min(12)]
     ));
-    let mut source = ProjectFile::read_in_repository(&dir, path)?;
+    let mut source = ProjectFile::read_in_repository(&dir, path, flags)?;
     let relative_name = source.display_name.replace(&dir.display().to_string(), "");
     source.display_name = format!(
         "{public_url}{}",
