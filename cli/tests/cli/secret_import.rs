@@ -70,10 +70,10 @@ fn import_stores_every_secret_before_it_restarts_and_prints_no_value() {
 fn import_of_an_invalid_file_stores_nothing() {
     let fake = api();
     let cli = TestEnv::with(&fake);
-    cli.write("work/.env", "A=hunter1\nEMPTY=\nPORT=hunter2\n");
+    cli.write("work/.env", "A=hunter1\nOPTIMUS_A=1\nPORT=hunter2\n");
     let output = cli.run(&IMPORT).expect(2);
     assert!(
-        output.err.contains("EMPTY:")
+        output.err.contains("OPTIMUS_A:")
             && output.err.contains("PORT:")
             && !output.err.contains("hunter"),
         "{}",
