@@ -151,6 +151,15 @@ pub enum Command {
     /// Stop and remove a workload
     #[command(after_help = rm::EXAMPLES)]
     Rm(rm::Args),
+    /// Stop, start, restart or remove a whole environment
+    #[command(after_help = super::stack::EXAMPLES)]
+    Stack(super::stack::Args),
+    /// Remove all workloads of an environment, like `stack rm`
+    #[command(after_help = super::stack::REMOVE_EXAMPLES)]
+    Down(super::stack::RemoveArgs),
+    /// Search and install one-click templates
+    #[command(after_help = super::template::EXAMPLES)]
+    Template(super::template::Args),
     /// Run a job, or a one-off command in a new replica
     #[command(after_help = run::EXAMPLES)]
     Run(run::Args),

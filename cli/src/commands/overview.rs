@@ -17,6 +17,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &[
             "deploy",
             "plan",
+            "template",
             "repo",
             "pipelines",
             "scale",
@@ -24,6 +25,8 @@ const GROUPS: &[(&str, &[&str])] = &[
             "run",
             "stop",
             "rm",
+            "stack",
+            "down",
         ],
     ),
     (

@@ -28,7 +28,8 @@ pub fn parse(
     let matches = root
         .try_get_matches_from_mut(&words)
         .map_err(|error| with_flag_suggestion(error, scope_flags::named_command(&root, &words)))
-        .map_err(|error| without_hidden_suggestions(error, &root))?;
+        .map_err(|error| without_hidden_suggestions(error, &root))
+        .map_err(|error| with_stack_hint(error, &root, &words))?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
     let format = aliases::output_format(&matches);
     cli.global.json |= format == Some("json");
@@ -77,6 +78,36 @@ fn with_flag_suggestion(mut error: clap::Error, command: &Command) -> clap::Erro
         );
     }
     error
+}
+
+/// Points to `optimus stack` if a command for one workload was given none or several, as with `docker compose`.
+fn with_stack_hint(error: clap::Error, root: &Command, words: &[OsString]) -> clap::Error {
+    let command = scope_flags::named_command(root, words);
+    let is_top_level = root.get_subcommands().any(|top| std::ptr::eq(top, command));
+    let is_typed = |word: &str| words.iter().any(|typed| typed == word);
+    let is_flag = matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(typed)) if typed.starts_with('-'));
+    let verb = match (error.kind(), command.get_name()) {
+        (ErrorKind::InvalidSubcommand, "optimus") if is_typed("start") => "start",
+        (ErrorKind::UnknownArgument, _) if is_flag && !is_typed("--all") => return error,
+        (
+            ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument,
+            verb @ ("stop" | "restart" | "rm"),
+        ) if is_top_level => verb,
+        _ => return error,
+    };
+    let text = error.to_string();
+    let cause = text
+        .split("\n\n")
+        .next()
+        .unwrap_or_default()
+        .trim_start_matches("error: ");
+    let one = if verb == "start" { "restart" } else { verb };
+    clap::Error::raw(
+        error.kind(),
+        format!(
+            "{cause}\n\n  tip: for one workload, run 'optimus {one} <WORKLOAD>'\n  tip: for a whole environment, run 'optimus stack {verb} [PROJECT/ENV]'\n"
+        ),
+    )
 }
 
 /// Removes internal commands from the suggestions for a typo, because clap offers hidden commands too.
@@ -171,6 +202,31 @@ mod tests {
             ),
         ] {
             assert_eq!(parsed(typed), parsed(canonical), "{typed}");
+        }
+    }
+
+    #[test]
+    fn compose_habits_point_to_the_stack_commands() {
+        let error = |line: &str| {
+            parse(format!("optimus {line}").split(' '))
+                .unwrap_err()
+                .to_string()
+        };
+        for (line, verb) in [
+            ("rm app web", "rm"),
+            ("rm --all", "rm"),
+            ("stop", "stop"),
+            ("restart", "restart"),
+            ("start", "start"),
+        ] {
+            assert!(
+                error(line).contains(&format!("optimus stack {verb}")),
+                "{line}: {}",
+                error(line)
+            );
+        }
+        for line in ["volume rm", "stop web --timeot 5s"] {
+            assert!(!error(line).contains("stack"), "{line}");
         }
     }
 

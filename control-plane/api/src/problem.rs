@@ -272,7 +272,7 @@ impl From<ProposeError> for ApiError {
                 .hint("retry with the same Idempotency-Key; without a key, check whether the change took effect before you retry"),
             ProposeError::TimedOut(_) => ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, detail),
             ProposeError::TooLarge { .. } => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, detail)
-                .hint("deploy fewer workloads at once; each release stores the whole project file"),
+                .hint("split the workloads between two project files"),
             ProposeError::DiskFull { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::SERVER_DISK_FULL, detail)
                 .hint("free up space on the file system of that server's data directory, then retry; no restart is needed"),
             ProposeError::Stopping => ApiError::overloaded(detail).hint("try another server, or retry after this one has restarted"),
@@ -475,7 +475,6 @@ impl From<CommandError> for ApiError {
             | CommandError::Database(_)
             | CommandError::SecretInUse { .. }
             | CommandError::BackupInProgress { .. }
-            | CommandError::EnvironmentInUse { .. }
             | CommandError::EnvironmentChanged { .. }
             | CommandError::AboveMaximum { .. }
             | CommandError::DataKeyChanged(_)
@@ -489,6 +488,8 @@ impl From<CommandError> for ApiError {
             | CommandError::VolumeMoving(_)
             | CommandError::Council(_)
             | CommandError::KindChanged { .. } => ApiError::conflict(detail),
+            CommandError::EnvironmentInUse { key, .. } => ApiError::conflict(detail)
+                .hint(format!("`optimus stack rm {key} --volumes --secrets` deletes its workloads, data and secrets")),
             CommandError::NotAJob(_) => ApiError::conflict(detail).hint(
                 "`optimus jobs` lists the jobs; `optimus run WORKLOAD -- COMMAND` runs a command in any workload",
             ),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use optimus_control_plane::artifacts::Artifacts;
+use optimus_control_plane::artifacts::sources::Sources;
 use optimus_control_plane::identity::SecretBox;
 use optimus_control_plane::store::Store;
 use optimus_control_plane::telemetry::Telemetry;
@@ -19,4 +20,6 @@ pub struct PipelineDeps {
     pub artifacts: Arc<Artifacts>,
     /// Whether a git host may have a loopback address.
     pub allow_loopback: bool,
+    /// Reads the templates of a template source.
+    pub sources: Option<Sources>,
 }

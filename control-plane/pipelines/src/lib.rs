@@ -1,7 +1,8 @@
 //! The leader tasks behind pipelines. They change workloads only through [`PipelineApi`], as the identity
 //! `pipeline:<project>`, so roles, quotas, protected environments and the audit log apply to them as to any user.
 //!
-//! The tasks read the replicated state directly, and propose only the changes to their own runs, previews and cursors.
+//! The tasks read the replicated state directly, and propose only the changes to their own runs, previews, cursors and
+//! template sources.
 
 mod api;
 mod deps;
@@ -11,6 +12,7 @@ mod previews;
 mod reporter;
 mod runner;
 mod stages;
+mod template_sources;
 
 use optimus_control_plane::leader::LeaderLoop;
 use optimus_control_plane::leader::driver::LeaderTask;
@@ -25,6 +27,7 @@ pub fn loops(deps: &PipelineDeps) -> Vec<LeaderLoop> {
         leader_loop(deps, previews::PreviewTask::new),
         leader_loop(deps, poller::PollTask::new),
         leader_loop(deps, reporter::ReportTask::new),
+        leader_loop(deps, template_sources::TemplateSourceTask::new),
     ]
 }
 

@@ -9,6 +9,7 @@
 //! ([`reconciler`]) and fetches missing artifacts from a holder. The same replication therefore repairs a server that
 //! joins or lost its disk. The leader drops unused artifacts.
 
+pub mod catalog;
 pub mod files;
 mod pull;
 pub mod reconciler;

@@ -1,15 +1,19 @@
 //! Analyzes folders uploaded without the CLI, to find what to build and run. The control plane knows no programming
 //! languages, so the binary that embeds it supplies a [`SourceAnalyzer`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::sync::Arc;
 
-use optimus_api_types::v1::{ReadFileRequest, ReadFileResponse};
+use optimus_api_types::v1::{
+    ReadComposeRequest, ReadComposeResponse, ReadFileRequest, ReadFileResponse,
+};
 use optimus_common::Bytes;
 use optimus_common::artifact::Digest;
 use optimus_common::spec::FieldError;
 use tokio::sync::Semaphore;
+
+use super::catalog::CatalogEntry;
 
 /// Maximum size of an uploaded folder, which is held in memory while it is analyzed. `optimus deploy` accepts larger
 /// ones.
@@ -20,19 +24,34 @@ const MAX_CONCURRENT: usize = 1;
 /// Analyzes a folder as `optimus deploy` does.
 pub trait SourceAnalyzer: Send + Sync + 'static {
     /// `bundle` is the artifact that `request.files` names, and `containers` is whether any node can run containers.
-    /// Blocking.
+    /// `secrets` has the names of the environment's secrets. Blocking.
     fn read(
         &self,
         bundle: File,
         asked: &ReadFileRequest,
         containers: bool,
+        secrets: &BTreeSet<String>,
     ) -> Result<SourceAnalysis, SourceAnalysisError>;
+
+    /// Converts the Compose project in `request.files`. Blocking.
+    fn read_compose(
+        &self,
+        request: &ReadComposeRequest,
+        secrets: &BTreeSet<String>,
+    ) -> Result<SourceAnalysis<ReadComposeResponse>, SourceAnalysisError>;
+
+    /// Lists the templates in `bundle`, which holds `directory` of a repository. Blocking.
+    fn templates(
+        &self,
+        bundle: File,
+        directory: &str,
+    ) -> Result<Vec<CatalogEntry>, SourceAnalysisError>;
 }
 
 /// The result of analyzing a folder.
 #[derive(Debug)]
-pub struct SourceAnalysis {
-    pub response: ReadFileResponse,
+pub struct SourceAnalysis<T = ReadFileResponse> {
+    pub response: T,
     /// Bundles of the parts of the folder that workloads mount or build an image from. The response refers to them, so
     /// the caller must store them as artifacts.
     pub bundles: BTreeMap<Digest, Vec<u8>>,
@@ -72,11 +91,37 @@ impl Sources {
         bundle: File,
         request: ReadFileRequest,
         containers: bool,
+        secrets: BTreeSet<String>,
     ) -> Result<SourceAnalysis, SourceAnalysisError> {
+        self.run(move |analyzer| analyzer.read(bundle, &request, containers, &secrets))
+            .await
+    }
+
+    pub async fn read_compose(
+        &self,
+        request: ReadComposeRequest,
+        secrets: BTreeSet<String>,
+    ) -> Result<SourceAnalysis<ReadComposeResponse>, SourceAnalysisError> {
+        self.run(move |analyzer| analyzer.read_compose(&request, &secrets))
+            .await
+    }
+
+    pub async fn templates(
+        &self,
+        bundle: File,
+        directory: String,
+    ) -> Result<Vec<CatalogEntry>, SourceAnalysisError> {
+        self.run(move |analyzer| analyzer.templates(bundle, &directory))
+            .await
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn SourceAnalyzer) -> Result<T, SourceAnalysisError> + Send + 'static,
+    ) -> Result<T, SourceAnalysisError> {
         let _permit = self.permits.acquire().await;
         let analyzer = self.analyzer.clone();
-        let read =
-            tokio::task::spawn_blocking(move || analyzer.read(bundle, &request, containers)).await;
+        let read = tokio::task::spawn_blocking(move || work(&*analyzer)).await;
         read.unwrap_or_else(|error| {
             Err(SourceAnalysisError {
                 detail: format!("folder analysis was interrupted: {error}"),

@@ -46,7 +46,7 @@ pub struct Checkout {
     pub project_file: Option<String>,
     pub(super) remote: Remote,
     /// The directory in the repository, or empty for the root.
-    pub(super) directory: String,
+    pub directory: String,
     pub(super) summary: TreeSummary,
     /// Git's name for the directory's tree.
     tree: String,
@@ -84,12 +84,23 @@ impl Git {
         revision: &str,
         directory: &str,
     ) -> Result<Checkout, GitError> {
+        self.fetch_first(remote, revision, directory, None).await
+    }
+
+    /// Like [`Git::fetch`], but reads the directory `fallback` if the commit has no `directory`.
+    pub async fn fetch_first(
+        &self,
+        remote: &Remote,
+        revision: &str,
+        directory: &str,
+        fallback: Option<&str>,
+    ) -> Result<Checkout, GitError> {
         if !is_commit_id(revision) && !is_ref_name(revision) {
             return Err(GitError::Invalid(format!(
                 "{revision:?} is not a full commit id or ref name"
             )));
         }
-        let directory = normalize_directory(directory)?;
+        let mut directory = normalize_directory(directory)?;
         let _permit = self.fetches.acquire().await;
         let workspace = self.workspace(remote).await?;
         let mut init = vec!["init", "--quiet", "--bare", "--template="];
@@ -100,17 +111,21 @@ impl Git {
         fetch_shallow(&workspace, revision).await?;
         let commit = read_commit(&workspace).await?;
 
-        let tree = format!("{}:{directory}", commit.id);
+        let mut tree = format!("{}:{directory}", commit.id);
         if !directory.is_empty()
             && !workspace
                 .run_local(&["cat-file", "-t", &tree])
                 .await
                 .is_ok_and(|kind| kind == b"tree\n")
         {
-            return Err(GitError::NotFound(format!(
-                "directory {directory:?} does not exist in commit {}",
-                commit.id
-            )));
+            let Some(fallback) = fallback else {
+                return Err(GitError::NotFound(format!(
+                    "directory {directory:?} does not exist in commit {}",
+                    commit.id
+                )));
+            };
+            directory = normalize_directory(fallback)?;
+            tree = format!("{}:{directory}", commit.id);
         }
         let listing = workspace
             .run_local(&["ls-tree", "-r", "-t", "-l", "-z", &tree])

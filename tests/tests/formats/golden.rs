@@ -116,6 +116,7 @@ fn status() -> AllocStatus {
         limits: None,
         volumes: vec![],
         child_oom_kills: None,
+        uncovered_volumes: vec![],
     }
 }
 
@@ -987,6 +988,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         (
             "build_succeed",
             build(BuildStep::Succeed {
+                declared: None,
                 node,
                 artifact: Digest([7; 32]),
                 image: Some("optimus-build:1".into()),
@@ -1184,6 +1186,43 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
             };
             (name, Command::Database { key: key(), change })
         })
+}
+
+fn stack_commands() -> [(&'static str, Command); 5] {
+    use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
+    let source = |change| Command::TemplateSource {
+        name: key().project,
+        change,
+    };
+    let fetched = |result| {
+        source(Change::Fetched {
+            requested: 9,
+            result,
+        })
+    };
+    let catalog = TemplateCatalog {
+        digest: provenance().source,
+        commit: "a".repeat(40),
+        templates: 3,
+        fetched_at: Timestamp(5),
+    };
+    let set = Change::Set {
+        url: "https://git.example.com/acme/templates.git".into(),
+        branch: Some("main".into()),
+    };
+    [
+        (
+            "batch",
+            Command::Batch(vec![Command::StopWorkload { key: key() }]),
+        ),
+        ("template_source_set", source(set)),
+        ("template_source_fetched", fetched(Ok(catalog))),
+        (
+            "template_source_failed",
+            fetched(Err("the fetch timed out".into())),
+        ),
+        ("template_source_remove", source(Change::Remove)),
+    ]
 }
 
 fn set_node() -> NodeChange {
@@ -1697,6 +1736,8 @@ fn name_of(command: &Command) -> &'static str {
         Command::MoveVolume { .. } => "move_volume",
         Command::Council(_) => "council",
         Command::SetSecret { .. } => "set_secret",
+        Command::Batch(_) => "batch",
+        Command::TemplateSource { .. } => "template_source",
         Command::GenerateSecret { .. } => "generate_secret",
         Command::Database { change, .. } => match change {
             optimus_core::state::DatabaseChange::RotatePassword { .. } => {
@@ -1885,6 +1926,20 @@ fn messages() -> Vec<(&'static str, Message)> {
             "fetch",
             PrefetchRequestFrame {
                 spec: Blob::encode(&full_spec()),
+            }
+            .into(),
+        ),
+        (
+            "image_request",
+            optimus_common::protocol::ImageRequest {
+                spec: Blob::encode(&full_spec()),
+            }
+            .into(),
+        ),
+        (
+            "image_response",
+            optimus_common::protocol::ImageResponse {
+                inspection: Blob::encode(&optimus_common::protocol::ImageInspection::Pulling),
             }
             .into(),
         ),
@@ -2121,6 +2176,7 @@ fn every_command_of_v1_still_decodes() {
         .into_iter()
         .chain(ingress_commands())
         .chain(pair_commands())
+        .chain(stack_commands())
         .chain(crate::golden_pipelines::commands())
     {
         // Some commands have several forms, such as `backup_ask_until`.

@@ -1,27 +1,45 @@
 //! The server's implementation of [`SourceAnalyzer`]: reads a directory that a browser or a pipeline uploaded, the way
 //! `optimus deploy` reads a local one. Every path is looked up in the upload, never in the server's file system.
 
+mod compose;
+#[cfg(test)]
+mod compose_tests;
 mod parts;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
 
-use optimus_api_types::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
+use optimus_api_types::v1::{
+    DeployRequest, ReadComposeRequest, ReadComposeResponse, ReadFileRequest, ReadFileResponse,
+};
+use optimus_common::Name;
+use optimus_common::artifact::Digest;
 use optimus_common::spec::{self, ParseContext, ParsedProject};
+use optimus_control_plane::artifacts::catalog::CatalogEntry;
 use optimus_control_plane::artifacts::sources::{
     SourceAnalysis, SourceAnalysisError, SourceAnalyzer, UPLOADED_MAX,
 };
 use optimus_detect::{self as detect, Entry, Listing, Options};
-use optimus_host::bundle::read_contents;
+use optimus_host::bundle::{PackOptions, pack, read_contents};
+use optimus_import::templates::{self, Template};
 
+use compose::{ComposeUpload, Converted, UploadCopy};
 use parts::UploadParts;
 
 /// Maximum number of files in an uploaded directory.
 const FILES_MAX: usize = 20_000;
+/// Maximum number of files that a request can hold as text.
+const INLINE_FILES_MAX: usize = 200;
+const COMPOSE_FILES: [&str; 4] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+];
 /// Virtual path of the uploaded directory.
 const BASE: &str = "/.uploaded";
 
@@ -87,14 +105,32 @@ fn unreadable(detail: impl Into<String>, hint: impl Into<String>) -> SourceAnaly
     }
 }
 
+fn invalid(detail: impl ToString) -> SourceAnalysisError {
+    SourceAnalysisError {
+        detail: detail.to_string(),
+        ..SourceAnalysisError::default()
+    }
+}
+
+/// An upload, and the environment that it is read for.
+struct Upload<'u> {
+    bundle: &'u File,
+    digest: Digest,
+    files: &'u Files,
+    project: &'u Name,
+    environment: &'u Name,
+    containers: bool,
+}
+
 impl SourceAnalyzer for UploadedSourceReader {
     fn read(
         &self,
         bundle: File,
-        read_request: &ReadFileRequest,
+        request: &ReadFileRequest,
         containers: bool,
+        secrets: &BTreeSet<String>,
     ) -> Result<SourceAnalysis, SourceAnalysisError> {
-        let digest = read_request
+        let digest = request
             .files
             .ok_or_else(|| unreadable("no directory was specified", "upload a directory first"))?;
         let files = read_contents(&bundle, UPLOADED_MAX, FILES_MAX).map_err(|error| {
@@ -103,30 +139,170 @@ impl SourceAnalyzer for UploadedSourceReader {
                 "for a larger directory, run `optimus deploy` in it",
             )
         })?;
-        let (text, found) = match read_request.source.trim() {
-            "" => {
-                let found = detect::detect(
-                    &UploadedDir {
-                        files: &files,
-                        prefix: String::new(),
-                    },
-                    &Options {
-                        containers,
-                        ..Options::default()
-                    },
-                )
-                .map_err(|error| unreadable(error.message, error.hint))?;
-                (
-                    detect::project_file(&read_request.project, &found),
-                    Some(found.title),
-                )
-            }
-            _ => (read_request.source.clone(), None),
+        let upload = Upload {
+            bundle: &bundle,
+            digest,
+            files: &files,
+            project: &request.project,
+            environment: &request.environment,
+            containers,
         };
+        if !request.source.trim().is_empty() {
+            return upload.parse(request.source.clone());
+        }
+        let root = UploadedDir {
+            files: &files,
+            prefix: String::new(),
+        };
+        let compose_file = files
+            .keys()
+            .find(|path| COMPOSE_FILES.contains(&path.as_str()));
+        match (
+            detect::detect(
+                &root,
+                &Options {
+                    containers,
+                    ..Options::default()
+                },
+            ),
+            compose_file,
+        ) {
+            (Ok(found), _) => {
+                let mut analysis = upload.parse(detect::project_file(&request.project, &found))?;
+                let unused = |name| {
+                    format!(
+                        "{name} is not used, because the directory is built as {}; to deploy its services, run `optimus import {name}` and keep the resulting optimus.toml",
+                        found.title
+                    )
+                };
+                analysis.response.warnings.extend(compose_file.map(unused));
+                analysis.response.found = Some(found.title);
+                Ok(analysis)
+            }
+            (Err(_), Some(_)) => {
+                let compose =
+                    ComposeUpload::new(&request.project, &files, secrets).map_err(invalid)?;
+                upload.parse_converted(compose.convert(&BTreeMap::new()).map_err(invalid)?)
+            }
+            (Err(error), None) => Err(unreadable(error.message, error.hint)),
+        }
+    }
+
+    fn read_compose(
+        &self,
+        request: &ReadComposeRequest,
+        secrets: &BTreeSet<String>,
+    ) -> Result<SourceAnalysis<ReadComposeResponse>, SourceAnalysisError> {
+        if request.files.len() > INLINE_FILES_MAX {
+            return Err(unreadable(
+                format!("the upload has more than {INLINE_FILES_MAX} files"),
+                "run `optimus deploy` in the directory",
+            ));
+        }
+        let texts = request
+            .files
+            .iter()
+            .map(|(path, text)| (path.clone(), Some(text.clone().into_bytes())));
+        let compose =
+            ComposeUpload::new(&request.project, &texts.collect(), secrets).map_err(invalid)?;
+        // A variable stays listed once it has an answer, and an answer can bring further variables into use.
+        let missing = compose.variables(&request.variables).map_err(invalid)?;
+        let is_complete = missing.iter().all(|variable| !variable.required);
+        let unanswered = compose.variables(&BTreeMap::new()).unwrap_or_default();
+        let variables: BTreeMap<_, _> = missing
+            .into_iter()
+            .chain(unanswered)
+            .map(|variable| (variable.name.clone(), variable))
+            .collect();
+        let mut response = ReadComposeResponse {
+            variables: variables.into_values().collect(),
+            notes: vec![],
+            project: None,
+        };
+        if !is_complete {
+            return Ok(SourceAnalysis {
+                response,
+                bundles: BTreeMap::new(),
+            });
+        }
+        let mut converted = compose.convert(&request.variables).map_err(invalid)?;
+        response.notes = std::mem::take(&mut converted.notes);
+
+        let mut bundle = tempfile::tempfile().map_err(invalid)?;
+        let digest = pack(&compose.copy.root, &mut bundle, &PackOptions::source())
+            .map_err(invalid)?
+            .digest;
+        let mut bytes = Vec::new();
+        bundle
+            .rewind()
+            .and_then(|()| bundle.read_to_end(&mut bytes))
+            .map_err(invalid)?;
+        let files = read_contents(&bytes[..], UPLOADED_MAX, FILES_MAX).map_err(invalid)?;
+        let upload = Upload {
+            bundle: &bundle,
+            digest,
+            files: &files,
+            project: &request.project,
+            environment: &request.environment,
+            containers: true,
+        };
+        let SourceAnalysis {
+            response: project,
+            mut bundles,
+        } = upload.parse_converted(converted)?;
+        // The files may hold passwords, so they are stored only if an image is built from them.
+        if project
+            .request
+            .spec
+            .workloads
+            .values()
+            .any(|workload| workload.artifact == Some(digest))
+        {
+            bundles.insert(digest, bytes);
+        }
+        response.project = Some(project);
+        Ok(SourceAnalysis { response, bundles })
+    }
+
+    fn templates(
+        &self,
+        bundle: File,
+        directory: &str,
+    ) -> Result<Vec<CatalogEntry>, SourceAnalysisError> {
+        let files = read_contents(&bundle, UPLOADED_MAX, FILES_MAX).map_err(invalid)?;
+        let copy = UploadCopy::new("templates", directory, &files).map_err(invalid)?;
+        let entry = |Template {
+                         name,
+                         description,
+                         tags,
+                         files,
+                         ..
+                     }| CatalogEntry {
+            name,
+            description,
+            tags,
+            files,
+        };
+        Ok(templates::list(&copy.root).into_iter().map(entry).collect())
+    }
+}
+
+impl Upload<'_> {
+    fn parse_converted(&self, converted: Converted) -> Result<SourceAnalysis, SourceAnalysisError> {
+        let mut analysis = self.parse(converted.text)?;
+        let response = &mut analysis.response;
+        response.warnings.splice(0..0, converted.warnings);
+        response.found = Some(format!("a Compose project in {}", converted.file));
+        response.secrets = converted.secrets;
+        Ok(analysis)
+    }
+
+    /// Parses the text of a project file, and resolves its paths in the upload.
+    fn parse(&self, text: String) -> Result<SourceAnalysis, SourceAnalysisError> {
         let context = ParseContext {
-            default_project: Some(read_request.project.clone()),
+            default_project: Some(self.project.clone()),
             base_dir: BASE.into(),
-            environment: Some(read_request.environment.clone()),
+            environment: Some(self.environment.clone()),
         };
         let mut parsed = spec::parse_toml("optimus.toml", &text, &context).map_err(|errors| {
             SourceAnalysisError {
@@ -135,7 +311,7 @@ impl SourceAnalyzer for UploadedSourceReader {
                 errors: errors.field_errors(),
             }
         })?;
-        detect_builds(&mut parsed, &files, containers)?;
+        detect_builds(&mut parsed, self.files, self.containers)?;
         let ParsedProject {
             spec: mut project,
             warnings,
@@ -143,7 +319,7 @@ impl SourceAnalyzer for UploadedSourceReader {
             sources,
             environments: _,
         } = parsed;
-        let mut parts = UploadParts::new(&bundle, digest, &files);
+        let mut parts = UploadParts::new(self.bundle, self.digest, self.files);
         for (name, workload) in &mut project.workloads {
             let built = sources.get(name).map(|source| source.dir.as_path());
             parts.attach(workload, built).map_err(|cause| {
@@ -163,7 +339,8 @@ impl SourceAnalyzer for UploadedSourceReader {
                 request,
                 warnings,
                 source: Some(text),
-                found,
+                found: None,
+                secrets: vec![],
             },
             bundles: parts.bundles,
         })

@@ -1,11 +1,6 @@
 //! Tests of reading uploaded directories.
 #![allow(clippy::unwrap_used)]
 
-use std::io::Seek as _;
-
-use optimus_common::Name;
-use optimus_host::bundle::{PackOptions, pack};
-
 use super::*;
 
 fn read(files: &[(&str, &str)], source: &str) -> Result<ReadFileResponse, SourceAnalysisError> {
@@ -29,7 +24,7 @@ fn analyze(files: &[(&str, &str)], source: &str) -> Result<SourceAnalysis, Sourc
         environment: name("dev"),
         files: Some(packed.digest),
     };
-    UploadedSourceReader.read(file, &request, true)
+    UploadedSourceReader.read(file, &request, true, &BTreeSet::new())
 }
 
 #[test]

@@ -67,6 +67,9 @@ pub struct ReadFileResponse {
     /// The detected project type if the directory has no project file, for example `Python with Flask`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub found: Option<String>,
+    /// The passwords in a converted Compose project, which `request` refers to as secrets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<super::FoundSecret>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

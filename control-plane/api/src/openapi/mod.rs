@@ -93,6 +93,7 @@ pub fn document(version: u8) -> OpenApi {
         "ingress",
         "council",
         "pipelines",
+        "templates",
         "cluster",
         "events",
     ]

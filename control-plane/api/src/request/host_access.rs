@@ -16,6 +16,12 @@ use crate::problem::ApiError;
 pub(crate) fn authorize(ctx: &Ctx, state: &State, command: Command) -> Result<Command, ApiError> {
     let workload = match &command {
         _ if ctx.principal().is_host_admin() => return Ok(command),
+        Command::Batch(commands) => {
+            let authorized = commands
+                .iter()
+                .map(|command| authorize(ctx, state, command.clone()));
+            return authorized.collect::<Result<_, _>>().map(Command::Batch);
+        }
         Command::Deploy { items }
         | Command::DeployIf { items, .. }
         | Command::Promote { items, .. } => {

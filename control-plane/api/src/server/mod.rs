@@ -184,6 +184,7 @@ impl Api {
             secrets: deps.secrets.clone(),
             artifacts: deps.artifacts.clone(),
             allow_loopback: deps.webhooks.allows_loopback(),
+            sources: deps.sources.clone(),
         }
     }
 

@@ -29,18 +29,18 @@ use crate::request::context::{Ctx, Freshness};
 use crate::request::host_access;
 use crate::request::idempotency::RequestFingerprint;
 
-fn environment_key(ctx: &Ctx) -> Result<EnvironmentKey, ApiError> {
+pub(super) fn environment_key(ctx: &Ctx) -> Result<EnvironmentKey, ApiError> {
     Ok(EnvironmentKey {
         project: ctx.name("project")?,
         environment: ctx.name("env")?,
     })
 }
 
-fn environment_scope(key: &EnvironmentKey) -> Scope {
+pub(super) fn environment_scope(key: &EnvironmentKey) -> Scope {
     Scope::Environment(key.project.clone(), key.environment.clone())
 }
 
-fn not_found_error(key: &EnvironmentKey) -> ApiError {
+pub(super) fn not_found_error(key: &EnvironmentKey) -> ApiError {
     ApiError::from(CommandError::NoSuchEnvironment(key.clone()))
         .hint("`optimus env ls` lists the environments; an environment is created by its first deployment")
 }

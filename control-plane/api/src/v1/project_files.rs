@@ -1,17 +1,25 @@
-//! Parses a project file on the server, with or without its source directory, for users who have no CLI.
+//! Parses a project file or a Compose file on the server, with or without its source directory, for users who have no CLI.
+
+use std::collections::BTreeSet;
 
 use axum::response::Response;
-use optimus_api_types::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
-use optimus_common::WorkloadKey;
+use optimus_api_types::v1::{
+    DeployRequest, ReadComposeRequest, ReadComposeResponse, ReadFileRequest, ReadFileResponse,
+};
 use optimus_common::artifact::Digest;
 use optimus_common::reason::code;
-use optimus_common::spec;
-use optimus_control_plane::artifacts::sources::UPLOADED_MAX;
+use optimus_common::{Name, WorkloadKey, spec};
+use optimus_control_plane::artifacts::sources::{
+    SourceAnalysis, SourceAnalysisError, Sources, UPLOADED_MAX,
+};
 use optimus_core::builds;
+use optimus_core::state::EnvironmentKey;
 use optimus_host::telemetry::ErrorChain;
 
 use super::artifacts::store_artifact;
 use super::deploy::check_spec;
+use super::settings::read_body;
+use super::templates;
 use crate::auth::{Permission, Scope};
 use crate::json;
 use crate::problem::ApiError;
@@ -74,6 +82,7 @@ async fn parse_text_only(
         warnings: parsed.warnings,
         source: None,
         found: None,
+        secrets: vec![],
     })
 }
 
@@ -82,17 +91,10 @@ async fn parse_with_files(
     request: ReadFileRequest,
     files: Digest,
 ) -> Result<ReadFileResponse, ApiError> {
-    // Check the permission before reading any files.
-    ctx.require(
-        Permission::Deploy,
-        &Scope::Environment(request.project.clone(), request.environment.clone()),
-    )?;
-    let deps = &ctx.shared.deps;
-    let sources = deps.sources.as_ref().ok_or_else(|| {
-        ApiError::conflict("this server does not support folder uploads")
-            .hint("use `optimus deploy` instead")
-    })?;
-    let (bundle, row) = deps
+    let (sources, secrets) = prepare(ctx, &request.project, &request.environment).await?;
+    let (bundle, row) = ctx
+        .shared
+        .deps
         .artifacts
         .obtain(files)
         .await
@@ -102,19 +104,77 @@ async fn parse_with_files(
             .hint("for larger folders, run `optimus deploy` in the folder"));
     }
     let containers = builds::cluster_supports_containers(&ctx.store().state());
-    let analysis = sources
-        .read(bundle, request, containers)
-        .await
-        .map_err(|failure| {
-            let error = ApiError::invalid(code::INVALID_SPEC, failure.detail, failure.errors);
-            if let Some(hint) = failure.hint {
-                error.hint(hint)
-            } else {
-                error
-            }
-        })?;
+    finish(
+        ctx,
+        sources.read(bundle, request, containers, secrets).await,
+    )
+    .await
+}
+
+/// Convert a Compose project or a template as `optimus deploy` does. Deploys nothing.
+///
+/// Only the given files and variables are read. To deploy the result, store `project.secrets` as secrets, and then pass
+/// `project.request` to `POST /v1/deploy`.
+#[utoipa::path(post, path = "/v1/compose-files:read", tag = "workloads", operation_id = "read_compose_files",
+    request_body = ReadComposeRequest, responses((status = 200, body = ReadComposeResponse)))]
+pub(crate) async fn read_compose_files(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let (_, mut request) = read_body::<ReadComposeRequest>(&mut ctx).await?;
+    let (sources, secrets) = prepare(&ctx, &request.project, &request.environment).await?;
+    if let Some(id) = &request.template {
+        for (name, text) in templates::files_of(&ctx, id).await? {
+            request.files.entry(name).or_insert(text);
+        }
+    }
+    if request.files.is_empty() {
+        return Err(ApiError::bad_request("specify `files` or `template`"));
+    }
+    let response = finish(&ctx, sources.read_compose(request, secrets).await).await?;
+    if let Some(project) = &response.project {
+        check_spec(&project.request.spec)?;
+    }
+    ctx.json(ctx.store().state().index, &response)
+}
+
+/// Checks the permission before any file is read. Returns the analyzer and the names of the environment's secrets.
+async fn prepare<'c>(
+    ctx: &'c Ctx,
+    project: &Name,
+    environment: &Name,
+) -> Result<(&'c Sources, BTreeSet<String>), ApiError> {
+    ctx.require(
+        Permission::Deploy,
+        &Scope::Environment(project.clone(), environment.clone()),
+    )?;
+    let sources = ctx.shared.deps.sources.as_ref().ok_or_else(|| {
+        ApiError::conflict("this server does not support folder uploads")
+            .hint("use `optimus deploy` instead")
+    })?;
+    let key = EnvironmentKey {
+        project: project.clone(),
+        environment: environment.clone(),
+    };
+    let state = ctx.read(Freshness::default()).await?;
+    let secrets = state
+        .secrets_in(&key)
+        .map(|(name, _)| name.clone())
+        .collect();
+    Ok((sources, secrets))
+}
+
+/// Stores the bundles of an analysis, and returns its response.
+async fn finish<T>(
+    ctx: &Ctx,
+    analysis: Result<SourceAnalysis<T>, SourceAnalysisError>,
+) -> Result<T, ApiError> {
+    let analysis = analysis.map_err(|failure| {
+        let error = ApiError::invalid(code::INVALID_SPEC, failure.detail, failure.errors);
+        match failure.hint {
+            Some(hint) => error.hint(hint),
+            None => error,
+        }
+    })?;
     for (digest, bytes) in &analysis.bundles {
-        store_artifact(&deps.artifacts, *digest, bytes).await?;
+        store_artifact(&ctx.shared.deps.artifacts, *digest, bytes).await?;
     }
     Ok(analysis.response)
 }

@@ -40,6 +40,7 @@ mod reads;
 mod secrets;
 mod security_policy;
 mod site_tokens;
+mod stacks;
 mod streams;
 mod support;
 mod users;

@@ -103,6 +103,14 @@ const RULE_TEXT_MAX: usize = 100;
 fn audit_target(command: &Command) -> Option<AuditTarget> {
     Some(match command {
         Command::If { then, .. } => return audit_target(then),
+        Command::Batch(commands) => {
+            let workloads = |command| match audit_target(command) {
+                Some(AuditTarget::Workloads(keys)) => keys,
+                _ => vec![],
+            };
+            let keys = commands.iter().flat_map(workloads);
+            AuditTarget::Workloads(keys.take(AUDITED_WORKLOADS_MAX).collect())
+        }
         Command::Deploy { items }
         | Command::DeployIf { items, .. }
         | Command::Promote { items, .. } => AuditTarget::Workloads(

@@ -47,6 +47,7 @@ mod servers;
 mod standby;
 mod standby_backups;
 mod subscribers;
+mod template_sources;
 mod volume_moves;
 mod volumes;
 mod webhooks;
@@ -183,8 +184,10 @@ impl Applier<'_> {
                 key_fingerprint,
                 expires_at,
             } => self.node_certificate(node, key_fingerprint, expires_at),
-            Command::Deploy { items } => self.deploy(items),
-            Command::DeployIf { items, revision } => self.deploy_if(items, revision),
+            Command::Deploy { items } => self.deploy(DeployItem::expand_sources(items)),
+            Command::DeployIf { items, revision } => {
+                self.deploy_if(DeployItem::expand_sources(items), revision)
+            }
             Command::Override {
                 key,
                 based_on,
@@ -352,7 +355,7 @@ impl Applier<'_> {
                 items,
                 origins,
                 revision,
-            } => self.promote_releases(items, &origins, revision),
+            } => self.promote_releases(DeployItem::expand_sources(items), &origins, revision),
             Command::Access(change) => self.change_access(change),
             Command::Audited { actor: by, command } => self.apply_audited(*by, *command),
             Command::Audit(entries) => self.audit(entries),
@@ -369,7 +372,25 @@ impl Applier<'_> {
             Command::Ingress(change) => self.change_ingress(change),
             Command::Council(change) => self.change_council(change),
             Command::Alerts(change) => self.change_alerts(change),
+            Command::Batch(commands) => self.batch(commands),
+            Command::TemplateSource { name, change } => self.change_template_source(name, change),
         }
+    }
+
+    fn batch(&mut self, commands: Vec<Command>) -> ApplyResult {
+        let before = self.state.clone();
+        let mut result = self.unchanged();
+        for command in commands {
+            match self.dispatch(command) {
+                ApplyResult::Refused(refusal) => {
+                    *self.state = before;
+                    return ApplyResult::Refused(refusal);
+                }
+                ApplyResult::Unchanged { .. } => {}
+                ApplyResult::Done { .. } | ApplyResult::Deployed { .. } => result = self.done(),
+            }
+        }
+        result
     }
 
     fn done(&self) -> ApplyResult {

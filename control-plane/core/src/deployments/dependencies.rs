@@ -29,9 +29,21 @@ pub(super) fn unready_dependency(
     now: Timestamp,
 ) -> Option<Reason> {
     dependencies(release)
-        .find(|key| !is_ready(state, key, now))
+        .find(|key| !is_ready(state, key, now) || is_restarting_with(state, key, release))
         .map(|key| Reason::WaitsFor {
             workload: key.workload.to_string(),
+        })
+}
+
+/// Returns whether the restart of a stack created `release`, and has yet to replace the replicas of a dependency.
+fn is_restarting_with(state: &State, dependency: &WorkloadKey, release: &Release) -> bool {
+    state
+        .deployments_of(dependency)
+        .next_back()
+        .is_some_and(|row| {
+            row.trigger == "restart"
+                && row.created_at == release.created_at
+                && !row.phase.is_final()
         })
 }
 

@@ -86,13 +86,15 @@ impl State {
         artifact.holders.iter().filter(is_active_server).count() >= self.holders_needed()
     }
 
-    /// Returns the digests that releases and unfinished pipeline runs refer to.
+    /// Returns the digests that releases, template sources and unfinished pipeline runs refer to.
     fn referenced_artifacts(&self) -> BTreeSet<Digest> {
         let mut digests: BTreeSet<Digest> = self
             .releases
             .values()
             .flat_map(|release| release.spec.artifacts())
             .collect();
+        let sources = self.template_sources.values();
+        digests.extend(sources.filter_map(|source| Some(source.catalog.as_ref()?.digest)));
         for run in self.pipelines.runs.values().filter(|run| run.is_live()) {
             // A checkpoint holds the digest of the run's project file.
             let checkpoints = run.checkpoints.values().flat_map(BTreeMap::values);

@@ -133,6 +133,9 @@ pub struct State {
     /// Retained data and password rotations of databases.
     #[serde(default, skip_serializing_if = "super::Databases::is_empty")]
     pub databases: super::Databases,
+    /// The git repositories of one-click templates, by name.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub template_sources: OrdMap<Name, Arc<super::TemplateSource>>,
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,
 }

@@ -53,6 +53,7 @@ mod replication;
 mod rollouts;
 mod routing;
 mod secrets;
+mod stacks;
 mod users;
 
 fn id(n: u128) -> uuid::Uuid {
@@ -98,6 +99,7 @@ fn spec() -> WorkloadSpec {
             delay: Span::secs(1),
             delay_max: Span::secs(60),
             reset_after: Span::secs(60),
+            when: Default::default(),
         },
         stop: Stop {
             signal: "TERM".into(),
@@ -373,6 +375,7 @@ impl World {
             limits: None,
             volumes: vec![],
             child_oom_kills: None,
+            uncovered_volumes: vec![],
         })
     }
 

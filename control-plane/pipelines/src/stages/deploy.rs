@@ -127,7 +127,9 @@ async fn deploy(stage: &Stage) -> StageResult<Vec<String>> {
         let key = stage.workload_key(environment, name);
         let has_secret = |secret: &str| {
             stage
-                .state
+                .deps
+                .store
+                .state()
                 .secrets
                 .contains_key(&SecretKey::for_workload(&key, secret))
         };

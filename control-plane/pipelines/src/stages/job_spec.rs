@@ -23,6 +23,10 @@ fn job(workload: &WorkloadSpec, run: CommandLine) -> WorkloadSpec {
         container.bind = None;
         container.ports.clear();
         container.protocols.clear();
+        container.options.image_volumes = false;
+        container.options.image_health = false;
+        container.options.read_only_volumes.clear();
+        container.declared = None;
     }
     let RuntimeSpec {
         sandbox,

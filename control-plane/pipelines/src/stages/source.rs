@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 use optimus_api_types::pipelines::{StageKind, StageSpec};
-use optimus_api_types::v1::{ReadFileRequest, ReadFileResponse, UPLOAD_PART_MAX};
+use optimus_api_types::v1::{
+    FoundSecret, ReadFileRequest, ReadFileResponse, SecretRequest, UPLOAD_PART_MAX,
+};
 use optimus_common::Name;
 use optimus_common::artifact::Digest;
 use optimus_common::spec::pipeline::PipelineSpec;
@@ -14,7 +16,7 @@ use optimus_control_plane::artifacts::ObtainError;
 use optimus_control_plane::git::{Git, GitError};
 use optimus_core::pipelines::authority::needs_isolation;
 use optimus_core::pipelines::plan_stages;
-use optimus_core::state::{PipelineRun, StageRecord, StageStep};
+use optimus_core::state::{PipelineRun, SecretKey, SecretScope, StageRecord, StageStep};
 use sha2::{Digest as _, Sha256};
 
 use super::context::{Stage, StageError, StageResult, job_environment};
@@ -229,7 +231,50 @@ pub(super) async fn read_project(
     if run.pull_request.is_some() {
         Box::pin(previews::prepare(&stage.deps, run)).await?;
     }
-    Box::pin(parse(stage, environment, text, source)).await
+    let mut project = Box::pin(parse(stage, environment, text, source)).await?;
+    Box::pin(store_secrets(stage, environment, &mut project)).await?;
+    Ok(project)
+}
+
+/// Stores the passwords of a Compose project as secrets. An existing secret is kept, because a user may have set it in
+/// place of a committed placeholder, and a volume may depend on it.
+async fn store_secrets(
+    stage: &Stage,
+    environment: &Name,
+    project: &mut ReadFileResponse,
+) -> StageResult {
+    let deps = &stage.deps;
+    let state = deps.store.state();
+    let scope = SecretScope {
+        project: stage.run.project.clone(),
+        environment: environment.clone(),
+    };
+    for FoundSecret { name, value, .. } in std::mem::take(&mut project.secrets) {
+        let key = SecretKey {
+            scope: scope.clone(),
+            name,
+        };
+        let Some(stored) = state.secrets.get(&key).and_then(|row| row.versions.last()) else {
+            let request = SecretRequest {
+                value,
+                restart: false,
+            };
+            deps.api
+                .set_secret(stage.caller(), environment, &key.name, &request)
+                .await?;
+            continue;
+        };
+        // A fork's log must not confirm a guess at a secret.
+        if !stage.run.is_fork()
+            && !deps
+                .secrets
+                .open(&state, &key, stored)
+                .is_ok_and(|stored| stored == value)
+        {
+            project.warnings.insert(0, format!("secret {key} differs from the value in the repository, and is used instead; change it with `optimus secret set`"));
+        }
+    }
+    Ok(())
 }
 
 async fn parse(
@@ -266,7 +311,7 @@ fn explain_parse_error(error: CallError, project: &Name, has_file: bool) -> Stag
         ))
     } else if !has_file && error.status == StatusCode::UNPROCESSABLE_ENTITY {
         StageError::Failed(format!(
-            "{error}; commit an optimus.toml, or connect the project's directory with --dir"
+            "{error}; commit an optimus.toml or a valid Compose file, or connect the project's directory with --dir"
         ))
     } else {
         error.into()

@@ -76,6 +76,7 @@ impl PipelineApi for FakeApi {
             warnings: vec![],
             source: None,
             found: None,
+            secrets: vec![],
         })))
     }
 
@@ -313,6 +314,7 @@ impl Fixture {
             secrets: Arc::new(NoSecrets),
             artifacts,
             allow_loopback: false,
+            sources: None,
         };
         Fixture {
             api,

@@ -1,5 +1,6 @@
 //! Pipelines and preview environments, with real servers and a real git server or Gitea.
 
+mod compose;
 mod deliveries;
 mod failover;
 mod git_host;
@@ -11,3 +12,5 @@ mod refs;
 mod runs;
 mod source;
 mod support;
+
+pub(crate) use gitea::installed_gitea;

@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::git_host::GitHost;
 use super::git_server::GitServer;
 use super::gitea::Gitea;
-use crate::ingress::support::IngressCluster;
+use crate::ingress::support::{IngressCluster, NodeOptions};
 
 const BASE_DOMAIN: &str = "apps.example.test";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,7 +109,7 @@ fn run_with_input(command: &mut Command, input: &str) -> CliOutput {
 
 impl Fixture<Gitea> {
     pub fn start(servers: usize, nodes: usize) -> Self {
-        Self::start_with_host(servers, nodes, Gitea::start)
+        Self::start_with_host(IngressCluster::start(servers, nodes), Gitea::start)
     }
 
     /// Connects the repository with the owner's token, and returns the response.
@@ -147,18 +147,27 @@ impl Fixture<Gitea> {
 impl Fixture<GitServer> {
     /// Starts one server, one node and a plain git server.
     pub fn start_with_plain_git() -> Self {
-        Self::start_with_host(1, 1, |ip, _| GitServer::start(ip))
+        Self::start_with_host(IngressCluster::start(1, 1), |ip, _| GitServer::start(ip))
+    }
+
+    /// Like [`start_with_plain_git`](Self::start_with_plain_git), with a container engine on the node.
+    pub fn start_with_engine() -> Self {
+        let options = NodeOptions {
+            engines: 1,
+            ..NodeOptions::default()
+        };
+        Self::start_with_host(IngressCluster::start_with(1, 1, options), |ip, _| {
+            GitServer::start(ip)
+        })
     }
 }
 
 impl<H: GitHost> Fixture<H> {
     /// `start_host` gets the address to listen on and the cluster's CA certificate.
     fn start_with_host(
-        servers: usize,
-        nodes: usize,
+        ingress: IngressCluster,
         start_host: impl FnOnce(Ipv4Addr, &str) -> H,
     ) -> Self {
-        let ingress = IngressCluster::start(servers, nodes);
         ingress.cli_until_success(&["domains", "set", "--base-domain", BASE_DOMAIN]);
         let context: Value = serde_json::from_slice(
             &fs::read(config_dir(&ingress).join("optimus/contexts/server.json")).unwrap(),

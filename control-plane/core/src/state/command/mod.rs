@@ -435,6 +435,13 @@ pub enum Command {
         key: WorkloadKey,
         change: super::DatabaseChange,
     },
+    /// Applies all commands in order, or none of them if one is refused.
+    Batch(Vec<Command>),
+    /// Changes a template source.
+    TemplateSource {
+        name: Name,
+        change: super::TemplateSourceChange,
+    },
 }
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
@@ -474,6 +481,15 @@ impl Command {
     /// earlier.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Deploy { items }
+            | Command::DeployIf { items, .. }
+            | Command::Promote { items, .. }
+                if items.iter().any(|item| item.spec.uses_compose_features()) =>
+            {
+                Feature::Compose.level()
+            }
+            Command::Batch(commands) => commands.iter().map(Command::level).fold(7, u32::max),
+            Command::TemplateSource { .. } => 7,
             Command::GenerateSecret { .. } | Command::Database { .. } => Feature::Databases.level(),
             Command::Deploy { items }
             | Command::DeployIf { items, .. }

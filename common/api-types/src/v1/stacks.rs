@@ -1,0 +1,40 @@
+//! API types for a stack: everything that runs in one environment of a project.
+
+use optimus_common::ids::Name;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Deployment;
+
+/// The workloads, volumes and secrets of an environment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Stack {
+    pub project: Name,
+    pub environment: Name,
+    /// Whether stopping or removing the stack also needs the `approve` permission.
+    pub protected: bool,
+    pub workloads: Vec<StackWorkload>,
+    pub volumes: Vec<Name>,
+    /// The names of the secrets, without the passwords of managed databases.
+    pub secrets: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StackWorkload {
+    pub name: Name,
+    pub stopped: bool,
+    pub removing: bool,
+    /// The number of replicas that have not been reported as ended.
+    pub running: u32,
+    /// The names of the nodes that are down and may still run some of these replicas.
+    pub down_nodes: Vec<String>,
+}
+
+/// The result of stopping, starting, restarting or removing a stack.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StackActionResponse {
+    pub index: u64,
+    pub changed: bool,
+    /// After a start or restart, the deployments of the stack that are in progress.
+    pub deployments: Vec<Deployment>,
+}

@@ -1,0 +1,103 @@
+//! Handlers for a stack, which is all workloads of an environment.
+
+use axum::response::Response;
+use optimus_api_types::v1::{Stack, StackActionResponse};
+use optimus_common::DeploymentId;
+use optimus_core::stacks::{self, StackAction};
+use optimus_core::state::{Command, EnvironmentKey, State};
+use optimus_core::view;
+
+use super::environments::{environment_key, environment_scope, not_found_error};
+use super::{ReadQuery, actions};
+use crate::auth::Permission;
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::Ctx;
+use crate::request::idempotency::RequestFingerprint;
+
+fn find(state: &State, key: &EnvironmentKey) -> Result<Stack, ApiError> {
+    view::stack(state, key).ok_or_else(|| not_found_error(key))
+}
+
+/// Get the workloads, volumes and secrets of an environment, and the number of replicas that still run.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/stack", tag = "environments", operation_id = "get_stack",
+    params(ReadQuery), responses((status = 200, body = Stack)))]
+pub(crate) async fn get_stack(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ReadQuery = ctx.query()?;
+    let key = environment_key(&ctx)?;
+    let state = ctx.read(query.fresh()).await?;
+    ctx.object(&state, &find(&state, &key)?)
+}
+
+/// Stop all workloads of an environment. A protected environment also requires the `approve` permission.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/stack:stop", tag = "environments", operation_id = "stop_stack",
+    params(ChangeQuery), responses((status = 200, body = StackActionResponse)))]
+pub(crate) async fn stop_stack(ctx: Ctx) -> Result<Response, ApiError> {
+    act(ctx, StackAction::Stop).await
+}
+
+/// Start the stopped workloads of an environment in dependency order, with their previous replica counts.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/stack:start", tag = "environments", operation_id = "start_stack",
+    params(ChangeQuery), responses((status = 200, body = StackActionResponse)))]
+pub(crate) async fn start_stack(ctx: Ctx) -> Result<Response, ApiError> {
+    act(ctx, StackAction::Start).await
+}
+
+/// Restart the workloads of an environment in dependency order, and start those that are stopped.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/stack:restart", tag = "environments", operation_id = "restart_stack",
+    params(ChangeQuery), responses((status = 200, body = StackActionResponse)))]
+pub(crate) async fn restart_stack(ctx: Ctx) -> Result<Response, ApiError> {
+    act(ctx, StackAction::Restart).await
+}
+
+/// Remove all workloads of an environment, and keep its volumes, secrets, backups and rules. A protected environment also
+/// requires the `approve` permission.
+#[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/stack", tag = "environments", operation_id = "remove_stack",
+    params(ChangeQuery), responses((status = 200, body = StackActionResponse)))]
+pub(crate) async fn remove_stack(ctx: Ctx) -> Result<Response, ApiError> {
+    act(ctx, StackAction::Remove).await
+}
+
+async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
+    let key = environment_key(&ctx)?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let starts = matches!(action, StackAction::Start | StackAction::Restart);
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        let stack = find(state, &key)?;
+        if starts && stack.workloads.iter().all(|workload| workload.removing) {
+            return Err(ApiError::conflict(format!("{key} has no workloads")).hint("deploy it with `optimus deploy`"));
+        }
+        if stack.protected && !starts {
+            ctx.require(Permission::Approve, &environment_scope(&key)).map_err(|_| {
+                ApiError::forbidden(
+                    format!("permission denied: {key} is protected, so stopping or removing all of it also needs `approve`"),
+                    "ask a user who may approve its deployments",
+                )
+            })?;
+        }
+        let commands = stacks::commands(state, &key, action, || DeploymentId(ctx.store().env.new_id()));
+        Ok((!commands.is_empty()).then_some(Command::Batch(commands)))
+    })
+    .await?;
+    let state = &committed.state;
+    let index = committed.index();
+    let deployments = state
+        .workloads_in(&key.project, &key.environment)
+        .filter(|_| starts)
+        .filter_map(|row| {
+            let held = row.held.filter(|_| row.stopped);
+            state.deployments.get(&held.or(row.deployment)?)
+        })
+        // The state of a repeated request can be newer than its commit, and must not hide a failure.
+        .filter(|row| !row.phase.is_final() || committed.replayed)
+        .map(|row| view::deployment(state, row))
+        .collect();
+    let response = StackActionResponse {
+        index,
+        changed: committed.has_changed(),
+        deployments,
+    };
+    committed.respond(&ctx, &response)
+}

@@ -1,0 +1,53 @@
+//! Converts the contents of an environment to the API type of a stack.
+
+use std::collections::BTreeSet;
+
+use optimus_api_types::v1::{Stack, StackWorkload};
+use optimus_common::spec::database::password_owner;
+
+use crate::state::{EnvironmentKey, State, Workload};
+
+/// Returns `None` if the environment does not exist and has left nothing behind.
+pub fn stack(state: &State, key: &EnvironmentKey) -> Option<Stack> {
+    let row = state.environments.get(key);
+    let volumes = state
+        .volumes
+        .keys()
+        .filter(|volume| volume.project == key.project && volume.environment == key.environment);
+    let secrets = state.secrets_in(key).map(|(name, _)| name);
+    let stack = Stack {
+        project: key.project.clone(),
+        environment: key.environment.clone(),
+        protected: row.is_some_and(|row| row.rules.protected),
+        workloads: state
+            .workloads_in(&key.project, &key.environment)
+            .map(|row| workload(state, row))
+            .collect(),
+        volumes: volumes.map(|volume| volume.name.clone()).collect(),
+        secrets: secrets
+            .filter(|name| password_owner(name).is_none())
+            .cloned()
+            .collect(),
+    };
+    (row.is_some() || !stack.volumes.is_empty() || !stack.secrets.is_empty()).then_some(stack)
+}
+
+fn workload(state: &State, row: &Workload) -> StackWorkload {
+    let running = || {
+        state
+            .all_allocs_of(&row.key)
+            .filter(|alloc| alloc.holds_resources())
+    };
+    let down_nodes: BTreeSet<&String> = running()
+        .filter_map(|alloc| state.nodes.get(&alloc.node))
+        .filter(|node| !node.up)
+        .map(|node| &node.facts.name)
+        .collect();
+    StackWorkload {
+        name: row.key.workload.clone(),
+        stopped: row.stopped,
+        removing: row.removing,
+        running: running().count() as u32,
+        down_nodes: down_nodes.into_iter().cloned().collect(),
+    }
+}
