@@ -4,7 +4,7 @@ import { spawnSync } from "node:child_process";
 import { settled, until } from "./harness.mjs";
 
 /** What is sent to be read, and changes nothing. */
-const READS = /\/(plan|project-files:read)$|:preview-restore$|[?&]dry_run=true/;
+const READS = /\/(plan|(project|compose)-files:read)$|:preview-restore$|[?&]dry_run=true/;
 /** As the API refuses: a question that was not asked before opens with it. */
 const REFUSED = { title: "refused", detail: "refused by the test", code: "OPT-0000", status: 422, request_id: "test", errors: [], retryable: false };
 const SAMPLES = { number: "1", url: "https://example.com", password: "https://example.com" };

@@ -3,7 +3,7 @@ import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 
 /** Commits `files`, a map from name to text, to a new repository. `commit` adds another commit. */
 export async function serveRepository(world, name, files, { branch = "main", message = "Add the app" } = {}) {
@@ -11,7 +11,10 @@ export async function serveRepository(world, name, files, { branch = "main", mes
   mkdirSync(cwd, { recursive: true });
   const git = (...args) => execFileSync("git", ["-c", "user.name=tester", "-c", "user.email=tester@example.com", ...args], { cwd, env: world.env });
   const commit = (changed, subject) => {
-    for (const [file, text] of Object.entries(changed)) writeFileSync(join(cwd, file), text);
+    for (const [file, text] of Object.entries(changed)) {
+      mkdirSync(dirname(join(cwd, file)), { recursive: true });
+      writeFileSync(join(cwd, file), text);
+    }
     git("add", ".");
     git("commit", "-m", subject);
   };

@@ -195,7 +195,7 @@ export const PAGES = [
   ["service-replica", `${web}?tab=replicas&replica=web-0`],
   ...["metrics", "logs", "terminal", "diagnosis"].map((view) => [`service-replica-${view}`, `${web}?tab=replicas&replica=web-0&view=${view}`]),
   ["new", "/new"],
-  ...["git", "image", "database"].map((source) => [`new-${source}`, `/new/${source}`]),
+  ...["git", "image", "database", "compose", "template"].map((source) => [`new-${source}`, `/new/${source}`]),
   ["deploy", "/deploy"],
   ["change", "/deploy?project=python-web&environment=dev&workload=web"],
   ["pipelines", "/pipelines"],
@@ -228,7 +228,7 @@ export const PAGES = [
   ["audit", "/audit"],
   ["audit-entry", "/audit?row=1"],
   ["settings", "/settings"],
-  ...["keys", "webhooks", "rebalancing", "requests"].map((tab) => [`settings-${tab}`, `/settings?tab=${tab}`]),
+  ...["keys", "webhooks", "templates", "rebalancing", "requests"].map((tab) => [`settings-${tab}`, `/settings?tab=${tab}`]),
   ["nothing", "/no/such/page"],
 ];
 

@@ -19,6 +19,7 @@ import { alertOnPhone, installableWithoutLogin } from "./phone.mjs";
 import { pipelineRun } from "./pipelines.mjs";
 import { privatePreview } from "./private-sites.mjs";
 import { canaryReplica, lastExit, limitSliders, pendingReplicas, topology } from "./service.mjs";
+import { newFromComposeAndTemplate, stopAndStartStack } from "./stacks.mjs";
 import { invitedViewer } from "./team.mjs";
 
 const FLOWS = [
@@ -55,12 +56,14 @@ const FLOWS = [
   privatePreview,
   newFromGit,
   newFromImage,
+  newFromComposeAndTemplate,
+  stopAndStartStack,
   createAndConnectDatabase,
   newFromFileWithoutBaseDomain,
 ];
 
-/** The browser logs an error for a preview that races with a new release. */
-const isExpected = (fault) => fault.includes("status of 409");
+/** The browser logs an error for a preview that races with a new release, and for a deploy that waits for an image. */
+const isExpected = (fault) => /status of (409|503)/.test(fault);
 
 export async function flows(optimus, names = []) {
   const selected = names.map((name) => FLOWS.find((flow) => flow.name === name) ?? assert.fail(`unknown flow ${name}`));

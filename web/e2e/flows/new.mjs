@@ -141,7 +141,7 @@ export async function newFromFileWithoutBaseDomain(world, page) {
   try {
     await begin(world, page, "Project file");
     await setEditorText(page, "services:\n  web:\n    image: nginx\n");
-    await page.getByText("optimus import", { exact: true }).waitFor();
+    await link(page, "Deploy a Compose file").waitFor();
     await noViolations(page, "the Compose hint");
 
     await setEditorText(page, file);

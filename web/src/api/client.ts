@@ -93,23 +93,36 @@ export const send = <T>({ method = "POST", path, body, file, ifMatch }: Call) =>
 /** A change that finds no server is tried again for so long. */
 const PATIENCE_MS = 120_000;
 
+/** The code of a deploy that must be repeated, because a node is still pulling an image. */
+const IMAGE_PENDING = "OPT-1140";
+const PULL_PATIENCE_MS = 30 * 60_000;
+const PULL_POLL_MS = 2000;
+
+/** Why a change is being retried. `pull` is the server's message about an image, if that is the cause. */
+export interface Retrying {
+  pull?: string;
+}
+
 /** No answer at all, or one that says to come again: a leader is being elected, say. */
 const passes = (error: unknown) => (error instanceof ApiError ? error.problem.status === 503 && error.problem.retryable : error instanceof TypeError);
 
 /**
  * Sends a change until a server takes it. All tries have one key, so that it has one effect, also if an answer was lost.
- * `waits` hears that there is nobody to take it at the moment.
+ * `waits` is called before each retry.
  */
-export async function sendSurely<T>({ method = "POST", path, body, file, ifMatch }: Call, stopped: AbortSignal, waits: () => void): Promise<T> {
+export async function sendSurely<T>({ method = "POST", path, body, file, ifMatch }: Call, stopped: AbortSignal, waits: (cause: Retrying) => void): Promise<T> {
   const once = crypto.randomUUID();
-  const end = Date.now() + PATIENCE_MS;
+  const start = Date.now();
+  let end = start + PATIENCE_MS;
   for (let failures = 1; ; failures++) {
     try {
       return await ask<T>(method, path, body, stopped, once, file, ifMatch);
     } catch (error) {
+      const pull = error instanceof ApiError && error.problem.code === IMAGE_PENDING ? error.message : undefined;
+      if (pull) end = Math.min(Date.now() + PATIENCE_MS, start + PULL_PATIENCE_MS);
       if (stopped.aborted || !passes(error) || Date.now() > end) throw error;
-      waits();
-      await new Promise((next) => setTimeout(next, 200 + pauseBefore(failures, Math.random())));
+      waits({ pull });
+      await new Promise((next) => setTimeout(next, pull ? PULL_POLL_MS : 200 + pauseBefore(failures, Math.random())));
       if (stopped.aborted) throw error;
     }
   }

@@ -51,6 +51,8 @@ export const SUBPAGES = [
   { label: "New service", to: "/new", tab: undefined },
   { label: "Deploy a git repository", to: "/new/git", tab: undefined },
   { label: "Deploy an image", to: "/new/image", tab: undefined },
+  { label: "Deploy a Compose file", to: "/new/compose", tab: undefined },
+  { label: "Install a template", to: "/new/template", tab: undefined },
   { label: "Deploy a folder or project file", to: "/deploy", tab: undefined },
   { label: "Create a database", to: "/new/database", tab: undefined },
   { label: "Alert rules", to: "/alerts", tab: "rules" },
@@ -77,5 +79,6 @@ export const SUBPAGES = [
   { label: "Servers", to: "/settings", tab: undefined },
   { label: "Certificates and keys", to: "/settings", tab: "keys" },
   { label: "Webhooks", to: "/settings", tab: "webhooks" },
+  { label: "Template sources", to: "/settings", tab: "templates" },
   { label: "Rebalancing", to: "/settings", tab: "rebalancing" },
 ] as const;

@@ -1,5 +1,5 @@
 import type { ReactNode } from "react";
-import { ApiError } from "../api/client";
+import { ApiError, type Retrying } from "../api/client";
 import type { Tone } from "../lib/phases";
 import { Button } from "./button";
 import { Code, Message } from "./code";
@@ -38,6 +38,15 @@ export function Banner({ tone = "idle", title, actions, role, className = "", ch
       </div>
       {actions && <div className="flex flex-wrap items-center gap-2">{actions}</div>}
     </div>
+  );
+}
+
+/** Explains why a change has not been accepted yet. */
+export function RetryBanner({ cause: { pull } }: { cause: Retrying }) {
+  return (
+    <Banner tone={pull ? "busy" : "warn"} role="status" title={pull ? <Message>{pull}</Message> : "Waiting for a server"}>
+      The request will be retried for {pull ? "up to 30" : "two"} minutes and applied only once. Leave to stop retrying.
+    </Banner>
   );
 }
 

@@ -8,6 +8,10 @@ interface Props extends Omit<ComponentProps<"textarea">, "value" | "onChange"> {
   onChange?: (text: string) => void;
 }
 
+export function FileInput(props: ComponentProps<"input">) {
+  return <input type="file" {...props} className="max-w-full text-sm text-soft file:mr-3 file:h-7 file:rounded-md file:border file:border-line-strong file:bg-card file:px-2.5 file:font-medium file:text-text" />;
+}
+
 /** A field for text that can be pasted or read from a file. */
 export function TextFileField({ label, hint, value, onChange, ...rest }: Props) {
   const [text, setText] = useState("");
@@ -23,7 +27,7 @@ export function TextFileField({ label, hint, value, onChange, ...rest }: Props) 
       <Field label={label} hint={hint} error={error}>
         <Textarea {...rest} value={value ?? text} onChange={(event) => change(event.target.value)} className="font-mono text-xs" />
       </Field>
-      <input type="file" aria-label={`${label} file`} onChange={load} className="max-w-full text-sm text-soft file:mr-3 file:h-7 file:rounded-md file:border file:border-line-strong file:bg-card file:px-2.5 file:font-medium file:text-text" />
+      <FileInput aria-label={`${label} file`} onChange={load} />
     </div>
   );
 }

@@ -1,15 +1,10 @@
+import { ActionButton } from "../../ui/action";
 import { Banner } from "../../ui/banner";
-import { CodeBlock } from "../../ui/code";
-
-export const hasComposeServices = (text: string) => /^["']?services["']?\s*:/m.test(text);
-
-export const isComposeFileName = (path: string) => /^(docker-)?compose\.ya?ml$/.test(path);
 
 export function ComposeHint() {
   return (
-    <Banner tone="warn" role="alert" title="Compose files are imported with the CLI">
-      <p className="mb-2">Run this command in the file's folder, then deploy the optimus.toml that it writes.</p>
-      <CodeBlock>optimus import</CodeBlock>
+    <Banner tone="warn" role="alert" title="This is a Compose project" actions={<ActionButton action={{ label: "Deploy a Compose file", link: { to: "/new/compose" } }} />}>
+      The Compose page asks for its variables and stores its passwords as secrets.
     </Banner>
   );
 }

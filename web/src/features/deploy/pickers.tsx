@@ -7,7 +7,7 @@ import { bytes, count, outOf } from "../../lib/format";
 import { stored, tar } from "../../lib/pack";
 import { ErrorBanner } from "../../ui/banner";
 import { Icon, type IconName } from "../../ui/icons";
-import { isComposeFileName } from "./compose-hint";
+import { isComposeFileName } from "../new/compose-files";
 
 /** A picked folder or file. */
 export interface Source {

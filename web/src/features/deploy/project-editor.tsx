@@ -14,13 +14,14 @@ import { Message } from "../../ui/code";
 import { EmptyState } from "../../ui/empty-state";
 import { ConfirmName } from "../../ui/form";
 import { Skeleton } from "../../ui/skeleton";
+import { hasComposeServices } from "../new/compose-files";
 import { progressLink } from "../new/sources";
 import { MissingSecrets } from "../secrets/missing-secrets";
 import { useDebounced } from "../../ui/use-debounced";
 import { AllLosses, KeptOverrides } from "../deployments/report";
 import { isProduction } from "../workloads/links";
 import type { EditorHandle } from "./code-editor";
-import { ComposeHint, hasComposeServices } from "./compose-hint";
+import { ComposeHint } from "./compose-hint";
 import { type Diagnostic, parseDiagnostics } from "./diagnostics";
 import { WorkloadPlan } from "./plan";
 

@@ -15,6 +15,7 @@ import { HEALTH_FIELDS } from "../workloads/health";
 import { HealthBadge } from "../workloads/health-badge";
 import { EnvironmentTag, isProduction, WorkloadLink } from "../workloads/links";
 import { deleteEnvironmentAction, editRulesAction } from "./actions";
+import { useStackActions } from "./stack-actions";
 
 const isPromotionTarget = ({ name, rules }: Environment) => Boolean(rules.protected) || isProduction(name);
 
@@ -105,6 +106,7 @@ function describeRules({ defaults = {}, maximum = {}, windows = [], frozen }: En
 
 function EnvironmentHeader({ environment }: { environment: Environment }) {
   const { project, name, rules, frozen } = environment;
+  const stackActions = useStackActions(environment);
   const notes = [rules.description, ...describeRules(rules)].filter(Boolean).join(" · ");
   return (
     <>
@@ -114,7 +116,7 @@ function EnvironmentHeader({ environment }: { environment: Environment }) {
         {rules.require_login && <Tag>Login required</Tag>}
         {frozen && <StatusBadge status="frozen" tone="warn" title={humane(frozen.message)} />}
         <span className="-mr-2 ml-auto">
-          <ActionMenu label={`Actions for ${project}/${name}`} actions={[editRulesAction(environment), deleteEnvironmentAction(environment)]} button={{ variant: "ghost", size: "sm" }} />
+          <ActionMenu label={`Actions for ${project}/${name}`} actions={[editRulesAction(environment), ...stackActions, deleteEnvironmentAction(environment)]} button={{ variant: "ghost", size: "sm" }} />
         </span>
       </div>
       {notes && <p className="pb-1 text-xs break-words text-soft">{notes}</p>}

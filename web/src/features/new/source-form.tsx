@@ -1,8 +1,8 @@
 import { useMutation, useQueryClient } from "@tanstack/react-query";
 import { type LinkOptions, useNavigate } from "@tanstack/react-router";
 import { type ReactNode, useEffect, useRef, useState } from "react";
-import { type Call, sendSurely } from "../../api/client";
-import { Banner, ErrorBanner } from "../../ui/banner";
+import { type Call, type Retrying, sendSurely } from "../../api/client";
+import { ErrorBanner, RetryBanner } from "../../ui/banner";
 import { Button } from "../../ui/button";
 import { Card } from "../../ui/card";
 import { PATTERNS } from "../../ui/form";
@@ -29,18 +29,18 @@ interface SourceFormProps {
 export function SourceForm({ title, description, submitLabel, disabledReason, submit, children }: SourceFormProps) {
   const navigate = useNavigate();
   const client = useQueryClient();
-  const [retrying, setRetrying] = useState(false);
+  const [retrying, setRetrying] = useState<Retrying>();
   const attempt = useRef<AbortController>(null);
   useEffect(() => () => attempt.current?.abort(), []);
   const { mutate, isPending, error } = useMutation({
     mutationFn: (form: FormData) => {
       attempt.current = new AbortController();
       const { signal } = attempt.current;
-      return submit(form, (call) => sendSurely(call, signal, () => setRetrying(true)));
+      return submit(form, (call) => sendSurely(call, signal, setRetrying));
     },
     networkMode: "always",
     onSettled: () => {
-      setRetrying(false);
+      setRetrying(undefined);
       void client.invalidateQueries();
     },
   });
@@ -56,7 +56,7 @@ export function SourceForm({ title, description, submitLabel, disabledReason, su
           }}
         >
           {children}
-          {retrying && <Banner tone="warn" role="status" title="Waiting for a server" />}
+          {retrying && <RetryBanner cause={retrying} />}
           {error && <ErrorBanner error={error} />}
           <Button type="submit" variant="primary" loading={isPending} disabledReason={disabledReason}>
             {submitLabel}

@@ -8,6 +8,8 @@ import type { Crumb } from "../../ui/page-header";
 export const SOURCES: { label: string; description: string; icon: IconName; link: LinkOptions }[] = [
   { label: "Git repository", description: "Build from source, and deploy every push. No project file is needed.", icon: "pipelines", link: { to: "/new/git" } },
   { label: "Image", description: "Run a container image from a registry.", icon: "services", link: { to: "/new/image" } },
+  { label: "Compose file", description: "Paste or upload a Docker Compose file, and deploy its services.", icon: "upload", link: { to: "/new/compose" } },
+  { label: "Template", description: "Install a ready-made application, with generated passwords.", icon: "download", link: { to: "/new/template" } },
   { label: "Project file", description: "Upload a folder, open an optimus.toml or start from a sample.", icon: "folder", link: { to: "/deploy" } },
   { label: "Database", description: "Run PostgreSQL, MariaDB, Valkey or Redis, with backups.", icon: "databases", link: { to: "/new/database" } },
 ];

@@ -3,6 +3,7 @@ import { useSetSearch } from "../../app/scope";
 import { PageHeader } from "../../ui/page-header";
 import { selectedOption, Tabs } from "../../ui/tabs";
 import { joinAction } from "../nodes/join-tokens";
+import { addSourceAction, TemplateSources } from "../templates/sources";
 import { ApiRequests } from "./api-requests";
 import { ClusterSettings } from "./cluster";
 import { KeySettings } from "./keys";
@@ -14,6 +15,7 @@ const TABS = [
   { value: "cluster", label: "Cluster" },
   { value: "keys", label: "Certificates and keys" },
   { value: "webhooks", label: "Webhooks" },
+  { value: "templates", label: "Template sources" },
   { value: "rebalancing", label: "Rebalancing" },
   { value: "requests", label: "API requests" },
 ] as const;
@@ -23,12 +25,13 @@ export function SettingsPage() {
   const setSearch = useSetSearch();
   return (
     <>
-      <PageHeader title="Settings" primary={tab === "cluster" ? joinAction("server") : tab === "webhooks" && webhookAction()} cli={tab === "webhooks" ? "optimus webhooks" : "optimus cluster"} />
+      <PageHeader title="Settings" primary={tab === "cluster" ? joinAction("server") : tab === "templates" ? addSourceAction() : tab === "webhooks" && webhookAction()} cli={tab === "webhooks" ? "optimus webhooks" : tab === "templates" ? "optimus template source ls" : "optimus cluster"} />
       <Tabs label="Settings" options={TABS} value={tab} onChange={(next) => setSearch({ tab: next })}>
         {tab === "cluster" && <ClusterSettings />}
         {tab === "cluster" && <OtlpCard />}
         {tab === "keys" && <KeySettings />}
         {tab === "webhooks" && <Webhooks />}
+        {tab === "templates" && <TemplateSources />}
         {tab === "rebalancing" && <Rebalancing />}
         {tab === "requests" && <ApiRequests />}
       </Tabs>

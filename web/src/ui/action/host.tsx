@@ -1,8 +1,8 @@
 import { useMutation, useQueryClient } from "@tanstack/react-query";
 import { useLocation } from "@tanstack/react-router";
 import { useEffect, useId, useRef, useState } from "react";
-import { curl, sendSurely } from "../../api/client";
-import { Banner, ErrorBanner } from "../banner";
+import { curl, type Retrying, sendSurely } from "../../api/client";
+import { ErrorBanner, RetryBanner } from "../banner";
 import { Button } from "../button";
 import { CodeBlock } from "../code";
 import { Dialog } from "../dialog";
@@ -31,7 +31,7 @@ function announceSuccess(action: Action, response: unknown) {
 /** Sends an action's requests. Each is retried with one idempotency key while no server is available. */
 function useSubmit({ key, action, restoreFocus }: Run) {
   const client = useQueryClient();
-  const [retrying, setRetrying] = useState(false);
+  const [retrying, setRetrying] = useState<Retrying>();
   const [controller] = useState(() => new AbortController());
   // Requests that succeeded are skipped when the user submits again after a failure, unless they were edited.
   const completed = useRef<string[]>([]);
@@ -43,7 +43,7 @@ function useSubmit({ key, action, restoreFocus }: Run) {
       for (const [index, request] of requestsOf(action, form).entries()) {
         if (completed.current[index] === JSON.stringify(request)) continue;
         completed.current.length = index;
-        response = await sendSurely(request, controller.signal, () => (isActive() ? setRetrying(true) : controller.abort()));
+        response = await sendSurely(request, controller.signal, (cause) => (isActive() ? setRetrying(cause) : controller.abort()));
         completed.current.push(JSON.stringify(request));
       }
       return response;
@@ -51,7 +51,7 @@ function useSubmit({ key, action, restoreFocus }: Run) {
     // `sendSurely` detects a missing network more reliably than the browser's online flag.
     networkMode: "always",
     onSettled: () => {
-      setRetrying(false);
+      setRetrying(undefined);
       void client.invalidateQueries();
     },
     onSuccess: (response) => {
@@ -68,7 +68,7 @@ function useSubmit({ key, action, restoreFocus }: Run) {
     },
   });
   // Closing the dialog or leaving the page stops the retries, so no change is applied unobserved.
-  const abortable = retrying || !!action.dialog;
+  const abortable = !!retrying || !!action.dialog;
   useEffect(
     () => () => {
       if (abortable && !runs.get().some((run) => run.restoreFocus === restoreFocus)) controller.abort();
@@ -136,11 +136,7 @@ function ActionRun({ run }: { run: Run }) {
         }}
       >
         <SubmitBlocker value={setBlocked}>{action.dialog}</SubmitBlocker>
-        {retrying && (
-          <Banner tone="warn" role="status" title="Waiting for a server">
-            The request will be retried for two minutes and applied only once. Cancel to stop retrying.
-          </Banner>
-        )}
+        {retrying && <RetryBanner cause={retrying} />}
         {isError && completed > 0 && <p>Completed {completed} of the requests. The next one failed:</p>}
         {isError && (
           <div ref={reveal}>
