@@ -47,7 +47,9 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
             if check.exists() {
                 project.report(&check, "`test` is not a command, so the image's HEALTHCHECK applies, with its own timing");
             }
-            return service.set("container.image_health", true);
+            // Compose ignores the result unless a service waits for it, and a worker often fails its web image's check.
+            let is_wanted = check.exists() || is_awaited(project, service);
+            return service.set_some("container.image_health", is_wanted.then_some(true));
         }
     };
     service.commands.insert("health.command", command);
@@ -77,4 +79,12 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
             .clamp(DEADLINE_MIN, Span::secs(3600))
             .to_string(),
     );
+}
+
+/// Returns whether another service waits for this one to be healthy.
+fn is_awaited(project: &Project<'_>, service: &Service<'_>) -> bool {
+    let others = project.root.get("services").entries();
+    others.iter().any(|other| {
+        other.peek()["depends_on"][service.node.key()]["condition"] == "service_healthy"
+    })
 }

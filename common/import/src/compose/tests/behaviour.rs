@@ -30,7 +30,6 @@ services:
             "hostname": "node1", "shm_size": "1G", "tmpfs": { "/run": "size=1m", "/tmp": "", "/cache": "size=1024,mode=1777" },
             "sysctls": { "net.core.somaxconn": "1024" }, "extra_hosts": ["gateway:host-gateway", "six:::1"], "read_only": true,
             "init": true, "drop_capabilities": ["ALL"], "groups": ["100"], "read_only_volumes": ["data"], "image_volumes": true,
-            "image_health": true,
         })
     );
 }
