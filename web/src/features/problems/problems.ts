@@ -34,6 +34,7 @@ const LABELS: Record<string, string> = {
   job_failed: "Run failed",
   replicas_not_ready: "Degraded",
   volume_node_down: "Volume offline",
+  volume_not_kept: "Data not kept",
 };
 const TONES = { critical: "bad", warning: "warn", notice: "idle" } as const;
 
