@@ -16,14 +16,14 @@ use crate::engine::{Engine, IMAGE, Registry};
 use crate::support::host_address;
 
 /// The agent's index among the sandbox's processes.
-const AGENT: usize = 1;
+pub(crate) const AGENT: usize = 1;
 /// A `dockerd` that is new enough to build with BuildKit, which the system's may not be.
 const NEW_DOCKERD: &str = "/opt/optimus-test/dockerd";
 /// The end of a Dockerfile whose image serves its own files.
 const SERVE: &str = "CMD [\"httpd\", \"-f\", \"-p\", \"8080\", \"-h\", \"/\"]\n";
 
 /// Starts or restarts the agent with the given engine.
-fn start_agent(sandbox: &mut Sandbox, engine: &Engine, ports: u16) {
+pub(crate) fn start_agent(sandbox: &mut Sandbox, engine: &Engine, ports: u16) {
     let from = sandbox.workload_ports;
     let ports = format!("{from}-{}", from + ports - 1);
     let data = sandbox.path("agent").display().to_string();

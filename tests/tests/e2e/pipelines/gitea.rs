@@ -31,7 +31,7 @@ pub struct Gitea {
 }
 
 /// Returns the executable that `scripts/setup pipelines` installs.
-fn installed_gitea() -> PathBuf {
+pub(crate) fn installed_gitea() -> PathBuf {
     let dir = |variable, below| std::env::var_os(variable).map(|dir| Path::new(&dir).join(below));
     let cache = dir("OPTIMUS_CACHE", "")
         .or_else(|| dir("XDG_CACHE_HOME", "optimus"))

@@ -1,0 +1,98 @@
+//! Runs one stack under Docker Compose and under Optimus, and compares what its containers observe.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use optimus_tests::harness::{CliOutput, wait_for};
+
+use super::{deploy, derive_image, exec, fixture};
+use crate::engine::Engine;
+use crate::images::cluster;
+
+/// The services that keep running.
+const OBSERVERS: [&str; 3] = ["my_store", "private", "confined"];
+
+/// The stack under Docker Compose, which is removed on drop.
+struct Control<'e> {
+    engine: &'e Engine,
+    dir: PathBuf,
+}
+
+impl Control<'_> {
+    fn run(&self, args: &[&str]) -> CliOutput {
+        let output = Command::new("docker-compose")
+            .args(args)
+            .current_dir(&self.dir)
+            .env(
+                "DOCKER_HOST",
+                format!("unix://{}", self.engine.socket().display()),
+            )
+            .env("DOCKER_CONFIG", self.dir.join("client"))
+            .stdin(Stdio::null())
+            .output();
+        CliOutput::from_output(output.expect("docker-compose is missing; run scripts/setup test"))
+    }
+
+    fn exec(&self, service: &str, script: &str) -> String {
+        self.run(&["exec", "-T", service, "sh", "-c", script])
+            .expect(0)
+            .stdout
+    }
+}
+
+impl Drop for Control<'_> {
+    fn drop(&mut self) {
+        self.run(&["down", "--volumes"]);
+    }
+}
+
+/// Returns each service's report, once the one-shot services have run.
+fn observe(exec: impl Fn(&str, &str) -> String) -> Vec<String> {
+    wait_for("the one-shot services", || {
+        let runs = exec("my_store", "cat /shared/once /shared/retried || true");
+        (runs.lines().count() >= 3).then_some(())
+    });
+    let reports =
+        OBSERVERS.map(|service| format!("== {service}\n{}", exec(service, "sh /observe.sh; true")));
+    reports.concat().lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn containers_observe_the_same_as_under_docker_compose() {
+    let engine = Engine::new();
+    derive_image(
+        &engine,
+        "optimus-test/declares:1",
+        &["VOLUME /declared", "ENV PORT=6543"],
+    );
+    let sandbox = cluster(&engine, 50);
+    let dir = sandbox.project("stack", &[(".env", "STORE_PASSWORD='p@ss $word'\n")]);
+    for name in ["compose.yaml", "app.env", "observe.sh"] {
+        fs::copy(fixture("stack").join(name), dir.join(name)).unwrap();
+    }
+
+    let control = Control {
+        engine: &engine,
+        dir: dir.clone(),
+    };
+    control.run(&["up", "--detach"]).expect(0);
+    let expected = observe(|service, script| control.exec(service, script));
+    drop(control);
+    for line in [
+        "reaches private:7002",
+        "resolves the_store",
+        "once ran 1 times",
+        "retried ran 2 times",
+        "/scratch 8192",
+    ] {
+        assert!(
+            expected.iter().any(|found| found == line),
+            "the control lacks {line:?}: {expected:#?}"
+        );
+    }
+
+    deploy(&sandbox, &dir).expect(0);
+    let observed = observe(|service, script| exec(&sandbox, &service.replace('_', "-"), script));
+    assert_eq!(observed, expected);
+}
