@@ -1,5 +1,6 @@
 //! Command-line flags that many commands share.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
@@ -34,6 +35,26 @@ pub struct GlobalArgs {
         hide_possible_values = true
     )]
     pub color: ColorChoice,
+}
+
+impl GlobalArgs {
+    /// Prepares another run of this program with the same context, whose JSON output goes to a pipe.
+    pub fn subprocess(&self) -> std::io::Result<tokio::process::Command> {
+        // The link stays valid after an upgrade has replaced the file.
+        let program = if cfg!(target_os = "linux") {
+            "/proc/self/exe".into()
+        } else {
+            std::env::current_exe()?
+        };
+        let mut command = tokio::process::Command::new(program);
+        command
+            .arg0("optimus")
+            .args(["--json", "--quiet", "--color=never"])
+            .args(self.context.iter().map(|name| format!("--context={name}")))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped());
+        Ok(command)
+    }
 }
 
 /// Default time a command waits for its change to take effect.

@@ -177,6 +177,7 @@ async fn run_async(
         Command::Otlp(args) => commands::otlp::run(&args, &global, terminal).await,
         Command::Council(args) => commands::council::run(&args, &global, terminal).await,
         Command::Api(args) => commands::api::run(&args, &global, terminal).await,
+        Command::Mcp(args) => commands::mcp::run(&args, &global).await,
         Command::Console(args) => commands::console::run(&args, &global, terminal).await,
         Command::Version(args) => commands::version::run(&args, &global, terminal).await,
         Command::Cluster(args) => commands::cluster::run(args, &global, terminal).await,

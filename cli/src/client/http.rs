@@ -21,6 +21,9 @@ use super::token_refresh::TokenRefresher;
 use crate::ui::error::{Exit, Failure, escape_control, unreachable};
 use crate::ui::wait::WaitNotice;
 
+/// Set for the commands that `optimus mcp` runs. Their user agent tells the audit log that they came through MCP.
+pub const MCP_VAR: &str = "OPTIMUS_VIA_MCP";
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of an ordinary request.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -839,7 +842,10 @@ fn build_http_client(
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_keepalive(Duration::from_secs(15))
-        .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")));
+        .user_agent(match std::env::var_os(MCP_VAR) {
+            Some(_) => concat!("optimus-mcp/", env!("CARGO_PKG_VERSION")),
+            None => concat!("optimus/", env!("CARGO_PKG_VERSION")),
+        });
     trust(builder)
         .build()
         .map_err(|error| invalid_context(root_cause(&error)))

@@ -281,6 +281,9 @@ pub enum Command {
     /// Make an authenticated API request
     #[command(after_help = api::EXAMPLES)]
     Api(api::Args),
+    /// Serve the Model Context Protocol (MCP) to an AI assistant
+    #[command(after_help = super::mcp::EXAMPLES)]
+    Mcp(super::mcp::Args),
     /// Print a login link for the web console
     #[command(after_help = console::EXAMPLES)]
     Console(console::Args),

@@ -35,6 +35,7 @@ pub mod login;
 pub mod logs;
 pub mod maintenance;
 pub mod manpages;
+pub mod mcp;
 mod node_actions;
 pub mod nodes;
 pub mod notifications;

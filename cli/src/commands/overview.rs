@@ -105,7 +105,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Access",
         &["whoami", "logout", "context", "access", "audit"],
     ),
-    ("Other", &["api", "completion", "version", "help"]),
+    ("Other", &["api", "mcp", "completion", "version", "help"]),
 ];
 
 const EXAMPLES: &str = "  optimus dev              Start a single-node cluster on this machine

@@ -6,6 +6,7 @@ mod attach;
 mod basics;
 mod bootstrap;
 mod builds;
+mod clients;
 mod compose;
 mod config_file;
 mod config_files;

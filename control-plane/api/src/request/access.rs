@@ -158,6 +158,9 @@ pub(crate) async fn authorize(
     })
 }
 
+/// Ends the credential in the audit record of a request from `optimus mcp`.
+pub(crate) const VIA_MCP: &str = "via MCP";
+
 /// Describes the caller and the operation for the audit log.
 pub(crate) fn actor(
     trace: &RequestTrace,
@@ -172,6 +175,11 @@ pub(crate) fn actor(
             (name.to_string(), None)
         }
         Some((PrincipalKind::User(name, by), _)) => (format!("user {name}"), Some(by.to_string())),
+    };
+    let by = match by {
+        Some(by) if trace.via_mcp => Some(format!("{by} {VIA_MCP}")),
+        None if trace.via_mcp => Some(VIA_MCP.to_owned()),
+        by => by,
     };
     let operation = route.operation.operation_id.clone().unwrap_or_default();
     let request = trace.request_id.clone();

@@ -40,6 +40,8 @@ pub(crate) struct RequestTrace {
     pub root: Option<Principal>,
     /// W3C trace id, if the client sent one.
     pub trace_id: Option<String>,
+    /// Whether the client identifies itself as `optimus mcp`. This only labels audit records, and grants nothing.
+    pub via_mcp: bool,
     pub route: OnceLock<&'static str>,
     pub principal: OnceLock<Arc<str>>,
     /// The client's remaining rate limit, for the response headers.
@@ -60,6 +62,7 @@ impl RequestTrace {
             scheme: Scheme::Https,
             root: Some(principal),
             trace_id: None,
+            via_mcp: false,
             route: OnceLock::new(),
             principal: OnceLock::new(),
             rate_status: Mutex::new(None),
@@ -77,6 +80,7 @@ impl RequestTrace {
             scheme: batch.scheme,
             root: batch.root.clone(),
             trace_id: batch.trace_id.clone(),
+            via_mcp: batch.via_mcp,
             route: OnceLock::new(),
             principal: OnceLock::new(),
             rate_status: Mutex::new(None),

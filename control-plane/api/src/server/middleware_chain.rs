@@ -91,6 +91,10 @@ pub(crate) async fn handle_request(
         scheme: forwarded.map_or(Scheme::Https, |forwarded| forwarded.scheme),
         root,
         trace_id: trace_id(request.headers()),
+        via_mcp: request
+            .headers()
+            .get(http::header::USER_AGENT)
+            .is_some_and(|agent| agent.as_bytes().starts_with(b"optimus-mcp/")),
         route: OnceLock::new(),
         principal: OnceLock::new(),
         rate_status: Mutex::new(None),

@@ -14,6 +14,7 @@ use optimus_core::state::{AuditEntry, AuditRow, Wording};
 use super::reads;
 use crate::auth::signing;
 use crate::problem::ApiError;
+use crate::request::access::VIA_MCP;
 use crate::request::context::Ctx;
 
 reads! {
@@ -39,6 +40,10 @@ fn describe(entry: &AuditEntry, wording: Wording) -> AuditText {
         (Wording::Export, who) => who.to_owned(),
         (Wording::Display, "nobody known") => "anonymous".to_owned(),
         (Wording::Display, who) => who.replacen("somebody as ", "anonymous as ", 1),
+    };
+    let who = match (wording, &entry.actor.by) {
+        (Wording::Display, Some(by)) if by.ends_with(VIA_MCP) => format!("{who} {VIA_MCP}"),
+        _ => who,
     };
     AuditText {
         who,

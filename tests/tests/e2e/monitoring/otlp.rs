@@ -1,6 +1,6 @@
 //! Exports logs and metrics to rotel, an OpenTelemetry collector that prints what it decodes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use optimus_tests::harness::{Sandbox, free_tcp_port, http_get, port_of, wait_for};
@@ -36,12 +36,7 @@ http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_fo
 
 /// Returns the collector's executable, which `scripts/setup test` installs with the Python tools.
 fn rotel() -> PathBuf {
-    let dir = |variable, below| std::env::var_os(variable).map(|dir| Path::new(&dir).join(below));
-    let cache = dir("OPTIMUS_CACHE", "")
-        .or_else(|| dir("XDG_CACHE_HOME", "optimus"))
-        .or_else(|| dir("HOME", ".cache/optimus"))
-        .unwrap();
-    let rotel = cache.join("tools/bin/rotel-agent");
+    let rotel = crate::support::cache_dir().join("tools/bin/rotel-agent");
     assert!(rotel.exists(), "rotel is missing; run `scripts/setup test`");
     rotel
 }

@@ -1,0 +1,201 @@
+//! Converts the output of a command to a tool result of bounded size.
+
+use optimus_api_types::v1::DeploymentPhase;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::tools::{Output, Tool};
+use crate::ui::error::Exit;
+
+/// Maximum size of `data`, as JSON.
+const DATA_MAX: usize = 40_000;
+/// Maximum size of `messages`.
+const MESSAGES_MAX: usize = 6_000;
+/// The limits of the first attempt to shorten data that is too large. Each further attempt lowers them.
+const ITEMS_MAX: usize = 512;
+const TEXT_MAX: usize = 4_000;
+const TEXT_MIN: usize = 500;
+
+const FAILED: &str = "failed";
+
+pub struct Report {
+    outcome: &'static str,
+    data: Value,
+    /// The command's standard error: progress, warnings and the error.
+    messages: String,
+    /// Whether the end of `data` is its newest part, which is then the part to keep.
+    keeps_end: bool,
+}
+
+impl Report {
+    pub fn ok(data: Value) -> Self {
+        Report {
+            outcome: "ok",
+            data,
+            messages: String::new(),
+            keeps_end: false,
+        }
+    }
+
+    pub fn failed(messages: String) -> Self {
+        Report {
+            outcome: FAILED,
+            messages,
+            ..Report::ok(Value::Null)
+        }
+    }
+
+    pub fn of_command(tool: &Tool, code: Option<i32>, stdout: &str, stderr: &str) -> Self {
+        let documents = serde_json::Deserializer::from_str(stdout).into_iter();
+        let mut documents: Vec<Value> = match documents.collect() {
+            Ok(documents) => documents,
+            Err(error) => {
+                return Report::failed(format!(
+                    "{stderr}cannot read the command's output: {error}"
+                ));
+            }
+        };
+        let keeps_end = tool.output == Output::Lines;
+        let mut data = if keeps_end {
+            Value::Array(documents)
+        } else {
+            documents.pop().unwrap_or_default()
+        };
+        if tool.output == Output::Overview
+            && let Some(workloads) = data.get_mut("workloads").and_then(Value::as_array_mut)
+        {
+            for workload in workloads.iter_mut().filter_map(Value::as_object_mut) {
+                workload.remove("spec");
+            }
+        }
+        let is = |exit: Exit| code == Some(exit as i32);
+        let continues = is(Exit::TimedOut) || (is(Exit::Ok) && is_unfinished(tool, &data));
+        let outcome = if tool.changes && continues {
+            "in_progress"
+        } else if is(Exit::Ok) {
+            "ok"
+        } else if is(Exit::Failed) && tool.output == Output::Findings && !data.is_null() {
+            "problems_found"
+        } else {
+            FAILED
+        };
+        Report {
+            outcome,
+            data,
+            messages: stderr.to_owned(),
+            keeps_end,
+        }
+    }
+
+    pub fn is_error(&self) -> bool {
+        self.outcome == FAILED
+    }
+
+    pub fn into_json(mut self) -> Value {
+        let mut cuts = Vec::new();
+        if let Some(items) = fit(&mut self.data, self.keeps_end) {
+            let end = if self.keeps_end { "last" } else { "first" };
+            cuts.push(format!(
+                "`data` was too large: lists keep at most their {end} {items} items, and a text that was cut ends in `…`. Narrow the request."
+            ));
+        }
+        let start = self
+            .messages
+            .ceil_char_boundary(self.messages.len().saturating_sub(MESSAGES_MAX));
+        if start > 0 {
+            cuts.push("The start of `messages` was cut.".to_owned());
+        }
+        let mut result = json!({
+            "outcome": self.outcome,
+            "truncated": !cuts.is_empty(),
+            "messages": self.messages[start..].trim_end(),
+            "data": self.data,
+        });
+        if !cuts.is_empty() {
+            result["truncation"] = cuts.join(" ").into();
+        }
+        result
+    }
+}
+
+/// A deploy succeeds as soon as it needs an approval or a promotion. A rollback does not wait if it only reverses a
+/// deployment in progress.
+fn is_unfinished(tool: &Tool, data: &Value) -> bool {
+    let is_open = |deployment: &Value| {
+        DeploymentPhase::deserialize(&deployment["phase"]).is_ok_and(|phase| !phase.is_final())
+    };
+    let reversed = &data["deployment"];
+    data["deployments"]
+        .as_array()
+        .is_some_and(|all| all.iter().any(is_open))
+        || (tool.name == "rollback" && reversed["trigger"] != "rollback" && is_open(reversed))
+}
+
+/// Shortens `data` to [`DATA_MAX`]. Returns the limit on list items, if anything had to be cut.
+fn fit(data: &mut Value, keeps_end: bool) -> Option<usize> {
+    let mut limit = None;
+    while data.to_string().len() > DATA_MAX {
+        let items = match limit {
+            None => ITEMS_MAX,
+            Some(0) => {
+                *data = Value::Null;
+                break;
+            }
+            Some(items) => items * 3 / 4,
+        };
+        shorten(
+            data,
+            items,
+            (items * 100).clamp(TEXT_MIN, TEXT_MAX),
+            keeps_end,
+        );
+        limit = Some(items);
+    }
+    limit
+}
+
+fn shorten(value: &mut Value, items_max: usize, text_max: usize, keeps_end: bool) {
+    let recurse = |inner: &mut Value| shorten(inner, items_max, text_max, keeps_end);
+    match value {
+        Value::String(text) if text.len() > text_max => {
+            text.truncate(text.floor_char_boundary(text_max - '…'.len_utf8()));
+            text.push('…');
+        }
+        Value::Array(items) => {
+            if keeps_end {
+                items.drain(..items.len().saturating_sub(items_max));
+            }
+            items.truncate(items_max);
+            items.iter_mut().for_each(recurse);
+        }
+        Value::Object(fields) => fields.values_mut().for_each(recurse),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_result_is_bounded_and_reports_the_cut() {
+        let wide: serde_json::Map<_, _> = (0..20_000).map(|n| (n.to_string(), json!(n))).collect();
+        for data in [
+            json!("é".repeat(DATA_MAX)),
+            json!({ "items": vec!["x".repeat(900); 900] }),
+            json!(wide),
+        ] {
+            let result = Report::ok(data).into_json();
+            assert!(result["data"].to_string().len() <= DATA_MAX);
+            assert_eq!(result["truncated"], true);
+        }
+        let result = Report::failed(format!("{}the error", "é".repeat(MESSAGES_MAX))).into_json();
+        assert!(
+            result["messages"]
+                .as_str()
+                .is_some_and(|text| text.len() <= MESSAGES_MAX && text.ends_with("the error"))
+        );
+        assert_eq!(result["truncated"], true);
+        assert_eq!(Report::ok(json!([1, 2])).into_json()["truncated"], false);
+    }
+}
