@@ -179,6 +179,8 @@ async fn run_async(
         Command::Api(args) => commands::api::run(&args, &global, terminal).await,
         Command::Mcp(args) => commands::mcp::run(&args, &global).await,
         Command::Console(args) => commands::console::run(&args, &global, terminal).await,
+        Command::Open(args) => commands::open::run(&args, &global, terminal).await,
+        Command::CompleteNames(args) => commands::complete_names::run(&args, terminal).await,
         Command::Version(args) => commands::version::run(&args, &global, terminal).await,
         Command::Cluster(args) => commands::cluster::run(args, &global, terminal).await,
         // With the `host` feature, `host::run` has handled these commands.

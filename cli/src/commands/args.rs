@@ -287,6 +287,9 @@ pub enum Command {
     /// Print a login link for the web console
     #[command(after_help = console::EXAMPLES)]
     Console(console::Args),
+    /// Open a service or the console in a browser
+    #[command(after_help = super::open::EXAMPLES)]
+    Open(super::open::Args),
     /// Show cluster events
     #[command(after_help = events::EXAMPLES)]
     Events(events::Args),
@@ -311,6 +314,12 @@ pub enum Command {
     /// Generate shell completions
     #[command(after_help = completion::EXAMPLES)]
     Completion(completion::Args),
+    /// Print the names that fit a partial command line (called by the shell completions)
+    #[command(
+        hide = true,
+        after_help = "Examples:\n  optimus complete-names -- logs we"
+    )]
+    CompleteNames(super::complete_names::Args),
     /// Show help for a command or topic
     #[command(after_help = help::EXAMPLES)]
     Help(help::Args),

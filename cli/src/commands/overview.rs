@@ -39,6 +39,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Inspect",
         &[
             "status",
+            "open",
             "alerts",
             "council",
             "ps",

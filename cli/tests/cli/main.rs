@@ -22,6 +22,7 @@ mod renamed_options;
 mod restore;
 mod rotation;
 mod secret_import;
+mod shell;
 mod short_ids;
 mod status;
 mod streams;
