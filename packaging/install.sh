@@ -14,10 +14,13 @@ APT_LOCK_TIMEOUT_SECONDS=600
 usage() {
   cat <<'USAGE'
 usage: install.sh --from URL_OR_DIR [--format deb|rpm|tar] [-- SETUP_ARGUMENTS...]
+       install.sh --from URL_OR_DIR --client [--bin-dir DIR]
        install.sh --uninstall [--purge]
 
   --from       the release: a URL or a directory with SHA256SUMS and the packages (default: $OPTIMUS_RELEASE)
   --format     the kind of package (default: the kind that is installed, or else the distribution's)
+  --client     install only the CLI, which needs no root (the default on macOS)
+  --bin-dir    the directory for the CLI (default: ~/.local/bin)
   --           run `optimus setup` afterwards, with the arguments that follow
   --uninstall  stop all workloads and remove a tarball installation
   --purge      also delete /var/lib/optimus and /etc/optimus
@@ -26,6 +29,7 @@ USAGE
 
 fail() { echo "error: $*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
+sha256() { if have sha256sum; then sha256sum; else shasum -a 256; fi; }
 
 installed_format() {
   if [ -f "$MANIFEST" ]; then
@@ -48,12 +52,12 @@ distribution_format() {
 }
 
 check_platform() {
-  [ "$(uname -s)" = Linux ] || fail "Optimus runs only on Linux"
   case $(uname -m) in
     x86_64) arch=amd64 cpu=x86_64 ;;
     aarch64 | arm64) arch=arm64 cpu=aarch64 ;;
     *) fail "there are no packages for $(uname -m), only for amd64 and arm64" ;;
   esac
+  [ "$system" = linux ] || return 0
   getconf GNU_LIBC_VERSION 2>/dev/null | awk -F '[ .]' '$2 > 2 || $3 >= 28 { ok = 1 } END { exit !ok }' ||
     fail "the packages need glibc 2.28 or later; on this host, build Optimus from source"
 }
@@ -77,6 +81,7 @@ fetch_package() {
     deb) pattern="optimus_${version}_$arch\\.deb" ;;
     rpm) pattern="optimus-$version-1\\.$cpu\\.rpm" ;;
     tar) pattern="optimus-$version-linux-$arch\\.tar\\.gz" ;;
+    client) pattern="optimus-client-$version-$system-$arch\\.tar\\.gz" ;;
   esac
   fetch SHA256SUMS
   entry=$(grep -xE "[0-9a-f]{64}  $pattern" "$work/SHA256SUMS") || fail "SHA256SUMS in $release lists no $format package for $arch"
@@ -84,7 +89,7 @@ fetch_package() {
   name=${entry##* }
   package=$work/$name
   fetch "$name"
-  [ "$(sha256sum <"$package")" = "${entry%% *}  -" ] || fail "$name does not match its checksum in SHA256SUMS; nothing was installed"
+  [ "$(sha256 <"$package")" = "${entry%% *}  -" ] || fail "$name does not match its checksum in SHA256SUMS; nothing was installed"
   echo "Installing $name"
 }
 
@@ -133,6 +138,18 @@ install_tar() {
   if [ -n "$installed" ]; then after_upgrade; else echo "To make this host a single-node cluster, run: optimus setup"; fi
 }
 
+install_client() {
+  [ ! -e "$bin_dir/optimus-runner" ] || fail "$bin_dir holds a full installation of Optimus, which the client would replace; choose another --bin-dir"
+  tar -xzf "$package" -C "$work" --strip-components 1
+  if ! { mkdir -p "$bin_dir" && cp "$work/optimus" "$bin_dir/optimus.new" && "$bin_dir/optimus.new" --version; }; then
+    rm -f "$bin_dir/optimus.new"
+    fail "cannot install to $bin_dir; nothing was installed"
+  fi
+  mv -f "$bin_dir/optimus.new" "$bin_dir/optimus"
+  echo "Installed $bin_dir/optimus"
+  [ "$(command -v optimus)" = "$bin_dir/optimus" ] || echo "To run it as \`optimus\`, put $bin_dir at the start of your PATH"
+}
+
 uninstall() {
   case $installed in
     deb) fail "Optimus was installed from a .deb; run \`apt-get remove optimus\` or \`apt-get purge optimus\`" ;;
@@ -150,7 +167,12 @@ uninstall() {
 }
 
 main() {
-  release=${OPTIMUS_RELEASE:-} format='' setup='' remove='' delete_data=''
+  release=${OPTIMUS_RELEASE:-} format='' setup='' remove='' delete_data='' client='' bin_dir=''
+  case $(uname -s) in
+    Linux) system=linux ;;
+    Darwin) system=darwin client=1 ;;
+    *) fail "Optimus runs on Linux, and its client also on macOS; on Windows, run this script in WSL" ;;
+  esac
   while [ $# -gt 0 ]; do
     case $1 in
       --from) [ $# -gt 1 ] || fail "--from needs a URL or a directory"; release=$2; shift ;;
@@ -158,6 +180,8 @@ main() {
         case ${2:-} in deb | rpm | tar) format=$2 ;; *) fail "--format needs one of: deb rpm tar" ;; esac
         shift
         ;;
+      --client) client=1 ;;
+      --bin-dir) [ $# -gt 1 ] || fail "--bin-dir needs a directory"; bin_dir=$2; shift ;;
       --uninstall) remove=1 ;;
       --purge) delete_data=1 ;;
       --) setup=1; shift; break ;;
@@ -167,8 +191,14 @@ main() {
     shift
   done
   [ -z "$delete_data" ] || [ -n "$remove" ] || fail "--purge needs --uninstall"
-  [ "$(id -u)" = 0 ] || fail "run this script as root"
-  installed=$(installed_format)
+  if [ -n "$client" ]; then
+    [ -z "$format$setup$remove" ] || fail "the client takes only --from and --bin-dir; to uninstall it, delete its one file"
+    format=client installed='' bin_dir=${bin_dir:-$HOME/.local/bin}
+  else
+    [ -z "$bin_dir" ] || fail "--bin-dir needs --client"
+    [ "$(id -u)" = 0 ] || fail "run this script as root, or pass --client to install only the CLI"
+    installed=$(installed_format)
+  fi
   if [ -n "$remove" ]; then uninstall; return; fi
 
   [ -n "$release" ] || fail "no release was given; pass --from URL_OR_DIR or set OPTIMUS_RELEASE"
@@ -176,11 +206,11 @@ main() {
   format=${format:-${installed:-$(distribution_format)}}
   [ "$format" = "${installed:-$format}" ] || fail "Optimus is installed from a $installed package; remove it before you install a $format package"
   work=$(mktemp -d)
-  trap 'rm -rf --one-file-system "$work"' EXIT
+  if [ "$system" = linux ]; then trap 'rm -rf --one-file-system "$work"' EXIT; else trap 'rm -rf "$work"' EXIT; fi
   trap 'exit 1' HUP INT TERM
   fetch_package
   "install_$format"
-  command -v git >/dev/null || echo "To deploy from git repositories, install git on every server"
+  [ -n "$client" ] || have git || echo "To deploy from git repositories, install git on every server"
   if [ -n "$setup" ]; then
     if [ "$format" = tar ]; then "$PREFIX/bin/optimus" setup "$@"; else /usr/bin/optimus setup "$@"; fi
   fi

@@ -11,6 +11,11 @@ TARGET=${CARGO_TARGET_DIR:-$ROOT/target}
 CACHE=${OPTIMUS_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/optimus}
 # shellcheck disable=SC2034
 TOOLS=$CACHE/tools
+# The oldest glibc that the binaries run on: that of Debian 10 and RHEL 8.
+# shellcheck disable=SC2034
+GLIBC=2.28
+ZIGBUILD_VERSION=0.24.1
+ZIG_VERSION=0.15.2
 
 say() { printf '\033[1m%s\033[0m\n' "$*" >&2; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
@@ -84,6 +89,17 @@ pip_tool() {
   fi
   say "installing $2"
   "$TOOLS/bin/pip" install --quiet --disable-pip-version-check "${@:2}"
+}
+
+# The compiler and the linker of release builds on Linux.
+need_zigbuild() {
+  need_rust
+  need_cc
+  if [[ $(cargo-zigbuild --version 2>/dev/null) != *" $ZIGBUILD_VERSION" ]]; then
+    pip_tool python-zig "ziglang==$ZIG_VERSION"
+    pip_tool cargo-zigbuild "cargo-zigbuild==$ZIGBUILD_VERSION"
+    export PATH=$TOOLS/bin:$PATH
+  fi
 }
 
 # conda_tools NAME PACKAGE...: installs conda-forge packages into $CACHE/conda/NAME, unless they are there, and prepends its bin to PATH.

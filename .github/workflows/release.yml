@@ -62,9 +62,28 @@ jobs:
           ignore-unfixed: true
           exit-code: "1"
 
+  client:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/toolchains
+      - run: scripts/package-client --out release
+      - run: scripts/packaging/smoke-test-client release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-client-${{ matrix.runner }}
+          path: release
+          if-no-files-found: error
+
   # Only this job can write, and it runs no code from the repository or its dependencies.
   publish:
-    needs: [test, test-all, build]
+    needs: [test, test-all, build, client]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -87,7 +106,7 @@ jobs:
       - name: Create the release
         run: |
           mkdir release
-          for arch in amd64 arm64; do cp "packages-$arch"/* release/; done
+          for packages in packages-*; do cp "$packages"/* release/; done
           sort --unique --key 2 packages-*/SHA256SUMS >release/SHA256SUMS
           (cd release && sha256sum --check SHA256SUMS)
           prerelease=false

@@ -86,7 +86,7 @@ impl Failure {
     /// Creates the failure of a command that needs the `host` feature.
     pub fn client_only() -> Self {
         Failure::usage("this command is not available in a client-only build of optimus")
-            .hint("run it on a host of the cluster, or build optimus with its default features")
+            .hint("run it on a host of the cluster, for example with `ssh HOST sudo optimus ...`; the Linux packages include it")
     }
 
     /// Exits with `exit` and prints nothing, because the outcome was already reported or the output is closed.

@@ -48,6 +48,11 @@ fn a_declined_command_sends_nothing() {
     let fake = accepting_api();
     let cli = TestEnv::with(&fake);
     for (command, object) in IRREVERSIBLE {
+        if !cfg!(feature = "host")
+            && ["backup keys create", "cluster root-key rotate"].contains(&command.trim())
+        {
+            continue; // A client-only build lacks these commands.
+        }
         let args: Vec<&str> = command
             .split(' ')
             .map(|word| if word == "ID" { ID } else { word })

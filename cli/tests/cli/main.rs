@@ -6,6 +6,7 @@ mod compose;
 mod confirmation;
 mod databases;
 mod deploy;
+#[cfg(feature = "host")]
 mod diagnostics;
 mod domains;
 mod fake;

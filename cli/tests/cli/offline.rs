@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use crate::harness::TestEnv;
 
+#[cfg(feature = "host")]
 const COMMANDS: [&str; 70] = [
     "setup",
     "doctor",
@@ -77,6 +78,7 @@ const COMMANDS: [&str; 70] = [
     "cluster root-key export",
 ];
 
+#[cfg(feature = "host")]
 #[test]
 fn help_of_every_command_ends_with_examples() {
     let cli = TestEnv::new();
@@ -384,6 +386,28 @@ fn invalid_file_is_reported_with_its_location() {
     );
 }
 
+#[cfg(not(feature = "host"))]
+#[test]
+fn host_commands_say_where_to_run_them() {
+    let cli = TestEnv::new();
+    for line in [
+        "dev",
+        "server --api-listen x",
+        "agent",
+        "doctor",
+        "teardown",
+        "cluster snapshot --to x",
+        "audit verify",
+    ] {
+        let output = cli.run(&line.split(' ').collect::<Vec<_>>()).expect(2);
+        assert!(
+            output.err.contains("on a host of the cluster"),
+            "{output:?}"
+        );
+    }
+}
+
+#[cfg(feature = "host")]
 #[test]
 fn server_and_agent_validate_their_flags() {
     let cli = TestEnv::new();

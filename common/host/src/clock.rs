@@ -22,7 +22,11 @@ impl Clock for HostClock {
 
     fn monotonic(&self) -> Duration {
         // Use CLOCK_BOOTTIME, because a host that was suspended for an hour has also been unreachable for an hour.
-        let at = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        #[cfg(target_os = "linux")]
+        let clock = rustix::time::ClockId::Boottime;
+        #[cfg(not(target_os = "linux"))]
+        let clock = rustix::time::ClockId::Monotonic;
+        let at = rustix::time::clock_gettime(clock);
         Duration::new(
             u64::try_from(at.tv_sec).unwrap_or(0),
             u32::try_from(at.tv_nsec).unwrap_or(0),

@@ -119,11 +119,13 @@ pub enum LockError {
 }
 
 /// An exclusive lock on a data directory. It is released on drop or when the process dies, even by `kill -9`.
+#[cfg(target_os = "linux")]
 #[derive(Debug)]
 pub struct DataDirLock {
     _file: File,
 }
 
+#[cfg(target_os = "linux")]
 impl DataDirLock {
     /// Creates the directory with mode 0700 if needed, and locks it.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {

@@ -4,18 +4,20 @@
 //! path is looked up twice. The kernel resolves each path beneath the handle (`openat2`), and never through a link that
 //! an archive may have created.
 
-use std::ffi::{OsStr, OsString};
-use std::fs::{File, Metadata};
+use std::ffi::OsStr;
+use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, UTIME_OMIT,
+    AtFlags, Dir, FileType, Mode, OFlags, RawMode, Stat, Timespec, Timestamps, UTIME_OMIT,
 };
 use rustix::io::Errno;
 use tar::{EntryType, Header};
+
+use crate::lookup;
 
 /// Maximum directory depth. Each level holds a file descriptor.
 const DEPTH_MAX: usize = 128;
@@ -32,23 +34,14 @@ impl ConfinedDir {
     pub fn open(dir: &Path) -> io::Result<Self> {
         Ok(ConfinedDir(rustix::fs::open(
             dir,
-            OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+            lookup::HANDLE | OFlags::DIRECTORY | OFlags::CLOEXEC,
             Mode::empty(),
         )?))
     }
 
     /// Opens `path`. Symlinks resolve inside the root, and magic links such as `/proc/self/fd/N` are rejected.
     fn open_path(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        with_retries(|| {
-            rustix::fs::openat2(
-                &self.0,
-                path,
-                flags | OFlags::CLOEXEC,
-                Mode::empty(),
-                resolve,
-            )
-        })
+        with_retries(|| lookup::in_root(self.0.as_fd(), path, flags | OFlags::CLOEXEC))
     }
 
     /// Returns the disk usage in bytes beneath `dir`, counting at most [`ENTRIES_MAX`] entries.
@@ -89,10 +82,12 @@ impl ConfinedDir {
     }
 
     /// Lists up to [`ENTRIES_MAX`] entries of a directory with their metadata, without opening them.
+    #[cfg(target_os = "linux")]
     pub fn list(
         &self,
         dir: &Path,
-    ) -> io::Result<impl Iterator<Item = (OsString, Metadata)> + use<>> {
+    ) -> io::Result<impl Iterator<Item = (std::ffi::OsString, std::fs::Metadata)> + use<>> {
+        use std::os::fd::AsRawFd;
         let dir = self.open_path(dir, OFlags::RDONLY | OFlags::DIRECTORY)?;
         let entries = std::fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?
             .take(ENTRIES_MAX as usize);
@@ -105,10 +100,9 @@ impl ConfinedDir {
     /// Archives `path` under a single top-level entry named after its last component. If there is none (`.`), the name
     /// of the resolved directory is used.
     pub fn pack(&self, path: &Path, out: impl Write) -> io::Result<()> {
-        let found = self.open_path(path, OFlags::PATH)?;
+        let found = self.open_path(path, lookup::HANDLE)?;
         let real = || {
-            std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd()))
-                .ok()?
+            lookup::path_of(found.as_fd())?
                 .file_name()
                 .map(PathBuf::from)
         };
@@ -333,7 +327,8 @@ impl<W: Write> Packer<W> {
         }
         let mut header = Header::new_gnu();
         header.set_entry_type(kind);
-        header.set_mode(stat.st_mode & 0o777);
+        #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
+        header.set_mode((stat.st_mode & 0o777).into());
         header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
         header.set_size(size);
         Ok(header)
@@ -452,9 +447,8 @@ fn extract_entry(
     let Some(name) = inner.file_name() else {
         return Ok(());
     }; // the base directory itself
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     let open = |dir: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode| {
-        with_retries(|| rustix::fs::openat2(dir, path, flags | OFlags::CLOEXEC, mode, resolve))
+        with_retries(|| lookup::beneath(dir, path, flags | OFlags::CLOEXEC, mode))
     };
     let parent = inner
         .parent()
@@ -467,7 +461,7 @@ fn extract_entry(
         Mode::empty(),
     )?;
     // Strip the setuid, setgid and sticky bits, so that a copied program cannot run as another user.
-    let mode = Mode::from_raw_mode(entry.header().mode().unwrap_or(0o644) & 0o777);
+    let mode = Mode::from_raw_mode((entry.header().mode().unwrap_or(0o644) & 0o777) as RawMode);
     let kind = entry.header().entry_type();
     let fd = match kind {
         EntryType::Directory => {

@@ -6,11 +6,11 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, StatxFlags, openat, unlinkat};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
 /// Maximum directory depth. Each level holds a file descriptor.
@@ -28,7 +28,7 @@ pub fn remove(path: impl AsRef<Path>) -> io::Result<()> {
     if parent.join(name).is_symlink() {
         return std::fs::remove_file(parent.join(name));
     }
-    let parent = rustix::fs::open(parent, DIRECTORY | OFlags::PATH, Mode::empty())?;
+    let parent = rustix::fs::open(parent, DIRECTORY | crate::lookup::HANDLE, Mode::empty())?;
     let dir = enter(parent.as_fd(), name).map_err(|error| explain(error, &path))?;
     remove_entries(dir, &path)?;
     Ok(unlinkat(&parent, name, AtFlags::REMOVEDIR)?)
@@ -67,14 +67,24 @@ impl Drop for Temporary {
 }
 
 /// Identifies the mount that holds an open file. Unlike the device number, this tells bind mounts apart.
+#[cfg(target_os = "linux")]
 pub fn mount_id(file: impl AsFd) -> io::Result<u64> {
+    use rustix::fs::StatxFlags;
     match rustix::fs::statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID) {
         Ok(stat) if stat.stx_mask & StatxFlags::MNT_ID.bits() != 0 => Ok(stat.stx_mnt_id),
         _ => mount_id_from_proc(file.as_fd()), // before Linux 5.8
     }
 }
 
+/// Other systems have no bind mounts, so the device number identifies a mount.
+#[cfg(not(target_os = "linux"))]
+pub fn mount_id(file: impl AsFd) -> io::Result<u64> {
+    Ok(rustix::fs::fstat(file)?.st_dev as u64)
+}
+
+#[cfg(target_os = "linux")]
 fn mount_id_from_proc(file: BorrowedFd<'_>) -> io::Result<u64> {
+    use std::os::fd::AsRawFd;
     std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))
         .unwrap_or_default()
         .lines()
@@ -134,6 +144,9 @@ fn unlink_or_enter(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<Option<Ow
     match unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) => Ok(None),
         Err(Errno::ISDIR) => enter(parent, name).map(Some),
+        // This is how macOS refuses to unlink a directory.
+        #[cfg(not(target_os = "linux"))]
+        Err(Errno::PERM) => enter(parent, name).map(Some),
         Err(error) => Err(error.into()),
     }
 }

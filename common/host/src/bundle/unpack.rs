@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
 use optimus_common::artifact::{BUILT_FILES_MAX, BUILT_MAX, SOURCE_FILES_MAX, SOURCE_MAX};
@@ -67,10 +67,10 @@ pub fn unpack(bundle: &File, dir: &Path, limits: UnpackLimits) -> Result<Bytes, 
             limits,
         )?;
         // Sync once: syncing each of tens of thousands of files takes minutes.
-        // SAFETY: the descriptor is open.
-        if unsafe { libc::syncfs(root.as_raw_fd()) } != 0 {
-            return Err(io("flush the files")(io::Error::last_os_error()));
-        }
+        #[cfg(target_os = "linux")]
+        rustix::fs::syncfs(&root).map_err(|errno| io("flush the files")(errno.into()))?;
+        #[cfg(not(target_os = "linux"))]
+        rustix::fs::sync();
         Ok(total)
     })();
     if unpacked.is_err() {
@@ -238,7 +238,8 @@ impl ParentDirCache {
             .as_ref()
             .is_none_or(|(cached_path, _)| cached_path != path)
         {
-            let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let flags =
+                crate::lookup::HANDLE | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let mut fd: Option<OwnedFd> = None;
             for part in path.split('/') {
                 fd = Some(rustix::fs::openat(
