@@ -35,3 +35,8 @@ fn mcp_client_diagnoses_a_crash_and_rolls_back_only_when_allowed() {
     );
     run_script(&sdk.join("python"), "mcp_session.py");
 }
+
+#[test]
+fn github_action_logs_in_with_oidc_and_deploys() {
+    run_script(Path::new("python3"), "github_action.py");
+}
