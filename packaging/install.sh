@@ -22,6 +22,7 @@ usage: install.sh --from URL_OR_DIR [--format deb|rpm|tar] [-- SETUP_ARGUMENTS..
   --client     install only the CLI, which needs no root (the default on macOS)
   --bin-dir    the directory for the CLI (default: ~/.local/bin)
   --           run `optimus setup` afterwards, with the arguments that follow
+  --print-package  only print the name of the file that this host needs
   --uninstall  stop all workloads and remove a tarball installation
   --purge      also delete /var/lib/optimus and /etc/optimus
 USAGE
@@ -74,8 +75,8 @@ fetch() {
   esac || fail "cannot get $1 from $release"
 }
 
-# Fetches and verifies this host's package, and sets `package` to its path.
-fetch_package() {
+# Sets `name` to the file name of this host's package, and `entry` to its line in SHA256SUMS.
+choose_package() {
   version='[0-9][0-9A-Za-z.+~-]*'
   case $format in
     deb) pattern="optimus_${version}_$arch\\.deb" ;;
@@ -87,6 +88,10 @@ fetch_package() {
   entry=$(grep -xE "[0-9a-f]{64}  $pattern" "$work/SHA256SUMS") || fail "SHA256SUMS in $release lists no $format package for $arch"
   [ "$(echo "$entry" | wc -l)" -eq 1 ] || fail "SHA256SUMS in $release lists several $format packages for $arch"
   name=${entry##* }
+}
+
+# Fetches and verifies the chosen package, and sets `package` to its path.
+fetch_package() {
   package=$work/$name
   fetch "$name"
   [ "$(sha256 <"$package")" = "${entry%% *}  -" ] || fail "$name does not match its checksum in SHA256SUMS; nothing was installed"
@@ -167,7 +172,7 @@ uninstall() {
 }
 
 main() {
-  release=${OPTIMUS_RELEASE:-} format='' setup='' remove='' delete_data='' client='' bin_dir=''
+  release=${OPTIMUS_RELEASE:-} format='' setup='' remove='' delete_data='' client='' bin_dir='' print_package=''
   case $(uname -s) in
     Linux) system=linux ;;
     Darwin) system=darwin client=1 ;;
@@ -182,6 +187,7 @@ main() {
         ;;
       --client) client=1 ;;
       --bin-dir) [ $# -gt 1 ] || fail "--bin-dir needs a directory"; bin_dir=$2; shift ;;
+      --print-package) print_package=1 ;;
       --uninstall) remove=1 ;;
       --purge) delete_data=1 ;;
       --) setup=1; shift; break ;;
@@ -208,6 +214,8 @@ main() {
   work=$(mktemp -d)
   if [ "$system" = linux ]; then trap 'rm -rf --one-file-system "$work"' EXIT; else trap 'rm -rf "$work"' EXIT; fi
   trap 'exit 1' HUP INT TERM
+  choose_package
+  if [ -n "$print_package" ]; then echo "$name"; return; fi
   fetch_package
   "install_$format"
   [ -n "$client" ] || have git || echo "To deploy from git repositories, install git on every server"

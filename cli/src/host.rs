@@ -35,7 +35,9 @@ pub fn run(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(
             true => Ok(()),
             false => Err(Failure::quiet(Exit::Failed)), // the worker already reported the error to the agent
         },
-        Command::Setup(args) => block_on(commands::setup::run(&args, terminal)),
+        Command::Setup(args) if args.ssh.is_none() => {
+            block_on(commands::setup::run(&args, terminal))
+        }
         Command::Doctor(args) => block_on(commands::doctor::run(&args, &global, terminal)),
         Command::Healthcheck(args) => block_on(commands::healthcheck::run(&args)),
         Command::Teardown(args) => block_on(commands::teardown::run(&args, terminal)),

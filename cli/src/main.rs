@@ -183,12 +183,16 @@ async fn run_async(
         Command::CompleteNames(args) => commands::complete_names::run(&args, terminal).await,
         Command::Version(args) => commands::version::run(&args, &global, terminal).await,
         Command::Cluster(args) => commands::cluster::run(args, &global, terminal).await,
+        Command::Setup(args) => match &args.ssh {
+            Some(host) => commands::remote_setup::run(&args, host, terminal).await,
+            None => Err(Failure::client_only()
+                .hint("to set up a host from this machine, pass `--ssh USER@HOST`")),
+        },
         // With the `host` feature, `host::run` has handled these commands.
         Command::Dev(_)
         | Command::Server(_)
         | Command::Agent(_)
         | Command::Proxy(_)
-        | Command::Setup(_)
         | Command::Doctor(_)
         | Command::Healthcheck(_)
         | Command::Teardown(_)

@@ -7,8 +7,8 @@ use super::{
     deploy, deployments, dev, diagnose, doctor, domains, env, events, exec, explain, forward,
     healthcheck, help, import, init, jobs, login, logs, manpages, nodes, overrides, pick_jar, plan,
     policy, pool, projects, promote, proxy, ps, quota, rebalance, releases, restart, rm, rollout,
-    run, runs, scale, secret, serve, server, setup, signal, status, stop, support_bundle, teardown,
-    top, validate, version, volume, wal, webhooks,
+    run, runs, scale, secret, serve, server, setup_args, signal, status, stop, support_bundle,
+    teardown, top, validate, version, volume, wal, webhooks,
 };
 use crate::flags::GlobalArgs;
 
@@ -40,9 +40,9 @@ pub enum Command {
     /// Run the agent on this host
     #[command(after_help = agent::EXAMPLES)]
     Agent(agent::Args),
-    /// Create a cluster on this host, or join one, under systemd
-    #[command(after_help = setup::EXAMPLES)]
-    Setup(setup::Args),
+    /// Create or join a cluster, on this host or over SSH
+    #[command(after_help = setup_args::EXAMPLES)]
+    Setup(Box<setup_args::Args>),
     /// Check this host for problems and show how to fix them
     #[command(after_help = doctor::EXAMPLES)]
     Doctor(doctor::Args),

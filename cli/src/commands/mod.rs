@@ -1,6 +1,7 @@
 //! CLI commands. Each has a module with its flags, examples and `run` function, and a variant in [`args::Command`].
 
 pub mod access;
+mod address;
 pub mod alerts;
 mod aliases;
 pub mod api;
@@ -59,6 +60,7 @@ pub mod ps;
 pub mod quota;
 pub mod rebalance;
 pub mod releases;
+pub mod remote_setup;
 pub mod repo;
 pub mod restart;
 pub mod rm;
@@ -71,12 +73,14 @@ pub mod secret;
 mod secret_import;
 mod secret_warning;
 pub mod serve;
+pub mod setup_args;
 pub mod signal;
 pub mod stack;
 pub mod status;
 pub mod stop;
 pub mod support_bundle;
 pub mod template;
+mod token_file;
 pub mod top;
 pub mod validate;
 pub mod version;
@@ -84,8 +88,6 @@ pub mod volume;
 mod volume_move;
 pub mod webhooks;
 
-#[cfg(feature = "host")]
-mod address;
 #[cfg(feature = "host")]
 pub mod agent;
 #[cfg(feature = "host")]
@@ -105,8 +107,6 @@ pub mod setup;
 #[cfg(feature = "host")]
 pub mod teardown;
 #[cfg(feature = "host")]
-mod token_file;
-#[cfg(feature = "host")]
 pub mod wal;
 
 #[cfg(not(feature = "host"))]
@@ -114,6 +114,5 @@ mod unavailable;
 #[cfg(not(feature = "host"))]
 use self::{
     unavailable as agent, unavailable as dev, unavailable as doctor, unavailable as healthcheck,
-    unavailable as proxy, unavailable as server, unavailable as setup, unavailable as teardown,
-    unavailable as wal,
+    unavailable as proxy, unavailable as server, unavailable as teardown, unavailable as wal,
 };

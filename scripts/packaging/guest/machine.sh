@@ -5,7 +5,7 @@
 . scripts/guest-kernel.sh
 
 GUEST_PACKAGES=systemd,systemd-sysv,dbus,procps,iproute2,kmod,curl,ca-certificates,python3
-GUEST_PACKAGES+=,sudo,podman,crun,netavark,aardvark-dns,catatonit,iptables,busybox-static
+GUEST_PACKAGES+=,sudo,podman,crun,netavark,aardvark-dns,catatonit,iptables,busybox-static,openssh-server,openssh-client
 MACHINE=(-cpu max -smp 2 -m 2048)
 # Starts the lines that the guest's command loop prints. See control.sh.
 MARK=optimus-guest:
@@ -39,6 +39,8 @@ create_disk() {
   for unit in guest-control guest-network guest-shell; do ln -s "../$unit.service" "$systemd_dir/multi-user.target.wants/"; done
   # Only the steps with containers start Podman.
   rm -f "$systemd_dir"/*.wants/podman*
+  # Only the step `ssh` starts sshd.
+  rm -f "$systemd_dir"/*.wants/ssh.*
   # These wait for udev, which is not installed, or only cost emulated CPU time.
   for unit in serial-getty@ttyS0.service getty.target timers.target e2scrub_reap.service; do
     ln -sf /dev/null "$systemd_dir/$unit"

@@ -40,3 +40,14 @@ fn mcp_client_diagnoses_a_crash_and_rolls_back_only_when_allowed() {
 fn github_action_logs_in_with_oidc_and_deploys() {
     run_script(Path::new("python3"), "github_action.py");
 }
+
+#[test]
+fn setup_over_ssh_leads_to_a_cluster_that_takes_a_deploy() {
+    let optimus = optimus_tests::harness::bin_dir().join("optimus");
+    let output = Command::new(repo_root().join("tests/clients/setup_ssh.sh"))
+        .args([&optimus, &optimus])
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    CliOutput::from_output(output).expect(0);
+}

@@ -16,75 +16,26 @@ mod systemd;
 mod tests;
 
 use std::io::IsTerminal;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use optimus_api::auth::join_secret::JoinSecret;
 use optimus_common::join_token::{JoinToken, Role};
-use optimus_common::spec::network::validate_host;
 use optimus_common::{Name, Span};
 use optimus_host::files::read_bounded;
 
 pub use self::host::default_address;
 use self::plan::{Join, Request};
-use super::address::{Address, parse_host, parse_server};
+use super::setup_args::Args;
 use super::token_file;
 use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, now};
-
-pub const EXAMPLES: &str = "Examples:
-  optimus setup                        # Create a single-node cluster
-  optimus setup --join-file token.txt  # Join as an agent or a server
-  optimus setup --advertise 10.0.0.5 --base-domain apps.example.com
-  optimus setup --join-via 10.0.0.5 --agent-secret-file agent.secret";
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5 * 60);
 /// With shared secrets, the other hosts may still be booting.
 const TIMEOUT_SHARED_SECRETS: Duration = Duration::from_secs(30 * 60);
 /// Maximum size of a shared secret's file.
 const SECRET_FILE_MAX: usize = 4096;
-
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Join a cluster as an agent or a server, depending on the token. Other local users can see flags, so prefer
-    /// --join-file
-    #[arg(long, value_name = "TOKEN", conflicts_with_all = ["join_file", "join_via"])]
-    join: Option<String>,
-    /// Read the join token from a file
-    #[arg(long, value_name = "FILE", conflicts_with = "join_via")]
-    join_file: Option<PathBuf>,
-    /// Run only a server, so that no workloads run on this host
-    #[arg(long, conflicts_with = "name")]
-    no_agent: bool,
-    /// Address at which other hosts reach this one [default: the address of the route to the cluster, or of the default
-    /// route]
-    #[arg(long, value_name = "HOST[:PORT]")]
-    advertise: Option<Address>,
-    /// New address of a server, for a member whose servers have moved; the default port is 7601 (repeatable)
-    #[arg(long = "server", value_name = "HOST[:PORT]", value_parser = parse_server)]
-    servers: Vec<String>,
-    /// Name of this node [default: its host name]
-    #[arg(long, value_name = "NAME")]
-    name: Option<Name>,
-    /// Additional host name that the API accepts (repeatable)
-    #[arg(long = "allow-host", value_name = "HOST")]
-    allow_hosts: Vec<String>,
-    /// Give each web service the host WORKLOAD.ENVIRONMENT.PROJECT.DOMAIN
-    #[arg(long, value_name = "DOMAIN", value_parser = parse_domain)]
-    base_domain: Option<String>,
-    /// Maximum time to wait for the services to start (exit code 7) [default: 5m, or 30m with --join-via]
-    #[arg(long, value_name = "TIME")]
-    timeout: Option<Span>,
-    /// API address of a server to join through with a shared secret; the first host creates the cluster (repeatable)
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_host, help_heading = "Shared secrets")]
-    join_via: Vec<String>,
-    /// File with the secret that admits servers; makes this host a server
-    #[arg(long, value_name = "FILE", help_heading = "Shared secrets")]
-    server_secret_file: Option<PathBuf>,
-    /// File with the secret that admits agents
-    #[arg(long, value_name = "FILE", help_heading = "Shared secrets")]
-    agent_secret_file: Option<PathBuf>,
-}
 
 pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     let request = args.request()?;
@@ -167,12 +118,4 @@ fn read_secret(file: &Path) -> Result<String, Failure> {
     let text = String::from_utf8(bytes).map_err(|_| fail("the file is not UTF-8 text".into()))?;
     JoinSecret::new(&text).map_err(|error| fail(error.to_string()))?;
     Ok(text.trim().to_owned())
-}
-
-fn parse_domain(text: &str) -> Result<String, String> {
-    let domain = text.trim_end_matches('.').to_ascii_lowercase();
-    if domain.starts_with("*.") {
-        return Err("give the domain without `*.`".into());
-    }
-    validate_host(&domain).map(|()| domain)
 }

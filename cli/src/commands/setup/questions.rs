@@ -12,12 +12,12 @@ use optimus_common::UserName;
 use optimus_common::secret::SecretValue;
 use serde_json::json;
 
-use super::parse_domain;
 use super::summary::Summary;
 use crate::client::Client;
 use crate::client::public::PublicApi;
 use crate::commands::access::read_new_password;
 use crate::commands::console::create_link_at;
+use crate::commands::setup_args::parse_domain;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 

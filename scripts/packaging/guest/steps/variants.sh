@@ -100,3 +100,28 @@ step_takeover() {
   purge_package
   rm -r token /root/.config/optimus
 }
+
+# The user `laptop` stands for another machine: it has its own copy of the CLI, and reaches the host only through sshd and the API.
+step_ssh() {
+  local laptop=(runuser --user laptop -- env HOME=/home/laptop USER=laptop) cli=/home/laptop/unpacked/usr/bin/optimus daemons
+  useradd --create-home laptop
+  dpkg-deb --extract current/*.deb /home/laptop/unpacked
+  "${laptop[@]}" mkdir -m 700 /home/laptop/.ssh
+  "${laptop[@]}" ssh-keygen -q -t ed25519 -N '' -f /home/laptop/.ssh/id_ed25519
+  install -D -m 600 /home/laptop/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
+  echo "$ADDRESS $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >/home/laptop/.ssh/known_hosts
+  systemctl start ssh
+
+  "${laptop[@]}" "$cli" setup --ssh "root@$ADDRESS" --from "$PWD/current" --base-domain "$BASE_DOMAIN"
+  "${laptop[@]}" "$cli" deploy python-web --timeout "${WAIT_MAX}s"
+  eventually "the example answers through the ingress" web_answers
+  daemons=$(property optimus-server MainPID):$(property optimus-agent MainPID)
+  "${laptop[@]}" "$cli" setup --ssh "root@$ADDRESS" --from "$PWD/current"
+  expect "a second setup restarts nothing" "$daemons" "$(property optimus-server MainPID):$(property optimus-agent MainPID)"
+  expect "a second setup creates no key" 1 "$("${laptop[@]}" "$cli" access keys ls | grep -c setup-ssh)"
+
+  systemctl stop ssh
+  userdel --remove laptop
+  rm -r /root/.ssh
+  purge_package
+}

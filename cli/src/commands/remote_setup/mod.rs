@@ -1,0 +1,204 @@
+//! `optimus setup --ssh`: installs a release on another host, runs `optimus setup` there, and logs this CLI in.
+//!
+//! Tokens and secrets travel on ssh's standard input and output, and never on a command line.
+
+mod login;
+mod ssh;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use optimus_common::join_token::JoinToken;
+use optimus_host::files::read_bounded;
+use serde_json::Value;
+
+use self::ssh::Connection;
+use super::setup_args::Args;
+use super::token_file;
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::Terminal;
+
+const INSTALL_SCRIPT: &str = include_str!("../../../../packaging/install.sh");
+/// Maximum size of a shared secret's file.
+const SECRET_FILE_MAX: usize = 4096;
+
+enum Release {
+    Url(String),
+    Directory(PathBuf),
+}
+
+pub async fn run(args: &Args, destination: &str, terminal: Terminal) -> Result<(), Failure> {
+    let release = args.from.as_deref().map(parse_release).transpose()?;
+    let secrets = read_secrets(args)?;
+    let host = Connection::open(destination)?;
+    match release {
+        Some(release) => install(&host, &release, &terminal)?,
+        None => drop(host.run(&["sh", "-c", "command -v optimus"]).map_err(|_| {
+            Failure::usage(format!("Optimus is not installed on {destination}"))
+                .hint("pass a release with --from URL_OR_DIR")
+        })?),
+    }
+    let mut options = forwarded_options(args);
+    for (option, secret) in &secrets {
+        options.push(format!("--{option}={}", host.write(option, secret)?));
+    }
+    let words: Vec<&str> = ["setup"]
+        .into_iter()
+        .chain(options.iter().map(String::as_str))
+        .collect();
+    let mut summary: Value = host.optimus(&words)?;
+
+    let context = match summary["server"]["api_url"].as_str() {
+        Some(api_url) => {
+            let cluster = summary["cluster"].as_str().unwrap_or_default();
+            Some(Box::pin(login::log_in(&host, args, cluster, api_url, terminal)).await?)
+        }
+        None => None,
+    };
+    if terminal.json {
+        summary["context"] = context.into();
+        return Ok(terminal.json_document(&summary)?);
+    }
+    let role = match (context.is_some(), summary["node_id"].is_string()) {
+        (true, true) => "a server and a node",
+        (true, false) => "a server",
+        (false, _) => "a node",
+    };
+    let when = if summary["changed"] == true {
+        "now"
+    } else {
+        "already"
+    };
+    let cluster = escape_control(summary["cluster"].as_str().unwrap_or_default());
+    terminal.line(&format!(
+        "{destination} is {when} {role} of cluster {cluster}."
+    ))?;
+    match context {
+        Some(name) => terminal.line(&format!(
+            "Switched to context `{name}`. Deploy a project with `optimus deploy`."
+        ))?,
+        None => terminal.note("the host runs no server, so your contexts are unchanged"),
+    }
+    Ok(())
+}
+
+fn parse_release(text: &str) -> Result<Release, Failure> {
+    if text.starts_with("https://") || text.starts_with("http://") {
+        let url = reqwest::Url::parse(text).map_err(|error| {
+            Failure::usage("--from is not a valid URL").because(error.to_string())
+        })?;
+        if !url.username().is_empty() || url.password().is_some() {
+            return Err(Failure::usage(
+                "the URL in --from contains a credential, which other users of the host could see",
+            )
+            .hint("download the release, and pass its directory"));
+        }
+        return Ok(Release::Url(url.into()));
+    }
+    let dir = PathBuf::from(text.strip_prefix("file://").unwrap_or(text));
+    open_release_file(&dir, "SHA256SUMS")?;
+    Ok(Release::Directory(dir))
+}
+
+fn open_release_file(dir: &Path, name: &str) -> Result<File, Failure> {
+    let path = dir.join(name);
+    File::open(&path).map_err(|error| {
+        Failure::usage(format!("cannot read {}", path.display()))
+            .because(error.to_string())
+            .hint("--from takes the URL of a release, or a directory on this machine with SHA256SUMS and the packages")
+    })
+}
+
+/// Returns the contents of each secret file by the name of its option.
+fn read_secrets(args: &Args) -> Result<Vec<(&'static str, Vec<u8>)>, Failure> {
+    let mut secrets = Vec::new();
+    let from_file = args
+        .join_file
+        .as_deref()
+        .map(token_file::read)
+        .transpose()?;
+    if let Some(token) = from_file.or_else(|| args.join.clone()) {
+        JoinToken::decode(token.trim()).map_err(|error| {
+            Failure::usage("cannot use the join token").because(error.to_string())
+        })?;
+        secrets.push(("join-file", token.into_bytes()));
+    }
+    for (option, file) in [
+        ("server-secret-file", &args.server_secret_file),
+        ("agent-secret-file", &args.agent_secret_file),
+    ] {
+        let Some(file) = file else { continue };
+        let secret = read_bounded(file, SECRET_FILE_MAX).map_err(|error| {
+            Failure::usage(format!(
+                "cannot use the shared secret in {}",
+                file.display()
+            ))
+            .because(error.to_string())
+        })?;
+        secrets.push((option, secret));
+    }
+    Ok(secrets)
+}
+
+/// Returns the options for the host's `optimus setup`, without the secrets. A new option stops the build here.
+fn forwarded_options(args: &Args) -> Vec<String> {
+    let Args {
+        no_agent,
+        advertise,
+        servers,
+        name,
+        allow_hosts,
+        base_domain,
+        timeout,
+        join_via,
+        join: _,
+        join_file: _,
+        server_secret_file: _,
+        agent_secret_file: _,
+        ssh: _,
+        from: _,
+        user: _,
+    } = args;
+    let mut options = Vec::from_iter(no_agent.then(|| "--no-agent".to_owned()));
+    options.extend(advertise.iter().map(|address| match address.port {
+        Some(port) => format!("--advertise={}:{port}", address.host),
+        None => format!("--advertise={}", address.host),
+    }));
+    options.extend(servers.iter().map(|server| format!("--server={server}")));
+    options.extend(name.iter().map(|name| format!("--name={name}")));
+    options.extend(
+        allow_hosts
+            .iter()
+            .map(|host| format!("--allow-host={host}")),
+    );
+    options.extend(
+        base_domain
+            .iter()
+            .map(|domain| format!("--base-domain={domain}")),
+    );
+    options.extend(timeout.iter().map(|timeout| format!("--timeout={timeout}")));
+    options.extend(join_via.iter().map(|server| format!("--join-via={server}")));
+    options
+}
+
+fn install(host: &Connection, release: &Release, terminal: &Terminal) -> Result<(), Failure> {
+    let script = host.write("install.sh", INSTALL_SCRIPT.as_bytes())?;
+    let source = match release {
+        Release::Url(url) => url,
+        Release::Directory(dir) => {
+            host.upload("SHA256SUMS", open_release_file(dir, "SHA256SUMS")?)?;
+            let printed = host.run(&["sh", &script, "--from", host.dir(), "--print-package"])?;
+            // The host chooses the file, so it must not be able to name one outside the release.
+            let name = printed
+                .lines()
+                .last()
+                .filter(|name| name.starts_with("optimus") && !name.contains('/'));
+            let name =
+                name.ok_or_else(|| Failure::new(Exit::Failed, "the host did not name a package"))?;
+            terminal.note(&format!("uploading {}", escape_control(name)));
+            host.upload(name, open_release_file(dir, name)?)?;
+            host.dir()
+        }
+    };
+    host.run_verbosely(&["sh", &script, "--from", source])
+}

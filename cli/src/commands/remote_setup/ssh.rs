@@ -1,0 +1,207 @@
+//! Runs commands on a host through the system's `ssh`, so that the user's keys, known hosts and jump hosts apply.
+
+use std::fs::File;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use optimus_host::tree::Temporary;
+use serde::de::DeserializeOwned;
+
+use crate::ui::error::{Exit, Failure};
+
+/// The exit code of ssh's own errors.
+const SSH_FAILED: i32 = 255;
+/// Starts the line with the result of the first command, which a login script's output may precede.
+const MARK: &str = "optimus-setup";
+
+/// One connection, shared by all commands, and a private temporary directory on the host.
+pub struct Connection {
+    pub destination: String,
+    /// Holds the control socket.
+    local_dir: Temporary,
+    remote_dir: String,
+    is_root: bool,
+}
+
+impl Connection {
+    /// Connects, and checks that the user is root or may use sudo.
+    pub fn open(destination: &str) -> Result<Self, Failure> {
+        // The path of a socket has at most 104 bytes, which TMPDIR may use up.
+        let local_dir = tempfile::Builder::new()
+            .prefix("optimus-ssh")
+            .tempdir_in("/tmp")?;
+        let mut host = Connection {
+            destination: destination.to_owned(),
+            local_dir: Temporary(local_dir.keep()),
+            remote_dir: String::new(),
+            is_root: false,
+        };
+        let probe = format!("dir=$(mktemp -d) && echo {MARK} $(id -u) \"$dir\"");
+        let printed = host.execute(host.command(&["sh", "-c", &probe]), &[])?;
+        let found = printed
+            .lines()
+            .find_map(|line| line.strip_prefix(MARK)?.trim().split_once(' '));
+        let (uid, dir) = found.ok_or_else(|| {
+            Failure::new(
+                Exit::Failed,
+                format!("{destination} did not run a shell command"),
+            )
+        })?;
+        host.is_root = uid == "0";
+        host.remote_dir = dir.to_owned();
+        host.run(&["true"]).map_err(|_| {
+            Failure::new(Exit::Denied, format!("cannot become root on {destination}"))
+                .hint("connect as root, or as a user who may run sudo without a password")
+        })?;
+        Ok(host)
+    }
+
+    pub fn dir(&self) -> &str {
+        &self.remote_dir
+    }
+
+    /// Writes a file in the temporary directory, and returns its path.
+    pub fn write(&self, name: &str, contents: &[u8]) -> Result<String, Failure> {
+        let (mut command, path) = self.receiver(name);
+        command.stdin(Stdio::piped());
+        self.execute(command, contents).map(|_| path)
+    }
+
+    /// Copies a file into the temporary directory.
+    pub fn upload(&self, name: &str, file: File) -> Result<(), Failure> {
+        let (mut command, _) = self.receiver(name);
+        command.stdin(file);
+        self.execute(command, &[]).map(drop)
+    }
+
+    /// Runs a command as root and returns its output.
+    pub fn run(&self, words: &[&str]) -> Result<String, Failure> {
+        self.execute(self.as_root(words), &[])
+    }
+
+    /// Runs a command as root, and shows its output on standard error.
+    pub fn run_verbosely(&self, words: &[&str]) -> Result<(), Failure> {
+        let mut command = self.as_root(words);
+        command.stdout(std::io::stderr());
+        self.execute(command, &[]).map(drop)
+    }
+
+    /// Runs the host's CLI against the host's own server, and returns its first JSON document, or `null` if there is none.
+    pub fn optimus<T: DeserializeOwned>(&self, words: &[&str]) -> Result<T, Failure> {
+        // Root's current context may be another cluster. Without any context, the CLI uses the local socket.
+        let no_contexts = format!("XDG_CONFIG_HOME={}", self.remote_dir);
+        let printed = self.run(&[&["env", &no_contexts, "optimus", "--json"], words].concat())?;
+        let document = printed.find('{').map_or("null", |start| &printed[start..]);
+        T::deserialize(&mut serde_json::Deserializer::from_str(document)).map_err(|_| {
+            // The parser's message could quote an API key.
+            Failure::new(
+                Exit::Failed,
+                format!(
+                    "cannot read the output of `optimus {}` on {}",
+                    words[0], self.destination
+                ),
+            )
+            .hint("use the same version of Optimus on both machines")
+        })
+    }
+
+    fn receiver(&self, name: &str) -> (Command, String) {
+        let path = format!("{}/{name}", self.remote_dir);
+        (
+            self.command(&["sh", "-c", "umask 077 && cat >\"$0\"", &path]),
+            path,
+        )
+    }
+
+    fn as_root(&self, words: &[&str]) -> Command {
+        let sudo: &[&str] = if self.is_root { &[] } else { &["sudo", "-n"] };
+        // The tarball installs to /usr/local, which some distributions leave out of sudo's PATH.
+        let with_path = [
+            "sh",
+            "-c",
+            "PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin exec \"$@\"",
+            "sh",
+        ];
+        self.command(&[sudo, &with_path, words].concat())
+    }
+
+    fn ssh(&self) -> Command {
+        let mut ssh = Command::new("ssh");
+        ssh.arg("-S")
+            .arg(self.local_dir.path().join("socket"))
+            .stdin(Stdio::null());
+        ssh
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        let quoted: Vec<String> = words
+            .iter()
+            .map(|word| format!("'{}'", word.replace('\'', r"'\''")))
+            .collect();
+        let mut ssh = self.ssh();
+        ssh.args([
+            "-T",
+            "-oControlMaster=auto",
+            "-oControlPersist=60",
+            "-oServerAliveInterval=15",
+            "-oRemoteCommand=none",
+            "--",
+        ])
+        .arg(&self.destination)
+        .arg(quoted.join(" "))
+        .stdout(Stdio::piped());
+        ssh
+    }
+
+    /// The command's standard error is the user's, so a failure has already been explained.
+    fn execute(&self, mut command: Command, input: &[u8]) -> Result<String, Failure> {
+        let mut child = command.spawn().map_err(|error| {
+            Failure::new(Exit::Failed, "cannot run `ssh`")
+                .because(error.to_string())
+                .hint("install OpenSSH's client")
+        })?;
+        let written = child
+            .stdin
+            .take()
+            .map_or(Ok(()), |mut stdin| stdin.write_all(input));
+        let output = child.wait_with_output()?;
+        let exit = match output.status.code() {
+            Some(0) => {
+                written?;
+                return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+            }
+            Some(SSH_FAILED) => {
+                return Err(Failure::new(
+                    Exit::Unreachable,
+                    format!("the SSH connection to {} failed", self.destination),
+                )
+                .hint(format!(
+                    "check that `ssh {}` works, then run this command again",
+                    self.destination
+                )));
+            }
+            Some(code) if code == Exit::TimedOut as i32 => Exit::TimedOut,
+            _ => Exit::Failed,
+        };
+        Err(
+            Failure::new(exit, format!("the setup of {} failed", self.destination))
+                .hint("fix the error above, then run this command again"),
+        )
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        // Both steps fail only if the connection is lost, which has been reported.
+        if !self.remote_dir.is_empty() {
+            let _ = self
+                .command(&["rm", "-rf", "--", &self.remote_dir])
+                .status();
+        }
+        let _ = self
+            .ssh()
+            .args(["-O", "exit", "--", &self.destination])
+            .stderr(Stdio::null())
+            .status();
+    }
+}

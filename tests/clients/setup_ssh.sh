@@ -1,0 +1,124 @@
+#!/usr/bin/env bash
+# Tests `optimus setup --ssh` against a real sshd and sudo: setup_ssh.sh CLIENT FULL_BUILD, with absolute paths, as root.
+# The host is a set of namespaces with private copies of /etc, /usr and /var. Only systemd is a stand-in.
+# shellcheck source=scripts/lib.sh
+. "$(dirname "$0")/../../scripts/lib.sh"
+
+CLIENT=$1 FULL=$2
+ADDRESS=192.0.2.10
+PUBLIC_ADDRESS=192.0.2.20
+
+# Runs outside the namespaces, after all their processes have ended.
+clean_up() {
+  local status=$? node
+  [ "$status" = 0 ] || tail -n 30 "$WORK"/logs/* >&2 || true
+  node=$(sed -n 's/^Optimus agent .*, node .*\([0-9a-f]\{8\}\)$/\1/p' "$WORK/logs/agent.log" 2>/dev/null | head -n 1) || true
+  [ -z "$node" ] || find /sys/fs/cgroup/{,*/}"optimus-$node"{,-containers} -depth -type d -delete 2>/dev/null || true
+  rm -rf --one-file-system "$WORK"
+}
+
+create_host() {
+  local dir package
+  mount -t tmpfs -o mode=755 private "$WORK/private"
+  cd "$WORK/private"
+  for dir in etc usr var; do
+    mkdir "$dir" "$dir.work"
+    mount -t overlay -o "lowerdir=/$dir,upperdir=$PWD/$dir,workdir=$PWD/$dir.work" overlay "/$dir"
+  done
+  for dir in /run /dev/shm /var/lib/optimus /etc/optimus; do mkdir -p "$dir" && mount -t tmpfs -o mode=755 empty "$dir"; done
+  mkdir -p /run/{sshd,home,logs,systemd/system} /etc/sudoers.d
+  mount --bind "$WORK/logs" /run/logs
+  ip link set lo up
+  ip address add "$ADDRESS/32" dev lo
+  ip address add "$PUBLIC_ADDRESS/32" dev lo
+  for package in openssh-server sudo; do dpkg-deb --extract "$CACHE/sshd/$package.deb" packages; done
+  cp -a packages/usr/. /usr/
+  cp -a packages/etc/pam.d /etc/
+  install -m 755 "$ROOT/tests/clients/systemctl.py" /usr/bin/systemctl
+  echo 'ID=test' >/etc/os-release
+  echo "127.0.0.1 localhost $HOSTNAME" >hosts
+  cp --remove-destination hosts /etc/hosts
+  echo 'ana ALL=(ALL) NOPASSWD: ALL' | install -m 440 /dev/stdin /etc/sudoers
+  id sshd >/dev/null 2>&1 || useradd --system sshd
+  for name in ana bo; do id "$name" >/dev/null 2>&1 || useradd --password '*' --home-dir /run/home --no-log-init "$name"; done
+
+  for name in host_key key; do ssh-keygen -q -t ed25519 -N '' -f "$name"; done
+  echo "$ADDRESS $(cat host_key.pub)" >known_hosts
+  /usr/sbin/sshd -f /dev/null -E /run/logs/sshd.log -h "$PWD/host_key" -o "ListenAddress=$ADDRESS" -o "AuthorizedKeysFile=$PWD/key.pub" -o StrictModes=no
+  # This wrapper selects the test's key, and records every command line.
+  mkdir bin
+  cat >bin/ssh <<SCRIPT
+#!/bin/sh
+echo "\$*" >>"$PWD/command-lines"
+exec /usr/bin/ssh -F none -i "$PWD/key" -o IdentityAgent=none -o BatchMode=yes -o "UserKnownHostsFile=$PWD/known_hosts" "\$@"
+SCRIPT
+  chmod +x bin/ssh
+  export PATH=$PWD/bin:$PATH XDG_CONFIG_HOME=$PWD/config USER=ana
+}
+
+# The packaged program is a script that runs the binary under test, because compressing a debug build is slow.
+create_release() {
+  mkdir -p "the release" files/{bin,lib/sysusers.d,lib/tmpfiles.d,share/optimus}
+  printf '#!/bin/sh\nexec "%s" "$@"\n' "$FULL" | install -m 755 /dev/stdin files/bin/optimus
+  cp "$ROOT"/packaging/{config/{server,agent}.toml,lifecycle.sh,systemd/needrestart.conf} files/share/optimus/
+  cp "$ROOT/packaging/systemd/optimus.sysusers" files/lib/sysusers.d/optimus.conf
+  cp "$ROOT/packaging/systemd/optimus.tmpfiles" files/lib/tmpfiles.d/optimus.conf
+  tar -czf "the release/optimus-1.0.0-linux-$(dpkg --print-architecture).tar.gz" files
+  (cd "the release" && sha256sum optimus-* >SHA256SUMS)
+}
+
+# refuses TEXT SETUP_ARGUMENT...
+refuses() {
+  if "$CLIENT" setup "${@:2}" >output 2>&1; then fail "\`setup ${*:2}\` succeeded"; fi
+  grep -qF -- "$1" output || fail "\`setup ${*:2}\` did not print \"$1\", but: $(cat output)"
+}
+
+key_count() { "$CLIENT" access keys ls | grep -c setup-ssh; }
+
+run_checks() {
+  local host=(--ssh "ana@$ADDRESS") key
+  refuses "SSH connection to ssh://ana@$ADDRESS:23 failed" --ssh "ssh://ana@$ADDRESS:23"
+  refuses "cannot become root" --ssh "bo@$ADDRESS" --from "the release"
+  refuses "contains a credential" "${host[@]}" --from "https://ana:secret@$ADDRESS/"
+  cp -r "the release" corrupt
+  echo | tee -a corrupt/*.tar.gz >/dev/null
+  refuses "does not match its checksum" "${host[@]}" --from corrupt
+
+  "$CLIENT" setup "${host[@]}" --from "the release" --advertise "$ADDRESS" --base-domain apps.internal --timeout 3m
+  "$CLIENT" whoami | grep -x "ana at https://$ADDRESS:7600"
+  mkdir web
+  printf 'name = "web"\nport = "auto"\nrun = ["sh", "-c", "exec busybox httpd -f -p %s"]\n' "\$PORT" >web/optimus.toml
+  "$CLIENT" deploy web --timeout 3m | grep -F web.dev.web.apps.internal
+
+  "$CLIENT" nodes join-token >token
+  "$CLIENT" setup "${host[@]}" --from "the release" --join-file token >output
+  "$CLIENT" setup "${host[@]}" | grep "is already a server and a node"
+  [ "$(key_count)" = 1 ] || fail "a repeated setup created another key"
+  key=$(sed -n 's/.*"token": "\(.*\)".*/\1/p' config/optimus/contexts/*.json)
+  if grep -F -e "$(cat token)" -e "$key" command-lines; then fail "a secret was on a command line"; fi
+  grep -o "/tmp/tmp\.[A-Za-z0-9]*" command-lines | sort -u | while read -r dir; do [ ! -e "$dir" ] || fail "$dir is left on the host"; done
+
+  # Another machine does not take over the account just because its user has the same name.
+  export XDG_CONFIG_HOME=$PWD/other-config
+  refuses "already has a user" "${host[@]}"
+  busybox httpd -p "$ADDRESS:8000" -h "$PWD/the release"
+  "$CLIENT" setup "${host[@]}" --user ana --from "http://$ADDRESS:8000" --allow-host "$PUBLIC_ADDRESS" --json |
+    grep -E "\"context\": ?\"$ADDRESS\""
+  "$CLIENT" whoami | grep -x "ana at https://$PUBLIC_ADDRESS:7600"
+  [ "$(key_count)" = 2 ] || fail "the second machine has no key of its own"
+}
+
+# The script runs again as the first process of the new namespaces.
+if [ $$ = 1 ] && [ $# = 3 ]; then
+  WORK=$3
+  create_host
+  create_release
+  run_checks
+else
+  [ -e "$CACHE/sshd/sudo.deb" ] || fail "the packages of sshd and sudo are missing; run \`scripts/setup test\`"
+  WORK=$(mktemp -d)
+  trap clean_up EXIT
+  chmod 755 "$WORK"
+  mkdir "$WORK"/{private,logs}
+  unshare --mount --net --pid --fork --mount-proc --kill-child "$ROOT/tests/clients/setup_ssh.sh" "$CLIENT" "$FULL" "$WORK"
+fi
