@@ -69,7 +69,11 @@ fn forbidden_settings(policy: SecurityPolicy, spec: &WorkloadSpec) -> Vec<Policy
         found.push(PolicyViolation::SandboxNone);
     }
     if let Some(container) = spec.container() {
-        let root_group = container.options.groups.iter().find(|name| names_root(name));
+        let root_group = container
+            .options
+            .groups
+            .iter()
+            .find(|name| names_root(name));
         if let Some(group) = root_group.filter(|_| forbid_root) {
             found.push(PolicyViolation::RootGroup(group.clone()));
         }
