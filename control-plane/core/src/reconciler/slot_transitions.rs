@@ -199,7 +199,8 @@ impl SlotReconciler<'_, '_> {
                 return self.pass.wake(self.pass.now);
             }
             // During a rollback, a replica that is not serving can be replaced outside the budget.
-            let within_budget_only = serving || !self.goal.rolling_back;
+            let within_budget_only =
+                (serving || !self.goal.rolling_back) && !self.blocks_sharing(slot);
             if self.moving >= budget.parallel && within_budget_only {
                 break;
             }
@@ -236,6 +237,22 @@ impl SlotReconciler<'_, '_> {
                 self.place_target(slot); // Preempt other workloads, unless stopping the slot's own old replica will free enough capacity.
             }
         }
+    }
+
+    /// Returns whether a slot's old replica has the sole use of a volume that the target shares. No new replica can start
+    /// until it stops, so the empty slots that wait for it must not use up the budget.
+    fn blocks_sharing(&self, slot: &Slot) -> bool {
+        let shared = &self.goal.target.spec.placement.shared;
+        let mut specs = slot
+            .current
+            .iter()
+            .filter_map(|old| self.pass.state.spec_of(old));
+        specs.any(|spec| {
+            let held = &spec.placement;
+            shared
+                .iter()
+                .any(|name| held.volumes.contains(name) && !held.shared.contains(name))
+        })
     }
 
     /// Counts allocations that keep running until routers acknowledge their removal. They count toward the surge.
