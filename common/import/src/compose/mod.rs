@@ -148,6 +148,20 @@ pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
 
 /// Returns the converted project, and the reasons to refuse it.
 fn convert_project(dir: &Path, options: &Options) -> Result<(Imported, Vec<String>), String> {
+    // A secret's name depends on whether another file has a different value for it, which only a whole pass shows.
+    let mut ambiguous = BTreeSet::new();
+    let first = convert_once(dir, options, &mut ambiguous)?;
+    match ambiguous.is_empty() {
+        true => Ok(first),
+        false => convert_once(dir, options, &mut ambiguous),
+    }
+}
+
+fn convert_once(
+    dir: &Path,
+    options: &Options,
+    ambiguous: &mut BTreeSet<String>,
+) -> Result<(Imported, Vec<String>), String> {
     let dir = ProjectDir {
         path: dir.to_owned(),
         confine_to: options.confine_to.clone(),
@@ -157,6 +171,7 @@ fn convert_project(dir: &Path, options: &Options) -> Result<(Imported, Vec<Strin
         .interpolator
         .stored_secrets
         .clone_from(&options.stored_secrets);
+    loader.interpolator.secrets.ambiguous.clone_from(ambiguous);
     let mut imported = Imported::default();
     let shell = options
         .environment
@@ -238,6 +253,7 @@ fn convert_project(dir: &Path, options: &Options) -> Result<(Imported, Vec<Strin
     });
     convert(&mut project, &mut services);
     unsupported::report(&mut project, &source);
+    ambiguous.clone_from(&project.interpolator.secrets.ambiguous);
     Ok(finish(project, services))
 }
 

@@ -135,6 +135,8 @@ pub(super) struct Secrets {
     pub generated: BTreeMap<String, SecretGenerator>,
     /// Variables that are used as passwords, whatever their names.
     used_as_password: BTreeSet<String>,
+    /// The names that have different values in different places.
+    pub ambiguous: BTreeSet<String>,
 }
 
 impl Secrets {
@@ -179,8 +181,22 @@ impl Secrets {
 
     /// Records a secret and returns its name. Variables with the same name but different values get different secrets.
     pub fn add(&mut self, variable: &str, value: Option<&str>, origin: &str) -> String {
-        let name = valid_name(variable);
+        let mut name = valid_name(variable);
         let value = value.and_then(|value| SecretValue::new(value.to_owned()).ok());
+        // Numbering them in order would give one service's name to another when services are added.
+        if value.is_some() && self.ambiguous.contains(&name) {
+            name = valid_name(&format!(
+                "{name}_{}",
+                origin.trim_start_matches('.').to_uppercase()
+            ));
+        } else if self.found.get(&name).is_some_and(|other| {
+            value.is_some()
+                && other.value.is_some()
+                && other.value != value
+                && other.origin != origin
+        }) {
+            self.ambiguous.insert(name.clone());
+        }
         let name = unused_name(&name, |name| {
             self.generated.contains_key(name)
                 || self

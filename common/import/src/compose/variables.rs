@@ -302,6 +302,11 @@ impl Interpolator {
         let variable = scope
             .get(name)
             .filter(|variable| !(empty_is_unset && variable.value.is_empty()));
+        // A default must not reset a password that the environment has.
+        if variable.is_none() && operator != "+" && is_protected && self.is_stored(name) {
+            self.record_unset(name, operator, argument);
+            return Ok(self.require(name));
+        }
         if variable.is_none()
             && operator != "+"
             && let Some(value) = self.shared_default(name, scope, is_protected, depth)?

@@ -19,6 +19,8 @@ const DATA_WORDS: &str =
 const SYSTEM_DIRS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
 /// Leaves space for a numeric suffix in a volume name.
 const NAME_LENGTH_MAX: usize = 56;
+/// Starts the source of an anonymous volume. It sorts after all names and paths, so that it never takes their names.
+const ANONYMOUS: &str = "~~";
 /// Maximum length of a chain of `volumes_from`.
 const CHAIN_MAX: usize = 8;
 /// Paths that are, or usually contain, the socket of the container engine.
@@ -39,7 +41,7 @@ pub(super) fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>
     for (index, service) in services.iter_mut().enumerate() {
         service.set_some(
             "container.image_volumes",
-            (service.kind == "service").then_some(true),
+            (!service.is_job()).then_some(true),
         );
         let mut targets = BTreeSet::new();
         // Of two mounts with the same target, the later one applies.
@@ -78,12 +80,7 @@ pub(super) fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>
                 add_tmpfs(service, &node, &target, read_only);
                 continue;
             }
-            let Some(source) = source else {
-                let name = volume_name(&format!("{}{target}", service.name));
-                project.warn(&node, format!("the anonymous volume at {target} became engine volume `{name}`, which is not backed up"));
-                add_mount(service, &name, &target, read_only);
-                continue;
-            };
+            let source = source.unwrap_or_else(|| format!("{ANONYMOUS}{}{target}", service.name));
             let source = Path::new(&source)
                 .strip_prefix(&project.dir.path)
                 .map_or(source.clone(), |rest| {
@@ -96,7 +93,10 @@ pub(super) fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>
                 target,
                 read_only,
             };
-            if kind == "volume" || convert_bind(project, service, &mount) {
+            if kind == "volume"
+                || mount.source.starts_with(ANONYMOUS)
+                || convert_bind(project, service, &mount)
+            {
                 uses.push(mount);
             }
         }
@@ -379,7 +379,7 @@ fn volume_name(source: &str) -> String {
 }
 
 fn add_volumes(project: &mut Project<'_>, services: &mut [Service<'_>], uses: &[VolumeUse<'_>]) {
-    // An Optimus volume is mounted once per workload, and neither inside another volume nor in a system directory.
+    // An Optimus volume is mounted once per workload, and not in a system directory.
     let mut engine_volumes = BTreeSet::new();
     for (index, mount) in uses.iter().enumerate() {
         let earlier: Vec<_> = uses[..index]
@@ -387,9 +387,7 @@ fn add_volumes(project: &mut Project<'_>, services: &mut [Service<'_>], uses: &[
             .filter(|other| other.service == mount.service)
             .collect();
         let is_inside = |dir: &str| Path::new(&mount.target).starts_with(dir);
-        let conflicts = earlier
-            .iter()
-            .any(|other| other.source == mount.source || is_inside(&other.target));
+        let conflicts = earlier.iter().any(|other| other.source == mount.source);
         if conflicts || earlier.len() >= RULES_MAX || SYSTEM_DIRS.into_iter().any(is_inside) {
             engine_volumes.insert(&mount.source);
         }
@@ -419,7 +417,13 @@ fn add_volumes(project: &mut Project<'_>, services: &mut [Service<'_>], uses: &[
     {
         let name = &names[source.as_str()];
         let service = &mut services[*service];
-        if is_path(source) {
+        if source.starts_with(ANONYMOUS) {
+            project.note(
+                Severity::Detail,
+                node,
+                format!("the anonymous volume at {target} became volume `{name}`"),
+            );
+        } else if is_path(source) {
             let has_data = project
                 .dir
                 .list(source)
@@ -449,7 +453,7 @@ fn add_volumes(project: &mut Project<'_>, services: &mut [Service<'_>], uses: &[
         }
         if engine_volumes.contains(source) {
             let why = format!(
-                "`{name}` is nested, mounted twice or in a system directory, so it is an engine volume: local to a node, and not backed up"
+                "`{name}` is mounted twice or in a system directory, so it is an engine volume: local to a node, and not backed up"
             );
             project.warn(node, why);
             add_mount(service, name, target, *read_only);

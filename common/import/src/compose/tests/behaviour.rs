@@ -91,14 +91,22 @@ services:
             a["container"]["read_only_volumes"]
         ]),
         json!([
-            ["own at /own", "shared data at /data"],
-            ["c-anonymous:/anonymous:ro"],
-            ["data"]
+            [
+                "own at /own",
+                "shared c-anonymous at /anonymous",
+                "shared data at /data"
+            ],
+            null,
+            ["c-anonymous", "data"]
         ])
     );
     assert_eq!(
         result.service("c")["volumes"],
-        json!(["shared data at /data", "shared other at /own"])
+        json!([
+            "shared c-anonymous at /anonymous",
+            "shared data at /data",
+            "shared other at /own"
+        ])
     );
 }
 

@@ -70,11 +70,14 @@ services:
     );
     assert_eq!(
         result.service("a")["env"],
-        json!({ "FIRST": "1", "COLOUR": "green", "MODE": "live", "PASSWORD": "{{ secret.PASSWORD }}" })
+        json!({ "FIRST": "1", "COLOUR": "green", "MODE": "live", "PASSWORD": "{{ secret.PASSWORD_A_ENV }}" })
     );
     assert_eq!(result.service("b")["env"]["MODE"], "green");
     assert_eq!(
-        (result.secret("PASSWORD"), result.secret("PASSWORD2")),
+        (
+            result.secret("PASSWORD_A_ENV"),
+            result.secret("PASSWORD_B_ENV")
+        ),
         (Some("a$b"), Some("other"))
     );
 }
@@ -252,4 +255,22 @@ fn confined_project_cannot_read_files_outside() {
     )
     .unwrap_err();
     assert!(error.contains("outside of the repository"), "{error}");
+}
+
+#[test]
+fn stored_password_takes_precedence_over_a_default() {
+    let dir = tempfile::tempdir().unwrap();
+    let compose = "services: { a: { image: x, environment: ['ADMIN_PASSWORD=${ADMIN_PASSWORD:-changeme}'] } }";
+    std::fs::write(dir.path().join("compose.yaml"), compose).unwrap();
+    let read = |stored: &[&str]| {
+        let options = crate::compose::Options {
+            stored_secrets: stored.iter().map(|name| (*name).to_owned()).collect(),
+            ..Default::default()
+        };
+        crate::compose::read(dir.path(), &options)
+            .unwrap()
+            .to_project_file("f")
+    };
+    assert!(read(&[]).contains("changeme"));
+    assert!(read(&["ADMIN_PASSWORD"]).contains("{{ secret.ADMIN_PASSWORD }}"));
 }

@@ -129,14 +129,12 @@ volumes: { pg_data: , files: , inner: }";
         web["volumes"],
         json!([
             "shared files at /files",
+            "inner at /files/inner",
             "saves at /saves",
             "data at /srv/state"
         ])
     );
-    assert_eq!(
-        web["container"]["mounts"],
-        json!(["./conf:/etc/shop:ro", "inner:/files/inner"])
-    );
+    assert_eq!(web["container"]["mounts"], json!(["./conf:/etc/shop:ro"]));
     result.assert_warns("web.volumes.2", "starts empty");
 }
 
