@@ -20,13 +20,18 @@ use crate::storage::artifacts::Artifacts;
 const INSPECTION_WAIT: Duration = Duration::from_secs(8);
 /// An inspection that no request has waited for in this time is dropped by the next request.
 const INSPECTION_IDLE_MAX: Duration = Duration::from_secs(60);
+/// A deploy that waits for one pull repeats all its requests within this time. Their results are kept for that, because
+/// `pull = "always"` would otherwise start over in every round.
+const ROUND_MAX: Duration = Duration::from_secs(15);
 /// Maximum number of inspections in progress. Further requests are told to repeat.
 const INSPECTIONS_MAX: usize = 1024;
 
 pub struct PrefetchRequests {
     manager: Arc<Manager>,
-    /// The inspections whose result has not been delivered, by image, pull policy and login.
+    /// The inspections in progress and their recent results, by image, pull policy and login.
     inspections: Mutex<BTreeMap<String, Inspection>>,
+    /// When a request was last told that its pull continues.
+    deferred_at: Mutex<Option<Instant>>,
 }
 
 struct Inspection {
@@ -39,6 +44,7 @@ impl PrefetchRequests {
         PrefetchRequests {
             manager,
             inspections: Mutex::default(),
+            deferred_at: Mutex::default(),
         }
     }
 
@@ -72,7 +78,15 @@ impl PrefetchHandler for PrefetchRequests {
             let result = {
                 let now = Instant::now();
                 let mut all = self.inspections.lock();
-                all.retain(|_, other| now - other.requested_at < INSPECTION_IDLE_MAX);
+                all.retain(|_, other| {
+                    let is_delivered = other.result.peek().is_some();
+                    now - other.requested_at
+                        < if is_delivered {
+                            ROUND_MAX
+                        } else {
+                            INSPECTION_IDLE_MAX
+                        }
+                });
                 if all.len() >= INSPECTIONS_MAX && !all.contains_key(&key) {
                     return ImageInspection::Pulling;
                 }
@@ -84,9 +98,16 @@ impl PrefetchHandler for PrefetchRequests {
                 inspection.result.clone()
             };
             let Ok(inspection) = tokio::time::timeout(INSPECTION_WAIT, result).await else {
+                *self.deferred_at.lock() = Some(Instant::now());
                 return ImageInspection::Pulling;
             };
-            self.inspections.lock().remove(&key);
+            if self
+                .deferred_at
+                .lock()
+                .is_none_or(|at| at.elapsed() > ROUND_MAX)
+            {
+                self.inspections.lock().remove(&key);
+            }
             inspection
         })
     }

@@ -360,7 +360,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.secrets(secrets, env);
     super::runtime::check(&mut rules, spec);
     rules.labels(labels);
-    rules.placement(placement, *kind, keeps_image_volumes);
+    rules.placement(placement, *kind, in_container);
     if placement.exclusive {
         rules.exclusive(spec);
     }

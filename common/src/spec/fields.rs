@@ -410,10 +410,10 @@ fields! {
         "Private ports, which workloads of the same environment reach by service name, such as db:5432. Each replica gets its own \
          network namespace, so the ports reserve nothing on the node. The first port is named `main` and the others `pNUMBER`, \
          unless a table names them: { sql = 5432 }. Changing `expose` restarts the replicas.";
-    "all_ports", "true or false", "false", "image = \"registry/app:1.2\"\nall_ports = true", true,
+    "all_ports", "true or false", "false", "all_ports = true", true,
         "Gives a container the names of a Docker network. Its service name leads to every TCP port that it listens on, its own names lead \
          to itself, and its resolver is 127.0.0.11. `env` and the image can then set PORT.";
-    "aliases", "a host name, or a list of them", "none", "expose = 5432\naliases = [\"my_db\", \"db.example\"]", true,
+    "aliases", "a host name, or a list of them", "none", "aliases = [\"my_db\", \"db.example\"]", true,
         "Further names of the service in its environment. They can contain dots and underscores.";
     "allow_from", "a list of PROJECT, PROJECT/ENVIRONMENT or PROJECT/ENVIRONMENT/WORKLOAD", "only the same environment", "allow_from = [\"billing\", \"ops/prod/exporter\"]", true,
         "The workloads in other environments that may connect by service name. They use WORKLOAD.ENVIRONMENT.PROJECT.internal.";

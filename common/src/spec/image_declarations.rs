@@ -24,12 +24,24 @@ const DEADLINE_MAX: Span = Span::secs(3600);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ImageDeclarations {
+    /// The ID of the image that a tag stood for, so that a deploy notices when the tag has moved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// The paths of `VOLUME` that can hold lasting data.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
     /// The `HEALTHCHECK`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Probe>,
+}
+
+/// Where the data at a declared path is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImageStorage {
+    /// The first replica uses an Optimus volume, and any further one an engine volume.
+    Volume,
+    /// Each replica uses an engine volume.
+    Engine,
 }
 
 impl ImageDeclarations {
@@ -88,8 +100,13 @@ impl WorkloadSpec {
     }
 
     /// Adds the volumes and the readiness check that follow from the recorded declarations. `replicas` is the workload's
-    /// current count. Repeating this changes nothing.
-    pub fn apply_declarations(&mut self, workload: &Name, replicas: u32) {
+    /// current count, and `existing` returns where a path's data already is. Repeating this changes nothing.
+    pub fn apply_declarations(
+        &mut self,
+        workload: &Name,
+        replicas: u32,
+        existing: impl Fn(&str, &Name) -> Option<ImageStorage>,
+    ) {
         let Some(declared) = self.container().and_then(|found| found.declared.clone()) else {
             return;
         };
@@ -112,17 +129,24 @@ impl WorkloadSpec {
             if self.mounts_at(&path) || !is_lasting(&path) {
                 continue;
             }
-            match image_volume_name(workload, &path).filter(|_| is_single) {
-                Some(volume) => {
-                    self.placement.volumes.push(volume.clone());
-                    self.placement.mounts.push(VolumeMount { volume, path });
-                }
-                // Each slot has an engine volume, which its old and its new replica must not use at the same time.
-                None if self.kind == Kind::Service => {
-                    self.update.max_surge = Some(CountOrPercent::Count(0));
-                    self.update.max_unavailable = Some(CountOrPercent::Count(1));
-                }
-                None => {}
+            let Some(volume) = image_volume_name(workload, &path) else {
+                continue;
+            };
+            let storage = existing(&path, &volume).unwrap_or(match is_single {
+                true => ImageStorage::Volume,
+                false => ImageStorage::Engine,
+            });
+            // The old and the new replica of a slot must not use its data at the same time.
+            if self.kind == Kind::Service && (storage == ImageStorage::Engine || !is_single) {
+                self.update.max_surge = Some(CountOrPercent::Count(0));
+                self.update.max_unavailable = Some(CountOrPercent::Count(1));
+            }
+            if storage == ImageStorage::Volume {
+                self.placement
+                    .shared
+                    .extend((!is_single).then(|| volume.clone()));
+                self.placement.volumes.push(volume.clone());
+                self.placement.mounts.push(VolumeMount { volume, path });
             }
         }
     }
@@ -155,9 +179,9 @@ mod tests {
         let mut spec = parse(fields).unwrap();
         spec.set_declarations(ImageDeclarations {
             volumes: ImageDeclarations::lasting_paths(paths),
-            health: None,
+            ..ImageDeclarations::default()
         });
-        spec.apply_declarations(&"db".parse().unwrap(), replicas);
+        spec.apply_declarations(&"db".parse().unwrap(), replicas, |_, _| None);
         spec
     }
 
@@ -175,7 +199,7 @@ mod tests {
         );
         assert!(crate::spec::check::check_workload(&spec).is_empty());
         let mut again = spec.clone();
-        again.apply_declarations(&"db".parse().unwrap(), 1);
+        again.apply_declarations(&"db".parse().unwrap(), 1, |_, _| None);
         assert_eq!(again, spec);
     }
 

@@ -68,7 +68,7 @@ pub use error::{FieldError, SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
 pub use generated_secrets::{SecretFormat, SecretGenerator};
-pub use image_declarations::{ImageDeclarations, image_volume_name};
+pub use image_declarations::{ImageDeclarations, ImageStorage, image_volume_name};
 pub use inherited::InheritedFields;
 pub use job::{
     KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule,

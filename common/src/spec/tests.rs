@@ -273,7 +273,7 @@ fn every_field_is_documented_and_its_example_parses() {
         if on_admin {
             text.push_str("ports = { admin = 9000 }\n");
         }
-        if field.name.starts_with("container") {
+        if field.name.starts_with("container") || field.name == "all_ports" {
             text.push_str("image = \"app:1\"\n"); // `container` requires an image
         }
         parse_ok(&format!(
@@ -766,7 +766,7 @@ fn every_template_line_is_valid_when_uncommented() {
             })
             .collect();
         let needs = match key {
-            "container" => "image = \"app:1\"\n",
+            "container" | "all_ports" => "image = \"app:1\"\n",
             "backup" => "volumes = [\"data\"]\n",
             _ => "",
         };

@@ -2,38 +2,59 @@
 
 use std::sync::Arc;
 
-use optimus_common::spec::{Container, WorkloadSpec};
-use optimus_common::{NodeId, WorkloadKey};
+use optimus_common::spec::{ImageStorage, WorkloadSpec};
+use optimus_common::{Name, NodeId, WorkloadKey};
 
-use crate::state::State;
+use crate::state::{State, VolumeKey, is_unbuilt};
 
 impl State {
     /// Returns `spec` with the volumes and the check that its image declares. If the image could not be inspected, the
     /// current release's declarations apply, so that its data stays mounted.
-    pub(crate) fn with_declarations(
+    pub fn with_declarations(
         &self,
         key: &WorkloadKey,
         spec: Arc<WorkloadSpec>,
     ) -> Arc<WorkloadSpec> {
-        let Some(container) = spec
-            .container()
-            .filter(|found| Container::uses_declarations(found))
-        else {
+        let Some(container) = spec.container().filter(|found| found.uses_declarations()) else {
             return spec;
         };
         let workload = self.workload(key);
-        let current = || {
-            let release = self.release(key, workload?.release)?;
-            release.spec.container()?.declared.clone()
-        };
+        let current = workload
+            .and_then(|row| self.release(key, row.release))
+            .map(|release| &release.spec);
+        let known = current.and_then(|spec| spec.container()?.declared.as_ref());
         // A build reports the declarations of its own image.
-        let inherited = || current().filter(|_| !crate::state::is_unbuilt(&spec));
-        let Some(declared) = container.declared.clone().or_else(inherited) else {
+        let inherited = known.filter(|_| !is_unbuilt(&spec));
+        let Some(declared) = container.declared.as_ref().or(inherited).cloned() else {
             return spec;
+        };
+        let existing = |path: &str, name: &Name| {
+            let was_declared =
+                known.is_some_and(|known| known.volumes.iter().any(|other| other == path));
+            if was_declared && current.is_some_and(|spec| !spec.mounts_at(path)) {
+                return Some(ImageStorage::Engine);
+            }
+            let volume = VolumeKey {
+                project: key.project.clone(),
+                environment: key.environment.clone(),
+                name: name.clone(),
+            };
+            self.volumes
+                .contains_key(&volume)
+                .then_some(ImageStorage::Volume)
         };
         let mut spec = WorkloadSpec::clone(&spec);
         spec.set_declarations(declared);
-        spec.apply_declarations(&key.workload, workload.map_or(1, |row| row.replicas));
+        spec.apply_declarations(
+            &key.workload,
+            workload.map_or(1, |row| row.replicas),
+            existing,
+        );
+        // A stack's backup policy reaches every service, including those that turn out to have no data.
+        let has_volumes = !spec.placement.volumes.is_empty();
+        spec.backup.take_if(|policy| {
+            !has_volumes && policy.directories.is_empty() && policy.dump.is_none()
+        });
         Arc::new(spec)
     }
 }

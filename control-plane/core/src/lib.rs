@@ -53,6 +53,7 @@ pub mod state;
 pub mod state_compare;
 pub mod state_diff;
 pub mod view;
+pub mod volume_continuity;
 pub mod volume_moves;
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use bollard::models::{HealthConfig, ImageConfig};
 use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT, RELEASE_SLOT};
 use optimus_common::spec::{
-    Check, Container, ImageDeclarations, Kind, Mount, MountSource, Probe, WorkloadSpec,
-    image_volume_name,
+    Check, Container, ImageDeclarations, Kind, Mount, MountSource, Probe, VolumeMount,
+    WorkloadSpec, image_volume_name,
 };
 use optimus_common::time::Span;
 
@@ -16,6 +16,7 @@ const DEFAULT_RETRIES: i64 = 3;
 
 pub fn of(image: &ImageConfig) -> ImageDeclarations {
     ImageDeclarations {
+        id: None,
         volumes: ImageDeclarations::lasting_paths(image.volumes.iter().flatten().cloned()),
         health: image.healthcheck.as_ref().and_then(probe),
     }
@@ -42,6 +43,27 @@ fn probe(check: &HealthConfig) -> Option<Probe> {
         healthy_after: 1,
         unhealthy_after: retries.unwrap_or(DEFAULT_RETRIES).min(100) as u32,
     })
+}
+
+/// Returns the spec of a replica after the first. It must not mount the first one's image volumes, although the workload
+/// shares them so that its replicas can be placed.
+pub fn for_further_replica(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Option<WorkloadSpec> {
+    let is_of_first = |mount: &VolumeMount| {
+        spec.placement.shared.contains(&mount.volume)
+            && image_volume_name(&alloc.key.workload, &mount.path).as_ref() == Some(&mount.volume)
+    };
+    if alloc.index == 0 || !spec.placement.mounts.iter().any(is_of_first) {
+        return None;
+    }
+    let mut own = spec.clone();
+    for mount in own
+        .placement
+        .mounts
+        .extract_if(.., |mount| is_of_first(mount))
+    {
+        own.placement.volumes.retain(|name| *name != mount.volume);
+    }
+    Some(own)
 }
 
 /// Returns the declared paths that a long-running replica does not mount. A managed database keeps its data elsewhere.

@@ -599,7 +599,10 @@ impl Driver for ContainerDriver {
             Box::pin(shared.images.ensure_with_login(container, login)).await?;
             let image = shared.images.inspect(&container.image).await;
             let image = image.map_err(start::engine_start_error)?;
-            Ok(declarations::of(&image.config.unwrap_or_default()))
+            Ok(ImageDeclarations {
+                id: image.id,
+                ..declarations::of(&image.config.unwrap_or_default())
+            })
         })
     }
 

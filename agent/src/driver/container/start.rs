@@ -42,8 +42,11 @@ impl Shared {
     /// Starts a container. On failure, nothing is left behind.
     pub(super) async fn start(
         self: Arc<Self>,
-        request: StartRequest,
+        mut request: StartRequest,
     ) -> Result<Arc<dyn Run>, StartError> {
+        if let Some(spec) = declarations::for_further_replica(&request.alloc, &request.spec) {
+            request.spec = Arc::new(spec);
+        }
         let SpecDriver::Container(container) = request.spec.driver.clone() else {
             return Err(StartError::step("read the spec", "not a container spec"));
         };

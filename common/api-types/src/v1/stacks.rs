@@ -15,6 +15,9 @@ pub struct Stack {
     pub protected: bool,
     pub workloads: Vec<StackWorkload>,
     pub volumes: Vec<Name>,
+    /// The container engine's volumes that the workloads use. Optimus never deletes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub engine_volumes: Vec<String>,
     /// The names of the secrets, without the passwords of managed databases.
     pub secrets: Vec<String>,
 }

@@ -177,7 +177,8 @@ pub(super) fn with_overrides(
                 "change the file, or run `optimus overrides reset {key} FIELD`"
             ))
         })?;
-        *spec = state.merged_spec(&key, spec);
+        let complete = state.with_declarations(&key, Arc::new(state.merged_spec(&key, spec)));
+        *spec = Arc::unwrap_or_clone(complete);
     }
     Ok(merged)
 }
@@ -461,6 +462,10 @@ pub(crate) fn apply_environment_defaults(
             inherited.get(name).copied().unwrap_or_default(),
         );
     }
+    optimus_core::volume_continuity::keep_storage(state, &mut spec).map_err(|conflict| {
+        ApiError::conflict(conflict.to_string())
+            .hint("mount it once per service and outside /run, or use a volume of another name")
+    })?;
     // Inherited secrets may exceed the limit per workload.
     if inherited.values().any(|fields| fields.secrets) {
         check_spec(&spec)?;

@@ -27,7 +27,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// no node can get is left to the deployment, which reports why.
 ///
 /// # Errors
-/// Fails with a retryable error while an image is being pulled.
+/// Fails with a retryable error while an image is being pulled, and if an image that is always pulled cannot be.
 pub(super) async fn record(
     ctx: &Ctx,
     project: &mut ProjectSpec,
@@ -71,6 +71,13 @@ pub(super) async fn record(
         match (inspection, project.workloads.get_mut(&name)) {
             (Some(ImageInspection::Found(declared)), Some(spec)) => spec.set_declarations(declared),
             (Some(ImageInspection::Pulling), _) => pending.extend(image),
+            (Some(ImageInspection::Unavailable(why)), _) => {
+                let detail = format!("{name} always pulls its image, but that failed: {why}");
+                return Err(
+                    ApiError::new(StatusCode::CONFLICT, code::MISSING_DEPENDENCY, detail)
+                        .hint("check the image's name and the registry"),
+                );
+            }
             _ => {}
         }
     }
@@ -106,14 +113,17 @@ async fn inspect(
         }));
     for (index, node) in nodes.into_iter().take(NODES_MAX).enumerate() {
         if let Driver::Container(container) = &mut spec.driver {
-            // One failed pull is enough. `always` would pull again for every repeated request.
-            container.pull = match may_pull && index == 0 && container.pull != PullPolicy::Never {
-                true => PullPolicy::Missing,
-                false => PullPolicy::Never,
+            // One failed pull is enough.
+            container.pull = if may_pull && index == 0 {
+                container.pull
+            } else {
+                PullPolicy::Never
             };
         }
+        let must_pull = spec.container()?.pull == PullPolicy::Always;
         match deps.agents.inspect_image(node, &spec).await {
-            Ok(ImageInspection::Unavailable(_)) | Err(_) => {}
+            Ok(ImageInspection::Unavailable(_)) if !must_pull => {}
+            Err(_) => {}
             Ok(inspection) => return Some(inspection),
         }
     }

@@ -144,7 +144,7 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
             volume.node_name
         );
         return Err(ApiError::conflict(detail)
-            .hint("omit `files` to remove the volume and leave its files on the node"));
+            .hint("retry when the node is back, or remove only the volume and leave its files: `optimus volume rm` without --files, or omit `files` in the API"));
     }
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let committed = commit(&ctx, fingerprint, &ChangeQuery { dry_run }, |state| {

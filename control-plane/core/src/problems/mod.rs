@@ -145,7 +145,7 @@ impl<'a> Health<'a> {
         }
         if !facts.is_idle() {
             found.extend(volumes::node_down(self, facts));
-            found.extend(volumes::not_kept(facts));
+            found.extend(volumes::not_kept(facts).or_else(|| volumes::not_backed_up(facts)));
             found.extend(crashes::problem(self, facts));
             found.extend(replicas::problems(self, facts));
             standbys::add(self, facts, &mut found);
@@ -209,14 +209,22 @@ impl<'a> Health<'a> {
 pub(crate) fn is_steady(state: &State, row: &Workload, live: &[&Arc<Alloc>]) -> bool {
     let is_stateless_service = state.release(&row.key, row.release).is_some_and(|release| {
         let spec = &release.spec;
-        spec.kind == Kind::Service && spec.backup.is_none() && spec.placement.volumes.is_empty()
+        spec.kind == Kind::Service
+            && spec.backup.is_none()
+            && spec.placement.volumes.is_empty()
+            && crate::volume_continuity::engine_volumes(spec)
+                .next()
+                .is_none()
     });
     is_stateless_service
         && live
             .iter()
             .filter_map(|alloc| alloc.status.as_ref())
             .all(|status| {
-                status.restarts == 0 && status.last_exit.is_none() && status.reason.is_none()
+                status.restarts == 0
+                    && status.last_exit.is_none()
+                    && status.reason.is_none()
+                    && status.uncovered_volumes.is_empty()
             })
         && state
             .last_deployment(&row.key)

@@ -6,6 +6,7 @@ use optimus_common::model::volumes::VolumeSource;
 
 use super::{Health, WorkloadFacts, codes, failover};
 use crate::state::VolumeKey;
+use crate::volume_continuity::engine_volumes;
 use crate::volume_moves::{DEFAULT_DEADLINE, MoveRequest, plan_move};
 
 /// Maximum number of suitable nodes that are tried as the target of a move.
@@ -23,8 +24,8 @@ pub(super) fn not_kept(facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let first = paths.first()?;
     let (effect, next_step) = match facts.release.spec.container()?.options.image_volumes {
         true => (
-            "each replica keeps that data on its node, where it is not backed up and is lost if the replica moves",
-            format!("if the data matters, run one replica or mount a named volume at {first}"),
+            "replicas keep that data in engine volumes, which are not backed up and stay behind if a replica moves",
+            format!("if the data matters, mount a named volume at {first}"),
         ),
         false => (
             "no volume covers it, so that data is lost at every restart",
@@ -42,6 +43,21 @@ pub(super) fn not_kept(facts: &WorkloadFacts<'_>) -> Option<Problem> {
         ProblemSeverity::Notice,
         summary,
         next_step,
+    ))
+}
+
+/// Reports the engine volumes of a Compose service, which look like its other volumes in the file.
+pub(super) fn not_backed_up(facts: &WorkloadFacts<'_>) -> Option<Problem> {
+    let spec = &facts.release.spec;
+    let name = engine_volumes(spec).next().filter(|_| {
+        spec.container()
+            .is_some_and(|found| found.options.image_volumes)
+    })?;
+    Some(Problem::new(
+        codes::VOLUME_NOT_KEPT,
+        ProblemSeverity::Notice,
+        format!("{name} is an engine volume, which stays on its node and is not backed up"),
+        "if the data matters, copy it with `optimus cp` to a volume of another name".to_owned(),
     ))
 }
 

@@ -129,3 +129,24 @@ fn refused_batch_changes_nothing() {
     assert!(matches!(result, ApplyResult::Refused(_)));
     assert!(fleet.state.workloads == before.workloads && fleet.state.events == before.events);
 }
+
+#[test]
+fn stack_keeps_the_engine_volume_that_has_its_data() {
+    use optimus_common::spec::{ParseContext, parse_toml};
+    let parse = |storage: &str| {
+        let context = ParseContext {
+            default_project: Some(key("web").project),
+            base_dir: "/srv".into(),
+            environment: Some(key("web").environment),
+        };
+        let file =
+            format!("name = \"web\"\nimage = \"web:1\"\ncontainer.image_volumes = true\n{storage}");
+        parse_toml("f", &file, &context).unwrap().spec
+    };
+    let released = parse("container.mounts = [\"up:/site/up\"]");
+    let mut fleet = Fleet::new(1);
+    fleet.deploy("web", released.workloads[&key("web").workload].clone());
+    let mut converted = parse("volumes = [\"up at /site/up\"]");
+    crate::volume_continuity::keep_storage(&fleet.state, &mut converted).unwrap();
+    assert_eq!(converted, released);
+}

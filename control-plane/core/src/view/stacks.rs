@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use optimus_api_types::v1::{Stack, StackWorkload};
 use optimus_common::spec::database::password_owner;
+use optimus_common::spec::image_volume_name;
 
 use crate::state::{EnvironmentKey, State, Workload};
+use crate::volume_continuity;
 
 /// Returns `None` if the environment does not exist and has left nothing behind.
 pub fn stack(state: &State, key: &EnvironmentKey) -> Option<Stack> {
@@ -24,12 +26,42 @@ pub fn stack(state: &State, key: &EnvironmentKey) -> Option<Stack> {
             .map(|row| workload(state, row))
             .collect(),
         volumes: volumes.map(|volume| volume.name.clone()).collect(),
+        engine_volumes: engine_volumes(state, key),
         secrets: secrets
             .filter(|name| password_owner(name).is_none())
             .cloned()
             .collect(),
     };
     (row.is_some() || !stack.volumes.is_empty() || !stack.secrets.is_empty()).then_some(stack)
+}
+
+/// Returns the engine's names of the volumes that the current releases use.
+fn engine_volumes(state: &State, key: &EnvironmentKey) -> Vec<String> {
+    let mut names = BTreeSet::new();
+    for row in state.workloads_in(&key.project, &key.environment) {
+        let Some(spec) = state
+            .release(&row.key, row.release)
+            .map(|release| &release.spec)
+        else {
+            continue;
+        };
+        names.extend(volume_continuity::engine_volumes(spec).map(str::to_owned));
+        if spec
+            .container()
+            .is_some_and(|found| found.options.image_volumes)
+        {
+            for alloc in state.allocs_of(&row.key) {
+                let paths = alloc
+                    .status
+                    .iter()
+                    .flat_map(|status| &status.uncovered_volumes);
+                let volumes = paths.filter_map(|path| image_volume_name(&row.key.workload, path));
+                names.extend(volumes.map(|name| format!("{name}.{}", alloc.index)));
+            }
+        }
+    }
+    let in_engine = |name| format!("optimus.{}.{}.{name}", key.project, key.environment);
+    names.into_iter().map(in_engine).collect()
 }
 
 fn workload(state: &State, row: &Workload) -> StackWorkload {
