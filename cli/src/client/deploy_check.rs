@@ -3,6 +3,7 @@
 use optimus_api_types::problems::ProblemList;
 use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase, Workload};
 use optimus_common::WorkloadKey;
+use optimus_common::spec::{Kind, RunOn};
 
 use super::{Session, follow, target};
 use crate::ui::error::{Exit, Failure};
@@ -81,6 +82,13 @@ async fn check_problems(
     if workload.completed {
         session.terminal.note(&format!(
             "{key}: exited with status 0, and is not restarted"
+        ));
+    }
+    let runs_on_deploy =
+        workload.spec.kind == Kind::Job && workload.spec.job_runs().on == RunOn::Deploy;
+    if runs_on_deploy && !is_unchanged {
+        session.terminal.note(&format!(
+            "{key} is a job that may still be running; `optimus jobs` shows its result"
         ));
     }
     let query = [

@@ -314,6 +314,7 @@ pub(super) async fn deploy(
     } = &request.spec;
     let headline = format!("cannot deploy {project} to {environment}");
     let response = crate::client::deploy_request::send(session, request, &headline).await?;
+    prune::stop_blockers(session, request, to_prune).await?;
     follow_and_report(
         session,
         response.value.clone(),

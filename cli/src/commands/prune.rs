@@ -4,6 +4,7 @@ use optimus_api_types::v1::{
     ActionResponse, DeployRequest, DeployResponse, DeploymentPhase, Workload,
 };
 use optimus_common::WorkloadKey;
+use optimus_common::spec::WorkloadSpec;
 
 use crate::client::{Session, target};
 use crate::ui::confirm::confirm_required;
@@ -45,12 +46,52 @@ pub async fn confirm(
         .value;
     if !preview.dropped.is_empty() {
         let warning = format!(
-            "After the deploy succeeds, this will remove {}, with all releases and logs. Volumes are kept.",
+            "After the deploy succeeds, this will remove {}, with all releases and logs. Volumes are kept. A workload whose volume or port is taken over will stop first.",
             names(&preview.dropped)
         );
         confirm_required(&session.terminal, yes, &warning)?;
     }
     Ok(preview.dropped)
+}
+
+/// Stops each `confirmed` workload that holds a volume or a fixed port that the deploy needs, as after a rename.
+pub async fn stop_blockers(
+    session: &Session,
+    request: &DeployRequest,
+    confirmed: &[WorkloadKey],
+) -> Result<(), Failure> {
+    let has_claims = |spec: &WorkloadSpec| {
+        !spec.placement.volumes.is_empty() || spec.ports.iter().any(|port| port.fixed.is_some())
+    };
+    if !request.spec.workloads.values().any(has_claims) {
+        return Ok(());
+    }
+    for key in confirmed {
+        let path = target::path(key);
+        let headline = format!("cannot stop {key}");
+        let old = match session.client.get::<Workload>(&path, &[], &headline).await {
+            Err(failure) if failure.exit == Exit::NotFound => continue,
+            response => response?.value.spec,
+        };
+        let blocks = |new: &WorkloadSpec| {
+            let is_needed =
+                |name| new.placement.volumes.contains(name) && !new.placement.shared.contains(name);
+            let mut ports = old.ports.iter().filter(|port| port.fixed.is_some());
+            old.placement.volumes.iter().any(is_needed)
+                || ports.any(|port| new.ports.iter().any(|other| other.fixed == port.fixed))
+        };
+        if request.spec.workloads.values().any(blocks) {
+            let body = serde_json::json!({});
+            session
+                .client
+                .post::<ActionResponse>(&format!("{path}:stop"), &body, &headline)
+                .await?;
+            session.terminal.note(&format!(
+                "stopping {key}, whose volume or port another workload takes over"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Removes the `confirmed` workloads that `response` still reports as dropped, unless a deployment is incomplete.

@@ -458,6 +458,12 @@ pub async fn remove(
         terminal.note(&format!("deleted {what}"));
     }
     terminal.note(&format!("removed {target}"));
+    if !stack.engine_volumes.is_empty() {
+        terminal.note(&format!(
+            "kept the container engine's volumes\n  hint: to delete them, run `docker volume rm {}` on their nodes",
+            stack.engine_volumes.join(" ")
+        ));
+    }
     let left = match target.get().await {
         Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
         left => left?,
