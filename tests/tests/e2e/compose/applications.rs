@@ -161,7 +161,13 @@ fn gitea_keeps_its_data_through_a_redeploy_and_a_restore() {
         &engine,
         "optimus-test/gitea:1",
         false,
-        &[&gitea, "/usr/bin/git", "/bin/bash=/usr/bin/bash"],
+        &[
+            &gitea,
+            "/usr/bin/git",
+            "/usr/bin/git-upload-pack",
+            "/usr/bin/git-receive-pack",
+            "/bin/bash=/usr/bin/bash",
+        ],
     );
     import(
         &engine,

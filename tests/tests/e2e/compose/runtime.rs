@@ -154,3 +154,61 @@ fn project_file_is_stored_once_for_many_workloads() {
         .json();
     assert_eq!(source["source"], file.as_str());
 }
+
+#[test]
+fn changes_to_a_stack_keep_its_data_in_place() {
+    let engine = Engine::new();
+    derive_image(&engine, DECLARES, &["VOLUME /data"]);
+    let sandbox = cluster(&engine, 50);
+    let dir = sandbox.project("site", &[]);
+    let write = |name: &str, settings: &str| {
+        let service = format!(
+            "{{ image: '{DECLARES}', command: sleep 100000, init: true, restart: always, {settings} }}"
+        );
+        fs::write(
+            dir.join("compose.yaml"),
+            format!("services:\n  {name}: {service}\n"),
+        )
+        .unwrap();
+    };
+    let read = |replica: &str| exec(&sandbox, replica, "cat /data/f /site/up/f || true");
+    write("app", "volumes: ['up:/site/up']");
+    deploy(&sandbox, &dir).expect(0);
+    exec(
+        &sandbox,
+        "app",
+        "echo image > /data/f; echo named > /site/up/f",
+    );
+    let plan = sandbox.run(&["plan", dir.to_str().unwrap()]).all();
+    assert!(!plan.contains("removes"), "{plan}");
+
+    // The volume becomes a nested one, and a second replica gets its own image volume.
+    write("app", "volumes: ['site:/site', 'up:/site/up'], scale: 2");
+    deploy(&sandbox, &dir).expect(0);
+    assert_eq!(
+        [read("app-0"), read("app-1")],
+        ["image\nnamed\n", "named\n"]
+    );
+
+    write("app", "volumes: ['up:/site/up', 'up:/again']");
+    let refused = deploy(&sandbox, &dir);
+    assert!(
+        refused.code != 0 && refused.stderr.contains("already has data"),
+        "{}",
+        refused.all()
+    );
+
+    derive_image(&engine, DECLARES, &["VOLUME /data", "ENV MOVED=yes"]);
+    write("app", "volumes: ['site:/site', 'up:/site/up'], scale: 2");
+    deploy(&sandbox, &dir).expect(0);
+    assert_eq!(
+        exec(&sandbox, "app-0", "echo $MOVED; cat /data/f"),
+        "yes\nimage\n"
+    );
+
+    write("renamed", "volumes: ['up:/site/up']");
+    sandbox
+        .run(&["deploy", dir.to_str().unwrap(), "--prune", "--yes"])
+        .expect(0);
+    assert_eq!(read("renamed"), "named\n");
+}
