@@ -23,7 +23,7 @@ const INSPECTION_IDLE_MAX: Duration = Duration::from_secs(60);
 /// A deploy that waits for one pull repeats all its requests within this time. Their results are kept for that, because
 /// `pull = "always"` would otherwise start over in every round.
 const ROUND_MAX: Duration = Duration::from_secs(15);
-/// Maximum number of inspections in progress. Further requests are told to repeat.
+/// Maximum number of inspections in progress. Further requests must be repeated.
 const INSPECTIONS_MAX: usize = 1024;
 
 pub struct PrefetchRequests {

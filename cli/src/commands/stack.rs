@@ -396,6 +396,12 @@ fn removal_warning(stack: &Stack, args: &RemoveArgs) -> String {
             join(&stack.volumes)
         );
     }
+    if !stack.engine_volumes.is_empty() {
+        text += &format!(
+            " These volumes of the container engine will stay on their nodes, but a later deploy may start with empty ones: {}.",
+            join(&stack.engine_volumes)
+        );
+    }
     if args.secrets && !stack.secrets.is_empty() {
         text += &format!(
             " It will delete these secrets, which data from a backup may need: {}.",
