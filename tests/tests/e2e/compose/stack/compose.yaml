@@ -45,7 +45,8 @@ services:
     tmpfs: ["/scratch:size=8m,mode=1777"]
     sysctls: { net.core.somaxconn: "777" }
     extra_hosts: ["fixed.example.test:192.0.2.7"]
-    ulimits: { nofile: { soft: 1000, hard: 2000 } }
+    # Not `nofile`, which a command from `docker exec` does not get reliably.
+    ulimits: { sigpending: { soft: 1000, hard: 2000 } }
     env_file: app.env
     environment:
       - APP_DEFAULT=${UNSET:-fallback}

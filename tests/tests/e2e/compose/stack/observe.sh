@@ -5,7 +5,7 @@ echo "user $(id -u) $(id -G) in $(pwd) on $(busybox hostname)"
 busybox grep -E '^(CapBnd|NoNewPrivs)' /proc/self/status
 echo "somaxconn $(cat /proc/sys/net/core/somaxconn)"
 echo "process 1: $(cat /proc/1/comm)"
-busybox grep 'open files' /proc/self/limits | busybox grep ' 1000 '
+busybox grep 'pending signals' /proc/self/limits | busybox grep ' 1000 '
 for dir in / /shared /declared /scratch /dev/shm; do
   [ -d "$dir" ] || continue
   echo "$dir: $(busybox awk -v dir="$dir" '$2 == dir { mode = substr($4, 1, 2) } END { print mode }' /proc/mounts)"
