@@ -202,6 +202,36 @@ fn timeline_without_segments_keeps_the_changes_before_it() {
     assert_eq!(db.sql("select count(*) from orders"), "101");
 }
 
+/// Segments are discarded until the first backup. If the server is idle, that backup ends with such a segment.
+#[test]
+fn backup_that_ends_with_a_discarded_segment_is_continued_by_the_next_one() {
+    let db = Postgres::new();
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    // It would begin the next segment within 15 seconds.
+    let writer =
+        db.sql("select pid from pg_stat_activity where backend_type = 'background writer'");
+    send_signal(writer.parse().unwrap(), libc::SIGSTOP);
+    db.sql("create table orders as select 1 as id");
+    let segment = db.sql("select pg_walfile_name(pg_switch_wal())");
+    wait_for("the segment to be archived", || {
+        (db.sql("select last_archived_wal from pg_stat_archiver") == segment).then_some(())
+    });
+    shell(&format!("rm {}/{segment}.*", db.wal().display()));
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    send_signal(writer.parse().unwrap(), libc::SIGCONT);
+
+    db.sql("insert into orders values (2)");
+    let target_time = db.recovery_target();
+    db.sql("delete from orders");
+    let next = db.sql("select pg_walfile_name(pg_switch_wal())");
+    wait_for("the next segment to be archived", || {
+        (db.sql("select last_archived_wal from pg_stat_archiver") == next).then_some(())
+    });
+    let output = db.restore(&["--at", &target_time, "--yes"]);
+    assert_eq!(db.sql("select count(*) from orders"), "2", "{output}");
+    assert!(!output.contains("is missing"), "{output}");
+}
+
 #[test]
 fn point_in_time_recovery_undoes_a_dropped_table() {
     let db = Postgres::new();

@@ -65,10 +65,8 @@ impl Restic {
                     None => vec![],
                 };
                 let backed_up = |name: &str| {
-                    first_blob(
-                        repository,
-                        wal_files.iter().find(|node| *node.name() == *name)?,
-                    )
+                    let file = restore::find_node(repository, data, &format!("pg_wal/{name}"));
+                    Some(first_blob(repository, &file.ok()?).unwrap_or_default())
                 };
                 let files = archive.files(system);
                 base_backup(repository, &wal_files, backup_time)

@@ -112,8 +112,9 @@ impl<'a> ReplayPlan<'a> {
                 "the backup has changes that a later failover discarded; restore to a time before that failover",
             ));
         }
-        let (complete, mut gap) = chain(files, &lineage, base.segment, size);
-        let next_number = base.segment.number + complete.len() as u64;
+        let start = first_needed(files, &lineage, base, &backed_up);
+        let (complete, mut gap) = chain(files, &lineage, start, size);
+        let next_number = start.number + complete.len() as u64;
         let own_parts = segment_parts(files, &lineage, next_number, size, base.at)
             .map(|(name, parts)| (name.to_owned(), parts));
         let (mut incomplete, mut incomplete_length) = match own_parts {
@@ -197,6 +198,29 @@ impl<'a> ReplayPlan<'a> {
             incomplete_lsn,
             missing,
         })
+    }
+}
+
+/// Returns the first segment that must come from the archive.
+///
+/// An idle server does not begin a segment when it finishes one. A backup then has its last segment whole, and the archive
+/// lacks it if it was finished before archiving began.
+fn first_needed(
+    files: &[ArchivedFile],
+    lineage: &Lineage,
+    base: BaseBackup,
+    backed_up: impl Fn(&str) -> Option<Vec<u8>>,
+) -> Segment {
+    let last = base.segment;
+    let name = last.name(base.segment_size);
+    let is_only_in_backup = segment_at(lineage, last.number) == Some(last)
+        && files.iter().all(|file| file.name != name)
+        && ["ready", "done"]
+            .iter()
+            .any(|status| backed_up(&format!("archive_status/{name}.{status}")).is_some());
+    Segment {
+        number: last.number + u64::from(is_only_in_backup),
+        ..last
     }
 }
 
@@ -473,6 +497,36 @@ mod tests {
     }
 
     #[test]
+    fn finished_segment_in_the_backup_is_no_gap() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = WalArchive::read(dir.path(), None).unwrap();
+        let key = WalKey::generate();
+        let fourth = "000000010000000000000004";
+        let base = BaseBackup {
+            at: Timestamp(0),
+            segment: Segment::parse(fourth, SIZE).unwrap(),
+            segment_size: SIZE,
+        };
+        let all = files(&[fourth, "000000010000000000000005"]);
+        for (status, archived, complete, missing) in [
+            ("done", &all[..], 2, None),
+            ("done", &all[1..], 1, None),
+            ("ready", &all[1..], 1, None),
+            ("none", &all[1..], 0, Some(fourth)),
+        ] {
+            let marker = format!("archive_status/{fourth}.{status}");
+            let backed_up = |name: &str| (name == marker).then(Vec::new);
+            let plan =
+                ReplayPlan::new(&archive, &key, archived, base, Timestamp(99), backed_up).unwrap();
+            assert_eq!(
+                (plan.complete.len(), plan.missing.as_deref()),
+                (complete, missing),
+                "{status}"
+            );
+        }
+    }
+
+    #[test]
     fn promotions_select_the_timeline_and_complete_their_parent() {
         let dir = tempfile::tempdir().unwrap();
         let archive = WalArchive::read(dir.path(), None).unwrap();
@@ -499,7 +553,7 @@ mod tests {
                 &all[..count],
                 base,
                 Timestamp(until),
-                |_| Some(history.into()),
+                |name| name.ends_with(".history").then(|| history.into()),
             )
             .unwrap()
         };
