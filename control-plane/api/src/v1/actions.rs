@@ -209,7 +209,16 @@ pub(super) async fn commit_workload_change(
     let index = committed.index();
     let changed = committed.has_changed();
     let row = follows.filter(|_| changed).and_then(|(key, started)| {
-        let row = state.deployments.get(&state.workload(&key)?.deployment?)?;
+        let workload = state.workload(&key)?;
+        // The command's own deployment may wait for an approval, while an older one is still the workload's.
+        if let Some(held) = state.held_deployment(workload)
+            && before
+                .as_ref()
+                .is_some_and(|before| before.held != workload.held)
+        {
+            return Some(held);
+        }
+        let row = state.deployments.get(&workload.deployment?)?;
         (!row.phase.is_final() || started.is_none_or(|id| id == row.id)).then_some(row)
     });
     let response = committed.respond(
