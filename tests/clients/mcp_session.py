@@ -74,6 +74,8 @@ async def check_read_only_tools(client: Client) -> None:
         ("logs", {"workload": WEB, "limit": -1}, "must be an integer"),
         ("logs", {"workload": WEB, "follow": True}, "unknown argument"),
         ("logs", {"workload": "wbe"}, "did you mean"),
+        ("status", {"project": "shpo"}, "has no workloads"),
+        ("diagnose", {"environment": "production"}, "has no workloads"),
         ("plan", {"directory": ".."}, "must be a directory in or below"),
         ("plan", {"directory": "optimus.toml"}, "must be a directory in or below"),
         ("project_file_reference", {"field": "memroy"}, "did you mean `memory`"),
@@ -88,6 +90,9 @@ async def find_the_crash(client: Client) -> None:
         assert time.monotonic() < deadline, report
         await asyncio.sleep(0.5)
     assert report["outcome"] == "problems_found", report
+    while (report := await call(client, "status", None))["outcome"] != "problems_found":
+        assert time.monotonic() < deadline, report
+        await asyncio.sleep(0.5)
     logs = await call(client, "logs", workload=WEB, grep="fatal")
     assert ERROR in [line["text"] for line in logs["data"]], logs
     assert [release["number"] for release in (await call(client, "releases", workload=WEB))["data"]["items"]] == [2, 1]
@@ -95,6 +100,30 @@ async def find_the_crash(client: Client) -> None:
 
 def running_script() -> str:
     return json.dumps(cli.json("api", "/v1/projects/shop/envs/dev/workloads/web")["spec"])
+
+
+async def check_changes_that_wait(root: Path, writer: Client) -> None:
+    prod = "shop/prod/web"
+    for _ in range(2):
+        await call(writer, "deploy", "in_progress", environment="prod")
+    await call(writer, "restart", "in_progress", workload=prod)
+    assert (await call(writer, "deployments", workload=prod))["data"]["items"][0]["phase"] == "held"
+    cli.run("approve", prod)
+
+    write_project(root, "exec sleep 9998")
+    await call(writer, "deploy", "in_progress", environment="prod")
+    report = await call(writer, "rollback", "in_progress", workload=prod, to=2)
+    assert report["data"]["deployment"]["phase"] == "held" and "optimus approve" in report["messages"], report
+
+
+async def check_context_stays(client: Client) -> None:
+    contexts = Path(os.environ["XDG_CONFIG_HOME"]) / "optimus/contexts"
+    current = json.loads((contexts / "dev.json").read_text())
+    (contexts / "other.json").touch(0o600)
+    (contexts / "other.json").write_text(json.dumps(current | {"token": "of-another-cluster", "socket": None}))
+    cli.run("context", "use", "other")
+    await call(client, "replicas", workload=WEB)
+    cli.run("context", "use", "dev")
 
 
 async def main(root: Path) -> None:
@@ -130,8 +159,9 @@ async def main(root: Path) -> None:
         assert cli.json("api", "/v1/projects/shop/envs/dev/workloads/web")["copies_wanted"] == 0
 
         write_project(root, GOOD)
-        await call(writer, "deploy", "in_progress", environment="prod")
-        assert (await call(reader, "deployments", workload="shop/prod/web"))["data"]["items"][0]["phase"] == "held"
+        assert "has no replicas" in (await call(writer, "deploy", wait_seconds=WAIT_SECONDS))["messages"]
+        await check_changes_that_wait(root, writer)
+        await check_context_stays(reader)
 
     records = cli.audit()
     rollback = next(record for record in records if "rollback" in record["verb"] and record["result"] == "done")

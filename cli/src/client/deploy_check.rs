@@ -3,9 +3,10 @@
 use optimus_api_types::problems::ProblemList;
 use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase, Workload};
 use optimus_common::WorkloadKey;
-use optimus_common::spec::{Kind, RunOn};
+use optimus_common::spec::Kind;
+use tokio::time::Instant;
 
-use super::{Session, follow, target};
+use super::{Session, deploy_jobs, follow, target};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::progress::Progress;
 use crate::ui::remote_text::plain_text;
@@ -46,6 +47,22 @@ pub async fn check_unchanged(session: &Session, key: &WorkloadKey) -> Result<(),
     }
 }
 
+/// Waits for the workload's run and checks it, if it is a job that runs on a deploy and the session waits for those.
+pub async fn check_job(
+    session: &Session,
+    key: &WorkloadKey,
+    is_new: bool,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    if session.waits_for_jobs()
+        && let Some(job) = fetch_workload(session, key).await?
+        && deploy_jobs::runs_on_deploy(&job)
+    {
+        deploy_jobs::wait_for_run(session, &job, is_new, deadline).await?;
+    }
+    Ok(())
+}
+
 pub fn warn(session: &Session, key: &WorkloadKey, text: &str) {
     let label = session.terminal.stderr_paint().busy("warning:");
     session
@@ -84,9 +101,17 @@ async fn check_problems(
             "{key}: exited with status 0, and is not restarted"
         ));
     }
-    let runs_on_deploy =
-        workload.spec.kind == Kind::Job && workload.spec.job_runs().on == RunOn::Deploy;
-    if runs_on_deploy && !is_unchanged {
+    if workload.spec.kind == Kind::Service
+        && workload.copies_wanted == 0
+        && workload.autoscaling.is_none()
+    {
+        let text = format!(
+            "it has no replicas, so release {} is not running",
+            workload.release
+        );
+        warn(session, key, &text);
+    }
+    if deploy_jobs::runs_on_deploy(workload) && !is_unchanged && !session.waits_for_jobs() {
         session.terminal.note(&format!(
             "{key} is a job that may still be running; `optimus jobs` shows its result"
         ));

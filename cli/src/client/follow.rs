@@ -33,6 +33,9 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Capacity of the channel from the watchers to the view.
 const UPDATES_MAX: usize = 64;
 
+/// Decides whether to stop following a deployment.
+type HasEnded = fn(&Deployment) -> bool;
+
 enum Update {
     Deployment(Box<Deployment>),
     Replicas(DeploymentId, Vec<Allocation>),
@@ -77,6 +80,11 @@ pub async fn follow(
     let mut watchers = JoinSet::new();
     let mut states = BTreeMap::new();
     let mut builds = BTreeSet::new();
+    let has_ended: HasEnded = if session.until_live {
+        |deployment| deployment.phase.is_final()
+    } else {
+        Deployment::is_settled
+    };
     for deployment in deployments {
         if let Some(build) = deployment
             .build
@@ -84,11 +92,12 @@ pub async fn follow(
         {
             watchers.spawn(watch_build(session.client.clone(), build, sender.clone()));
         }
-        if !deployment.is_settled() {
+        if !has_ended(&deployment) {
             watchers.spawn(watch(
                 session.client.clone(),
                 deployment.clone(),
                 index,
+                has_ended,
                 sender.clone(),
             ));
         }
@@ -198,7 +207,13 @@ fn keep_failed(old: Vec<Allocation>, mut new: Vec<Allocation>) -> Vec<Allocation
 }
 
 /// Sends updates for one deployment until it has ended.
-async fn watch(client: Client, deployment: Deployment, index: u64, updates: mpsc::Sender<Update>) {
+async fn watch(
+    client: Client,
+    deployment: Deployment,
+    index: u64,
+    has_ended: HasEnded,
+    updates: mpsc::Sender<Update>,
+) {
     let replicas_path = format!("{}/allocations", target::path(&deployment.key));
     let id = deployment.id;
     let poll_replicas = async {
@@ -208,7 +223,7 @@ async fn watch(client: Client, deployment: Deployment, index: u64, updates: mpsc
         }
     };
     let settled = tokio::select! {
-        settled = watch_deployment(&client, id, index, &updates) => settled,
+        settled = watch_deployment(&client, id, index, has_ended, &updates) => settled,
         () = poll_replicas => None,
     };
     if let Some(deployment) = settled {
@@ -283,11 +298,12 @@ async fn send_replicas(
     Ok(())
 }
 
-/// Sends the changes of a deployment until it has settled, and returns that last state without sending it.
+/// Sends the changes of a deployment until it has ended, and returns that last state without sending it.
 async fn watch_deployment(
     client: &Client,
     id: DeploymentId,
     mut index: u64,
+    has_ended: HasEnded,
     updates: &mpsc::Sender<Update>,
 ) -> Option<Deployment> {
     let path = format!("/v1/deployments/{id}");
@@ -300,7 +316,7 @@ async fn watch_deployment(
         {
             Ok(response) => {
                 unreachable_since = None;
-                if response.value.is_settled() {
+                if has_ended(&response.value) {
                     return Some(response.value);
                 }
                 updates

@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use optimus_api_types::v1::{ActionResponse, Allocation, ClusterStatus, DatabaseRole, Page};
+use optimus_api_types::v1::{
+    ActionResponse, Allocation, ClusterStatus, DatabaseRole, Deployment, Page,
+};
 use optimus_common::protocol::Phase;
 use serde_json::Value;
 
 use super::context::{self, Context, ContextStore};
-use super::{Client, deploy_check, follow, target};
+use super::{Client, MCP_VAR, deploy_check, follow, target};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{self, Scope};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
-use crate::ui::progress::blocking_replica;
+use crate::ui::progress::{blocking_replica, headline};
 use crate::ui::wait::WaitNotice;
 
 /// Interval between polls of the replicas.
@@ -26,6 +28,12 @@ pub struct Session {
     pub scope: Scope,
     /// Project and environment from the local project file, or else from the context. They resolve ambiguous names.
     pub defaults: Scope,
+    /// Keeps following a deployment that waits for a user, such as for an approval.
+    pub until_live: bool,
+}
+
+fn is_via_mcp() -> bool {
+    std::env::var_os(MCP_VAR).is_some()
 }
 
 impl Session {
@@ -68,6 +76,7 @@ impl Session {
         });
         let defaults = defaults.or(&compose.unwrap_or_default());
         Ok(Session {
+            until_live: false,
             terminal,
             client,
             scope,
@@ -165,6 +174,32 @@ impl Session {
         Ok((format!("{}/allocations/{name}", target::path(&key)), name))
     }
 
+    pub fn waits_for_jobs(&self) -> bool {
+        self.until_live || is_via_mcp()
+    }
+
+    /// Returns the result of a command whose change is accepted but has not taken effect. That is a success, but
+    /// `optimus mcp` must tell it from a finished change.
+    pub fn unfinished(&self) -> Result<(), Failure> {
+        if is_via_mcp() {
+            return Err(Failure::quiet(Exit::TimedOut));
+        }
+        Ok(())
+    }
+
+    /// Prints the commands that continue and cancel a deployment that waits for a user.
+    pub fn print_next_step(&self, deployment: &Deployment) {
+        let next = match deployment {
+            held if held.is_held() => "approve",
+            paused if paused.paused => "resume",
+            _ => "promote",
+        };
+        let key = &deployment.key;
+        self.terminal.note(&format!(
+            "  hint: continue with `optimus {next} {key}`, or cancel with `optimus abort {key}`"
+        ));
+    }
+
     /// Waits for the deployment that an action started, if any, and reports the outcome.
     pub async fn finish_action(
         &self,
@@ -190,6 +225,12 @@ impl Session {
         let ended = follow::until_finished(self, vec![deployment], index, Some(limit)).await?;
         for mut progress in ended.into_values() {
             deploy_check::check_deployment(self, &mut progress, request_id).await?;
+            let deployment = &progress.deployment;
+            if !deployment.phase.is_final() {
+                self.terminal.note(&headline(deployment));
+                self.print_next_step(deployment);
+                return self.unfinished();
+            }
         }
         self.terminal.note(message);
         Ok(())

@@ -56,6 +56,9 @@ pub struct Args {
     scope: ScopeArgs,
     #[command(flatten)]
     wait: WaitArgs,
+    /// Also wait for an approval, a promotion or the end of a pause or freeze, and for jobs that run on a deploy
+    #[arg(long, conflicts_with_all = ["no_wait", "dry_run"])]
+    until_live: bool,
     /// Show what would change without deploying
     #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
     dry_run: bool,
@@ -77,12 +80,14 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    if !args.resume.is_empty() {
-        let session = Session::open(global, &args.scope, terminal)?;
-        return resume(&session, &args.resume, args.wait.limit()).await;
-    }
     // Report errors in the project file before errors in the session.
-    let session = Session::open(global, &args.scope, terminal);
+    let session = Session::open(global, &args.scope, terminal).map(|session| Session {
+        until_live: args.until_live,
+        ..session
+    });
+    if !args.resume.is_empty() {
+        return resume(&session?, &args.resume, args.wait.limit()).await;
+    }
     let cluster = session.as_ref().ok();
     let in_project = || {
         args.scope
@@ -456,6 +461,7 @@ async fn wait_for_deployments(
     request_id: Option<&str>,
 ) -> (Vec<Deployment>, Result<(), Failure>) {
     let terminal = &session.terminal;
+    let deadline = tokio::time::Instant::now() + limit;
     let (mut states, followed) = follow::follow(session, deployments, index, Some(limit)).await;
     let mut failures = Vec::new();
     let mut unhealthy = Vec::new();
@@ -468,9 +474,12 @@ async fn wait_for_deployments(
             .values_mut()
             .filter(|progress| progress.deployment.is_settled())
         {
-            if let Err(failure) =
-                deploy_check::check_deployment(session, progress, request_id).await
-            {
+            let mut checked = deploy_check::check_deployment(session, progress, request_id).await;
+            if checked.is_ok() && progress.deployment.phase == DeploymentPhase::Succeeded {
+                let key = &progress.deployment.key;
+                checked = deploy_check::check_job(session, key, true, deadline).await;
+            }
+            if let Err(failure) = checked {
                 if progress.deployment.phase == DeploymentPhase::Succeeded
                     && failure.exit == Exit::DeploymentFailed
                 {
@@ -480,7 +489,11 @@ async fn wait_for_deployments(
             }
         }
         for key in unchanged.iter().filter(|_| followed.is_ok()) {
-            if let Err(failure) = deploy_check::check_unchanged(session, key).await {
+            let mut checked = deploy_check::check_unchanged(session, key).await;
+            if checked.is_ok() {
+                checked = deploy_check::check_job(session, key, false, deadline).await;
+            }
+            if let Err(failure) = checked {
                 if failure.exit == Exit::DeploymentFailed {
                     unhealthy.push(key.clone());
                 }
@@ -502,25 +515,21 @@ async fn wait_for_deployments(
     for line in summary_lines(&last_seen, unchanged, &unhealthy, terminal.stderr_paint()) {
         terminal.note_paragraph(&line);
     }
+    let mut outcome = Ok(());
     for deployment in last_seen
         .iter()
         .filter(|deployment| deployment.is_settled() && deployment.phase.is_forward())
     {
-        let next = match deployment {
-            held if held.is_held() => "approve",
-            paused if paused.paused => "resume",
-            _ => "promote",
-        };
-        let key = &deployment.key;
-        terminal.note(&format!(
-            "  hint: continue with `optimus {next} {key}`, or cancel with `optimus abort {key}`"
-        ));
+        session.print_next_step(deployment);
+        outcome = session.unfinished();
     }
+    // A job that is still running must not hide the failure of another workload.
+    let worst = failures
+        .iter()
+        .max_by_key(|failure| failure.exit != Exit::TimedOut || !session.waits_for_jobs());
     (
         last_seen,
-        failures
-            .last()
-            .map_or(Ok(()), |failure| Err(Failure::quiet(failure.exit))),
+        worst.map_or(outcome, |failure| Err(Failure::quiet(failure.exit))),
     )
 }
 

@@ -1,7 +1,7 @@
 //! Commands that control a deployment: `optimus approve`, `promote`, `pause`, `resume`, `abort`, `retry` and
 //! `rollback`.
 
-use optimus_api_types::v1::{ActionResponse, DeploymentActionRequest};
+use optimus_api_types::v1::{ActionResponse, DeploymentActionRequest, DeploymentPhase};
 
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
@@ -139,11 +139,9 @@ async fn send_action(
     if let Some(report) = &response.value.report {
         change_report::announce(&terminal, &key, report);
     }
-    let is_new_rollback = response
-        .value
-        .deployment
-        .as_ref()
-        .is_some_and(|d| d.trigger == "rollback");
+    let is_new_rollback = response.value.deployment.as_ref().is_some_and(|d| {
+        d.trigger == "rollback" || (action == "rollback" && d.phase == DeploymentPhase::Held)
+    });
     let message = match action {
         "approve" => format!("approved the deployment of {key}"),
         "promote" => format!("promoted {key}"),
@@ -163,7 +161,7 @@ async fn send_action(
             terminal.note("nothing to do: already in the requested state");
         }
         terminal.note(&message);
-        return Ok(());
+        return session.unfinished();
     }
     session
         .finish_action(

@@ -7,6 +7,7 @@ mod tools;
 
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use optimus_common::spec;
@@ -21,8 +22,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 
 use self::report::Report;
-use self::tools::{Output, TOOLS, Tool};
-use crate::client::MCP_VAR;
+use self::tools::{Output, STATUS, TOOLS, Tool};
+use crate::client::{MCP_VAR, context};
 use crate::flags::GlobalArgs;
 use crate::ui::error::{Exit, Failure, closest_match};
 
@@ -62,7 +63,9 @@ pub async fn run(args: &Args, global: &GlobalArgs) -> Result<(), Failure> {
         allow_changes: args.allow_changes,
         dir,
         slots: Semaphore::new(COMMANDS_MAX),
+        context: OnceLock::new(),
     };
+    server.context();
     let failed = |cause: String| {
         Failure::new(Exit::Failed, "the MCP session failed")
             .because(cause)
@@ -83,6 +86,7 @@ struct Server {
     allow_changes: bool,
     dir: PathBuf,
     slots: Semaphore,
+    context: OnceLock<String>,
 }
 
 impl ServerHandler for Server {
@@ -126,6 +130,16 @@ impl ServerHandler for Server {
 }
 
 impl Server {
+    /// Returns the context that was current first, so that `optimus context use` does not redirect a running session.
+    fn context(&self) -> Option<&String> {
+        if self.context.get().is_none()
+            && let Ok(current) = context::load(self.global.context.as_deref())
+        {
+            return current.name.map(|name| self.context.get_or_init(|| name));
+        }
+        self.context.get()
+    }
+
     fn allows(&self, tool: &Tool) -> bool {
         self.allow_changes || !tool.changes
     }
@@ -142,7 +156,19 @@ impl Server {
             return reference(arguments.get("field").and_then(Value::as_str)).map(Report::ok);
         }
         let _slot = self.slots.acquire().await;
-        tokio::time::timeout(COMMAND_TIMEOUT, self.run_command(tool, &words))
+        // The empty result for a mistyped name would read as "no problems".
+        let scope = tool.filters(arguments);
+        if !scope.is_empty() {
+            let status = STATUS.command_line(&scope, &self.dir)?;
+            if self.run_in_time(&STATUS, &status).await?.has_no_workloads() {
+                return Err("that project or environment has no workloads that you may see; `status` without arguments lists the others".into());
+            }
+        }
+        self.run_in_time(tool, &words).await
+    }
+
+    async fn run_in_time(&self, tool: &Tool, words: &[String]) -> Result<Report, String> {
+        tokio::time::timeout(COMMAND_TIMEOUT, self.run_command(tool, words))
             .await
             .map_err(|_| {
                 "the command timed out; call `deployments` to see whether a change has started"
@@ -157,6 +183,7 @@ impl Server {
             .subprocess()?
             .args(words)
             .env(MCP_VAR, "1")
+            .envs(self.context().map(|name| ("OPTIMUS_CONTEXT", name)))
             .current_dir(&self.dir)
             .stderr(Stdio::piped())
             .kill_on_drop(true)

@@ -1,7 +1,5 @@
 //! Converts the output of a command to a tool result of bounded size.
 
-use optimus_api_types::v1::DeploymentPhase;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::tools::{Output, Tool};
@@ -69,13 +67,17 @@ impl Report {
             }
         }
         let is = |exit: Exit| code == Some(exit as i32);
-        let continues = is(Exit::TimedOut) || (is(Exit::Ok) && is_unfinished(tool, &data));
-        let outcome = if tool.changes && continues {
+        let has_problems = match tool.output {
+            Output::Overview => is(Exit::Ok) && data["problems"] != json!([]),
+            Output::Findings => is(Exit::Failed) && !data.is_null(),
+            _ => false,
+        };
+        let outcome = if tool.changes && is(Exit::TimedOut) {
             "in_progress"
+        } else if has_problems {
+            "problems_found"
         } else if is(Exit::Ok) {
             "ok"
-        } else if is(Exit::Failed) && tool.output == Output::Findings && !data.is_null() {
-            "problems_found"
         } else {
             FAILED
         };
@@ -85,6 +87,11 @@ impl Report {
             messages: stderr.to_owned(),
             keeps_end,
         }
+    }
+
+    /// Returns whether this is a status without any workload.
+    pub fn has_no_workloads(&self) -> bool {
+        self.data["workloads"] == json!([])
     }
 
     pub fn is_error(&self) -> bool {
@@ -116,19 +123,6 @@ impl Report {
         }
         result
     }
-}
-
-/// A deploy succeeds as soon as it needs an approval or a promotion. A rollback does not wait if it only reverses a
-/// deployment in progress.
-fn is_unfinished(tool: &Tool, data: &Value) -> bool {
-    let is_open = |deployment: &Value| {
-        DeploymentPhase::deserialize(&deployment["phase"]).is_ok_and(|phase| !phase.is_final())
-    };
-    let reversed = &data["deployment"];
-    data["deployments"]
-        .as_array()
-        .is_some_and(|all| all.iter().any(is_open))
-        || (tool.name == "rollback" && reversed["trigger"] != "rollback" && is_open(reversed))
 }
 
 /// Shortens `data` to [`DATA_MAX`]. Returns the limit on list items, if anything had to be cut.

@@ -144,14 +144,16 @@ const fn changing(
     }
 }
 
+pub const STATUS: Tool = read_only(
+    "status",
+    &["status"],
+    Output::Overview,
+    &[PROJECT, ENVIRONMENT],
+    "Show the cluster's health, its current problems and firing alerts, and the workloads with their ready replicas and URLs. Call this first.",
+);
+
 pub const TOOLS: &[Tool] = &[
-    read_only(
-        "status",
-        &["status"],
-        Output::Overview,
-        &[PROJECT, ENVIRONMENT],
-        "Show the cluster's health, its current problems and firing alerts, and the workloads with their ready replicas and URLs. Call this first.",
-    ),
+    STATUS,
     read_only(
         "diagnose",
         &["diagnose"],
@@ -290,7 +292,7 @@ pub const TOOLS: &[Tool] = &[
     changing(
         &["restart"],
         &[WORKLOAD, WAIT],
-        "Changes a workload: replace all its replicas in a rolling restart.",
+        "Changes a workload: replace all its replicas in a rolling restart. This ends the automatic rollback of a new release, so use `rollback` if the last deploy caused the problem.",
     ),
     changing(
         &["rollback"],
@@ -332,6 +334,19 @@ impl Tool {
             .read_only(!self.changes)
             .destructive(self.changes);
         rmcp::model::Tool::new(self.name, self.about, schema).with_annotations(annotations)
+    }
+
+    /// Returns the arguments that select among existing projects and environments. `plan` and `deploy` may name new ones.
+    pub fn filters(&self, arguments: &JsonObject) -> JsonObject {
+        let may_create = self
+            .parameters
+            .iter()
+            .any(|parameter| matches!(parameter.kind, Kind::Directory));
+        let mut filters = arguments.clone();
+        filters.retain(|name, value| {
+            !may_create && !value.is_null() && [PROJECT.name, ENVIRONMENT.name].contains(&&**name)
+        });
+        filters
     }
 
     /// Validates the arguments of a call and returns the command's words. No value can be read as an option.
