@@ -99,10 +99,10 @@ def run_action(branch: str, **given: str) -> tuple[subprocess.CompletedProcess[s
     """Sets the variables as action.yml does, with its defaults. Returns the script's result and its outputs."""
     metadata = (ACTION / "action.yml").read_text()
     cluster = cli.json("cluster")
-    inputs = dict(re.findall(r"^  (\w+):\n    description: .*\n    default: (.*)$", metadata, re.MULTILINE))
+    inputs = dict(re.findall(r"^  ([\w-]+):\n    description: .*\n    default: (.*)$", metadata, re.MULTILINE))
     inputs |= {"release": os.getcwd(), "server": f"https://{cluster['servers'][0]['api']}", "environment": "prod"}
     inputs |= {"ca": hashlib.sha256(ssl.PEM_cert_to_DER_cert(cluster["ca_pem"])).hexdigest(), "path": "the shop"} | given
-    env = {variable: inputs.get(name, "") for variable, name in re.findall(r"(INPUT_\w+): \$\{\{ inputs\.(\w+) }}", metadata)}
+    env = {variable: inputs.get(name, "") for variable, name in re.findall(r"(INPUT_\w+): \$\{\{ inputs\.([\w-]+) }}", metadata)}
     env |= {
         "PATH": os.environ["PATH"],
         "SSL_CERT_FILE": os.path.abspath("ca.pem"),
@@ -144,6 +144,33 @@ def main() -> None:
     done, outputs = run_action("main", project="blog")
     assert done.returncode == 3 and not outputs, done
     assert re.search(r"::stop-commands::(\w{32})\n.*error.*\n::\1::\n$", done.stdout, re.DOTALL), done
+
+    check_failing_job()
+    check_protected_environment()
+
+
+def check_failing_job() -> None:
+    Path("job").mkdir()
+    for status, expected in [(3, 6), (3, 6), (0, 0)]:
+        run = f'run = ["sh", "-c", "sleep 1; exit {status}"]'
+        Path("job/optimus.toml").write_text(f'project = "shop"\n[job.migrate]\n{run}\nruns.retries = 0\n')
+        done, _ = run_action("main", path="job")
+        assert done.returncode == expected, done
+
+
+def check_protected_environment() -> None:
+    cli.run("env", "set", "prod", "--project", "shop", "--protected")
+    Path("the shop/optimus.toml").write_text(f'{PROJECT}env.VERSION = "2"\n')
+    done, outputs = run_action("main", **{"until-live": "false"})
+    assert done.returncode == 0, done
+    done, outputs = run_action("main", timeout="1s")
+    assert done.returncode == 7 and "optimus approve shop/prod/web" in done.stdout and not outputs, done
+
+    approver = threading.Timer(3, cli.run, ["approve", "shop/prod/web", "--no-wait"])
+    approver.start()
+    done, outputs = run_action("main")
+    assert done.returncode == 0 and cli.json("deployments")["items"][0]["phase"] == "done", done
+    approver.join()
 
 
 with tempfile.TemporaryDirectory() as directory:

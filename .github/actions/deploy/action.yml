@@ -26,6 +26,9 @@ inputs:
   timeout:
     description: Maximum time to wait for the deployment
     default: 30m
+  until-live:
+    description: Whether to also wait for an approval or a promotion. With false, the step can succeed before the release is live
+    default: true
 outputs:
   url:
     description: The first URL of the deployed workloads, or empty if they have none
@@ -46,3 +49,4 @@ runs:
         INPUT_PROJECT: ${{ inputs.project }}
         INPUT_ENVIRONMENT: ${{ inputs.environment }}
         INPUT_TIMEOUT: ${{ inputs.timeout }}
+        INPUT_UNTIL_LIVE: ${{ inputs.until-live }}

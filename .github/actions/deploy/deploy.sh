@@ -19,9 +19,10 @@ resume=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
 echo "::stop-commands::$resume"
 trap 'optimus logout 2>&1 || true; echo "::$resume::"' EXIT
 
+options=(--timeout="$INPUT_TIMEOUT" ${INPUT_PROJECT:+"--project=$INPUT_PROJECT"} ${INPUT_ENVIRONMENT:+"--env=$INPUT_ENVIRONMENT"})
+[ "$INPUT_UNTIL_LIVE" = false ] || options+=(--until-live)
 exec 3>&1
-optimus deploy --timeout="$INPUT_TIMEOUT" ${INPUT_PROJECT:+"--project=$INPUT_PROJECT"} ${INPUT_ENVIRONMENT:+"--env=$INPUT_ENVIRONMENT"} \
-  -- "$INPUT_PATH" 2>&3 | tee "$work/output"
+optimus deploy "${options[@]}" -- "$INPUT_PATH" 2>&3 | tee "$work/output"
 # A successful deploy ends with the lines `PROJECT/ENVIRONMENT/WORKLOAD URL`.
 url=$(awk 'NF == 2 && $1 ~ "^[^/]+/[^/]+/[^/]+$" && $2 ~ "^https?://[^*]+$" { print $2; exit }' "$work/output")
 echo "url=$url" >>"$GITHUB_OUTPUT"
