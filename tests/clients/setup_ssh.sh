@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests `optimus setup --ssh` against a real sshd and sudo: setup_ssh.sh CLIENT FULL_BUILD, with absolute paths, as root.
+# Tests `optimus setup --ssh` against a real sshd and sudo: setup_ssh.sh CLIENT FULL_BUILD create|join, with absolute paths, as root.
 # The host is a set of namespaces with private copies of /etc, /usr and /var. Only systemd is a stand-in.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
@@ -75,7 +75,7 @@ refuses() {
 
 key_count() { "$CLIENT" access keys ls | grep -c setup-ssh; }
 
-run_checks() {
+check_create() {
   local host=(--ssh "ana@$ADDRESS") key
   refuses "SSH connection to ssh://ana@$ADDRESS:23 failed" --ssh "ssh://ana@$ADDRESS:23"
   refuses "cannot become root" --ssh "bo@$ADDRESS" --from "the release"
@@ -101,24 +101,41 @@ run_checks() {
   # Another machine does not take over the account just because its user has the same name.
   export XDG_CONFIG_HOME=$PWD/other-config
   refuses "already has a user" "${host[@]}"
+  XDG_CONFIG_HOME=$PWD/config "$CLIENT" access users add dee --no-password
+  XDG_CONFIG_HOME=$PWD/config "$CLIENT" access users disable dee
+  refuses "is disabled" "${host[@]}" --user dee
   busybox httpd -p "$ADDRESS:8000" -h "$PWD/the release"
   "$CLIENT" setup "${host[@]}" --user ana --from "http://$ADDRESS:8000" --allow-host "$PUBLIC_ADDRESS" --json |
     grep -E "\"context\": ?\"$ADDRESS\""
   "$CLIENT" whoami | grep -x "ana at https://$PUBLIC_ADDRESS:7600"
   [ "$(key_count)" = 2 ] || fail "the second machine has no key of its own"
+  "$CLIENT" setup "${host[@]}" --no-agent 2>&1 | grep "does not remove the agent"
+}
+
+# The client's cluster runs beside the host, which joins it as a node.
+check_join() {
+  "$FULL" server --data-dir "$PWD/cluster" --agent-listen "$PUBLIC_ADDRESS:7601" >/run/logs/server.log 2>&1 &
+  local deadline=$((SECONDS + 180))
+  until "$CLIENT" nodes join-token >token 2>output; do
+    [ "$SECONDS" -lt "$deadline" ] || fail "the server did not start: $(cat output)"
+    sleep 0.5
+  done
+  "$CLIENT" setup --ssh "ana@$ADDRESS" --from "the release" --join-file token --name second --timeout 3m | grep "is now a node"
+  "$CLIENT" nodes | grep -E '^second +up '
+  if grep -Ff token command-lines; then fail "the join token was on a command line"; fi
 }
 
 # The script runs again as the first process of the new namespaces.
-if [ $$ = 1 ] && [ $# = 3 ]; then
+if [ $$ = 1 ] && [ $# = 4 ]; then
   WORK=$3
   create_host
   create_release
-  run_checks
+  "check_$4"
 else
   [ -e "$CACHE/sshd/sudo.deb" ] || fail "the packages of sshd and sudo are missing; run \`scripts/setup test\`"
   WORK=$(mktemp -d)
   trap clean_up EXIT
   chmod 755 "$WORK"
   mkdir "$WORK"/{private,logs}
-  unshare --mount --net --pid --fork --mount-proc --kill-child "$ROOT/tests/clients/setup_ssh.sh" "$CLIENT" "$FULL" "$WORK"
+  unshare --mount --net --pid --fork --mount-proc --kill-child "$ROOT/tests/clients/setup_ssh.sh" "$CLIENT" "$FULL" "$WORK" "$3"
 fi

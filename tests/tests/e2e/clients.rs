@@ -43,9 +43,19 @@ fn github_action_logs_in_with_oidc_and_deploys() {
 
 #[test]
 fn setup_over_ssh_leads_to_a_cluster_that_takes_a_deploy() {
+    set_up_over_ssh("create");
+}
+
+#[test]
+fn setup_over_ssh_joins_a_cluster() {
+    set_up_over_ssh("join");
+}
+
+fn set_up_over_ssh(scenario: &str) {
     let optimus = optimus_tests::harness::bin_dir().join("optimus");
     let output = Command::new(repo_root().join("tests/clients/setup_ssh.sh"))
         .args([&optimus, &optimus])
+        .arg(scenario)
         .stdin(Stdio::null())
         .output()
         .unwrap();

@@ -37,7 +37,7 @@ pub async fn log_in(
     let name = match find_context(&store, &view.ca_pem, args.user.as_ref()).await {
         Some(name) => name,
         None => {
-            let mut context = reach(api_url, &args.allow_hosts, &view.ca_pem).await?;
+            let mut context = reach(api_url, args, &view.ca_pem).await?;
             context.token = create_key(host, args.user.as_ref(), &terminal)?;
             let name = unused_name(&store, &host.destination);
             store.write(&name, &context).map_err(cannot_store)?;
@@ -77,12 +77,13 @@ async fn find_context(
 }
 
 /// Returns a context without a credential for the first of the server's names that answers.
-async fn reach(api_url: &str, other_hosts: &[String], ca_pem: &str) -> Result<Context, Failure> {
+async fn reach(api_url: &str, args: &Args, ca_pem: &str) -> Result<Context, Failure> {
     let port = Url::parse(api_url)
         .ok()
         .and_then(|url| url.port_or_known_default())
         .unwrap_or_default();
-    let others = other_hosts
+    let others = args
+        .allow_hosts
         .iter()
         .map(|host| match host.parse::<std::net::Ipv6Addr>() {
             Ok(_) => format!("https://[{host}]:{port}"),
@@ -92,6 +93,11 @@ async fn reach(api_url: &str, other_hosts: &[String], ca_pem: &str) -> Result<Co
     let mut failure = Failure::new(Exit::Unreachable, HEADLINE).hint(format!(
         "open {port}/TCP to this machine and run this command again; if the host is behind NAT, add `--allow-host PUBLIC_ADDRESS`"
     ));
+    if args.advertise.is_some() {
+        failure = failure.because(format!(
+            "the server now advertises {api_url}; if that is wrong, run this command again with the right --advertise"
+        ));
+    }
     for url in others.chain([api_url.to_owned()]) {
         let context = Context {
             url,
@@ -147,6 +153,11 @@ fn create_key(
                 .hint(format!(
                     "if that is you, add `--user {name}`; otherwise choose another name with --user"
                 )));
+        }
+        Some(user) if user.disabled => {
+            return Err(Failure::new(Exit::Denied, HEADLINE)
+                .because(format!("the user `{name}` is disabled"))
+                .hint("choose another name with --user"));
         }
         Some(user) if user.roles.is_empty() => {
             terminal.note(&format!("warning: `{name}` has no role; grant one on the host with `optimus access grant {name} admin`"));

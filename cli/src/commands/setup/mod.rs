@@ -47,6 +47,9 @@ pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     {
         terminal.note(&format!("the {} on this host has already joined, so only the addresses in the join token are used", token.role));
     }
+    if request.no_agent && host.agent.membership.is_some() {
+        terminal.note("warning: --no-agent does not remove the agent that this host already has; drain its node, then run `optimus teardown`");
+    }
     let uses_secrets = services
         .iter()
         .any(|service| service.join == Join::SharedSecret);
