@@ -27,7 +27,7 @@ inputs:
     description: Maximum time to wait for the deployment
     default: 30m
   until-live:
-    description: Whether to also wait for an approval or a promotion. With false, the step can succeed before the release is live
+    description: Whether to also wait for approvals, promotions, freezes and jobs. With false, the step can succeed before the release is live
     default: true
 outputs:
   url:
