@@ -22,6 +22,14 @@ const budgetAction = (ingress: Ingress): Action => ({
   success: "Certificate budget saved.",
 });
 
+function Waiting({ until }: { until: string }) {
+  return (
+    <>
+      <StatusBadge status="warning" tone="warn" label="Waiting" /> until {new Date(until).toLocaleString()}
+    </>
+  );
+}
+
 export function CertificateBudget({ ingress }: { ingress: Ingress }) {
   const usage = ingress.certificate_usage;
   return (
@@ -32,7 +40,7 @@ export function CertificateBudget({ ingress }: { ingress: Ingress }) {
             ["Registered domain", usage.registered_domain],
             ["New in the last 7 days", `${usage.used} of ${usage.limit}`],
             ["Reserve", `${usage.reserve} for explicit domains`],
-            ["Default URLs", usage.exhausted_until ? <StatusBadge key="wait" status="warning" tone="warn" label={`Waiting until ${new Date(usage.exhausted_until).toLocaleString()}`} /> : "Within budget"],
+            ["Default URLs", usage.exhausted_until ? <Waiting key="wait" until={usage.exhausted_until} /> : "Within budget"],
           ]}
         />
       ) : (
