@@ -18,7 +18,7 @@ import { NameCell, ScopeLabel, WorkloadLink, workloadLink } from "../workloads/l
 import { forcePromotionAction, revealUrlAction, rotatePasswordAction, switchoverAction } from "./actions";
 import { connectAction } from "./connect";
 import { engineLabel } from "./databases";
-import { Clients, connectionsText, lagText, RecoveryPoint, sizeText, useDatabase } from "./parts";
+import { connectionsText, lagText, RecoveryPoint, sizeText, useDatabase } from "./parts";
 
 const CREATE_ACTION: Action = { label: "Create database", icon: "plus", link: { to: "/new/database" } };
 
@@ -57,6 +57,18 @@ function Failover({ database }: { database: Database }) {
   );
 }
 
+/** Further links would be clipped, and overlap the row's menu. */
+function FirstClient({ database }: { database: Database }) {
+  const [workload, ...others] = database.clients;
+  if (!workload) return <span className="text-soft">None</span>;
+  return (
+    <span title={database.clients.join(", ")} className="flex items-baseline gap-1.5 *:truncate">
+      <WorkloadLink workload={{ ...database, workload }} inline />
+      {others.length > 0 && <span className="shrink-0 text-xs text-soft">+{others.length} more</span>}
+    </span>
+  );
+}
+
 const COLUMNS: Column<Database>[] = [
   {
     header: "Name",
@@ -69,12 +81,12 @@ const COLUMNS: Column<Database>[] = [
     ),
   },
   { header: "Environment", showFrom: "md", width: "9rem", cell: (database) => <ScopeLabel scope={database} /> },
-  { header: "Status", width: "9rem", cell: (database) => <HealthBadge workload={{ ...database, spec: { kind: "service" }, copies_wanted: 1 }} /> },
+  { header: "Status", width: "10rem", cell: (database) => <HealthBadge workload={{ ...database, spec: { kind: "service" }, copies_wanted: 1 }} /> },
   { header: "Size", showFrom: "md", align: "right", width: "5.5rem", cell: (database) => <Usage database={database} format={sizeText} /> },
   { header: "Connections", showFrom: "xl", align: "right", width: "7.5rem", cell: (database) => <Usage database={database} format={connectionsText} /> },
   { header: "Failover", showFrom: "md", cell: (database) => <Failover database={database} /> },
   { header: "Recovery point", showFrom: "md", cell: (database) => <Recovery database={database} /> },
-  { header: "Used by", showFrom: "xl", cell: (database) => <Clients database={database} /> },
+  { header: "Used by", showFrom: "xl", cell: (database) => <FirstClient database={database} /> },
 ];
 
 const rowActions = (database: Database): ActionList => [connectAction(database), revealUrlAction(database), { label: "View backups", icon: "backups", link: workloadLink(database, { tab: "backups" }) }, rotatePasswordAction(database), switchoverAction(database), forcePromotionAction(database)];
