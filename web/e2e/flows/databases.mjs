@@ -81,7 +81,7 @@ export async function createAndConnectDatabase(world, page) {
     assert.doesNotMatch(await page.getByRole("main").innerText(), /\/bin\/sh|Edit replicas|Add volume|Add domain/);
 
     await page.goto(`${world.origin}/databases?project=stock`);
-    await page.getByRole("row", { name: new RegExp(`PostgreSQL ${version}.*Ready.*B \\d+ of \\d+.*Only on its own node.*web ?, worker`) }).waitFor();
+    await page.getByRole("row", { name: new RegExp(`PostgreSQL ${version}.*Ready.*B \\d+ of \\d+.*Only on its own node.*web ?\\+1 more`) }).getByTitle("web, worker").waitFor();
     await inspect(page, "databases");
     await choose(page, "Actions for stock/dev/db", "Rotate password");
     await expectToast(page, "Rotating the password", () => dialog.getByRole("button", { name: "Rotate password" }).click());
