@@ -7,6 +7,7 @@
 pub mod alert;
 pub mod artifact;
 pub mod attach;
+pub mod backoff;
 pub mod backup;
 pub mod cidr;
 pub mod clock_skew;

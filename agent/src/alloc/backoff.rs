@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use optimus_common::backoff::Backoff;
 use optimus_common::spec::Restart;
 
 /// Minimum delay from the second consecutive restart on, regardless of the spec. Keeps a workload that exits
@@ -29,11 +30,8 @@ pub fn delay(policy: &Restart, streak: u32, jitter: f64) -> Duration {
     };
     let first = policy.delay.as_duration().max(DELAY_MIN);
     let max = policy.delay_max.as_duration().max(DELAY_MIN);
-    // 2^20 times the smallest delay is over a day: beyond any limit, and far from overflow.
-    let base = first
-        .checked_mul(1 << doublings.min(20))
-        .unwrap_or(max)
-        .min(max);
+    // 2^20 times the smallest delay is over a day, which is beyond any limit.
+    let base = Backoff::new(first, max).delay(doublings.min(20));
     let pause = base.mul_f64(1.0 + JITTER * jitter.clamp(0.0, 1.0)).min(max);
     if streak < LOOP_THRESHOLD {
         pause

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
+use optimus_common::backoff::Backoff;
 use optimus_common::spec::{Check, Probe};
 use optimus_host::net::namespace::NetworkNamespace;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -23,8 +24,8 @@ use crate::network::ports::{self, PortState};
 pub const BODY_MAX: usize = 4 << 10;
 /// Maximum number of body characters quoted in a reason.
 const EXCERPT_MAX: usize = 160;
-/// The first wait for the engine to forward a connection to a container.
-const ARRIVAL_DELAY: Duration = Duration::from_millis(5);
+/// The waits for the engine to forward a connection to a container. Only the probe's timeout limits them.
+const ARRIVAL_DELAY: Backoff = Backoff::new(Duration::from_millis(5), Duration::MAX);
 
 /// Describes a check for users: `GET http://127.0.0.1:20001/healthz`.
 pub fn describe(probe: &Probe, port: u16) -> String {
@@ -111,7 +112,7 @@ pub async fn run_mapped_port_check(
         let _connection = connect(port, None)
             .await
             .map_err(|e| describe_io_error(&e))?;
-        let mut delay = ARRIVAL_DELAY;
+        let mut delay = ARRIVAL_DELAY.initial;
         loop {
             match tokio::task::spawn_blocking(move || ports::port_state(pid, container_port)).await
             {
@@ -123,7 +124,7 @@ pub async fn run_mapped_port_check(
                 Ok(Some(PortState::Listening)) => tokio::time::sleep(delay).await,
                 _ => return Ok("connected".to_owned()),
             }
-            delay *= 2;
+            delay = ARRIVAL_DELAY.next_delay(delay);
         }
     };
     let unreached = |_| {

@@ -15,7 +15,7 @@ use optimus_host::tls::{self, Key, PIN_MISMATCH, TlsError};
 use optimus_host::transport::{self, FrameError, FrameReader, FrameWriter, SetupError, close};
 use quinn::{Connection, Endpoint};
 
-use super::CONNECT_TIMEOUT_MAX;
+use super::CONNECT_TIMEOUT;
 use super::identity::{self, AgentIdentity, IdentityError};
 
 /// Timeout for the join response. The server commits the node before it responds.
@@ -161,7 +161,7 @@ async fn try_servers(
     let mut tried = Vec::new();
     let mut wrong_cluster_server = None;
     for server in &token.servers {
-        let connection = match dial(endpoint, config.clone(), server, CONNECT_TIMEOUT_MAX).await {
+        let connection = match dial(endpoint, config.clone(), server, CONNECT_TIMEOUT.max).await {
             Ok(connection) => connection,
             Err(DialError::NotTrusted(reason)) if reason.contains(PIN_MISMATCH) => {
                 wrong_cluster_server = Some(server.clone());

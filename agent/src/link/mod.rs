@@ -24,6 +24,7 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_common::backoff::Backoff;
 use optimus_common::env::Env;
 use optimus_common::reason::code;
 use optimus_host::spawn::restart_on_panic;
@@ -44,11 +45,9 @@ use crate::network::ServerLink;
 ///
 /// Must stay well below the node lease (5 s), after which a silent node is declared lost. Full jitter keeps a thousand
 /// agents whose server died from reconnecting to the others all at once.
-const BACKOFF_INITIAL: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
 /// Initial and maximum connect timeout.
-const CONNECT_TIMEOUT_INITIAL: Duration = Duration::from_millis(600);
-const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Backoff = Backoff::new(Duration::from_millis(600), Duration::from_secs(3));
 /// Minimum interval between logs of the same failure.
 const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -236,11 +235,9 @@ impl Link {
 fn connect_timeout(failures: u32, servers: usize) -> Duration {
     let rounds = failures / u32::try_from(servers.max(1)).unwrap_or(u32::MAX);
     if servers <= 1 {
-        CONNECT_TIMEOUT_MAX
+        CONNECT_TIMEOUT.max
     } else {
-        CONNECT_TIMEOUT_INITIAL
-            .saturating_mul(1 << rounds.min(10))
-            .min(CONNECT_TIMEOUT_MAX)
+        CONNECT_TIMEOUT.delay(rounds)
     }
 }
 
@@ -274,12 +271,9 @@ impl ServerRotation {
     }
 }
 
-/// Returns a delay with full jitter: between zero and a limit that doubles with each failure, up to [`BACKOFF_MAX`].
+/// Returns a delay with full jitter: between zero and a limit that follows [`BACKOFF`].
 fn backoff_delay(failures: u32, fraction: f64) -> Duration {
-    let limit = BACKOFF_INITIAL
-        .saturating_mul(1 << failures.min(10))
-        .min(BACKOFF_MAX);
-    limit.mul_f64(fraction.clamp(0.0, 1.0))
+    BACKOFF.delay(failures).mul_f64(fraction.clamp(0.0, 1.0))
 }
 
 /// Whether a refusal is temporary and needs no operator action.
@@ -384,7 +378,7 @@ mod tests {
 
     #[test]
     fn connect_timeout_starts_short_with_several_servers() {
-        assert_eq!(connect_timeout(0, 1), CONNECT_TIMEOUT_MAX);
+        assert_eq!(connect_timeout(0, 1), CONNECT_TIMEOUT.max);
         assert_eq!(
             [
                 connect_timeout(0, 3),
@@ -392,20 +386,20 @@ mod tests {
                 connect_timeout(3, 3)
             ],
             [
-                CONNECT_TIMEOUT_INITIAL,
-                CONNECT_TIMEOUT_INITIAL,
-                2 * CONNECT_TIMEOUT_INITIAL
+                CONNECT_TIMEOUT.initial,
+                CONNECT_TIMEOUT.initial,
+                2 * CONNECT_TIMEOUT.initial
             ]
         );
-        assert_eq!(connect_timeout(u32::MAX, 2), CONNECT_TIMEOUT_MAX);
+        assert_eq!(connect_timeout(u32::MAX, 2), CONNECT_TIMEOUT.max);
     }
 
     #[test]
     fn backoff_grows_up_to_one_second() {
-        assert_eq!(backoff_delay(0, 1.0), BACKOFF_INITIAL);
-        assert_eq!(backoff_delay(1, 0.5), BACKOFF_INITIAL);
-        assert_eq!(backoff_delay(5, 1.0), BACKOFF_MAX);
-        assert_eq!(backoff_delay(u32::MAX, 1.0), BACKOFF_MAX);
+        assert_eq!(backoff_delay(0, 1.0), BACKOFF.initial);
+        assert_eq!(backoff_delay(1, 0.5), BACKOFF.initial);
+        assert_eq!(backoff_delay(5, 1.0), BACKOFF.max);
+        assert_eq!(backoff_delay(u32::MAX, 1.0), BACKOFF.max);
         assert_eq!(backoff_delay(7, 0.0), Duration::ZERO);
     }
 }

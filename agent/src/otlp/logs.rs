@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use optimus_common::backoff::Backoff;
 use optimus_common::{AllocId, Timestamp};
 
 use super::cursor::{Cursor, Range, RangeReader};
@@ -14,8 +15,8 @@ use crate::data_dir::alloc_dir;
 
 /// Interval between scans of a replica that writes logs.
 pub const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval grows to this while a replica is silent.
-const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The interval grows while a replica is silent.
+const SCAN_BACKOFF: Backoff = Backoff::new(SCAN_INTERVAL, Duration::from_secs(5));
 /// Time for which a replica is still scanned after the node has stopped holding it.
 const ENDED_GRACE: Duration = Duration::from_secs(30);
 
@@ -141,7 +142,7 @@ impl Backlog {
             }
             let is_silent = tracked.cursor.pending() == pending;
             tracked.interval = if is_silent {
-                (tracked.interval * 2).min(SCAN_INTERVAL_MAX)
+                SCAN_BACKOFF.next_delay(tracked.interval)
             } else {
                 SCAN_INTERVAL
             };

@@ -7,6 +7,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_common::backoff::Backoff;
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::otlp::OtlpExport;
 use optimus_common::protocol::OtlpSettings;
@@ -25,7 +26,7 @@ use crate::metrics::rates::Reading;
 /// Interval at which changed cursors are stored. After a crash, the lines of this period are sent again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 const METRICS_INTERVAL: Duration = Duration::from_secs(30);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::new(SCAN_INTERVAL, Duration::from_secs(30));
 
 /// Exports with the current settings, and starts over when they change.
 pub(super) async fn run(exporter: &Arc<Exporter>) {
@@ -67,7 +68,7 @@ async fn save_periodically(exporter: &Arc<Exporter>) -> Infallible {
 async fn send_logs(exporter: &Arc<Exporter>, client: &Client) -> Infallible {
     let env = &exporter.runtime.env;
     let mut retry_at = Duration::ZERO;
-    let mut backoff = SCAN_INTERVAL;
+    let mut backoff = BACKOFF.initial;
     loop {
         let may_send = env.clock.monotonic() >= retry_at;
         let (request, positions) = exporter
@@ -87,9 +88,9 @@ async fn send_logs(exporter: &Arc<Exporter>, client: &Client) -> Infallible {
                     .max(*retry_after);
         }
         backoff = if is_done {
-            SCAN_INTERVAL
+            BACKOFF.initial
         } else {
-            (backoff * 2).min(BACKOFF_MAX)
+            BACKOFF.next_delay(backoff)
         };
         let record = move |exporter: &Exporter| {
             let mut backlog = exporter.backlog.lock();

@@ -8,14 +8,14 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use optimus_common::backoff::Backoff;
 use optimus_common::env::{Clock, Spawn};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Initial and maximum backoff before restarting a loop that panicked. The backoff resets once the loop has run for
 /// longer than the maximum.
-const BACKOFF_INITIAL: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
@@ -33,7 +33,7 @@ pub async fn restart_on_panic<F: Future<Output = ()>>(
     end: &CancellationToken,
     mut begin: impl FnMut() -> F,
 ) {
-    let mut pause = BACKOFF_INITIAL;
+    let mut pause = BACKOFF.initial;
     loop {
         let began = clock.monotonic();
         if AssertUnwindSafe(Box::pin(begin()))
@@ -44,8 +44,8 @@ pub async fn restart_on_panic<F: Future<Output = ()>>(
             return;
         }
         PANICS.fetch_add(1, Ordering::Relaxed);
-        if clock.monotonic().saturating_sub(began) > BACKOFF_MAX {
-            pause = BACKOFF_INITIAL;
+        if clock.monotonic().saturating_sub(began) > BACKOFF.max {
+            pause = BACKOFF.initial;
         }
         tracing::error!(
             task = name,
@@ -55,7 +55,7 @@ pub async fn restart_on_panic<F: Future<Output = ()>>(
         if end.run_until_cancelled(clock.sleep(pause)).await.is_none() {
             return;
         }
-        pause = (pause * 2).min(BACKOFF_MAX);
+        pause = BACKOFF.next_delay(pause);
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::Name;
+use optimus_common::backoff::Backoff;
 use optimus_core::state::{Repository, State};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 
@@ -131,11 +132,8 @@ fn pause(interval: Duration, failures: u32) -> Duration {
     let Some(doublings) = failures.checked_sub(1) else {
         return interval;
     };
-    interval
-        .max(BACKOFF_MIN)
-        .saturating_mul(2u32.saturating_pow(doublings))
-        .min(BACKOFF_MAX)
-        .max(interval)
+    let backoff = Backoff::new(interval.max(BACKOFF_MIN), BACKOFF_MAX);
+    backoff.delay(doublings).max(interval)
 }
 
 #[cfg(test)]

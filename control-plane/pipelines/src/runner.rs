@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use optimus_common::Name;
+use optimus_common::backoff::Backoff;
 use optimus_control_plane::git::Git;
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
 use optimus_control_plane::store::Store;
@@ -20,9 +21,8 @@ use crate::stages::{self, Stage};
 const COALESCE: Duration = Duration::from_millis(20);
 /// Maximum time between two steps of a run, and therefore the precision of deadlines.
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay after the first transient error. It doubles up to [`RETRY_DELAY_MAX`], until the stage's deadline.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
+/// Delay after a transient error. The step is retried until the stage's deadline.
+const RETRY_DELAY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 /// The purpose of a background job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,7 +103,7 @@ impl LeaderTask for RunTask {
     async fn on_job_end(&mut self, store: &Store, ended: Result<(), JoinError>) {
         if let Some(error) = ended.err().filter(JoinError::is_panic) {
             tracing::error!(%error, "a pipeline worker panicked and will be restarted");
-            store.env.clock.sleep(RETRY_DELAY).await;
+            store.env.clock.sleep(RETRY_DELAY.initial).await;
         }
     }
 }
@@ -114,7 +114,7 @@ async fn drive_run(deps: PipelineDeps, git: Git, project: Name, number: u64) {
     let clock = &deps.store.env.clock;
     // A new leader may not have applied the previous leader's last changes yet.
     if store.read_barrier().await.is_err() {
-        return clock.sleep(RETRY_DELAY).await;
+        return clock.sleep(RETRY_DELAY.initial).await;
     }
     let mut applied = store.applied();
     let mut failures = 0;
@@ -127,13 +127,7 @@ async fn drive_run(deps: PipelineDeps, git: Git, project: Name, number: u64) {
         drop(stage);
         if let Err(error) = result {
             tracing::debug!(%project, run = number, error, "a pipeline step will be retried");
-            clock
-                .sleep(
-                    RETRY_DELAY
-                        .saturating_mul(2u32.saturating_pow(failures))
-                        .min(RETRY_DELAY_MAX),
-                )
-                .await;
+            clock.sleep(RETRY_DELAY.delay(failures)).await;
             failures = failures.saturating_add(1);
             continue;
         }
@@ -148,6 +142,6 @@ async fn drive_run(deps: PipelineDeps, git: Git, project: Name, number: u64) {
 async fn remove_jobs(deps: PipelineDeps, project: Name) {
     if let Err(error) = Box::pin(stages::remove_expired_jobs(&deps, &project)).await {
         tracing::warn!(%project, %error, "failed to remove the jobs of old pipeline runs; retrying");
-        deps.store.env.clock.sleep(RETRY_DELAY_MAX).await;
+        deps.store.env.clock.sleep(RETRY_DELAY.max).await;
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::AsyncRuntime;
+use optimus_common::backoff::Backoff;
 use parking_lot::{Mutex, MutexGuard};
 use rand_core_06::RngCore;
 use serde::Serialize;
@@ -22,8 +23,7 @@ pub(crate) type Instant = <Runtime as AsyncRuntime>::Instant;
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// Initial and maximum backoff before retrying the same server. The actual pause is random below it (full jitter), so
 /// that a lost leader's callers do not all retry at once.
-const PAUSE_MIN: Duration = Duration::from_millis(4);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(200));
 
 /// Counts of the traffic between this server and the leader since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -217,7 +217,7 @@ impl RetryBudget {
             deadline: Instant::now() + total,
             leader_deadline: None,
             leader_wait: LEADER_WAIT.min(tuning.request_timeout),
-            pause: PAUSE_MIN,
+            pause: PAUSE.initial,
         }
     }
 
@@ -244,10 +244,10 @@ impl RetryBudget {
             return false;
         }
         let pause = jitter.below(self.pause).min(until - now);
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.pause = PAUSE.next_delay(self.pause);
         tokio::select! {
             biased;
-            () = locator.leader_changed(leader) => self.pause = PAUSE_MIN,
+            () = locator.leader_changed(leader) => self.pause = PAUSE.initial,
             () = Runtime::sleep(pause) => {}
         }
         true

@@ -10,11 +10,14 @@
 
 use std::time::Duration;
 
+use optimus_common::backoff::Backoff;
+
 /// The number of consecutive failures that open the breaker.
 pub const FAILURE_THRESHOLD: u32 = 5;
 /// The initial pause. Each failed probe doubles it, up to [`PAUSE_MAX`].
 pub const PAUSE: Duration = Duration::from_secs(1);
 pub const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::new(PAUSE, PAUSE_MAX);
 /// A probe whose result is not recorded within this time is considered lost.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -94,7 +97,7 @@ impl Breaker {
                 until: now + self.pause,
             },
             (Phase::HalfOpen { .. }, false) => {
-                self.pause = (self.pause * 2).min(PAUSE_MAX);
+                self.pause = BACKOFF.next_delay(self.pause);
                 Phase::Open {
                     until: now + self.pause,
                 }

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use optimus_common::backoff::Backoff;
 use optimus_common::protocol::{AllocStatus, LAST_LINES_MAX, Report, STATUS_MAX, TEXT_MAX};
 use optimus_common::{AllocId, NodeId};
 use optimus_core::state::{ApplyResult, Command, Feature, State};
@@ -27,8 +28,7 @@ const STATUSES_PER_COMMAND: usize = 128;
 const COMMANDS_IN_FLIGHT: usize = 256;
 /// Maximum number of `unenforced` entries kept.
 const UNENFORCED_MAX: usize = 32;
-const RETRY_FIRST: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 #[derive(Debug, Default, PartialEq)]
 struct Pending {
@@ -142,7 +142,7 @@ pub async fn run(shared: Arc<Shared>) {
     if shared.reports.has_started.swap(true, Ordering::Relaxed) {
         shared.sessions.close_all();
     }
-    let mut retry = RETRY_FIRST;
+    let mut retry = RETRY_DELAY.initial;
     loop {
         tokio::select! {
             () = shared.stop.cancelled() => return,
@@ -191,10 +191,10 @@ pub async fn run(shared: Arc<Shared>) {
         }
         drop(results);
         if all_done {
-            retry = RETRY_FIRST;
+            retry = RETRY_DELAY.initial;
         } else {
             shared.store.env.clock.sleep(retry).await;
-            retry = (retry * 2).min(RETRY_MAX);
+            retry = RETRY_DELAY.next_delay(retry);
             shared.reports.wake.notify_one();
         }
     }

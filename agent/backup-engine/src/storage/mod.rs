@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use optimus_common::backoff::Backoff;
 use optimus_common::backup::{BackupFailure, FailureKind, RepositoryStorage};
 use optimus_common::time::{Span, Timestamp};
 use rand::Rng as _;
@@ -29,8 +30,7 @@ use self::throttle::Throttle;
 
 /// Attempts per network request, spanning about 90 seconds.
 const MAX_ATTEMPTS: u32 = 10;
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(15));
 
 /// The kinds of file in a restic repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -139,11 +139,7 @@ pub fn open_throttled(
 
 /// Retry delays: exponential backoff with jitter.
 fn retry_delays() -> impl Iterator<Item = Duration> {
-    (0..MAX_ATTEMPTS - 1).map(|n| {
-        (BACKOFF_MIN * 2u32.pow(n))
-            .min(BACKOFF_MAX)
-            .mul_f64(rand::rng().random_range(0.7..1.3))
-    })
+    (0..MAX_ATTEMPTS - 1).map(|n| BACKOFF.delay(n).mul_f64(rand::rng().random_range(0.7..1.3)))
 }
 
 /// Converts a storage error to the failure that is reported to the requester.

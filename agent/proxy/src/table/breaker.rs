@@ -8,10 +8,11 @@
 
 use std::time::{Duration, Instant};
 
+use optimus_common::backoff::Backoff;
+
 /// The number of consecutive failed requests that opens the breaker.
 const FAILURES_MAX: u32 = 5;
-const PENALTY_FIRST: Duration = Duration::from_secs(1);
-const PENALTY_MAX: Duration = Duration::from_secs(30);
+const PENALTY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// The result of a request or connection, as far as it reflects the replica's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +46,7 @@ impl Breaker {
     /// trial succeeds.
     pub fn on_request(&mut self, now: Instant) {
         if let Some(open) = self.open.as_mut().filter(|open| now >= open.until) {
-            open.penalty = (open.penalty * 2).min(PENALTY_MAX);
+            open.penalty = PENALTY.next_delay(open.penalty);
             open.until = now + open.penalty;
         }
     }
@@ -58,8 +59,8 @@ impl Breaker {
         };
         if self.failures >= FAILURES_MAX {
             self.open.get_or_insert(Open {
-                until: now + PENALTY_FIRST,
-                penalty: PENALTY_FIRST,
+                until: now + PENALTY.initial,
+                penalty: PENALTY.initial,
             });
         }
     }

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use optimus_common::backoff::Backoff;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -15,6 +16,8 @@ use super::socket::{Counters, Socket};
 const BUFFER_SIZE: usize = 16 << 10;
 /// Interval at which a socket is checked for a reset while it is not being read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a socket is checked for unacknowledged data.
+const BACKLOG_POLL: Backoff = Backoff::new(Duration::from_millis(1), CHECK_INTERVAL);
 /// The last data of a failed peer is discarded if the other peer accepts none of it for this long.
 const STALL_MAX: Duration = Duration::from_secs(2);
 
@@ -171,10 +174,10 @@ impl End {
 
     /// Waits until the peer has acknowledged everything that was written to it.
     async fn acknowledged(&self) {
-        let mut pause = Duration::from_millis(1);
+        let mut pause = BACKLOG_POLL.initial;
         while self.counters().is_some_and(|counters| counters.has_backlog) {
             sleep(pause).await;
-            pause = CHECK_INTERVAL.min(pause * 2);
+            pause = BACKLOG_POLL.next_delay(pause);
         }
     }
 

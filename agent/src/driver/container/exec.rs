@@ -9,6 +9,7 @@ use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ExecConfig;
 use futures_util::{Stream, StreamExt};
 use optimus_common::attach::{STREAM_CHUNK_MAX, TerminalSize};
+use optimus_common::backoff::Backoff;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -17,10 +18,8 @@ use super::engine::CALL_TIMEOUT;
 use super::run::ContainerRun;
 use crate::driver::command::{Command, CommandExit, Input, Output};
 
-/// Initial interval for polling whether the command has exited; it doubles each time. Usually the command has exited by
-/// the time its output ends.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// Interval for polling whether the command has exited. Usually the command has exited by the time its output ends.
+const POLL_INTERVAL: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// One exec instance. Dropping it before it exits kills the command.
 struct Exec {
@@ -84,7 +83,7 @@ impl Exec {
     /// Kills the command. Polls for a while, because the caller may have cancelled while the engine was still starting
     /// it.
     async fn kill(&self) {
-        let mut delay = POLL_INTERVAL_MIN;
+        let mut delay = POLL_INTERVAL.initial;
         let mut waited = Duration::ZERO;
         while waited < CALL_TIMEOUT {
             let id = self.id.clone();
@@ -102,12 +101,12 @@ impl Exec {
             }
             self.run.env.clock.sleep(delay).await;
             waited += delay;
-            delay = (2 * delay).min(POLL_INTERVAL_MAX);
+            delay = POLL_INTERVAL.next_delay(delay);
         }
     }
 
     async fn wait_for_exit(&mut self) -> Result<CommandExit, String> {
-        let mut delay = POLL_INTERVAL_MIN;
+        let mut delay = POLL_INTERVAL.initial;
         loop {
             let id = self.id.clone();
             let found = self
@@ -126,7 +125,7 @@ impl Exec {
                 });
             }
             self.run.env.clock.sleep(delay).await;
-            delay = (2 * delay).min(POLL_INTERVAL_MAX);
+            delay = POLL_INTERVAL.next_delay(delay);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Continuous backups: which workloads archive a write-ahead log (WAL), and to which destinations.
 
+use optimus_common::backoff::Backoff;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
@@ -11,7 +12,10 @@ pub const DEFAULT_RPO: Span = Span::secs(15 * 60);
 /// Minimum interval between automatic base backups, after repeated WAL gaps or failures.
 const MIN_BASE_BACKUP_INTERVAL: Span = Span::secs(5 * 60);
 /// Delay after a new primary's first backup has failed. It doubles with each attempt.
-const FIRST_RETRY_DELAY: Span = Span::secs(10);
+const RETRY_DELAY: Backoff = Backoff::new(
+    Span::secs(10).as_duration(),
+    MIN_BASE_BACKUP_INTERVAL.as_duration(),
+);
 
 /// WAL archiving settings of one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,8 +157,8 @@ pub(super) fn new_primary_backup_due(
         return Some(now);
     };
     // The destination may still be recovering from the same failure.
-    let delay = Span(FIRST_RETRY_DELAY.0 << attempts.count().min(5));
-    Some(zero_if_future(last.since, now) + delay.min(MIN_BASE_BACKUP_INTERVAL))
+    let retries = u32::try_from(attempts.count()).unwrap_or(u32::MAX);
+    Some(zero_if_future(last.since, now) + Span::from(RETRY_DELAY.delay(retries)))
 }
 
 pub(super) fn base_backup_step(key: &WorkloadKey, row: &BackupRow) -> BackupStep {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use optimus_common::backoff::Backoff;
 use optimus_common::model::acme::AcmeChallengeType;
 use optimus_common::{Span, Timestamp};
 
@@ -22,6 +23,8 @@ const HOUR: u64 = 3600;
 /// Let's Encrypt allows five failed validations per host and hour.
 const BACKOFF_MIN: Span = Span::secs(60);
 const BACKOFF_MAX: Span = Span::secs(6 * HOUR);
+const BACKOFF: Backoff =
+    Backoff::new(BACKOFF_MIN.as_duration(), BACKOFF_MAX.as_duration()).with_factor(4);
 /// The delay after a rate limit error that has no `Retry-After`.
 pub const RATE_LIMIT_DELAY: Span = Span::secs(HOUR);
 /// The longest `Retry-After` that is honoured. Let's Encrypt's longest limits cover a week.
@@ -286,12 +289,7 @@ fn choose_validation(
 
 /// Returns the delay after a host's `failures`th consecutive failure. `retry_after` is the delay that the CA requested.
 pub fn backoff(failures: u32, retry_after: Option<Span>) -> Span {
-    let own = Span(
-        BACKOFF_MIN
-            .0
-            .saturating_mul(4u64.saturating_pow(failures.saturating_sub(1))),
-    )
-    .min(BACKOFF_MAX);
+    let own = Span::from(BACKOFF.delay(failures.saturating_sub(1)));
     own.max(retry_after.unwrap_or(own).min(RETRY_AFTER_MAX))
 }
 

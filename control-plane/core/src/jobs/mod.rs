@@ -8,6 +8,7 @@ mod schedule;
 
 use std::sync::Arc;
 
+use optimus_common::backoff::Backoff;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::{RunOn, RunPolicy};
 use optimus_common::{Reason, RunId, Span, Timestamp};
@@ -175,13 +176,8 @@ fn advance_active_run(
 /// Returns the delay after `failures` failed attempts: the restart delay with exponential backoff.
 fn retry_delay(release: &Release, failures: u32) -> Span {
     let restart = &release.spec.restart;
-    Span(
-        restart
-            .delay
-            .0
-            .saturating_mul(1 << failures.saturating_sub(1).min(20))
-            .min(restart.delay_max.0),
-    )
+    let backoff = Backoff::new(restart.delay.as_duration(), restart.delay_max.as_duration());
+    Span::from(backoff.delay(failures.saturating_sub(1).min(20)))
 }
 
 /// Returns the time of a run's pending retry, if any. The delay never exceeds the release's maximum.

@@ -36,6 +36,7 @@ pub(crate) use target::replicas_for_step;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use optimus_common::backoff::Backoff;
 use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::spec::Kind;
 use optimus_common::{AllocId, Reason, Span, Timestamp, WorkloadKey};
@@ -65,8 +66,8 @@ pub const CHANGES_MAX: usize = 2000;
 pub const ENDED_ALLOCS_KEPT: usize = 2;
 /// Delay before rescheduling a slot whose allocations keep failing. The first replacement is immediate, and the delay
 /// doubles after the second.
-const RETRY_DELAY: Span = Span::secs(1);
-const RETRY_DELAY_MAX: Span = Span::secs(60);
+const RETRY_DELAY: Backoff =
+    Backoff::new(Span::secs(1).as_duration(), Span::secs(60).as_duration());
 
 /// The changes to propose now, and when to reconcile again if the state does not change.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -311,11 +312,9 @@ pub fn unplaced_slots(
 
 /// Returns the earliest time at which the slot may get another allocation.
 fn retry_at(failures: &SlotFailures, now: Timestamp) -> Timestamp {
-    let doublings = failures.count.saturating_sub(2).min(16);
-    let delay = if failures.count < 2 {
-        Span(0)
-    } else {
-        Span((RETRY_DELAY.0 << doublings).min(RETRY_DELAY_MAX.0))
+    let delay = match failures.count.checked_sub(2) {
+        Some(retries) => Span::from(RETRY_DELAY.delay(retries)),
+        None => Span(0),
     };
     wait_ends_at(failures.last_at, delay, now)
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use optimus_common::backoff::Backoff;
+
 use super::{Link, Report, Role};
 use crate::state::{HandoverCause, Pair, PairHealth, PairPhase, PairRequest, Transition};
 
@@ -26,7 +28,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Deadline for the standby to replay its backlog before a switchover.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for a complete copy to start streaming. It doubles with each rebuild, because the copy may need a long replay.
-const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
+const STREAM_TIMEOUT: Backoff =
+    Backoff::new(Duration::from_secs(30), Duration::from_secs(30 * 1024));
 /// A report is not acted on once it is this old.
 const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 /// The backlog of WAL, in bytes, that a standby works off without a noticeable pause.
@@ -239,7 +242,7 @@ impl Monitor {
                 timeline: report.timeline,
             }),
             PairPhase::Alone => {
-                let timeout = STREAM_TIMEOUT * (1 << pair.rebuilds.min(10));
+                let timeout = STREAM_TIMEOUT.delay(pair.rebuilds);
                 let is_stuck = standby.is_some()
                     && self.stuck_since.is_some_and(|since| now >= since + timeout);
                 let is_lost = done?.link == Link::Lost && self.recent(Role::Standby, now).is_some();

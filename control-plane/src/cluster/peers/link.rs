@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use optimus_common::backoff::Backoff;
 use optimus_common::env::Env;
 use optimus_host::dial::dial;
 use optimus_host::resolve::resolve;
@@ -38,8 +39,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// a dead one costs only a packet per attempt.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(80);
 /// Initial and maximum backoff after a peer refuses this server or closes a connection without responding.
-const REFUSED_PAUSE: Duration = Duration::from_millis(50);
-const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(1);
+const REFUSED_PAUSE: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// Handshake timeout. It is far longer than [`REDIAL_INTERVAL`], so attempts overlap and a slow network is not mistaken
 /// for a dead one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(800);
@@ -451,7 +451,7 @@ impl Link {
     fn backoff(&self, refusals: u32) -> Duration {
         let pause = match refusals {
             0 => REDIAL_INTERVAL,
-            n => (REFUSED_PAUSE * 2u32.saturating_pow(n.min(8) - 1)).min(REFUSED_PAUSE_MAX),
+            n => REFUSED_PAUSE.delay(n - 1),
         };
         pause.mul_f64(0.75 + self.env.random_fraction() / 2.0)
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_common::backoff::Backoff;
 use optimus_common::backup::{
     BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalBacklog, WalDestination,
 };
@@ -26,8 +27,8 @@ use crate::store::Store;
 /// Interval between requests for one workload. After a request, the agent keeps shipping new WAL for much longer than
 /// this.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(30);
-/// Delay before a destination that is behind is checked again. It doubles up to `REQUEST_INTERVAL`.
-const RECHECK_DELAY: Duration = Duration::from_secs(1);
+/// Delay before a destination that is behind is checked again.
+const RECHECK_DELAY: Backoff = Backoff::new(Duration::from_secs(1), REQUEST_INTERVAL);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between passes, however often the state changes.
 const PASS_PAUSE: Duration = Duration::from_millis(500);
@@ -211,9 +212,7 @@ impl LeaderTask for WalTask {
         if !is_silent && backlog == WalBacklog::default() {
             tracker.rechecks = 0;
         } else {
-            let delay = RECHECK_DELAY
-                .saturating_mul(2u32.saturating_pow(tracker.rechecks))
-                .min(REQUEST_INTERVAL);
+            let delay = RECHECK_DELAY.delay(tracker.rechecks);
             tracker.next_request = store.env.clock.monotonic() + delay;
             tracker.rechecks = tracker.rechecks.saturating_add(1);
         }
