@@ -11,6 +11,7 @@ pub mod builds;
 pub mod ca_rotation;
 mod council;
 mod database_passwords;
+pub mod delivery;
 pub mod driver;
 mod exports;
 pub mod membership;

@@ -15,7 +15,7 @@ use percent_encoding::percent_decode_str;
 use reqwest::Url;
 
 use crate::egress_policy;
-use crate::leader::webhooks::outcome::DeliveryError;
+use crate::leader::delivery::outcome::DeliveryError;
 use crate::leader::webhooks::send::root_cause;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -17,8 +17,8 @@ use serde_json::json;
 
 use super::{alertmanager, mail};
 use crate::egress_policy::check_url;
+use crate::leader::delivery::outcome::DeliveryError;
 use crate::leader::webhooks::WebhookSender;
-use crate::leader::webhooks::outcome::DeliveryError;
 use crate::leader::webhooks::send::WebhookSecrets;
 use crate::store::Store;
 
@@ -88,8 +88,8 @@ fn with_confirmation(url: &str) -> Result<String, String> {
 pub struct Delivery {
     sender: WebhookSender,
     state: Arc<State>,
-    pub(super) name: Name,
-    pub(super) receiver: Arc<Receiver>,
+    name: Name,
+    receiver: Arc<Receiver>,
     console_url: String,
     now: Timestamp,
 }

@@ -16,9 +16,9 @@ use optimus_core::state::{SecretKey, SecretVersion, State, Webhook};
 use reqwest::{Client, RequestBuilder, Url, redirect};
 use serde::{Deserialize, Serialize};
 
-use super::outcome::DeliveryError;
 use crate::egress_policy::{FilteringResolver, check_url};
 use crate::identity::SecretBox;
+use crate::leader::delivery::outcome::DeliveryError;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,15 +4,16 @@ use std::fmt;
 use std::time::Duration;
 
 use http::StatusCode;
+use optimus_common::backoff::Backoff;
 
 /// The longest `Retry-After` that is obeyed.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(15 * 60);
 /// The pause after a first failure.
 pub const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// The longest pause after a permanent failure. Providers restrict clients that keep calling a deleted webhook or
+const BACKOFF: Backoff = Backoff::new(BACKOFF_MIN, Duration::from_secs(30));
+/// Pauses grow longer after a permanent failure. Providers restrict clients that keep calling a deleted webhook or
 /// failing to log in.
-const PERMANENT_BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
+const PERMANENT_BACKOFF: Backoff = Backoff::new(BACKOFF_MIN, Duration::from_secs(15 * 60));
 
 /// Why a message was not delivered. The text contains neither the URL nor an HTTP response body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,16 +55,16 @@ impl DeliveryError {
 
     /// Returns the pause before the next attempt. `previous` is the pause before this one, or zero after a success.
     pub fn backoff(&self, previous: Duration) -> Duration {
-        let (retry_after, max) = match self {
+        let (retry_after, backoff) = match self {
             DeliveryError::Unavailable {
                 retry_after,
                 is_permanent: true,
                 ..
-            } => (*retry_after, PERMANENT_BACKOFF_MAX),
-            DeliveryError::Unavailable { retry_after, .. } => (*retry_after, BACKOFF_MAX),
-            DeliveryError::Rejected(_) | DeliveryError::Partial(_) => (Duration::ZERO, BACKOFF_MAX),
+            } => (*retry_after, PERMANENT_BACKOFF),
+            DeliveryError::Unavailable { retry_after, .. } => (*retry_after, BACKOFF),
+            DeliveryError::Rejected(_) | DeliveryError::Partial(_) => (Duration::ZERO, BACKOFF),
         };
-        (previous * 2).clamp(BACKOFF_MIN, max).max(retry_after)
+        backoff.next_delay(previous).max(retry_after)
     }
 }
 
