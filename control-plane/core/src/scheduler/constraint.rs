@@ -5,16 +5,14 @@ use std::sync::Arc;
 
 use optimus_common::protocol::PROTOCOL_ATTRIBUTE;
 use optimus_common::reason::InfeasibleReason;
-use optimus_common::security_policy::{NON_ROOT_ATTRIBUTE, NON_ROOT_LABEL};
 use optimus_common::spec::build::toolchains::{self, Availability, Requirement};
-use optimus_common::spec::database;
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{
-    Affinity, Attribute, COMPOSE_ATTRIBUTE, Constraint, Driver, NodeField, Placement, WorkloadSpec,
+    Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec,
 };
 
 use super::report::Report;
-use crate::state::{DEFAULT_POOL, Node, Release, State, Workload};
+use crate::state::{DEFAULT_POOL, Feature, Node, Release, State, Workload, required_features};
 
 /// The affinity weight of a node that must download a toolchain before it can start a replica.
 const DOWNLOAD_WEIGHT: i32 = -50;
@@ -92,52 +90,14 @@ pub(super) fn report_constraints(
             found: Some("disabled".into()),
         })?;
     }
-    if let Some(feature) = spec
-        .container_extension()
-        .filter(|_| !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE))
-    {
-        report(InfeasibleReason::Constraint {
-            rule: format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by {feature})"),
-            found: None,
-        })?;
-    }
-    if (spec.database.is_some() || !spec.bindings.is_empty())
-        && !node.facts.attributes.contains_key(database::ATTRIBUTE)
-    {
-        report(InfeasibleReason::Constraint {
-            rule: format!(
-                "{} (databases and these references in `env` require a newer agent)",
-                database::ATTRIBUTE
-            ),
-            found: None,
-        })?;
-    }
-    let attributes = &node.facts.attributes;
-    if spec.uses_compose_features() && !attributes.contains_key(COMPOSE_ATTRIBUTE) {
-        report(InfeasibleReason::Constraint {
-            rule: format!("{COMPOSE_ATTRIBUTE} (these container settings require a newer agent)"),
-            found: None,
-        })?;
-    }
-    for access in spec
-        .container()
-        .into_iter()
-        .flat_map(|found| found.host_access())
-    {
-        if !attributes.contains_key(&access.attribute()) {
+    let features = required_features(spec, |feature| feature.agent_capability().is_some());
+    for capability in features.into_iter().filter_map(Feature::agent_capability) {
+        if !node.facts.attributes.contains_key(&*capability.attribute()) {
             report(InfeasibleReason::Constraint {
-                rule: format!("{} ({})", access.attribute(), access.remedy()),
+                rule: capability.rule(spec),
                 found: None,
             })?;
         }
-    }
-    if spec.labels.contains_key(NON_ROOT_LABEL)
-        && !node.facts.attributes.contains_key(NON_ROOT_ATTRIBUTE)
-    {
-        report(InfeasibleReason::Constraint {
-            rule: format!("{NON_ROOT_ATTRIBUTE} (the security policy requires a newer agent)"),
-            found: None,
-        })?;
     }
     let Placement {
         constraints,

@@ -133,23 +133,6 @@ pub enum AlertChange {
     },
 }
 
-impl AlertChange {
-    /// Returns whether the change has a condition or a subject of [`super::Feature::ProblemAlerts`].
-    pub(super) fn needs_problem_alerts(&self) -> bool {
-        match self {
-            AlertChange::SetRule { spec, .. } => spec.needs_version_7(),
-            AlertChange::Evaluated { steps, .. } => {
-                steps
-                    .iter()
-                    .any(|(AlertStep::Set(key, _) | AlertStep::End(key))| {
-                        matches!(key.subject, AlertSubject::Repository(_))
-                    })
-            }
-            _ => false,
-        }
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum AlertStep {
     /// Starts or updates an alert.

@@ -1,107 +1,217 @@
-//! Behaviour that starts at a cluster version, because older servers would store or decide something else.
+//! The list of features that older servers or agents lack, with the cluster version and the agent capability that each
+//! one needs.
 
+use std::borrow::Cow;
+
+use optimus_common::protocol::PROTOCOL_ATTRIBUTE;
+use optimus_common::security_policy::NON_ROOT_ATTRIBUTE;
 use optimus_common::spec::build::toolchains;
+use optimus_common::spec::{COMPOSE_ATTRIBUTE, HostAccess, WorkloadSpec, database};
 
 use super::{Command, State};
 
-/// A capability that every server must have before any server uses it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feature {
-    /// Commands carry their actor.
-    Audit,
-    /// Environments are stored as rows.
-    Environments,
-    /// Deployments record their phase changes.
-    PhaseHistory,
-    /// Replacing the root key invalidates prepared keys that the old one encrypted.
-    RootKeyChecks,
-    /// Events store their details instead of a rendered message.
-    StructuredEvents,
-    /// Proxies are reported as routers, with a limit of their own.
-    ProxyRouters,
-    Alerts,
-    /// Builds can receive secrets.
-    BuildSecrets,
-    /// Containers have engine options, aliases and image volumes, and a deploy holds its project file once.
-    Compose,
-    Council,
-    /// A workload can reserve less CPU than its limit.
-    CpuRanges,
-    /// Managed databases, generated secrets and the references that the control plane resolves.
-    Databases,
-    /// ACME can use DNS-01, an external account binding and renewal information.
-    AcmeExtensions,
-    /// A Dockerfile build can have a target or arguments.
-    DockerfileOptions,
-    /// The watch period also rolls back for 5xx responses, and allows for outages of undeclared dependencies.
-    ErrorWatch,
-    /// Repeated events are coalesced, and OOM kills of child processes are recorded.
-    EventRepeats,
-    /// A file that a node cannot execute is tried on other nodes, also if the agent reports the details.
-    ExecFaults,
-    /// Services can fail over from their backups, and backups left on a lost node are skipped.
-    Failover,
-    /// Default URLs can be flat, new certificates are counted, and the fallback certificate can be chosen.
-    FlatUrls,
-    /// Hosts belong to environments, ports can be reserved, and further forwarding headers can be trusted.
-    IngressAuthority,
-    /// Invitations are stored.
-    Invitations,
-    /// Node faults affect placement.
-    NodeFaults,
-    /// Receivers are stored, and dropped messages are counted.
-    Notifications,
-    /// Commands can run in one-off replicas.
-    OneOffs,
-    /// Releases record their overrides, and dropped settings are reported.
-    Overrides,
-    Pipelines,
-    /// Connections limit refs and authors, runs can be withdrawn, and the user behind a run requests its deployments.
-    PipelineTrust,
-    /// Services, environments and previews can require authentication at the ingress.
-    PrivateSites,
-    /// Alerts report failing jobs, missing replicas, repositories and tunnels.
-    ProblemAlerts,
-    /// Workloads record the project file that deployed them.
-    ProjectFiles,
-    /// A release has its commit from the moment it is created.
-    ReleaseCommits,
-    /// Crashes after a deployment count against its release.
-    ReleaseWatch,
-    /// Projects can forbid privileges, and protected environments use no builds of unprotected ones.
-    SecurityPolicies,
-    /// Services can have redirects, response headers, compression, custom pages and maintenance mode.
-    SiteSettings,
-    /// Nodes report all their toolchain versions, and builds record the ones they used.
-    Toolchains,
-    /// Volumes are created on first use and can be moved.
-    VolumeMoves,
-    /// The status of WAL archiving is recorded.
-    WalStatus,
+/// Defines [`Feature`] from lines of the form `Name = level;` or `Name = level, agent: capability;`.
+macro_rules! features {
+    (@capability) => { None };
+    (@capability $capability:expr) => { Some($capability) };
+    ($($(#[$doc:meta])* $name:ident = $level:expr $(, agent: $capability:expr)?;)+) => {
+        /// Behaviour that every server must have before any server uses it, or that an agent must have to run a
+        /// workload. Features are ordered by their position in the list, not by level.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Feature {
+            $($(#[$doc])* $name),+
+        }
+
+        impl Feature {
+            const ALL: &[Feature] = &[$(Feature::$name),+];
+
+            /// Returns the first cluster version with this feature. A released value never changes.
+            pub const fn level(self) -> u32 {
+                match self {
+                    $(Feature::$name => $level),+
+                }
+            }
+
+            /// Returns the capability that a node needs to run a workload with this feature.
+            pub(crate) fn agent_capability(self) -> Option<AgentCapability> {
+                match self {
+                    $(Feature::$name => features!(@capability $($capability)?)),+
+                }
+            }
+        }
+    };
 }
 
-impl Feature {
-    /// Returns the first cluster version with this feature. A released value never changes.
-    pub const fn level(self) -> u32 {
-        use Feature::*;
+features! {
+    /// A new cluster starts at this level, registers its first server and then raises its version.
+    Base = 1;
+    /// Servers and nodes can be removed.
+    MemberRemoval = 2;
+    /// Jobs, daemons, placement rules, quotas, volumes, secrets, phased deployments and key rotation.
+    Orchestration = 3;
+
+    /// Commands carry their actor.
+    Audit = 4;
+    /// Environments are stored as rows.
+    Environments = 4;
+    /// The rest of release 0.1.0, such as access control, artifacts, builds, backups and webhooks.
+    FirstRelease = 4;
+    /// Deployments record their phase changes.
+    PhaseHistory = 4;
+    /// Replacing the root key invalidates prepared keys that the old one encrypted.
+    RootKeyChecks = 4;
+    /// Events store their details instead of a rendered message.
+    StructuredEvents = 4;
+
+    /// The ingress, the network settings of a workload and references in `env`.
+    Networking = 5;
+    /// Proxies are reported as routers, with a limit of their own.
+    ProxyRouters = 5;
+
+    Alerts = 6;
+    /// Services can scale automatically.
+    Autoscaling = 6;
+    /// Containers have the settings of `WorkloadSpec::uses_container_extensions`.
+    ContainerOptions = 6;
+    Council = 6;
+    /// A Dockerfile build can have a target or arguments.
+    DockerfileOptions = 6;
+    /// Repeated events are coalesced, and OOM kills of child processes are recorded.
+    EventRepeats = 6;
+    /// Workloads declare their metrics and alert rules.
+    Monitoring = 6;
+    /// Node faults affect placement.
+    NodeFaults = 6;
+    /// Receivers are stored, and dropped messages are counted.
+    Notifications = 6;
+    /// Logs and metrics can be exported with OTLP.
+    Otlp = 6;
+    Pipelines = 6;
+    /// Workloads record the project file that deployed them.
+    ProjectFiles = 6;
+    /// Crashes after a deployment count against its release.
+    ReleaseWatch = 6;
+    /// Nodes report all their toolchain versions, and builds record the ones they used.
+    Toolchains = toolchains::SINCE_VERSION;
+    /// Volumes are created on first use and can be moved.
+    VolumeMoves = 6;
+    /// The status of WAL archiving is recorded.
+    WalStatus = 6;
+
+    /// ACME can use DNS-01, an external account binding and renewal information.
+    AcmeExtensions = 7;
+    /// Several commands can be applied atomically.
+    Batches = 7;
+    /// Builds can receive secrets.
+    BuildSecrets = 7;
+    /// A workload can reserve less CPU than its limit.
+    CpuRanges = 7;
+    /// Managed databases, generated secrets and the references that the control plane resolves.
+    Databases = 7;
+    /// The watch period also rolls back for 5xx responses, and allows for outages of undeclared dependencies.
+    ErrorWatch = 7;
+    /// A file that a node cannot execute is tried on other nodes, also if the agent reports the details.
+    ExecFaults = 7;
+    /// Services can fail over from their backups, and backups left on a lost node are skipped.
+    Failover = 7;
+    /// Default URLs can be flat, new certificates are counted, and the fallback certificate can be chosen.
+    FlatUrls = 7;
+    /// Hosts belong to environments, ports can be reserved, and further forwarding headers can be trusted.
+    IngressAuthority = 7;
+    /// Invitations are stored.
+    Invitations = 7;
+    /// Commands can run in one-off replicas.
+    OneOffs = 7;
+    /// Releases record their overrides, and dropped settings are reported.
+    Overrides = 7;
+    /// Connections limit refs and authors, runs can be withdrawn, and the user behind a run requests its deployments.
+    PipelineTrust = 7;
+    /// Services, environments and previews can require authentication at the ingress.
+    PrivateSites = 7;
+    /// Alerts report failing jobs, missing replicas, repositories and tunnels.
+    ProblemAlerts = 7;
+    /// A release has its commit from the moment it is created.
+    ReleaseCommits = 7;
+    /// Projects can forbid privileges, and protected environments use no builds of unprotected ones.
+    SecurityPolicies = 7;
+    /// Services can have redirects, response headers, compression, custom pages and maintenance mode.
+    SiteSettings = 7;
+    /// Stack templates can come from a Git repository.
+    TemplateSources = 7;
+
+    // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
+
+    /// The agent applies the settings of `WorkloadSpec::container_extension`.
+    ContainerExtensions = 6, agent: AgentCapability::ContainerExtensions;
+    /// The agent runs managed databases and receives the values of resolved references.
+    DatabaseRuntime = 1, agent: AgentCapability::Attribute {
+        name: database::ATTRIBUTE,
+        reason: "databases and these references in `env` require a newer agent",
+    };
+    /// Containers have engine options, aliases and image volumes, and a deploy holds its project file once.
+    Compose = 7, agent: AgentCapability::Attribute {
+        name: COMPOSE_ATTRIBUTE,
+        reason: "these container settings require a newer agent",
+    };
+    PrivilegedContainers = 1, agent: AgentCapability::HostAccess(HostAccess::Privileged);
+    HostDevices = 1, agent: AgentCapability::HostAccess(HostAccess::Devices);
+    HostPid = 1, agent: AgentCapability::HostAccess(HostAccess::HostPid);
+    EngineSocket = 1, agent: AgentCapability::HostAccess(HostAccess::EngineSocket);
+    /// The agent refuses to run a replica as root if the security policy forbids it.
+    NonRoot = 1, agent: AgentCapability::Attribute {
+        name: NON_ROOT_ATTRIBUTE,
+        reason: "the security policy requires a newer agent",
+    };
+}
+
+/// The highest [`Cluster::version`](super::Cluster::version) that this build supports: that of its newest feature.
+pub const LEVEL: u32 = {
+    let mut highest = 0;
+    let mut index = 0;
+    while index < Feature::ALL.len() {
+        let level = Feature::ALL[index].level();
+        if level > highest {
+            highest = level;
+        }
+        index += 1;
+    }
+    highest
+};
+
+/// An ability that an agent announces with a node attribute.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum AgentCapability {
+    /// Agents report the attribute `name` from some release on. `reason` tells the user why it is required.
+    Attribute {
+        name: &'static str,
+        reason: &'static str,
+    },
+    /// Protocol version 8, which is the first that agents report as an attribute.
+    ContainerExtensions,
+    /// Access to the host that the node's operator must allow.
+    HostAccess(HostAccess),
+}
+
+impl AgentCapability {
+    /// Returns the attribute that a node with this capability has.
+    pub(crate) fn attribute(self) -> Cow<'static, str> {
         match self {
-            Audit | Environments | PhaseHistory | RootKeyChecks | StructuredEvents => 4,
-            ProxyRouters => 5,
-            Alerts | Council | DockerfileOptions | EventRepeats | NodeFaults | Notifications
-            | Pipelines | ProjectFiles | ReleaseWatch | VolumeMoves | WalStatus => 6,
-            BuildSecrets | ErrorWatch | ExecFaults | FlatUrls | IngressAuthority
-            | PipelineTrust | ProblemAlerts | ReleaseCommits | SecurityPolicies => 7,
-            AcmeExtensions => 7,
-            Compose => 7,
-            CpuRanges => 7,
-            Databases => 7,
-            Failover => 7,
-            Invitations => 7,
-            PrivateSites => 7,
-            OneOffs => 7,
-            Overrides => 7,
-            SiteSettings => 7,
-            Toolchains => toolchains::SINCE_VERSION,
+            Self::Attribute { name, .. } => name.into(),
+            Self::ContainerExtensions => PROTOCOL_ATTRIBUTE.into(),
+            Self::HostAccess(access) => access.attribute().into(),
+        }
+    }
+
+    /// Describes the constraint that keeps `spec` off a node without this capability.
+    pub(crate) fn rule(self, spec: &WorkloadSpec) -> String {
+        let attribute = self.attribute();
+        match self {
+            Self::Attribute { reason, .. } => format!("{attribute} ({reason})"),
+            Self::ContainerExtensions => {
+                let setting = spec.container_extension().unwrap_or("the container");
+                format!("{attribute} >= 8 (required by {setting})")
+            }
+            Self::HostAccess(access) => format!("{attribute} ({})", access.remedy()),
         }
     }
 }

@@ -279,20 +279,6 @@ pub enum IngressChange {
 }
 
 impl IngressChange {
-    /// Returns whether the change needs [`Feature::AcmeExtensions`](super::Feature::AcmeExtensions).
-    pub fn uses_acme_extensions(&self) -> bool {
-        match self {
-            Self::SetSettings(settings) => {
-                settings.acme.dns.is_some() || settings.acme.external_account.is_some()
-            }
-            Self::SetSealedSettings { .. }
-            | Self::AddChallengeRecord(_)
-            | Self::RemoveChallengeRecord(_)
-            | Self::SuggestRenewal { .. } => true,
-            _ => false,
-        }
-    }
-
     pub fn is_user_action(&self) -> bool {
         use IngressChange::{RemoveCertificate, Renew, SetCertificate, SetSettings};
         matches!(

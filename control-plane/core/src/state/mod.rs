@@ -46,6 +46,7 @@ mod resources;
 mod secrets;
 mod security_policy;
 pub mod snapshot;
+mod spec_features;
 mod standby;
 mod subscribers;
 mod tables;
@@ -75,7 +76,7 @@ pub use ca_rotation::{
 pub use cluster::*;
 pub use command::{
     ApplyResult, Command, CommandError, DeployItem, DeploymentAction, DeploymentStep,
-    JobRunRequest, LEVEL, NewLimits, NodeChange, Placement, Plan, Proposal, RunStep, ServerFacts,
+    JobRunRequest, NewLimits, NodeChange, Placement, Plan, Proposal, RunStep, ServerFacts,
 };
 pub use council::*;
 pub use databases::*;
@@ -85,7 +86,7 @@ pub use environments::*;
 pub use etag::ObjectRef;
 pub use event::*;
 pub use event_repeats::*;
-pub use feature::Feature;
+pub use feature::{Feature, LEVEL};
 pub use idempotency::*;
 pub use ingress::*;
 pub use jobs::*;
@@ -101,6 +102,7 @@ pub use quotas::*;
 pub use resources::*;
 pub use secrets::*;
 pub use security_policy::*;
+pub(crate) use spec_features::required_features;
 pub use standby::*;
 pub use subscribers::*;
 pub use tables::*;

@@ -12,7 +12,7 @@ use optimus_common::model::pipelines::{
 use optimus_common::spec::pipeline::StageSpec;
 use serde::{Deserialize, Serialize};
 
-use super::{Feature, RepositoryCredentials, WrappedDataKey};
+use super::{RepositoryCredentials, WrappedDataKey};
 
 /// A change to one project's pipeline, proposed as `Command::Pipeline { project, change }`. Commands are short-lived,
 /// so the large variants are not boxed.
@@ -110,25 +110,6 @@ pub enum PipelineChange {
 }
 
 impl PipelineChange {
-    /// Returns the feature that every server needs to apply the change.
-    pub(super) fn feature(&self) -> Feature {
-        match self {
-            PipelineChange::Connect { settings, .. } if settings.previews.require_login => {
-                Feature::PrivateSites
-            }
-            PipelineChange::Connect { settings, .. }
-                if !settings.allowed_refs.is_empty() || !settings.untrusted_authors.is_empty() =>
-            {
-                Feature::PipelineTrust
-            }
-            PipelineChange::Stage {
-                step: StageStep::Withdraw { .. },
-                ..
-            } => Feature::PipelineTrust,
-            _ => Feature::Pipelines,
-        }
-    }
-
     /// Returns whether the change belongs in the audit log.
     pub fn is_user_action(&self) -> bool {
         use PipelineChange::{

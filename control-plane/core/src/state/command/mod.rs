@@ -3,6 +3,7 @@
 //! A command fixes every nondeterministic input: IDs, times, ports and resolved defaults.
 
 mod error;
+mod level;
 mod params;
 mod plan;
 mod result;
@@ -18,7 +19,6 @@ use optimus_common::environment::EnvironmentRules;
 use optimus_common::ids::RequestId;
 use optimus_common::join_token::Role;
 use optimus_common::protocol::{AllocStatus, NodeFingerprint};
-use optimus_common::spec::Kind;
 use optimus_common::{
     AllocId, BuildId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey,
 };
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::ca_rotation::{ClusterMember, RotationPhase};
 use super::{
     AccessChange, Actor, ArtifactChange, AuditEntry, BackupStep, BuildStep, EnvironmentKey,
-    Feature, IngressChange, ObjectRef, Pool, Quota, QuotaKey, ReleaseOriginRecord, Rewrap, Sample,
+    IngressChange, ObjectRef, Pool, Quota, QuotaKey, ReleaseOriginRecord, Rewrap, Sample,
     SecretKey, SecretScope, Volume, VolumeKey, VolumeMoveStep, WebhookChange, WrappedDataKey,
 };
 
@@ -444,9 +444,6 @@ pub enum Command {
     },
 }
 
-/// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
-pub const LEVEL: u32 = 7;
-
 impl Command {
     /// Returns whether the command is a user action that belongs in the audit log, rather than internal bookkeeping.
     pub fn is_auditable(&self) -> bool {
@@ -475,256 +472,5 @@ impl Command {
                 | Command::Webhook(WebhookChange::Progress { .. } | WebhookChange::Dropped { .. })
                 | Command::Receiver(super::ReceiverChange::Progress { .. })
         )
-    }
-
-    /// Returns the lowest cluster version at which every server can decode this command. It must not be proposed
-    /// earlier.
-    pub fn level(&self) -> u32 {
-        match self {
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items.iter().any(|item| item.spec.uses_compose_features()) =>
-            {
-                Feature::Compose.level()
-            }
-            Command::Batch(commands) => commands.iter().map(Command::level).fold(7, u32::max),
-            Command::TemplateSource { .. } => 7,
-            Command::GenerateSecret { .. } | Command::Database { .. } => Feature::Databases.level(),
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items.iter().any(|DeployItem { spec, .. }| {
-                    spec.secret_generators().next().is_some() || !spec.bound_names().is_empty()
-                }) =>
-            {
-                Feature::Databases.level()
-            }
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items
-                    .iter()
-                    .any(|item| item.spec.resources.cpu_request.is_some()) =>
-            {
-                Feature::CpuRanges.level()
-            }
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items
-                    .iter()
-                    .any(|item| item.spec.network.ingress.has_auth_settings()) =>
-            {
-                Feature::PrivateSites.level()
-            }
-            Command::SetEnvironment { rules, .. }
-                if rules.require_login || !rules.login_exempt.is_empty() =>
-            {
-                Feature::PrivateSites.level()
-            }
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items
-                    .iter()
-                    .any(|item| item.spec.network.ingress.has_site_settings()) =>
-            {
-                Feature::SiteSettings.level()
-            }
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items
-                    .iter()
-                    .filter_map(|item| item.spec.backup.as_ref())
-                    .any(|policy| policy.failover_after.is_some()) =>
-            {
-                Feature::Failover.level()
-            }
-            Command::StartOneOff { .. } => Feature::OneOffs.level(),
-            Command::SetMaintenance { .. } => Feature::SiteSettings.level(),
-            Command::Resize { limits, .. } if limits.cpu_request.is_some() => {
-                Feature::CpuRanges.level()
-            }
-            Command::SetEnvironment { rules, .. } if rules.defaults.cpu_request.is_some() => {
-                Feature::CpuRanges.level()
-            }
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items
-                    .iter()
-                    .filter_map(|item| item.spec.build.as_ref())
-                    .any(|plan| !plan.secrets.is_empty()) =>
-            {
-                Feature::BuildSecrets.level()
-            }
-            Command::Alerts(change) if change.needs_problem_alerts() => {
-                Feature::ProblemAlerts.level()
-            }
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items
-                    .iter()
-                    .flat_map(|item| item.spec.monitoring.alerts.values())
-                    .any(|rule| rule.needs_version_7()) =>
-            {
-                Feature::ProblemAlerts.level()
-            }
-            Command::Deploy { items } | Command::DeployIf { items, .. }
-                if items.iter().any(|item| item.file.is_some()) =>
-            {
-                6
-            }
-            // An older server would drop these settings.
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items.iter().any(|DeployItem { spec, .. }| {
-                    spec.uses_container_extensions()
-                        || spec.autoscale.is_some()
-                        || !spec.monitoring.is_default()
-                }) =>
-            {
-                6
-            }
-            Command::Backup {
-                step: super::BackupStep::WalStatus { .. },
-                ..
-            } => Feature::WalStatus.level(),
-            Command::MoveVolume { .. }
-            | Command::ChangeNode {
-                change: NodeChange::DrainWithVolumes { .. },
-                ..
-            } => 6,
-            Command::FlushEvents { .. } => Feature::EventRepeats.level(),
-            Command::Alerts(_) => Feature::Alerts.level(),
-            Command::Autoscale(_) => 6,
-            Command::Receiver(_) | Command::Webhook(WebhookChange::Dropped { .. }) => {
-                Feature::Notifications.level()
-            }
-            Command::Otlp(_) => 6,
-            Command::Access(
-                AccessChange::Invite { .. }
-                | AccessChange::RevokeInvitation { .. }
-                | AccessChange::AcceptInvitation { .. },
-            ) => Feature::Invitations.level(),
-            Command::Override { .. } | Command::Patch { .. } => Feature::Overrides.level(),
-            Command::SetSecurityPolicy { .. } => Feature::SecurityPolicies.level(),
-            Command::Pipeline { change, .. } => change.feature().level(),
-            Command::Council(_) => Feature::Council.level(),
-            Command::Ingress(change) if change.uses_acme_extensions() => {
-                Feature::AcmeExtensions.level()
-            }
-            Command::Ingress(IngressChange::SetSettings(settings))
-                if settings.reserved_ports.is_some() || !settings.trusted_headers.is_empty() =>
-            {
-                Feature::IngressAuthority.level()
-            }
-            Command::Ingress(IngressChange::SetSettings(settings))
-                if settings.flat_urls
-                    || settings.certificate_budget.is_some()
-                    || !settings.fallback_certificate.is_default() =>
-            {
-                Feature::FlatUrls.level()
-            }
-            Command::Ingress(_) => 5,
-            // An older server would drop the network settings.
-            Command::Deploy { items }
-            | Command::DeployIf { items, .. }
-            | Command::Promote { items, .. }
-                if items.iter().any(|item| item.spec.uses_network_features()) =>
-            {
-                5
-            }
-            Command::AckEvents { .. } | Command::ResumeCluster => 4,
-            Command::RecordAttach { .. } | Command::RecordDuplicateNode { .. } => 4,
-            // An older server would drop the fields that it does not know.
-            Command::Deploy { items } | Command::DeployIf { items, .. }
-                if items.iter().any(|item| !item.spec.runtime.is_default()) =>
-            {
-                4
-            }
-            // An older server would start a replacement while the replica is still running.
-            Command::Deploy { items } | Command::DeployIf { items, .. }
-                if items.iter().any(|item| item.spec.placement.exclusive) =>
-            {
-                4
-            }
-            Command::Artifact(_)
-            | Command::ChangeNode {
-                change: NodeChange::Set { .. },
-                ..
-            } => 4,
-            // An older agent would run the workload in a host directory.
-            Command::Deploy { items } if items.iter().any(|item| item.spec.artifact.is_some()) => 4,
-            Command::If { then, .. } => then.level().max(4),
-            Command::Backup { .. } | Command::SetBackupKey { .. } => 4,
-            // An older server would drop the backup policy.
-            Command::Deploy { items } | Command::DeployIf { items, .. }
-                if items.iter().any(|item| item.spec.backup.is_some()) =>
-            {
-                4
-            }
-            Command::SetEnvironment { .. }
-            | Command::RemoveEnvironment { .. }
-            | Command::Promote { .. } => 4,
-            Command::ControlDeployment {
-                action: DeploymentAction::Approve { .. },
-                ..
-            } => 4,
-            Command::Access(_)
-            | Command::Audit(_)
-            | Command::RefreshSecrets { .. }
-            | Command::Build { .. }
-            | Command::Webhook(_) => 4,
-            Command::Audited { command, .. } => command.level().max(Feature::Audit.level()),
-            Command::Resize { .. } | Command::CountTraffic { .. } => 3,
-            Command::ControlDeployment { .. }
-            | Command::AckEndpoints { .. }
-            | Command::DeployIf { .. } => 3,
-            Command::Plan(plan) => plan.level(),
-            Command::StartRun(_)
-            | Command::CancelRun { .. }
-            | Command::RunSteps(_)
-            | Command::ChangeNode { .. }
-            | Command::NodeDrained { .. }
-            | Command::SetRebalance { .. }
-            | Command::Rebalance { .. } => 3,
-            // An older server can decode these specs, but would misinterpret them.
-            Command::Deploy { items } if items.iter().any(|i| i.spec.kind != Kind::Service) => 3,
-            Command::RemoveServer { .. }
-            | Command::ForgetServer { .. }
-            | Command::RemoveNode { .. } => 2,
-            Command::Rewrap(_) => 3,
-            Command::RotateCa { .. }
-            | Command::AbortRotation { .. }
-            | Command::ForceRotation
-            | Command::StepRotation { .. } => 3,
-            Command::MemberCa { .. }
-            | Command::MemberClock { .. }
-            | Command::RotationWaited { .. } => 3,
-            Command::SetQuota { .. }
-            | Command::RemoveQuota { .. }
-            | Command::SetPool { .. }
-            | Command::RemovePool { .. }
-            | Command::SetVolume { .. }
-            | Command::RemoveVolume { .. }
-            | Command::SetSecret { .. }
-            | Command::RemoveSecret { .. } => 3,
-            // An older server would not deliver the secrets.
-            Command::Deploy { items } if items.iter().any(|item| !item.spec.secrets.is_empty()) => {
-                3
-            }
-            // An older server would ignore the placement rules.
-            Command::Deploy { items }
-                if items.iter().any(|item| !item.spec.placement.is_default()) =>
-            {
-                3
-            }
-            _ => 1,
-        }
     }
 }

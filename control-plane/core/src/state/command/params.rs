@@ -170,7 +170,7 @@ pub struct ServerFacts {
     pub api: String,
     /// Software version, for display.
     pub version: String,
-    /// The server's [`LEVEL`](super::LEVEL).
+    /// The server's [`LEVEL`](crate::state::LEVEL).
     pub level: u32,
 }
 

@@ -25,34 +25,7 @@ pub struct Plan {
     pub migrate: Vec<AllocId>,
 }
 
-impl DeploymentStep {
-    /// See [`Command::level`](super::Command::level).
-    pub fn level(&self) -> u32 {
-        match self {
-            DeploymentStep::Hold { .. }
-            | DeploymentStep::Admit { .. }
-            | DeploymentStep::Expire { .. }
-            | DeploymentStep::AwaitPrefetch { .. }
-            | DeploymentStep::Build { .. }
-            | DeploymentStep::EnterPhase { excused: true, .. } => 4,
-            DeploymentStep::EnterPhase { .. } | DeploymentStep::Promote { .. } => 3,
-            _ => 1,
-        }
-    }
-}
-
 impl Plan {
-    /// See [`Command::level`](super::Command::level). An older server would drop the fields that it does not know.
-    pub fn level(&self) -> u32 {
-        let new = !self.adopt.is_empty() || !self.drain.is_empty() || !self.migrate.is_empty();
-        self.deployments
-            .iter()
-            .map(DeploymentStep::level)
-            .chain(new.then_some(3))
-            .max()
-            .unwrap_or(1)
-    }
-
     /// Removes the steps that servers at `version` do not support. They are decided again after the upgrade.
     pub fn downgrade_to(&mut self, version: u32) {
         if version < 3 {

@@ -1,0 +1,424 @@
+//! The features that the changes and steps inside commands need.
+
+use super::{Gated, newest, newest_used};
+use crate::state::{
+    AccessChange, AlertChange, AlertStep, AlertSubject, ArtifactChange, AutoscaleStep, BackupStep,
+    BackupTask, BuildStep, CouncilChange, DatabaseChange, DeploymentAction, DeploymentStep,
+    Feature, IngressChange, IngressSettings, NodeChange, OtlpChange, PairChange, PairRequest,
+    PipelineChange, ReceiverChange, RunStep, StageStep, TemplateSourceChange, Transition,
+    VolumeMoveStep, WebhookChange,
+};
+
+impl Gated for DeploymentStep {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Progress { .. }
+            | Self::Succeed { .. }
+            | Self::Fail { .. }
+            | Self::RolledBack { .. } => Feature::Base,
+            Self::Promote { .. } => Feature::Orchestration,
+            Self::Hold { .. }
+            | Self::Admit { .. }
+            | Self::Expire { .. }
+            | Self::AwaitPrefetch { .. }
+            | Self::Build { .. } => Feature::FirstRelease,
+            Self::EnterPhase { excused, .. } => {
+                newest_used(Feature::Orchestration, [(Feature::FirstRelease, *excused)])
+            }
+        }
+    }
+}
+
+impl Gated for DeploymentAction {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Promote
+            | Self::Pause
+            | Self::Resume
+            | Self::Abort
+            | Self::Retry
+            | Self::RollBack { .. } => Feature::Orchestration,
+            Self::Approve { .. } => Feature::Environments,
+        }
+    }
+}
+
+impl Gated for RunStep {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Arm { .. }
+            | Self::Due { .. }
+            | Self::Deploy { .. }
+            | Self::Begin { .. }
+            | Self::Done { .. }
+            | Self::AttemptFailed { .. }
+            | Self::End { .. } => Feature::Orchestration,
+        }
+    }
+}
+
+impl Gated for NodeChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Labels(_)
+            | Self::Pool(_)
+            | Self::Cordon
+            | Self::Uncordon
+            | Self::Drain { .. }
+            | Self::CancelDrain => Feature::Orchestration,
+            Self::Set { .. } => Feature::FirstRelease,
+            Self::DrainWithVolumes { .. } => Feature::VolumeMoves,
+        }
+    }
+}
+
+impl Gated for ArtifactChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Stored { .. } | Self::Lost { .. } | Self::Drop { .. } => Feature::FirstRelease,
+        }
+    }
+}
+
+impl Gated for BuildStep {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Wait { .. }
+            | Self::Begin { .. }
+            | Self::Progress { .. }
+            | Self::Requeue { .. }
+            | Self::Succeed { .. }
+            | Self::Fail { .. }
+            | Self::Cancel { .. } => Feature::FirstRelease,
+        }
+    }
+}
+
+impl Gated for BackupStep {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Arm { .. }
+            | Self::Due { .. }
+            | Self::EnterPhase { .. }
+            | Self::End { .. }
+            | Self::Cancel { .. }
+            | Self::SetOverdue { .. }
+            | Self::SetUnarchived { .. }
+            | Self::Delete { .. } => Feature::FirstRelease,
+            Self::WalStatus { .. } => Feature::WalStatus,
+            Self::Request { task, .. } => task.feature(),
+        }
+    }
+}
+
+impl Gated for BackupTask {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Backup
+            | Self::BackupDirectories { .. }
+            | Self::Restore { .. }
+            | Self::Check { .. }
+            | Self::Forget { .. }
+            | Self::Copy { .. }
+            | Self::Drill { .. }
+            | Self::Transfer { .. } => Feature::FirstRelease,
+        }
+    }
+}
+
+impl Gated for VolumeMoveStep {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Begin(_)
+            | Self::Rebind
+            | Self::Succeed { .. }
+            | Self::Fail { .. }
+            | Self::CleanUp => Feature::VolumeMoves,
+            Self::Run { task, .. } => newest(Feature::VolumeMoves, [task.feature()]),
+        }
+    }
+}
+
+impl Gated for AccessChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::AddUser { .. }
+            | Self::RemoveUser { .. }
+            | Self::SetUser { .. }
+            | Self::SetRole { .. }
+            | Self::RemoveRole { .. }
+            | Self::Bind(_)
+            | Self::Unbind(_)
+            | Self::AddKey { .. }
+            | Self::RemoveKey { .. }
+            | Self::OpenSession { .. }
+            | Self::Refresh { .. }
+            | Self::EndSession { .. }
+            | Self::Used { .. }
+            | Self::AddSigningKey { .. }
+            | Self::SetFederatedUser { .. }
+            | Self::SetProvider { .. }
+            | Self::RemoveProvider { .. }
+            | Self::ApproveLogin { .. }
+            | Self::OpenApprovedSession { .. }
+            | Self::ReplaceSigningKeys { .. }
+            | Self::SetIssuer { .. } => Feature::FirstRelease,
+            Self::Invite { .. } | Self::RevokeInvitation { .. } | Self::AcceptInvitation { .. } => {
+                Feature::Invitations
+            }
+        }
+    }
+}
+
+impl Gated for WebhookChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Set { .. } | Self::Remove { .. } | Self::Progress { .. } => Feature::FirstRelease,
+            Self::Dropped { .. } => Feature::Notifications,
+        }
+    }
+}
+
+impl Gated for IngressChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::SetCertificate { .. }
+            | Self::RemoveCertificate { .. }
+            | Self::Renew { .. }
+            | Self::SetAccount { .. }
+            | Self::ClearAccount
+            | Self::SetChallenge { .. }
+            | Self::ClearChallenge { .. }
+            | Self::Issued { .. }
+            | Self::OrderFailed { .. }
+            | Self::Forget { .. } => Feature::Networking,
+            Self::AddChallengeRecord(_)
+            | Self::RemoveChallengeRecord(_)
+            | Self::SuggestRenewal { .. } => Feature::AcmeExtensions,
+            Self::SetSettings(settings) => settings.feature(),
+            Self::SetSealedSettings { settings, .. } => {
+                newest(Feature::AcmeExtensions, [settings.feature()])
+            }
+        }
+    }
+}
+
+impl Gated for IngressSettings {
+    fn feature(&self) -> Feature {
+        let Self {
+            base_domain: _,
+            api_domain: _,
+            trusted_proxies: _,
+            proxy_protocol: _,
+            ingress_label: _,
+            acme,
+            trusted_headers,
+            reserved_ports,
+            flat_urls,
+            certificate_budget,
+            fallback_certificate,
+        } = self;
+        newest_used(
+            Feature::Networking,
+            [
+                (
+                    Feature::AcmeExtensions,
+                    acme.dns.is_some() || acme.external_account.is_some(),
+                ),
+                (
+                    Feature::IngressAuthority,
+                    reserved_ports.is_some() || !trusted_headers.is_empty(),
+                ),
+                (
+                    Feature::FlatUrls,
+                    *flat_urls
+                        || certificate_budget.is_some()
+                        || !fallback_certificate.is_default(),
+                ),
+            ],
+        )
+    }
+}
+
+impl Gated for AutoscaleStep {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Scale { .. } | Self::Hold { .. } | Self::Used => Feature::Autoscaling,
+        }
+    }
+}
+
+impl Gated for AlertChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::RemoveRule { .. }
+            | Self::Silence(_)
+            | Self::Unsilence { .. }
+            | Self::Acknowledge { .. } => Feature::Alerts,
+            Self::SetRule { spec, .. } => newest_used(
+                Feature::Alerts,
+                [(Feature::ProblemAlerts, spec.needs_version_7())],
+            ),
+            Self::Evaluated { steps, .. } => {
+                newest(Feature::Alerts, steps.iter().map(Gated::feature))
+            }
+        }
+    }
+}
+
+impl Gated for AlertStep {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Set(key, _) | Self::End(key) => key.subject.feature(),
+        }
+    }
+}
+
+impl Gated for AlertSubject {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Node(_) | Self::Cluster | Self::Workload(_) => Feature::Alerts,
+            Self::Repository(_) => Feature::ProblemAlerts,
+        }
+    }
+}
+
+impl Gated for ReceiverChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Set { .. } | Self::Remove { .. } | Self::Progress { .. } => {
+                Feature::Notifications
+            }
+        }
+    }
+}
+
+impl Gated for CouncilChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Record { .. }
+            | Self::Apply { .. }
+            | Self::Snooze { .. }
+            | Self::Dismiss { .. }
+            | Self::Conclude { .. }
+            | Self::SetPolicy { .. }
+            | Self::SetPaused(_) => Feature::Council,
+        }
+    }
+}
+
+impl Gated for OtlpChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Set { .. } | Self::Remove => Feature::Otlp,
+        }
+    }
+}
+
+impl Gated for PipelineChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Disconnect
+            | Self::HookRegistered { .. }
+            | Self::PinHostKeys { .. }
+            | Self::Polled { .. }
+            | Self::PollFailed { .. }
+            | Self::Start(_)
+            | Self::Cancel { .. }
+            | Self::Retry { .. }
+            | Self::Approve { .. }
+            | Self::JobsRemoved { .. }
+            | Self::Reported { .. }
+            | Self::OpenPreview { .. }
+            | Self::ClosePullRequest { .. }
+            | Self::ExpirePreview { .. }
+            | Self::ForgetPreview { .. } => Feature::Pipelines,
+            Self::Connect { settings, .. } => {
+                let limits_trust =
+                    !settings.allowed_refs.is_empty() || !settings.untrusted_authors.is_empty();
+                newest_used(
+                    Feature::Pipelines,
+                    [
+                        (Feature::PipelineTrust, limits_trust),
+                        (Feature::PrivateSites, settings.previews.require_login),
+                    ],
+                )
+            }
+            Self::Stage { step, .. } => step.feature(),
+        }
+    }
+}
+
+impl Gated for StageStep {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Begin
+            | Self::Record(_)
+            | Self::Hold { .. }
+            | Self::Fetched { .. }
+            | Self::Skip { .. }
+            | Self::Succeed
+            | Self::Fail { .. }
+            | Self::TimeOut
+            | Self::Aborted => Feature::Pipelines,
+            Self::Withdraw { .. } => Feature::PipelineTrust,
+        }
+    }
+}
+
+impl Gated for DatabaseChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::RotatePassword { .. } | Self::PasswordChanged { .. } | Self::RevealUrl => {
+                Feature::Databases
+            }
+            Self::Pair { change, .. } => change.feature(),
+        }
+    }
+}
+
+impl Gated for PairChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Health(_) | Self::Dissolve => Feature::Databases,
+            Self::Transition(transition) => transition.feature(),
+            Self::Request(request) => {
+                newest(Feature::Databases, request.iter().map(Gated::feature))
+            }
+        }
+    }
+}
+
+impl Gated for PairRequest {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Switchover | Self::ReleaseStandby => Feature::Databases,
+        }
+    }
+}
+
+impl Gated for Transition {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Started { .. }
+            | Self::Detach
+            | Self::Rebuild { .. }
+            | Self::Resync
+            | Self::Synced { .. }
+            | Self::Drain
+            | Self::CancelSwitchover
+            | Self::Promote { .. }
+            | Self::Confirm { .. }
+            | Self::Reinstate
+            | Self::Recovered { .. } => Feature::Databases,
+        }
+    }
+}
+
+impl Gated for TemplateSourceChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Set { .. } | Self::Fetched { .. } | Self::Remove => Feature::TemplateSources,
+        }
+    }
+}

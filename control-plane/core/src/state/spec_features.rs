@@ -1,0 +1,128 @@
+//! The features that a workload's spec uses. They decide the level of a deploy and the nodes that can run the workload.
+
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use optimus_common::security_policy::NON_ROOT_LABEL;
+use optimus_common::spec::{Driver, HostAccess, Kind, WorkloadSpec};
+
+use super::Feature;
+
+/// Returns the features that `spec` uses, in the order of the list. Only those that `is_relevant` accepts are checked,
+/// because the scheduler calls this for many nodes and some checks parse the environment variables.
+pub(crate) fn required_features(
+    spec: &WorkloadSpec,
+    is_relevant: impl Fn(Feature) -> bool,
+) -> Vec<Feature> {
+    // An older server would drop a field that it does not know, so a new field must stop the build here. The fields
+    // that are ignored have existed since level 1, or are covered by a method of the spec below.
+    let WorkloadSpec {
+        kind,
+        driver,
+        run: _,
+        artifact,
+        dir: _,
+        env: _,
+        user: _,
+        replicas: _,
+        ports: _,
+        network,
+        resources,
+        health: _,
+        restart: _,
+        stop: _,
+        update: _,
+        logs: _,
+        secrets,
+        secret_values: _,
+        runtime,
+        labels,
+        placement,
+        schedule: _,
+        timeout: _,
+        disconnect: _,
+        runs: _,
+        build,
+        backup,
+        monitoring,
+        autoscale,
+        database,
+        generated_secrets: _,
+        bindings,
+    } = spec;
+    let mut required = Vec::new();
+    let mut require = |feature: Feature, is_used: &dyn Fn() -> bool| {
+        if is_relevant(feature) && is_used() {
+            required.push(feature);
+        }
+    };
+
+    match kind {
+        Kind::Service => {}
+        Kind::Job | Kind::Daemon => require(Feature::Orchestration, &|| true),
+    }
+    match driver {
+        Driver::Process => {}
+        Driver::Container(container) => {
+            for access in container.host_access() {
+                require(host_access_feature(access), &|| true);
+            }
+        }
+    }
+    require(Feature::Orchestration, &|| {
+        !secrets.is_empty() || !placement.is_default()
+    });
+    require(Feature::FirstRelease, &|| {
+        artifact.is_some() || backup.is_some() || placement.exclusive || !runtime.is_default()
+    });
+    require(Feature::Networking, &|| spec.uses_network_features());
+    require(Feature::Autoscaling, &|| autoscale.is_some());
+    require(Feature::ContainerOptions, &|| {
+        spec.uses_container_extensions()
+    });
+    require(Feature::ContainerExtensions, &|| {
+        spec.container_extension().is_some()
+    });
+    require(Feature::Monitoring, &|| !monitoring.is_default());
+    require(Feature::BuildSecrets, &|| {
+        build.as_ref().is_some_and(|plan| !plan.secrets.is_empty())
+    });
+    require(Feature::Compose, &|| spec.uses_compose_features());
+    require(Feature::CpuRanges, &|| resources.cpu_request.is_some());
+    require(Feature::Databases, &|| {
+        spec.secret_generators().next().is_some() || !spec.bound_names().is_empty()
+    });
+    require(Feature::DatabaseRuntime, &|| {
+        database.is_some() || !bindings.is_empty()
+    });
+    require(Feature::Failover, &|| {
+        backup
+            .as_ref()
+            .is_some_and(|policy| policy.failover_after.is_some())
+    });
+    require(Feature::NonRoot, &|| labels.contains_key(NON_ROOT_LABEL));
+    require(Feature::PrivateSites, &|| {
+        network.ingress.has_auth_settings()
+    });
+    require(Feature::ProblemAlerts, &|| {
+        monitoring
+            .alerts
+            .values()
+            .any(|rule| rule.needs_version_7())
+    });
+    require(Feature::SiteSettings, &|| {
+        network.ingress.has_site_settings()
+    });
+
+    required.sort_unstable();
+    required.dedup();
+    required
+}
+
+fn host_access_feature(access: HostAccess) -> Feature {
+    match access {
+        HostAccess::Privileged => Feature::PrivilegedContainers,
+        HostAccess::Devices => Feature::HostDevices,
+        HostAccess::HostPid => Feature::HostPid,
+        HostAccess::EngineSocket => Feature::EngineSocket,
+    }
+}
