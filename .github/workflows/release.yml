@@ -28,7 +28,7 @@ jobs:
       ARCH: ${{ matrix.arch }}
       OPTIMUS_MAINTAINER: ${{ vars.OPTIMUS_MAINTAINER }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Check that the tag names the version in Cargo.toml
@@ -44,18 +44,18 @@ jobs:
           docker build --file packaging/docker/Dockerfile --target prebuilt --tag "optimus:$ARCH" .
           docker run --rm "optimus:$ARCH" version --client
           docker save --output "image-$ARCH.tar" "optimus:$ARCH"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.arch }}
           path: release
           if-no-files-found: error
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ matrix.arch }}
           path: image-${{ matrix.arch }}.tar
           if-no-files-found: error
       - name: Scan the image
-        uses: aquasecurity/trivy-action@57a97c7e7821a5776cebc9bb87c984fa69cba8f1 # v0.35.0
+        uses: aquasecurity/trivy-action@ed142fd0673e97e23eac54620cfb913e5ce36c25 # v0.36.0
         with:
           image-ref: optimus:${{ matrix.arch }}
           severity: HIGH,CRITICAL
@@ -69,13 +69,13 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchains
       - run: scripts/package-client --out release
       - run: scripts/packaging/smoke-test-client release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-client-${{ matrix.runner }}
           path: release
@@ -92,7 +92,7 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
       - name: Push the image
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}

@@ -17,7 +17,7 @@ jobs:
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: List the parts
@@ -44,7 +44,7 @@ jobs:
       volumes:
         - /tmp
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The part `upgrade` builds the previous release's commit.
@@ -52,7 +52,7 @@ jobs:
       - uses: ./.github/actions/toolchains
       # Only test.yml saves the cache, because a single part may build few of the dependencies.
       - uses: ./.github/actions/cache
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none

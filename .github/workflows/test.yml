@@ -25,7 +25,7 @@ jobs:
       volumes:
         - /tmp
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchains

@@ -7,7 +7,7 @@ inputs:
 runs:
   using: composite
   steps:
-    - uses: Swatinem/rust-cache@779680da715d629ac1d338a641029a2f4372abb5 # v2.8.2
+    - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
       with:
         shared-key: test
         save-if: ${{ inputs.save }}

@@ -3,7 +3,7 @@ description: Install the versions of Rust and Node.js that Optimus is built with
 runs:
   using: composite
   steps:
-    - uses: actions/setup-node@v4
+    - uses: actions/setup-node@v6
       with:
         node-version: 22
     - name: Install Rust
