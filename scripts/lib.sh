@@ -16,20 +16,30 @@ TOOLS=$CACHE/tools
 GLIBC=2.28
 ZIGBUILD_VERSION=0.24.1
 ZIG_VERSION=0.15.2
+# The scripts take turns with apt, because they share one policy-rc.d and `apt-get update` does not wait for its own lock.
+APT_LOCK=/run/optimus-apt.lock
 
 say() { printf '\033[1m%s\033[0m\n' "$*" >&2; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 is_root() { [ "$(id -u)" = 0 ]; }
 
+# planned KIND ITEM...: while scripts/setup collects its list, adds the items to it. Otherwise it fails, and the caller installs them.
+planned() {
+  local item
+  [ -n "${SETUP_PLAN+set}" ] || return 1
+  for item in "${@:2}"; do SETUP_PLAN+="$1:$item"$'\n'; done
+}
+
+can_apt_install() { is_root && have apt-get && [ -z "${NO_APT_INSTALL:-}" ]; }
+
 # need COMMAND PACKAGE...: makes sure COMMAND is there, installing Debian packages when root.
 need() {
   local command=$1; shift
   have "$command" && return
-  is_root || fail "\`$command\` is missing. Install it, as root: apt-get install $*"
+  planned apt "$@" && return
   have apt-get || fail "\`$command\` is missing and there is no apt-get; install the equivalent of: $*"
-  say "installing $*"
-  apt_refresh
+  can_apt_install || fail "\`$command\` is missing. Install it, as root: apt-get install $*"
   apt_install "$@"
   have "$command" || fail "\`$command\` is still missing after installing $*"
 }
@@ -43,19 +53,22 @@ need_packages() {
     [[ $(dpkg-query --show --showformat '${Status}' "$package" 2>/dev/null) == *' installed'* ]] || missing+=("$package")
   done
   [ ${#missing[@]} -gt 0 ] || return 0
-  is_root || fail "packages are missing. Install them, as root: apt-get install ${missing[*]}"
-  say "installing ${missing[*]}"
-  apt_refresh
+  planned apt "${missing[@]}" && return
+  can_apt_install || fail "packages are missing. Install them, as root: apt-get install ${missing[*]}"
   apt_install "${missing[@]}"
 }
 
-# Waits while somebody else installs something.
-apt_install() { DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -q --no-install-recommends "$@" >/dev/null; }
+# Installs packages without starting or enabling their services.
+apt_install() {
+  say "installing $*"
+  apt_refresh
+  "$ROOT/scripts/setup.d/apt-install" "$@"
+}
 
 # One `apt-get update` per run at most.
 apt_refresh() {
   [ -n "${APT_FRESH:-}" ] && return
-  apt-get update -q >/dev/null
+  flock "$APT_LOCK" apt-get update -q >/dev/null
   APT_FRESH=1
 }
 
@@ -71,22 +84,26 @@ need_rust() {
 
 need_cc() {
   need cc gcc libc6-dev
-  cc -E - <<<'#include <stdlib.h>' >/dev/null 2>&1 || need_packages libc6-dev
+  ! have cc || cc -E - <<<'#include <stdlib.h>' >/dev/null 2>&1 || need_packages libc6-dev
 }
 
-# need_venv PYTHON: Debian's Python comes without the venv module.
-need_venv() {
-  need python3 python3
-  "$1" -c 'import venv, ensurepip' 2>/dev/null || need_packages python3-venv
+# Creates the virtual environment $TOOLS. Debian's Python has no ensurepip until root installs it, so pip may come from PyPI.
+create_venv() {
+  local wheel=pip-25.3-py3-none-any.whl sha256=9655943313a94722b7774661c21049070f6bbb0a1516bf02f7c8d5d9201514cd
+  local url=https://files.pythonhosted.org/packages/44/3c/d717024885424591d5376220b5e836c2d5293ce2011523c9de23ff7bf068/$wheel
+  if python3 -c 'import ensurepip' 2>/dev/null; then python3 -m venv "$TOOLS"; return; fi
+  python3 -m venv --without-pip "$TOOLS" &&
+    python3 -c 'import sys, urllib.request; urllib.request.urlretrieve(*sys.argv[1:])' "$url" "$TOOLS/$wheel" &&
+    sha256sum --check --quiet <<<"$sha256  $TOOLS/$wheel" &&
+    "$TOOLS/bin/python" "$TOOLS/$wheel/pip" install --quiet --no-index "$TOOLS/$wheel"
 }
 
 # pip_tool PROGRAM REQUIREMENT...: installs a program from PyPI into the project's tool directory, unless it is there.
 pip_tool() {
   [ -x "$TOOLS/bin/$1" ] && return
-  if ! [ -x "$TOOLS/bin/pip" ]; then
-    need_venv python3
-    python3 -m venv "$TOOLS"
-  fi
+  need python3 python3 ca-certificates
+  planned PyPI "${@:2}" && return
+  [ -x "$TOOLS/bin/pip" ] || create_venv || fail "cannot create a virtual environment in $TOOLS. As root, run: apt-get install python3-venv"
   say "installing $2"
   "$TOOLS/bin/pip" install --quiet --disable-pip-version-check "${@:2}"
 }
@@ -105,6 +122,7 @@ need_zigbuild() {
 # conda_tools NAME PACKAGE...: installs conda-forge packages into $CACHE/conda/NAME, unless they are there, and prepends its bin to PATH.
 conda_tools() {
   local prefix=$CACHE/conda/$1; shift
+  if [ "$(cat "$prefix/.packages" 2>/dev/null)" != "$*" ] && planned conda-forge "$@"; then return; fi
   mkdir -p "$CACHE/conda"
   (
     flock 9
