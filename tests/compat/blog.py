@@ -56,14 +56,14 @@ ANSWERS = [
 ]
 
 
-def request(domain: str, path: str, *, port: int = 80, body: bytes | None = None) -> tuple[int, str]:
+def request(domain: str, path: str, *, port: int = 80, body: bytes | None = None, headers: dict[str, str] | None = None) -> tuple[int, str]:
     """Sends a request to the ingress. On port 443, only the fixture's certificate for the domain is trusted."""
     connection = http.client.HTTPConnection(domain)
     try:
         connection.sock = socket.create_connection(("127.0.0.1", port), DEADLINE)
         if port == 443:
             connection.sock = ssl.create_default_context(cafile=KEPT / f"{domain}.pem").wrap_socket(connection.sock, server_hostname=domain)
-        connection.request("POST" if body else "GET", path, body)
+        connection.request("POST" if body else "GET", path, body, headers or {})
         response = connection.getresponse()
         return response.status, response.read().decode()
     except (OSError, http.client.HTTPException) as error:

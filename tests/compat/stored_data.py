@@ -19,6 +19,7 @@ from typing import Any
 
 sys.dont_write_bytecode = True
 import blog  # noqa: E402
+import crm  # noqa: E402
 import peers  # noqa: E402
 from hosts import KEPT, ROOT, Failure, Host, sandbox, shifted_clock, until  # noqa: E402
 
@@ -72,6 +73,7 @@ def create(host: Host, name: str) -> None:
     host.env["PATH"] = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     peers.start()
     host.start("server")
+    crm.configure_agent(host)
     host.start("agent", "--join", host.cli("nodes", "join-token").strip())
     until("the node is up", lambda: host.is_up(host.name))
     host.cli("nodes", "label", host.name, "zone=a")
@@ -100,7 +102,7 @@ def create(host: Host, name: str) -> None:
     (KEPT / "api-key").write_text(host.cli("access", "keys", "add", "ci", "--user", "releaser", "--only", "view", "--in", "shop/prod"))
     host.cli("webhooks", "set", "pager", "--filter", "kind = backup_failed", "--sign", stdin="http://127.0.0.1:9/hook")
     host.cli("stop", WEB)
-    paths = ANSWERS + blog.create(host)
+    paths = ANSWERS + blog.create(host) + crm.create(host)
 
     (KEPT / "ca.pem").write_text(host.get("/v1/cluster")["ca_pem"])
     (KEPT / "passphrase").write_text(PASSWORD)
@@ -113,7 +115,9 @@ def create(host: Host, name: str) -> None:
     host.stop("agent")
     host.stop("server")
     contents = ["--exclude=*.sock", f"{host.name}/server", f"{host.name}/agent", KEPT.name]
-    subprocess.run(["tar", "-C", ROOT, "--numeric-owner", "-I", "zstd -19", "-cf", HERE / f"{name}.tar.zst", *contents], check=True)
+    # The long window finds the catalogue files that PostgreSQL repeats in each of its databases.
+    compress = "zstd -19 --long"
+    subprocess.run(["tar", "-C", ROOT, "--numeric-owner", "-I", compress, "-cf", HERE / f"{name}.tar.zst", *contents], check=True)
 
 
 def require_kept(before: Any, now: Any, path: str) -> None:
@@ -171,6 +175,8 @@ def check(host: Host, fixture: Path) -> None:
     assert len(host.get("/v1/nodes")["items"]) == 1
     if blog.is_in_fixture():
         blog.start_check(host)
+    if crm.is_in_fixture():
+        crm.check(host)
 
     # A start needs the node's label, the uploaded files, the secret and the volume.
     host.cli("restart", WEB)
