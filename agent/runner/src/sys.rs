@@ -34,7 +34,7 @@ pub fn detach(lock: RawFd) -> io::Result<()> {
         }
         // If SIGCHLD were inherited as ignored, children would be reaped automatically and their status lost.
         libc::signal(libc::SIGCHLD, libc::SIG_DFL);
-        close_others(&[lock]);
+        close_others(lock)?;
     }
     // Make the runner the OOM killer's last choice, because it records what happened.
     let _ = fs::write("/proc/self/oom_score_adj", "-900");
@@ -60,18 +60,30 @@ pub fn detach_stdio() -> io::Result<OwnedFd> {
 }
 
 /// Closes every descriptor above stdio except `keep`.
-unsafe fn close_others(keep: &[RawFd]) {
-    let mut from = 3;
-    let mut keep = keep.to_vec();
-    keep.sort_unstable();
-    for fd in keep.into_iter().chain([-1]) {
-        let last = if fd < 0 { u32::MAX } else { fd as u32 - 1 };
-        if last >= from {
-            // SAFETY: closes only descriptors that nothing in this process uses.
-            unsafe { libc::syscall(libc::SYS_close_range, from, last, 0) };
-        }
-        from = (fd + 1) as u32;
+unsafe fn close_others(keep: RawFd) -> io::Result<()> {
+    let close_range = |first: RawFd, last: RawFd| {
+        // SAFETY: closes only descriptors that nothing in this process uses.
+        first > last || unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } == 0
+    };
+    if close_range(3, keep - 1) && close_range(3.max(keep + 1), RawFd::MAX) {
+        return Ok(());
     }
+    // Linux before 5.9 lacks the call, and a seccomp filter may refuse it. The listing ends before any descriptor is
+    // closed, because it uses one itself.
+    let mut open: Vec<RawFd> = Vec::new();
+    for entry in fs::read_dir("/proc/self/fd")? {
+        open.extend(
+            entry?
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse::<RawFd>().ok()),
+        );
+    }
+    for fd in open.into_iter().filter(|fd| *fd > 2 && *fd != keep) {
+        // SAFETY: as above.
+        unsafe { libc::close(fd) };
+    }
+    Ok(())
 }
 
 /// A signalfd for SIGCHLD.
