@@ -28,5 +28,4 @@ pub mod storage;
 pub mod systemd;
 pub mod teardown;
 #[doc(hidden)]
-pub mod testing;
 pub mod toolchains;

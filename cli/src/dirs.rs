@@ -37,7 +37,6 @@ pub fn system_data_dir(role: &str) -> PathBuf {
 }
 
 /// Returns the container engine socket from `OPTIMUS_CONTAINER_ENGINE`, for a non-standard location.
-#[cfg(feature = "host")]
 pub fn container_engine() -> Option<PathBuf> {
     std::env::var_os("OPTIMUS_CONTAINER_ENGINE")
         .filter(|path| !path.is_empty())

@@ -5,6 +5,9 @@
 //! round keeps other tasks, such as scheduling, waiting.
 #![allow(clippy::unwrap_used)]
 
+#[path = "../../tests/support/doubles/memory_store.rs"]
+mod memory_store;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,12 +21,13 @@ use optimus_common::{
 use optimus_control_plane::agent_calls::NoAgents;
 use optimus_control_plane::council::{all_subjects, run_round};
 use optimus_control_plane::store::Store;
-use optimus_control_plane::store::memory::memory_store;
 use optimus_control_plane::telemetry::Telemetry;
 use optimus_core::observation::Observation;
 use optimus_core::reconciler::{desired_allocs, reconcile};
 use optimus_core::state::{Command, DeployItem, LEVEL, ServerFacts};
 use optimus_host::env::HostEnv;
+
+use crate::memory_store::memory_store;
 
 const NODES: u32 = 200;
 const HOURS: u64 = 14 * 24;

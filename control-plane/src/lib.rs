@@ -21,3 +21,13 @@ pub mod metric_registry;
 pub mod recovery;
 pub mod store;
 pub mod telemetry;
+
+// The shared test doubles refer to this crate by name.
+#[cfg(test)]
+extern crate self as optimus_control_plane;
+#[cfg(test)]
+#[path = "../../tests/support/doubles/memory_network.rs"]
+mod memory_network;
+#[cfg(test)]
+#[path = "../../tests/support/doubles/memory_store.rs"]
+mod memory_store;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use optimus_agent::testing::Ports;
+use optimus_test_support::Ports;
 use serde_json::{Value, json};
 
 use crate::api_client::ApiClient;
@@ -602,7 +602,10 @@ fn command(topology: &Topology, host: usize, member: &Member, args: &[String]) -
         .env("XDG_DATA_HOME", member.dir.join("data"))
         .env("NO_COLOR", "1")
         .env("OPTIMUS_FETCH_TOOLCHAINS", "false")
-        .env(optimus_host::speedup::SKIP_STARTUP_CHECK_ENV, "1")
+        .env(
+            optimus_host::speedup::STARTUP_CHECK_SPEEDUP_ENV,
+            crate::harness::STARTUP_CHECK_SPEEDUP,
+        )
         .envs(member.env.iter().cloned());
     command
 }

@@ -9,47 +9,20 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use optimus_agent::testing::Ports;
-use optimus_host::speedup::{SKIP_STARTUP_CHECK_ENV, SPEEDUP_ENV};
+use optimus_host::speedup::{SPEEDUP_ENV, STARTUP_CHECK_SPEEDUP_ENV};
+pub use optimus_test_support::cgroup::Cgroup;
+use optimus_test_support::{Ports, cgroup};
+pub use optimus_test_support::{WAIT_TIMEOUT, wait_for, wait_for_within};
 use serde_json::Value;
 
-/// Default timeout for any condition. It is generous because the machine may be busy; a passing test never reaches it.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// The range of the pause between two polls of a condition.
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The factor by which [`Sandbox::with_short_intervals`] shortens the intervals.
 const SPEEDUP: u32 = 5;
+/// The factor by which test clusters shorten the startup check of deployments.
+pub const STARTUP_CHECK_SPEEDUP: &str = "10";
 /// Exit code of a command whose target does not exist.
 const NOT_FOUND: i32 = 3;
 /// Lines of a proxy's log shown when a test fails.
 const PROXY_LOG_TAIL: usize = 30;
-
-/// Polls until `condition` returns a value. On timeout, panics with a message that names `what`.
-pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
-    wait_for_within(WAIT_TIMEOUT, what, condition)
-}
-
-/// Like [`wait_for`] with a custom timeout, for operations that are slow even on an idle machine.
-pub fn wait_for_within<T>(
-    timeout: Duration,
-    what: &str,
-    mut condition: impl FnMut() -> Option<T>,
-) -> T {
-    let began = Instant::now();
-    loop {
-        let poll_began = Instant::now();
-        if let Some(value) = condition() {
-            return value;
-        }
-        assert!(began.elapsed() < timeout, "timed out waiting for {what}");
-        // A condition that runs the CLI would keep a core busy during a long wait. Cheap conditions and short waits keep
-        // the shortest pause, so that they see brief states.
-        let pause = (poll_began.elapsed() * 10).min(began.elapsed() / 10);
-        std::thread::sleep(pause.clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX));
-    }
-}
 
 /// The directory of the built binaries. It is next to the test binary, unless `OPTIMUS_BIN` selects release binaries
 /// for measurements. Those have no failpoints.
@@ -63,12 +36,12 @@ pub fn bin_dir() -> PathBuf {
         .map_or_else(|| profile_dir.to_owned(), |dir| repo_root().join(dir));
     assert!(
         dir.join("optimus").exists(),
-        "{} is missing: run `cargo build --bins` first",
+        "{} is missing: run `scripts/build` first",
         dir.join("optimus").display()
     );
     assert!(
         dir.join("optimus-runner").exists(),
-        "optimus-runner is missing: run `cargo build --bins` first"
+        "optimus-runner is missing: run `scripts/build` first"
     );
     dir
 }
@@ -136,7 +109,7 @@ pub struct Sandbox {
     pub workload_ports: u16,
     _ports: Ports,
     speedup: Option<u32>,
-    skips_startup_check: bool,
+    shortens_startup_check: bool,
     processes: Vec<Process>,
 }
 
@@ -222,7 +195,7 @@ impl Sandbox {
             workload_ports: ports.first,
             _ports: ports,
             speedup: None,
-            skips_startup_check: true,
+            shortens_startup_check: true,
             processes: Vec::new(),
         }
     }
@@ -234,10 +207,10 @@ impl Sandbox {
         sandbox
     }
 
-    /// Like [`new`](Self::new), but deployments wait for their replicas to stay up, as they do outside tests.
-    pub fn with_startup_check() -> Self {
+    /// Like [`new`](Self::new), but the startup check of deployments lasts as long as it does outside tests.
+    pub fn with_full_startup_check() -> Self {
         let mut sandbox = Self::new();
-        sandbox.skips_startup_check = false;
+        sandbox.shortens_startup_check = false;
         sandbox
     }
 
@@ -273,8 +246,8 @@ impl Sandbox {
             .env("NO_COLOR", "1")
             .env("OPTIMUS_FETCH_TOOLCHAINS", "false")
             .envs(
-                self.skips_startup_check
-                    .then_some((SKIP_STARTUP_CHECK_ENV, "1")),
+                self.shortens_startup_check
+                    .then_some((STARTUP_CHECK_SPEEDUP_ENV, STARTUP_CHECK_SPEEDUP)),
             )
             .envs(self.speedup.map(|factor| (SPEEDUP_ENV, factor.to_string())))
             .stdin(Stdio::null());
@@ -594,12 +567,7 @@ fn cgroup_owner(output: &str) -> Option<String> {
 
 /// Removes an agent's directory, and the empty cgroups in it, from every cgroup hierarchy.
 fn remove_cgroups(owner: &str) {
-    let trees = fs::read_dir("/sys/fs/cgroup")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path().join(owner));
-    for tree in trees.filter(|tree| tree.is_dir()) {
+    for tree in cgroup::dirs_named(owner) {
         for group in fs::read_dir(&tree).into_iter().flatten().flatten() {
             let _ = fs::remove_dir(group.path());
         }
@@ -695,19 +663,4 @@ pub fn alive(pid: i32) -> bool {
             .trim_start()
             .starts_with('Z')
     })
-}
-
-/// Directory of a process's v1 cgroup for a controller.
-pub fn cgroup_dir(pid: i32, controller: &str) -> Option<PathBuf> {
-    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let line = text.lines().find(|l| {
-        l.split(':')
-            .nth(1)
-            .is_some_and(|c| c.split(',').any(|c| c == controller))
-    })?;
-    Some(
-        Path::new("/sys/fs/cgroup")
-            .join(controller)
-            .join(line.splitn(3, ':').nth(2)?.trim_start_matches('/')),
-    )
 }

@@ -15,6 +15,5 @@ pub mod loop_image;
 pub mod netns;
 pub mod rng;
 pub mod router;
-pub mod scenario;
 pub mod sim_agents;
 pub mod stream_client;

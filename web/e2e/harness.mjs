@@ -99,7 +99,7 @@ export async function start(optimus, examples, prepare = () => {}) {
   const proxy = ["--http-listen", `127.0.0.1:${httpPort}`, "--https-listen", `127.0.0.1:${await freePort()}`, "--tunnel-listen", "127.0.0.1:0"];
   const ports = `${FIRST_PORT}-${LAST_PORT}`;
   const args = ["dev", "--data-dir", join(dir, "state"), "--api-listen", `127.0.0.1:${api}`, "--agent-listen", `127.0.0.1:${agent}`, "--ports", ports, ...proxy];
-  const server = spawn(optimus, args, { env: { ...env, OPTIMUS_TEST_SKIP_STARTUP_CHECK: "1" }, stdio: ["ignore", "pipe", "pipe"] });
+  const server = spawn(optimus, args, { env: { ...env, OPTIMUS_TEST_STARTUP_CHECK_SPEEDUP: "10" }, stdio: ["ignore", "pipe", "pipe"] });
   let said = "";
   for (const stream of [server.stdout, server.stderr]) stream.on("data", (bytes) => (said += bytes));
   const cli = (...words) => cliGiven("", ...words);

@@ -99,8 +99,9 @@ impl Leases {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::test_env;
+
     use super::*;
-    use crate::testing::test_env;
 
     #[tokio::test]
     async fn start_waits_for_long_enough_lease() {

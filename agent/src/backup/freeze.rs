@@ -161,12 +161,12 @@ impl Drop for FreezeCoordinator<'_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::{desired, spec, test_env};
     use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::driver::mock::MockDriver;
     use crate::driver::{Driver as _, StartRequest};
-    use crate::testing::{desired, spec, test_env};
 
     #[test]
     fn freeze_query_works_when_the_disk_is_full() {

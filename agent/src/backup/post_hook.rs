@@ -129,12 +129,12 @@ impl Backups {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::{desired, spec, test_env};
     use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::driver::mock::MockDriver;
     use crate::driver::{Driver as _, StartRequest};
-    use crate::testing::{desired, spec, test_env};
 
     #[tokio::test]
     async fn next_agent_runs_the_pending_post_hook() {

@@ -406,9 +406,9 @@ pub(super) fn mark_undone(dir: &Path, number: u64) -> io::Result<()> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use optimus_common::spec::{BackupPolicy, WorkloadSpec};
+    use optimus_test_support::{desired, spec};
 
     use super::*;
-    use crate::testing::{desired, spec};
 
     fn offer(sha256: &str) -> WalOffer {
         WalOffer {

@@ -89,8 +89,9 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
     use std::process::Command;
 
+    use optimus_test_support::wait_until_executable;
+
     use super::*;
-    use crate::testing::wait_until_executable;
 
     #[test]
     fn relocated_script_finds_its_interpreter() {

@@ -173,8 +173,9 @@ pub fn write_user_databases(dir: &Path, user: &User) -> io::Result<Vec<(PathBuf,
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::{desired, spec};
+
     use super::*;
-    use crate::testing::{desired, spec};
 
     #[test]
     fn uid_is_same_on_every_node_and_shared_only_for_volumes() {

@@ -191,8 +191,9 @@ pub fn missing_secret(spec: &WorkloadSpec) -> Option<StartError> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::{desired, spec};
+
     use super::*;
-    use crate::testing::{desired, spec};
 
     #[test]
     fn missing_secret_prevents_start() {

@@ -341,10 +341,10 @@ impl Run for MockRun {
 mod tests {
     use std::collections::BTreeMap;
 
+    use optimus_test_support as testing;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::testing;
 
     fn request(script: &str, attempt: u32) -> StartRequest {
         let mut spec = testing::spec(&["app"]);

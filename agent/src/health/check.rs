@@ -281,7 +281,7 @@ mod tests {
     fn probe_for(check: Check) -> Probe {
         Probe {
             timeout: Span::secs(5),
-            ..crate::testing::probe(check)
+            ..optimus_test_support::probe(check)
         }
     }
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use optimus_common::ids::{Name, WorkloadKey};
 use optimus_common::protocol::{Blob, Phase};
+use optimus_test_support::test_env;
 
 use super::*;
-use crate::testing::test_env;
 
 fn alloc(n: u128, run: bool) -> DesiredAlloc {
     let name = |s: &str| Name::new(s).unwrap();

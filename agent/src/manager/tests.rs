@@ -13,6 +13,8 @@ use optimus_common::protocol::{LogRequest, NodeFingerprint};
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::Check;
 use optimus_common::time::{Span, Timestamp};
+use optimus_test_support::{desired, probe, spec, test_env};
+use optimus_test_support::{until, until_some};
 use tokio::sync::mpsc;
 
 use super::*;
@@ -26,7 +28,6 @@ use crate::ledger;
 use crate::link::handler::{BackupHandler, LogHandler};
 use crate::logs::LogError;
 use crate::runtime::Runtime;
-use crate::testing::{desired, probe, spec, test_env};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -141,27 +142,14 @@ impl TestNode {
         description: &str,
         condition: impl Fn(&AllocStatus) -> bool,
     ) -> AllocStatus {
-        let waited = tokio::time::timeout(DEADLINE, async {
-            loop {
-                if let Some(status) = self.status(id).filter(&condition) {
-                    return status;
-                }
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        });
-        waited
-            .await
-            .unwrap_or_else(|_| panic!("not {description}: {:?}", self.status(id)))
+        let wait = until_some(description, async || self.status(id).filter(&condition));
+        let waited = tokio::time::timeout(DEADLINE, wait).await;
+        waited.unwrap_or_else(|_| panic!("not {description}: {:?}", self.status(id)))
     }
     async fn until_mock(&self, description: &str, condition: impl Fn(&MockDriver) -> bool) {
-        let wait = async {
-            while !condition(&self.mock) {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        tokio::time::timeout(DEADLINE, wait)
-            .await
-            .unwrap_or_else(|_| panic!("never: {description}"));
+        let wait = until(description, || condition(&self.mock));
+        let waited = tokio::time::timeout(DEADLINE, wait).await;
+        waited.unwrap_or_else(|_| panic!("never: {description}"));
     }
     async fn running(&self, id: AllocId) -> AllocStatus {
         self.until(id, "running", |s| s.phase == Phase::Running)

@@ -246,23 +246,10 @@ mod tests {
     use std::io::Write as _;
 
     use optimus_common::{Bytes, Span};
+    use optimus_test_support::wait_for;
 
     use super::super::Metric;
     use super::*;
-
-    fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-        let started = std::time::Instant::now();
-        loop {
-            if let Some(found) = check() {
-                return found;
-            }
-            assert!(
-                started.elapsed() < Duration::from_secs(30),
-                "timed out waiting for {what}"
-            );
-            thread::sleep(Duration::from_millis(20));
-        }
-    }
 
     #[tokio::test]
     async fn allocation_is_sampled_until_its_cgroup_is_gone() {
@@ -274,7 +261,7 @@ mod tests {
             keep: Span::secs(3600),
             bytes_max: Bytes::mib(16),
         };
-        let clock = crate::testing::test_env().clock;
+        let clock = optimus_test_support::test_env().clock;
         let interval = Duration::from_millis(60);
         let from = clock.now();
         let collector = Collector::start(config, interval, clock).unwrap();

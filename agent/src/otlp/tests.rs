@@ -15,11 +15,11 @@ use optimus_common::otlp::OtlpExport;
 use optimus_common::protocol::Blob;
 use optimus_common::secret::SecretValue;
 use optimus_common::{ResourceStats, Timestamp, WorkloadKey};
+use optimus_test_support::test_env;
 use tokio::net::TcpListener;
 
 use super::*;
 use crate::data_dir::alloc_dir;
-use crate::testing::test_env;
 
 /// Factor by which the exporter's intervals are shortened.
 const SPEED: u32 = 50;
@@ -239,15 +239,8 @@ impl Node {
     }
 
     async fn until(&self, condition: impl Fn() -> bool) {
-        let began = Instant::now();
-        while !condition() {
-            assert!(
-                began.elapsed() < Duration::from_secs(120),
-                "timed out: {:?}",
-                self.exporter.progress()
-            );
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let what = std::fmt::from_fn(|f| write!(f, "the exporter: {:?}", self.exporter.progress()));
+        optimus_test_support::until(&what, condition).await;
     }
 
     async fn until_logs(&self, condition: impl Fn(OtlpSignalStatus) -> bool) {

@@ -92,9 +92,10 @@ pub async fn save_table_changes(proxy: Arc<Proxy>, mut changes: watch::Receiver<
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::test_env;
+
     use super::*;
     use crate::proxy::fixtures::{key, put, service};
-    use crate::testing::test_env;
 
     #[test]
     fn state_is_stored_encrypted_and_a_damaged_file_is_ignored() {

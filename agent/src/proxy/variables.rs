@@ -101,11 +101,11 @@ pub fn service_variables(
 mod tests {
     use optimus_common::spec::ConfigFile;
     use optimus_common::spec::network::ExposedPort;
+    use optimus_test_support::spec;
 
     use super::*;
     use crate::proxy::addresses::Addresses;
     use crate::proxy::fixtures::{key, put, service};
-    use crate::testing::spec;
 
     #[test]
     fn service_variables_use_the_best_address_that_works() {

@@ -140,7 +140,7 @@ async fn silent_replica_times_out() {
 #[tokio::test]
 async fn scrape_that_does_not_fit_the_node_fails_until_memory_is_free() {
     let endpoint = serve(OK, 100).await;
-    let clock = crate::testing::test_env().clock;
+    let clock = optimus_test_support::test_env().clock;
     let scrapes = Arc::new(Scrapes {
         size_max: 8000,
         ..Scrapes::default()

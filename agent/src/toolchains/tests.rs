@@ -36,7 +36,7 @@ fn program(path: &Path, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
-    crate::testing::wait_until_executable(path);
+    optimus_test_support::wait_until_executable(path);
 }
 
 #[tokio::test]

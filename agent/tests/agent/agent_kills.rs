@@ -11,7 +11,6 @@ use std::{env, fs};
 
 use optimus_agent::agent::AgentConfig;
 use optimus_agent::alloc::backoff::LOOP_DELAY_MIN;
-use optimus_agent::testing::{desired, probe};
 use optimus_common::attach::AttachRequest;
 use optimus_common::model::checks::CheckResults;
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
@@ -19,9 +18,11 @@ use optimus_common::reason::Reason;
 use optimus_common::spec::{Check, CommandLine, Kind, Probe, Sidecar, WorkloadSpec};
 use optimus_common::time::Span;
 use optimus_common::units::Bytes;
+use optimus_test_support::wait_for;
+use optimus_test_support::{desired, probe};
 
 use crate::subprocess::AGENT_ENV;
-use crate::support::{CleanUp, Node, count_cgroups, runner, shell, until};
+use crate::support::{CleanUp, Node, count_cgroups, runner, shell};
 
 const WORKLOADS: u128 = 50;
 /// Initial open file limit of the agent and its workloads.
@@ -192,7 +193,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
             .count()
     };
     // The metrics collector opens its files shortly after the runs start.
-    let open = until("the agent's descriptor count is stable", || {
+    let open = wait_for("the agent's descriptor count is stable", || {
         let open = descriptors(&agent);
         std::thread::sleep(Duration::from_millis(500));
         (descriptors(&agent) == open).then_some(open)
@@ -234,10 +235,10 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
         assert_eq!((status.pid, status.restarts), (before[id].pid, 0), "{id}");
     }
     // Some descriptors are only open briefly.
-    until("the descriptor count is back to its initial level", || {
+    wait_for("the descriptor count is back to its initial level", || {
         (descriptors(&agent) <= open + 10).then_some(())
     });
-    until(
+    wait_for(
         "the runner and cgroup counts are back to their initial values",
         || (count_resources() == initial_resources).then_some(()),
     );
@@ -254,7 +255,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
             .collect()
     };
     // On a busy host the kills can be over before a counter has printed enough lines to check their order.
-    until("each counter has logged six lines", || {
+    wait_for("each counter has logged six lines", || {
         after
             .keys()
             .all(|id| logged_numbers(id).len() > 5)
@@ -266,7 +267,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     fs::write(dir.path().join("end"), "").unwrap();
     let pids: Vec<u32> = after.values().filter_map(|s| s.pid).collect();
     let gone = |pid: &u32| optimus_runner::start_time(*pid).is_none_or(|(_, state)| state == 'Z');
-    until("all workloads have exited", || {
+    wait_for("all workloads have exited", || {
         pids.iter().all(gone).then_some(())
     });
     let mut agent = start_agent(dir.path(), &owner);
@@ -383,7 +384,7 @@ fn misbehaving_workloads_are_contained_and_neighbour_is_unaffected() {
     node.until(allocs[6].id, "out of memory", |s| {
         s.last_exit.as_ref().is_some_and(|exit| exit.oom.is_some())
     });
-    until("a gigabyte of output has been logged", || {
+    wait_for("a gigabyte of output has been logged", || {
         node.logs(allocs[4].id, Some(1))
             .last()
             .is_some_and(|line| line == "done")
@@ -415,7 +416,7 @@ fn misbehaving_workloads_are_contained_and_neighbour_is_unaffected() {
     }
     for alloc in &allocs {
         node.until(alloc.id, "stopped", |s| s.phase == Phase::Stopped);
-        until("all processes of the replica have exited", || {
+        wait_for("all processes of the replica have exited", || {
             node.processes(alloc.id).is_empty().then_some(())
         });
     }
@@ -456,7 +457,7 @@ fn disk_usage_near_limit_is_reported_and_above_limit_restarts() {
     });
     assert_eq!((reported.phase, reported.restarts), (Phase::Running, 0));
     node.until(beyond.id, "restarted", |s| s.restarts > 0);
-    let looked = until("the restarted replica has logged again", || {
+    let looked = wait_for("the restarted replica has logged again", || {
         Some(node.logs(beyond.id, None)).filter(|lines| lines.len() > 1)
     });
     assert!(looked.iter().all(|line| line == "found 0"), "{looked:?}");
@@ -496,7 +497,7 @@ fn sidecars_start_before_and_stop_after_workload_then_after_stop_runs() {
     let alloc = replica(1, &spec);
     node.add_desired([alloc.clone()]);
     let read_logs = |node: &Node| node.logs(alloc.id, None);
-    until("the exited sidecar is restarted", || {
+    wait_for("the exited sidecar is restarted", || {
         (read_logs(&node)
             .iter()
             .filter(|line| *line == "again")
@@ -505,7 +506,7 @@ fn sidecars_start_before_and_stop_after_workload_then_after_stop_runs() {
             .then_some(())
     });
     let index_of = |lines: &[String], text: &str| lines.iter().position(|line| line == text);
-    let lines = until("the main program has started", || {
+    let lines = wait_for("the main program has started", || {
         Some(read_logs(&node)).filter(|lines| index_of(lines, "main").is_some())
     });
     assert!(
@@ -526,7 +527,7 @@ fn sidecars_start_before_and_stop_after_workload_then_after_stop_runs() {
         order.is_sorted() && order[2] == lines.len() - 1 && !flag.exists(),
         "{lines:?}"
     );
-    until("all processes of the replica have exited", || {
+    wait_for("all processes of the replica have exited", || {
         node.processes(alloc.id).is_empty().then_some(())
     });
 }
@@ -554,7 +555,7 @@ fn sidecars_end_when_the_main_program_exits() {
         (ended.last_exit.unwrap().code, node.logs(alloc.id, None)),
         (Some(0), vec!["main".to_owned(), "beside ends".into()])
     );
-    until("all processes of the replica have exited", || {
+    wait_for("all processes of the replica have exited", || {
         node.processes(alloc.id).is_empty().then_some(())
     });
 }
@@ -594,7 +595,7 @@ fn after_stop_runs_for_failed_and_lost_jobs() {
         rustix::process::Signal::KILL,
     )
     .unwrap();
-    until("the process has exited", || {
+    wait_for("the process has exited", || {
         optimus_runner::start_time(pid)
             .is_none_or(|(_, state)| state == 'Z')
             .then_some(())
@@ -633,10 +634,10 @@ fn before_and_before_stop_hooks_run_and_strict_sandbox_limits_writes() {
     let failing = replica(3, &failing);
     node.add_desired([with_hooks.clone(), strict.clone(), failing.clone()]);
     node.ready(with_hooks.id);
-    until("all three have run, in order", || {
+    wait_for("all three have run, in order", || {
         (node.logs(with_hooks.id, None) == ["first", "second", "main"]).then_some(())
     });
-    let lines = until("the sandboxed workload has logged its attempts", || {
+    let lines = wait_for("the sandboxed workload has logged its attempts", || {
         Some(node.logs(strict.id, None)).filter(|lines| lines.len() >= 3)
     });
     assert!(

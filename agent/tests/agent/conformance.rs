@@ -3,7 +3,6 @@
 
 use optimus_agent::isolation::cgroup_of;
 use optimus_agent::metrics::history::Subject;
-use optimus_agent::testing::{desired, probe};
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
@@ -11,8 +10,10 @@ use optimus_common::spec::{Check, Port, VolumeMount, WorkloadSpec};
 use optimus_common::time::Span;
 use optimus_common::units::{Bytes, Millicores};
 use optimus_common::{AllocId, ResourceStats};
+use optimus_test_support::wait_for;
+use optimus_test_support::{desired, probe};
 
-use crate::support::{Node, shell, until};
+use crate::support::{Node, shell};
 
 #[test]
 fn process_driver_conforms() {
@@ -248,7 +249,7 @@ impl Suite<'_> {
                 .into_iter()
                 .find(|(subject, _)| *subject == Subject::Alloc(id))
         };
-        let stats = until("the replica has metrics", newest).1.stats;
+        let stats = wait_for("the replica has metrics", newest).1.stats;
         let ResourceStats {
             cpu_usec,
             throttled_usec,
@@ -288,7 +289,7 @@ impl Suite<'_> {
                 )
                 .0
         };
-        until("the driver has reattached", || {
+        wait_for("the driver has reattached", || {
             (exec() == AttachExit::Code(0)).then_some(())
         });
         self.exec_has_input_output_environment_and_exit_code(before.id);

@@ -11,12 +11,13 @@ use std::process::Command;
 
 use optimus_agent::isolation::DeviceNode;
 use optimus_agent::isolation::devices::attach;
-use optimus_agent::testing::desired;
 use optimus_common::protocol::Phase;
 use optimus_common::reason::Reason;
 use optimus_common::spec::{AssignedDevice, WorkloadSpec};
+use optimus_test_support::desired;
+use optimus_test_support::wait_for;
 
-use crate::support::{Node, shell, until};
+use crate::support::{Node, shell};
 
 /// A device file with the numbers of `/dev/full` or `/dev/zero`.
 fn make_node(path: &Path, minor: u32) {
@@ -115,7 +116,7 @@ fn only_the_assigned_allocation_can_open_a_device() {
         ),
     ] {
         node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-        let output = until("the workload has logged all three lines", || {
+        let output = wait_for("the workload has logged all three lines", || {
             Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 3)
         });
         assert_eq!(
@@ -141,7 +142,7 @@ fn device_access_is_unchanged_after_agent_restart() {
     node.crash();
     node.start();
     let before = node.logs(alloc.id, None).len();
-    let said = until("the workload logs more lines after the restart", || {
+    let said = wait_for("the workload logs more lines after the restart", || {
         Some(node.logs(alloc.id, None)).filter(|lines| lines.len() > before + 2)
     });
     assert!(said.iter().all(|line| line == "refused"), "{said:?}");
@@ -210,7 +211,7 @@ fn v2_device_program_denies_only_listed_devices() {
         command.status().map(|status| status.success())
     };
     let results = (opens("full").ok(), opens("zero").ok());
-    until("the group is empty", || fs::remove_dir(&group).ok());
+    wait_for("the group is empty", || fs::remove_dir(&group).ok());
     attached.unwrap();
     assert_eq!(results, (Some(false), Some(true)));
     // Processes outside the cgroup are unaffected.

@@ -8,12 +8,13 @@ use std::process::{Child, Command, Stdio};
 use std::{env, fs};
 
 use optimus_agent::agent::AgentConfig;
-use optimus_agent::testing::desired;
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
 use optimus_host::failpoint::{AGENT_POINTS, FAILPOINTS_ENV};
+use optimus_test_support::desired;
+use optimus_test_support::wait_for;
 
 use crate::subprocess::AGENT_ENV;
-use crate::support::{CleanUp, count_cgroups, runner, shell, until};
+use crate::support::{CleanUp, count_cgroups, runner, shell};
 
 /// The agent process that the test spawns. One allocation is desired as running, stopped or absent, until
 /// the process is killed.
@@ -170,12 +171,12 @@ fn next_agent_recovers_from_a_kill_at_any_failpoint() {
             fixture.until("run", |line| has_phase(line, Phase::Running));
         }
         let mut dying = fixture.agent(armed, &format!("{point}=kill@1"));
-        let status = until(point, || dying.try_wait().unwrap());
+        let status = wait_for(point, || dying.try_wait().unwrap());
         assert_eq!(status.signal(), Some(libc::SIGKILL), "{point}: {status}");
 
         if armed == "run" {
             fixture.until("run", |line| has_phase(line, Phase::Running));
-            let alive = until("the workload is running", || {
+            let alive = wait_for("the workload is running", || {
                 Some(fixture.alive()).filter(|alive| !alive.is_empty())
             });
             assert_eq!(

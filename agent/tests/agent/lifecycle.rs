@@ -18,7 +18,6 @@ use optimus_agent::driver::{Driver, StartRequest};
 use optimus_agent::isolation::cgroup_of;
 use optimus_agent::ledger::{self, Sealer};
 use optimus_agent::storage::artifacts::Artifacts;
-use optimus_agent::testing::{desired, probe, spec, test_env};
 use optimus_common::attach::AttachRequest;
 use optimus_common::model::checks::CheckResults;
 use optimus_common::protocol::{AllocStatus, Blob, DesiredAlloc, Phase};
@@ -26,9 +25,11 @@ use optimus_common::reason::Reason;
 use optimus_common::spec::{Check, Kind, Port, Probe, WorkloadSpec};
 use optimus_common::time::Span;
 use optimus_runner::RunRecord;
-
-use crate::support::{CleanUp, Node, runner, shell, until};
+use optimus_test_support::wait_for;
+use optimus_test_support::{desired, probe, spec, test_env};
 use tokio_util::sync::CancellationToken;
+
+use crate::support::{CleanUp, Node, runner, shell};
 
 fn replica(n: u128, spec: &WorkloadSpec, port: Option<u16>) -> DesiredAlloc {
     let ports = port.map(|p| ("http".to_owned(), p)).into_iter().collect();
@@ -125,14 +126,14 @@ fn agent_crash_affects_no_workload_and_loses_no_exit_code() {
     node.add_desired([stable.clone(), exiting.clone()]);
     let before = node.ready(stable.id);
     let exiting_status = node.ready(exiting.id);
-    until("the workload has started", || {
+    wait_for("the workload has started", || {
         node.logs(exiting.id, None)
             .contains(&"up".to_owned())
             .then_some(())
     });
     node.crash();
     kill(exiting_status.pid.unwrap(), rustix::process::Signal::TERM);
-    until("the workload has exited", || {
+    wait_for("the workload has exited", || {
         node.processes(exiting.id).is_empty().then_some(())
     });
     node.start();
@@ -200,7 +201,7 @@ fn run_whose_directory_is_gone_is_killed_without_affecting_others() {
             node.processes(job.id).len(),
         )
     };
-    until("the previous runs have been killed", || {
+    wait_for("the previous runs have been killed", || {
         (running(&node) == (1, 0)).then_some(())
     });
     let after = node.ready(stable.id);
@@ -235,7 +236,7 @@ fn after_host_reboot_stale_pids_are_ignored_and_services_restart() {
             .join("1");
         let run = RunRecord::read(&run_dir).unwrap().unwrap();
         kill(run.runner_pid, rustix::process::Signal::KILL);
-        until("the process has exited", || {
+        wait_for("the process has exited", || {
             optimus_runner::start_time(run.pid)
                 .is_none_or(|(_, state)| state == 'Z')
                 .then_some(())
@@ -466,7 +467,7 @@ fn repeated_agent_crashes_leave_exactly_one_run() {
     }
     let status = node.ready(a.id);
     assert_eq!(status.restarts, 0, "{status:?}");
-    until(
+    wait_for(
         "exactly one process remains, apart from those that serve checks",
         || (node.processes(a.id).len() == 1).then_some(()),
     );
@@ -480,7 +481,7 @@ fn a_stop_ends_all_processes_also_those_that_ignore_it_and_removes_the_cgroups()
     let a = replica(1, &spec, None);
     node.add_desired([a.clone()]);
     node.ready(a.id);
-    until("the child processes have started", || {
+    wait_for("the child processes have started", || {
         (node.processes(a.id).len() >= 3).then_some(())
     });
     assert!(!node.cgroups().is_empty());
@@ -489,14 +490,14 @@ fn a_stop_ends_all_processes_also_those_that_ignore_it_and_removes_the_cgroups()
     assert_eq!(stopped.reason, Some(Reason::StopRequested));
     assert_eq!(node.processes(a.id), Vec::<i32>::new());
     let id = a.id.to_string();
-    until("its cgroups are gone", || {
+    wait_for("its cgroups are gone", || {
         node.cgroups()
             .iter()
             .all(|c| !c.to_string_lossy().contains(&id))
             .then_some(())
     });
     node.drop_all();
-    until("forgotten", || {
+    wait_for("forgotten", || {
         node.handlers()
             .allocs
             .full_report()
@@ -626,7 +627,7 @@ fn cancelled_start_leaves_no_process() {
             .get(OsStr::new("TMPDIR"))
             .is_some_and(|tmp| Path::new(tmp).starts_with(&allocs_dir))
     };
-    until("no process of the run remains", || {
+    wait_for("no process of the run remains", || {
         (!procfs::process::all_processes()
             .unwrap()
             .filter_map(Result::ok)
@@ -773,12 +774,12 @@ fn replica_frozen_for_backup_does_not_fail_liveness() {
     };
     let group = cgroup_of(pid).unwrap();
     group.freeze(true);
-    until(
+    wait_for(
         "more liveness checks have failed than the threshold allows",
         || (last(&node, 4) == [false; 4]).then_some(()),
     );
     group.freeze(false);
-    until("the liveness checks pass again", || {
+    wait_for("the liveness checks pass again", || {
         (last(&node, 4) == [true; 4]).then_some(())
     });
     let now = node.ready(a.id);
@@ -798,7 +799,7 @@ fn environment_is_clean_and_tmpdir_is_private() {
     let a = replica(1, &spec, Some(port));
     node.add_desired([a.clone()]);
     node.ready(a.id);
-    let lines = until("the workload has logged all five lines", || {
+    let lines = wait_for("the workload has logged all five lines", || {
         Some(node.logs(a.id, None)).filter(|l| l.len() == 5)
     });
     assert_eq!(
@@ -844,7 +845,7 @@ fn workloads_are_isolated_from_each_other_and_the_host() {
         .until(web.id, "running", |s| s.phase == Phase::Running)
         .pid
         .unwrap();
-    let tmp = until("the workload has logged its TMPDIR", || {
+    let tmp = wait_for("the workload has logged its TMPDIR", || {
         node.logs(web.id, None).pop()
     });
     let snoop = shell(&format!(
@@ -863,7 +864,7 @@ fn workloads_are_isolated_from_each_other_and_the_host() {
     other.key.workload = "other".parse().unwrap();
     node.add_desired([same.clone(), other.clone(), root.clone()]);
     let output = |node: &Node, alloc: &DesiredAlloc, lines: usize| {
-        until("the workload has logged its results", || {
+        wait_for("the workload has logged its results", || {
             Some(node.logs(alloc.id, None)).filter(|output| output.len() >= lines)
         })
     };
@@ -901,7 +902,7 @@ fn a_lost_supervisor_takes_its_workload_with_it_and_it_is_started_again() {
     let a = replica(1, &shell(&line), None);
     node.add_desired([a.clone()]);
     let before = node.ready(a.id);
-    until("all processes have started", || {
+    wait_for("all processes have started", || {
         (node.processes(a.id).len() == 3 && node.logs(a.id, None) == ["alone"]).then_some(())
     });
     let parent = procfs::process::Process::new(before.pid.unwrap() as i32)
@@ -914,10 +915,10 @@ fn a_lost_supervisor_takes_its_workload_with_it_and_it_is_started_again() {
         s.restarts == 1 && s.phase == Phase::Running
     });
     assert_ne!(restarted.pid, before.pid);
-    until("only the new run remains", || {
+    wait_for("only the new run remains", || {
         (node.processes(a.id).len() == 3).then_some(())
     });
-    let output = until("the new run has logged its lock attempt", || {
+    let output = wait_for("the new run has logged its lock attempt", || {
         Some(node.logs(a.id, None)).filter(|lines| lines.len() == 2)
     });
     assert_eq!(
@@ -944,10 +945,10 @@ fn externally_changed_limits_are_restored() {
             .into_iter()
             .find(|dir| dir.join("pids.max").exists() && dir.ends_with(format!("{}.1", alloc.id)))
     };
-    let file = until("the cgroup exists", || group(&node)).join("pids.max");
+    let file = wait_for("the cgroup exists", || group(&node)).join("pids.max");
     let before = fs::read_to_string(&file).unwrap();
     fs::write(&file, "7").unwrap();
-    until("the original limit is restored", || {
+    wait_for("the original limit is restored", || {
         (fs::read_to_string(&file).unwrap() == before).then_some(())
     });
 }
@@ -972,7 +973,7 @@ fn move_out_of_cgroups(node: &Node, status: &AllocStatus) -> CleanUp {
             status.pid.unwrap().to_string(),
         )
         .unwrap();
-        until("the group can be removed", || fs::remove_dir(&group).ok());
+        wait_for("the group can be removed", || fs::remove_dir(&group).ok());
     }
     CleanUp(owner)
 }

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use optimus_agent::agent::{Agent, AgentConfig, AgentError};
 use optimus_agent::attach::AttachChannels;
 use optimus_agent::link::handler::Handlers;
-use optimus_agent::testing::{Ports, env_ahead, test_env};
 use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
 use optimus_common::env::Env;
@@ -18,6 +17,9 @@ use optimus_common::protocol::{
     AllocStatus, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, Phase, StreamChunk,
 };
 use optimus_common::spec::{CommandLine, WorkloadSpec};
+use optimus_test_support::cgroup;
+use optimus_test_support::wait_for;
+use optimus_test_support::{Ports, env_ahead, test_env};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
@@ -128,7 +130,7 @@ impl Node {
             .unwrap();
         let config = self.config.clone();
         // The agent and its ledger block only for a bounded time, so retry until the crashed agent releases its lock.
-        let agent = until("the agent starts", || {
+        let agent = wait_for("the agent starts", || {
             match runtime.block_on(Agent::start(config.clone(), env_ahead(self.ahead.clone()))) {
                 Ok(agent) => Some(agent),
                 Err(AgentError::InUse(_)) => None,
@@ -266,7 +268,7 @@ impl Node {
 
     /// Waits until an allocation has logged this line.
     pub fn logged(&self, alloc: AllocId, line: &str) {
-        until(&format!("{alloc} logs {line:?}"), || {
+        wait_for(&format!("{alloc} logs {line:?}"), || {
             self.logs(alloc, None)
                 .iter()
                 .any(|logged| logged == line)
@@ -326,16 +328,8 @@ impl Node {
     /// Returns every remaining cgroup directory of this node.
     pub fn cgroups(&self) -> Vec<PathBuf> {
         let mut found = vec![];
-        let mut roots = vec![PathBuf::from("/sys/fs/cgroup")];
-        roots.extend(
-            fs::read_dir("/sys/fs/cgroup")
-                .into_iter()
-                .flatten()
-                .filter_map(Result::ok)
-                .map(|e| e.path()),
-        );
-        for root in roots {
-            walk(&root.join(&self.owner), &mut found);
+        for dir in cgroup::dirs_named(&self.owner) {
+            walk(&dir, &mut found);
         }
         found
     }
@@ -377,13 +371,9 @@ impl Drop for Node {
 
 /// Counts the cgroups under `owner` in all hierarchies.
 pub fn count_cgroups(owner: &str) -> usize {
-    let trees = fs::read_dir("/sys/fs/cgroup")
-        .unwrap()
-        .filter_map(Result::ok)
-        .map(|e| e.path())
-        .chain(["/sys/fs/cgroup".into()]);
-    let groups = trees
-        .filter_map(|tree| fs::read_dir(tree.join(owner)).ok())
+    let groups = cgroup::dirs_named(owner)
+        .into_iter()
+        .filter_map(|dir| fs::read_dir(dir).ok())
         .flatten()
         .filter_map(Result::ok);
     groups.filter(|e| e.path().is_dir()).count()
@@ -406,7 +396,7 @@ impl Drop for CleanUp {
             if std::thread::panicking() {
                 sweep();
             } else {
-                until("the cgroups are removed", sweep);
+                wait_for("the cgroups are removed", sweep);
             }
         }
     }
@@ -428,22 +418,10 @@ fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Polls until `check` returns a value, with a deadline.
-pub fn until<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if let Some(found) = check() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "never: {description}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
 /// Returns a service spec that runs this shell line.
 pub fn shell(line: &str) -> WorkloadSpec {
     WorkloadSpec {
         run: CommandLine::Shell(line.into()),
-        ..optimus_agent::testing::spec(&[])
+        ..optimus_test_support::spec(&[])
     }
 }

@@ -9,13 +9,14 @@ use std::time::Duration;
 use std::{env, fs};
 
 use optimus_agent::agent::AgentConfig;
-use optimus_agent::testing::{Ports, desired, probe};
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::spec::Check;
+use optimus_test_support::wait_for;
+use optimus_test_support::{Ports, desired, probe};
 
 use crate::subprocess::AGENT_ENV;
-use crate::support::{CleanUp, runner, shell, until};
+use crate::support::{CleanUp, runner, shell};
 
 const ALLOC: u128 = 77;
 
@@ -175,7 +176,7 @@ fn an_agent_killed_at_any_moment_starts_nothing_twice_and_leaves_nothing() {
             .filter(|l| l.ends_with(" up"))
             .count()
     };
-    until("the workload has logged its start", || {
+    wait_for("the workload has logged its start", || {
         (count_starts() > 0).then_some(())
     }); // the runner may write the log line after the run is ready
     assert_eq!(count_starts(), 1, "started more than once: {status:?}");
@@ -184,7 +185,7 @@ fn an_agent_killed_at_any_moment_starts_nothing_twice_and_leaves_nothing() {
     assert_eq!(restarted.ready().pid, status.pid);
     restarted.stop();
     let pid = status.pid.unwrap();
-    until("the workload is gone", || {
+    wait_for("the workload is gone", || {
         optimus_runner::start_time(pid)
             .is_none_or(|(_, state)| state == 'Z')
             .then_some(())
@@ -211,7 +212,7 @@ fn unprivileged_agent_runs_workloads_and_reports_unenforced_limits() {
     assert_eq!(workload.uid().unwrap(), NOBODY);
     process.stop();
     let pid = status.pid.unwrap();
-    until("the workload is gone", || {
+    wait_for("the workload is gone", || {
         optimus_runner::start_time(pid)
             .is_none_or(|(_, state)| state == 'Z')
             .then_some(())

@@ -5,13 +5,14 @@ use std::os::unix::fs::{MetadataExt, chown, lchown, symlink};
 use std::path::Path;
 
 use optimus_agent::storage::volumes;
-use optimus_agent::testing::desired;
 use optimus_common::protocol::{Phase, VolumeDeleteRequest};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{VolumeMount, WorkloadSpec};
 use optimus_common::time::Span;
+use optimus_test_support::desired;
+use optimus_test_support::wait_for;
 
-use crate::support::{Node, shell, until};
+use crate::support::{Node, shell};
 
 /// A workload that sees volume `data` at `target`.
 fn with_volume(line: &str, target: &Path) -> WorkloadSpec {
@@ -40,7 +41,7 @@ fn volume_data_persists_across_allocations() {
         };
         node.add_desired([alloc.clone()]);
         node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-        let output = until("the workload has logged both lines", || {
+        let output = wait_for("the workload has logged both lines", || {
             Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 2)
         });
         assert_eq!(
@@ -88,7 +89,7 @@ fn process_sees_a_read_only_mount_inside_its_volume() {
     let alloc = desired(1, &with_volume(line, &node.dir.path().join("seen")));
     node.add_desired([alloc.clone()]);
     node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-    let output = until("the workload has listed its files", || {
+    let output = wait_for("the workload has listed its files", || {
         Some(node.logs(alloc.id, None)).filter(|lines| !lines.is_empty())
     });
     on_host("umount -l $DIR");
@@ -118,7 +119,7 @@ fn forgotten_allocation_holds_its_volume_until_it_exits() {
         .until(unknown.id, "running", |s| s.phase == Phase::Running)
         .pid
         .unwrap();
-    until("the first allocation holds the volume", || {
+    wait_for("the first allocation holds the volume", || {
         node.logs(unknown.id, None)
             .iter()
             .any(|line| line == "begun")
@@ -145,7 +146,7 @@ fn forgotten_allocation_holds_its_volume_until_it_exits() {
         rustix::process::Signal::KILL,
     )
     .unwrap();
-    let lines = until("the next allocation holds the volume", || {
+    let lines = wait_for("the next allocation holds the volume", || {
         Some(node.logs(next.id, None)).filter(|lines| lines.iter().any(|line| line == "begun"))
     });
     assert!(!lines.iter().any(|line| line == "overlap"), "{lines:?}");
@@ -166,7 +167,7 @@ fn volume_is_erased_on_request_only_when_unused() {
         ),
     );
     node.add_desired([alloc.clone()]);
-    until("the workload has written its file", || {
+    wait_for("the workload has written its file", || {
         node.logs(alloc.id, None)
             .iter()
             .any(|line| line == "done")
@@ -187,7 +188,7 @@ fn volume_is_erased_on_request_only_when_unused() {
     assert!(erase(&node).unwrap_err().contains("data.lock") && volume_dir.join("file").exists());
     node.stop(alloc.id);
     node.until(alloc.id, "stopped", |s| s.phase.is_terminal());
-    until("the volume lock is released", || erase(&node).ok());
+    wait_for("the volume lock is released", || erase(&node).ok());
     assert!(!volume_dir.exists());
     assert_eq!(
         erase(&node),
@@ -219,7 +220,7 @@ fn a_volume_belongs_to_the_user_of_its_workload() {
         ),
     );
     node.add_desired([alloc.clone()]);
-    until("the workload has written its file", || {
+    wait_for("the workload has written its file", || {
         node.logs(alloc.id, None)
             .iter()
             .any(|line| line == "done")

@@ -127,7 +127,6 @@ pub enum ContextError {
 ///
 /// # Errors
 /// Fails if the name is invalid, or the directory or file cannot be written.
-#[cfg(feature = "host")]
 pub fn write_context(name: &str, context: &Context) -> Result<PathBuf, ContextError> {
     let store = ContextStore::open()?;
     let path = store.write(name, context)?;
@@ -146,7 +145,6 @@ pub fn set_current(name: &str) -> Result<(), ContextError> {
 }
 
 /// Returns the name of the current context, if any.
-#[cfg(feature = "host")]
 pub fn current() -> Option<String> {
     ContextStore::open().ok()?.current().ok()?
 }

@@ -26,7 +26,6 @@ impl Address {
 }
 
 /// Returns the IP address in `HOST[:PORT]`, if no interface of this host has it.
-#[cfg(feature = "host")]
 pub fn foreign_ip(address: &str) -> Option<IpAddr> {
     let ip = address.parse::<Address>().ok()?.ip()?;
     let error = std::net::UdpSocket::bind((ip, 0)).err()?;
@@ -94,7 +93,6 @@ fn parse_named(text: &str) -> Result<Address, String> {
 }
 
 /// Validates `HOST:PORT` and returns it unchanged.
-#[cfg(any(test, feature = "host"))]
 pub fn parse_host_port(text: &str) -> Result<String, String> {
     text.parse::<Address>()?
         .port

@@ -387,11 +387,7 @@ struct Operation {
     summary: String,
 }
 
-fn operations() -> Vec<Operation> {
-    #[cfg(feature = "host")]
-    let json = &optimus_api::openapi::cached_document(1);
-    #[cfg(not(feature = "host"))]
-    let json = include_bytes!("../../../docs/reference/openapi-v1.json");
+fn operations(json: &[u8]) -> Vec<Operation> {
     let document: Value = serde_json::from_slice(json).expect("the document is JSON");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let paths = document["paths"].as_object().into_iter().flatten();
@@ -427,7 +423,10 @@ fn list(terminal: Terminal) -> Result<(), Failure> {
     };
     terminal.table(
         &["METHOD", "PATH", "COMMAND", "DESCRIPTION"],
-        operations().into_iter().map(row).collect(),
+        operations(&crate::extension::openapi_document())
+            .into_iter()
+            .map(row)
+            .collect(),
     )?;
     Ok(())
 }
@@ -580,7 +579,7 @@ mod tests {
             CLI_EQUIVALENTS.len(),
             "an operation is listed twice"
         );
-        let served = operations();
+        let served = operations(include_bytes!("../../../docs/reference/openapi-v1.json"));
         let served: BTreeSet<&str> = served
             .iter()
             .map(|operation| operation.id.as_str())

@@ -3,13 +3,13 @@
 use clap::{Parser, Subcommand};
 
 use super::{
-    access, agent, api, audit, backup, builds, cluster, completion, config, console, context, cp,
-    deploy, deployments, dev, diagnose, doctor, domains, env, events, exec, explain, forward,
-    healthcheck, help, import, init, jobs, login, logs, manpages, nodes, overrides, pick_jar, plan,
-    policy, pool, projects, promote, proxy, ps, quota, rebalance, releases, restart, rm, rollout,
-    run, runs, scale, secret, serve, server, setup_args, signal, status, stop, support_bundle,
-    teardown, top, validate, version, volume, wal, webhooks,
+    access, api, audit, backup, builds, cluster, completion, config, console, context, cp, deploy,
+    deployments, diagnose, domains, env, events, exec, explain, forward, help, import, init, jobs,
+    login, logs, manpages, nodes, overrides, pick_jar, plan, policy, pool, projects, promote, ps,
+    quota, rebalance, releases, restart, rm, rollout, run, runs, scale, secret, serve, setup_args,
+    signal, status, stop, support_bundle, top, validate, version, volume, webhooks,
 };
+use crate::extension::HostArgs;
 use crate::flags::GlobalArgs;
 
 /// Deploy and run workloads on your own hosts
@@ -32,26 +32,20 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a single-node development cluster on this machine
-    #[command(after_help = dev::EXAMPLES)]
-    Dev(dev::Args),
+    Dev(HostArgs),
     /// Run a control plane server
-    #[command(after_help = server::EXAMPLES)]
-    Server(Box<server::Args>),
+    Server(HostArgs),
     /// Run the agent on this host
-    #[command(after_help = agent::EXAMPLES)]
-    Agent(agent::Args),
+    Agent(HostArgs),
     /// Create or join a cluster, on this host or over SSH
     #[command(after_help = setup_args::EXAMPLES)]
     Setup(Box<setup_args::Args>),
     /// Check this host for problems and show how to fix them
-    #[command(after_help = doctor::EXAMPLES)]
-    Doctor(doctor::Args),
+    Doctor(HostArgs),
     /// Check whether the server on this host is ready
-    #[command(after_help = healthcheck::EXAMPLES)]
-    Healthcheck(healthcheck::Args),
+    Healthcheck(HostArgs),
     /// Stop the agent's unit and remove this host's workloads
-    #[command(after_help = teardown::EXAMPLES)]
-    Teardown(teardown::Args),
+    Teardown(HostArgs),
     /// Create an optimus.toml for the project in this directory
     #[command(after_help = init::EXAMPLES)]
     Init(init::Args),
@@ -212,8 +206,8 @@ pub enum Command {
     #[command(after_help = backup::EXAMPLES)]
     Backup(backup::Args),
     /// Archive database WAL segments
-    #[command(hide = true, after_help = wal::EXAMPLES)]
-    Wal(wal::Args),
+    #[command(hide = true)]
+    Wal(HostArgs),
     /// List builds, follow their logs, or cancel one
     #[command(after_help = builds::EXAMPLES)]
     Builds(builds::Args),
@@ -238,7 +232,7 @@ pub enum Command {
         hide = true,
         after_help = "Examples:\n  optimus domains       list the domains that the proxies serve"
     )]
-    Proxy(proxy::Args),
+    Proxy(HostArgs),
     /// Move replicas to balance load across nodes, within a budget
     #[command(after_help = rebalance::EXAMPLES)]
     Rebalance(rebalance::Args),

@@ -53,7 +53,6 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Creates a link that logs in one browser. The code is in the URL fragment, which browsers do not send in requests.
-#[cfg(feature = "host")]
 pub async fn create_login_link(session: &Session) -> Result<(String, LoginCodeResponse), Failure> {
     create_link(session, api_domain_url(session).await.as_deref()).await
 }

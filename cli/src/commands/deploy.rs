@@ -179,7 +179,6 @@ fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
 ///
 /// # Errors
 /// Returns the first failure. The remaining paths are not deployed.
-#[cfg(feature = "host")]
 pub async fn deploy_paths(
     session: &Session,
     paths: &[PathBuf],

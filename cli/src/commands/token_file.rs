@@ -26,7 +26,6 @@ pub fn read(file: &Path) -> Result<String, Failure> {
 
 /// Like [`read`], but a member may have deleted its token. For a new server, ignoring a missing file would create a
 /// second cluster.
-#[cfg(feature = "host")]
 pub fn read_unless_used(
     file: &Path,
     is_member: impl FnOnce() -> bool,

@@ -4,8 +4,6 @@ pub mod compose;
 mod identity;
 pub mod remote_source;
 mod scope;
-#[cfg(feature = "host")]
-pub mod uploaded;
 
 pub use compose::ComposeArgs;
 pub use scope::Scope;

@@ -13,7 +13,7 @@ use super::v1::{ChangeReport, Deployment, PlanResponse, ReasonView, ReleaseOrigi
 /// A project: the unit of ownership for environments and their workloads, secrets and volumes. It is created with its
 /// first environment and removed with its last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Project {
     pub name: Name,
     /// The environments visible to the caller, sorted by name. The counts cover only these.
@@ -45,7 +45,7 @@ pub struct Environment {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct EnvironmentWorkload {
     pub name: Name,
     pub release: u64,

@@ -13,7 +13,7 @@ use super::v1::{ReleaseOrigin, SpecChange};
 
 /// An immutable, numbered version of a workload. The newest 20 releases are retained, plus any that are in use.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Release {
     #[serde(flatten)]
     pub key: WorkloadKey,

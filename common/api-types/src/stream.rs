@@ -190,7 +190,7 @@ pub struct StreamLimits {
 
 /// A workload's summary in the `services` channel. The `service/…` channels have the full details.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct WorkloadRow {
     #[serde(flatten)]
     pub key: WorkloadKey,

@@ -17,7 +17,7 @@ pub const DEFAULT_WEBHOOK_FILTER: &str = "kind = deployment_ended OR kind = depl
 
 /// A webhook that receives cluster events.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Webhook {
     pub name: Name,
     /// The host of the webhook URL. The full URL is secret and is never returned.
@@ -76,7 +76,7 @@ pub struct WebhookBody {
 /// The result of a test delivery.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = WebhookTested)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct WebhookTestResult {
     pub taken: bool,
     /// The reason why the delivery failed.

@@ -9,33 +9,34 @@ use std::time::Duration;
 
 /// The environment variable that holds the factor.
 pub const SPEEDUP_ENV: &str = "OPTIMUS_TEST_SPEEDUP";
-/// If this variable is set, deployments skip the startup check, which would add seconds to each deploy of a test.
-pub const SKIP_STARTUP_CHECK_ENV: &str = "OPTIMUS_TEST_SKIP_STARTUP_CHECK";
+/// The environment variable that holds the factor for the startup check, which would add seconds to each deploy of a test.
+pub const STARTUP_CHECK_SPEEDUP_ENV: &str = "OPTIMUS_TEST_STARTUP_CHECK_SPEEDUP";
 /// A higher factor would repeat work more often than agents take samples.
 const FACTOR_MAX: u32 = 10;
 
-static FACTOR: LazyLock<u32> = LazyLock::new(|| {
-    let Some(text) = std::env::var_os(SPEEDUP_ENV) else {
+/// Divides an interval by the test's factor, if there is one. An invalid factor exits the process.
+pub fn shorten(interval: Duration) -> Duration {
+    static FACTOR: LazyLock<u32> = LazyLock::new(|| read_factor(SPEEDUP_ENV));
+    interval / *FACTOR
+}
+
+/// Returns the factor by which a test shortens the startup check, or 1.
+pub fn startup_check_factor() -> u32 {
+    static FACTOR: LazyLock<u32> = LazyLock::new(|| read_factor(STARTUP_CHECK_SPEEDUP_ENV));
+    *FACTOR
+}
+
+fn read_factor(variable: &str) -> u32 {
+    if !cfg!(debug_assertions) {
+        return 1;
+    }
+    let Some(text) = std::env::var_os(variable) else {
         return 1;
     };
     parse_factor(&text.to_string_lossy()).unwrap_or_else(|| {
-        eprintln!("{SPEEDUP_ENV}: {text:?} is not a whole number from 1 to {FACTOR_MAX}");
+        eprintln!("{variable}: {text:?} is not a whole number from 1 to {FACTOR_MAX}");
         std::process::exit(2)
     })
-});
-
-/// Divides an interval by the test's factor, if there is one. An invalid factor exits the process.
-pub fn shorten(interval: Duration) -> Duration {
-    if cfg!(debug_assertions) {
-        interval / *FACTOR
-    } else {
-        interval
-    }
-}
-
-/// Returns whether a test has set [`SKIP_STARTUP_CHECK_ENV`].
-pub fn skips_startup_check() -> bool {
-    cfg!(debug_assertions) && std::env::var_os(SKIP_STARTUP_CHECK_ENV).is_some()
 }
 
 fn parse_factor(text: &str) -> Option<u32> {

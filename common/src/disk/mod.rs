@@ -2,7 +2,7 @@
 //!
 //! A [`Disk`] is a flat directory of named, random-access files. Everything that must survive power loss (the Raft log,
 //! snapshots and the agent's ledger) is written through these two traits. The same code therefore runs on a real
-//! directory (`optimus_host::disk::HostDisk`) and on [`sim::MemDisk`], which loses unsynced writes.
+//! directory (`optimus_host::disk::HostDisk`) and on the tests' simulated disk, which loses unsynced writes.
 //!
 //! The durability contract is that of POSIX. File content is durable after [`DiskFile::sync_data`], and creations,
 //! removals and renames are durable after [`Disk::sync_dir`]. After a failed sync, no written data can be trusted, so
@@ -11,7 +11,9 @@
 use std::fmt::Debug;
 use std::io;
 
-pub mod sim;
+mod volatile;
+
+pub use self::volatile::VolatileDisk;
 
 /// Longest file name accepted by [`check_name`], in bytes.
 pub const NAME_MAX: usize = 128;

@@ -1,26 +1,62 @@
-//! Serves the web console's files, which are embedded in the binary.
+//! Serves the web console's files, which the binary supplies.
 //!
 //! The files are the same for all users and contain no cluster data. The console fetches its data from the API with the
-//! user's session. The source is in `web/`, and `build.rs` embeds it.
+//! user's session. The source is in `web/`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::Response;
+use bytes::Bytes;
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY,
     CONTENT_TYPE, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 
-/// One embedded file.
-pub(super) struct File {
-    /// Without a leading slash.
-    path: &'static str,
-    bytes: &'static [u8],
-    brotli: Option<&'static [u8]>,
+/// The files of the built console, by their paths without a leading slash. `PATH.br` is `PATH` compressed with Brotli.
+#[derive(Clone, Default)]
+pub struct Console(Arc<BTreeMap<String, Bytes>>);
+
+impl Console {
+    /// Returns whether there is a console to serve.
+    pub fn is_built(&self) -> bool {
+        self.0.contains_key(INDEX)
+    }
+
+    fn file<'a>(&'a self, path: &'a str) -> Option<File<'a>> {
+        if path.ends_with(BROTLI_SUFFIX) {
+            return None;
+        }
+        Some(File {
+            path,
+            bytes: self.0.get(path)?,
+            brotli: self.0.get(&format!("{path}{BROTLI_SUFFIX}")),
+        })
+    }
 }
 
-include!(concat!(env!("OUT_DIR"), "/console_files.rs"));
+impl FromIterator<(String, Bytes)> for Console {
+    fn from_iter<I: IntoIterator<Item = (String, Bytes)>>(files: I) -> Self {
+        Console(Arc::new(files.into_iter().collect()))
+    }
+}
 
+impl fmt::Debug for Console {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Console({} files)", self.0.len())
+    }
+}
+
+struct File<'a> {
+    path: &'a str,
+    bytes: &'a Bytes,
+    brotli: Option<&'a Bytes>,
+}
+
+const BROTLI_SUFFIX: &str = ".br";
 const INDEX: &str = "index.html";
 /// Files under this prefix have a content hash in their names.
 const HASHED_PREFIX: &str = "assets/";
@@ -35,12 +71,12 @@ const NOT_BUILT_PAGE: &str = "<!doctype html><html lang=en><meta charset=utf-8><
  the console.";
 
 /// Returns the response for a console file or page, or `None` for any other request.
-pub(super) fn try_serve<B>(request: &Request<B>) -> Option<Response> {
+pub(super) fn try_serve<B>(console: &Console, request: &Request<B>) -> Option<Response> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return None;
     }
     let path = request.uri().path().trim_start_matches('/');
-    if let Some(file) = FILES.iter().find(|file| file.path == path) {
+    if let Some(file) = console.file(path) {
         return Some(file_response(file, request.headers()));
     }
     let first = path.split('/').next().unwrap_or_default();
@@ -56,7 +92,7 @@ pub(super) fn try_serve<B>(request: &Request<B>) -> Option<Response> {
         return None;
     }
     // The console routes on the client, so every page path serves the index.
-    Some(match FILES.iter().find(|file| file.path == INDEX) {
+    Some(match console.file(INDEX) {
         Some(index) => file_response(index, request.headers()),
         None => {
             let mut response = Response::new(Body::from(NOT_BUILT_PAGE));
@@ -73,12 +109,7 @@ pub(super) fn try_serve<B>(request: &Request<B>) -> Option<Response> {
     })
 }
 
-/// Returns whether the console is embedded in this binary.
-pub fn is_built() -> bool {
-    !FILES.is_empty()
-}
-
-fn file_response(file: &File, headers: &HeaderMap) -> Response {
+fn file_response(file: File<'_>, headers: &HeaderMap) -> Response {
     let mut encodings = headers
         .get_all(ACCEPT_ENCODING)
         .iter()
@@ -87,7 +118,7 @@ fn file_response(file: &File, headers: &HeaderMap) -> Response {
     let brotli = file.brotli.filter(|_| {
         encodings.any(|encoding| encoding.split(';').next().unwrap_or_default().trim() == "br")
     });
-    let mut response = Response::new(Body::from(brotli.unwrap_or(file.bytes)));
+    let mut response = Response::new(Body::from(brotli.unwrap_or(file.bytes).clone()));
     let cache = if file.path.starts_with(HASHED_PREFIX) {
         "public, max-age=31536000, immutable"
     } else {
@@ -132,8 +163,17 @@ fn content_type(path: &str) -> &'static str {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    fn console() -> Console {
+        let files = [(INDEX, "page"), ("index.html.br", "compressed")];
+        files
+            .into_iter()
+            .map(|(path, text)| (path.to_owned(), Bytes::from(text)))
+            .collect()
+    }
 
     fn serve_request(method: Method, path: &str, accept: &str) -> Option<Response> {
         let request = Request::builder()
@@ -141,16 +181,42 @@ mod tests {
             .uri(path)
             .header(ACCEPT, accept)
             .body(());
-        try_serve(&request.unwrap_or_else(|error| panic!("{error}")))
+        try_serve(
+            &console(),
+            &request.unwrap_or_else(|error| panic!("{error}")),
+        )
     }
 
     #[test]
-    fn every_embedded_file_has_a_content_type() {
+    fn brotli_is_an_encoding_and_not_a_file() {
+        let request = Request::get("/index.html").header(ACCEPT_ENCODING, "gzip, br;q=1");
+        let response = try_serve(&console(), &request.body(()).unwrap()).unwrap();
+        assert_eq!(response.headers()[CONTENT_ENCODING], "br");
+        assert!(serve_request(Method::GET, "/index.html.br", "*/*").is_none());
+    }
+
+    #[test]
+    fn missing_console_is_explained() {
+        let request = Request::get("/").header(ACCEPT, "text/html");
+        let response = try_serve(&Console::default(), &request.body(()).unwrap()).unwrap();
+        assert_eq!(response.status(), StatusCode::NOT_FOUND);
+    }
+
+    #[test]
+    fn every_built_file_has_a_content_type() {
         assert_eq!(
             content_type("manifest.webmanifest"),
             "application/manifest+json"
         );
-        for path in FILES.iter().map(|file| file.path).chain(["icon-192.png"]) {
+        let mut paths = vec!["icon-192.png".to_owned()];
+        for dir in ["public", "dist/site", "dist/site/assets"] {
+            let dir = format!("{}/../../web/{dir}", env!("CARGO_MANIFEST_DIR"));
+            // The console is not built for every test run.
+            let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+            let files = entries.filter(|entry| entry.path().is_file());
+            paths.extend(files.map(|entry| entry.path().display().to_string()));
+        }
+        for path in paths.iter().filter(|path| !path.ends_with(BROTLI_SUFFIX)) {
             assert_ne!(content_type(path), "application/octet-stream", "{path}");
         }
     }
@@ -162,7 +228,7 @@ mod tests {
             let response = serve_request(Method::GET, path, html)
                 .unwrap_or_else(|| panic!("{path} should be served as a page"));
             assert_eq!(response.headers()[CONTENT_SECURITY_POLICY], POLICY);
-            assert_eq!(response.status() == StatusCode::OK, is_built());
+            assert_eq!(response.status(), StatusCode::OK);
         }
         for (method, path, accept) in [
             (Method::POST, "/", html),

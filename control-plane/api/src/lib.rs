@@ -38,7 +38,7 @@ pub mod stream;
 mod usage;
 pub mod v1;
 
-pub use console::is_built as console_is_built;
+pub use console::Console;
 pub use json::{BODY_MAX, DEPTH_MAX};
 pub use limits::Limits;
 pub use request::ingress_keys::IngressKeys;
@@ -46,3 +46,7 @@ pub use request::route::{Route, ScopeSource, TimeoutClass};
 pub use request::state::ApiDeps;
 pub use request::watch::WAIT_MAX;
 pub use server::{Api, ApiConfig, RootSocket, SOCKET_FILE};
+
+#[cfg(test)]
+#[path = "../../../tests/support/doubles/memory_store.rs"]
+mod memory_store;

@@ -35,3 +35,7 @@ fn leader_loop<T: LeaderTask>(deps: &PipelineDeps, create: fn(PipelineDeps) -> T
     let deps = deps.clone();
     LeaderLoop::from_fn(deps.store.clone(), move || create(deps.clone()))
 }
+
+#[cfg(test)]
+#[path = "../../../tests/support/doubles/memory_store.rs"]
+mod memory_store;

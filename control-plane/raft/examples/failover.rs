@@ -7,6 +7,9 @@
 //! temporary one). Writers propose continuously. A gap is the longest time without an acknowledged write around the
 //! event. A killed leader's tasks are aborted, and the server is then restarted from its files.
 
+#[path = "../../../tests/support/doubles/memory_network.rs"]
+mod memory_network;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,11 +18,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use optimus_host::disk::HostDisk;
 use optimus_raft::runtime::{Hooks, scope};
-use optimus_raft::{
-    Capture, Machine, MemoryNetwork, ProposeError, RaftConfig, RaftNode, Role, Tuning,
-};
+use optimus_raft::{Capture, Machine, ProposeError, RaftConfig, RaftNode, Role, Tuning};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
+
+use crate::memory_network::MemoryNetwork;
 
 /// Number of concurrent writers.
 const WRITERS: usize = 4;

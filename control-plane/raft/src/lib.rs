@@ -25,7 +25,6 @@ mod fatal;
 mod forward;
 mod log_store;
 mod machine;
-mod memory_network;
 mod network;
 mod node;
 mod offline;
@@ -47,7 +46,6 @@ pub use self::admission::Admission;
 pub use self::batcher::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS};
 pub use self::error::{AdminError, ProposeError, ReadError, StartError, StoreError, TransferError};
 pub use self::machine::{Capture, Machine};
-pub use self::memory_network::MemoryNetwork;
 pub use self::network::{
     InvalidAppend, NoPeers, Peer, PeerError, PeerHandler, PeerRpc, PeerTransport, check_append,
 };
@@ -60,5 +58,11 @@ pub use self::tuning::{IoMode, Tuning};
 /// The start of the name of every file of the log, as opposed to snapshots.
 pub const LOG_FILE_PREFIX: &str = "raft.";
 
+// The shared test doubles refer to this crate by name.
+#[cfg(test)]
+extern crate self as optimus_raft;
+#[cfg(test)]
+#[path = "../../../tests/support/doubles/memory_network.rs"]
+mod memory_network;
 #[cfg(test)]
 mod tests;

@@ -419,7 +419,7 @@ pub(crate) fn snapshot_summary(meta: &SnapshotMeta) -> Option<EntrySummary> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::disk::sim::{Crash, MemDisk};
+    use optimus_test_support::disk::{Crash, MemDisk};
 
     use super::*;
     use crate::types::LogId;

@@ -47,6 +47,8 @@ pub struct HttpOptions {
     pub sources: Option<Sources>,
     /// The shared secrets for which this server issues join tokens.
     pub join_secrets: JoinSecrets,
+    /// The files of the web console.
+    pub console: optimus_api::Console,
 }
 
 /// Returns the names that the server's certificate must cover.

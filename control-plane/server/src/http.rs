@@ -58,6 +58,7 @@ impl HttpEndpoint {
             allowed_hosts: crate::config::certificate_names(config),
             trusted_proxies: config.http.trusted_proxies.clone(),
             limits: config.http.limits.unwrap_or_default(),
+            console: config.http.console.clone(),
         };
         Ok(HttpEndpoint {
             config,

@@ -65,7 +65,7 @@ mod tests {
 
     use super::*;
     use crate::identity::ServerNames;
-    use crate::store::memory::memory_store;
+    use crate::memory_store::memory_store;
 
     #[tokio::test]
     async fn ingress_key_is_bound_to_its_label_and_survives_root_key_rotation() {

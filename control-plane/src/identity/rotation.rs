@@ -244,7 +244,7 @@ mod tests {
     use optimus_host::env::HostEnv;
 
     use super::*;
-    use crate::store::memory::memory_store;
+    use crate::memory_store::memory_store;
 
     fn open(dir: &Path, env: &Env) -> Arc<Identity> {
         let record = IdentityRecord::load(dir).unwrap().unwrap();

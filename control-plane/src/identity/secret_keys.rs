@@ -188,7 +188,7 @@ mod tests {
 
     use super::*;
     use crate::identity::{CA_KEY, ServerNames};
-    use crate::store::memory::memory_store;
+    use crate::memory_store::memory_store;
 
     fn key(environment: &str, name: &str) -> SecretKey {
         let name_of = |text: &str| Name::new(text).unwrap();

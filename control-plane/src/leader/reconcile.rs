@@ -11,7 +11,7 @@ use optimus_common::{AllocId, NodeId, Span, Timestamp};
 use optimus_core::deployments::LeaderObservations;
 use optimus_core::reconciler::{self, WorkloadTracker};
 use optimus_core::state::{ApplyResult, Command, Plan, State};
-use optimus_host::speedup::skips_startup_check;
+use optimus_host::speedup::startup_check_factor;
 use tokio::task::{JoinError, JoinSet};
 
 use super::driver::{LeaderTask, NextPass, Wake};
@@ -199,7 +199,8 @@ async fn reconcile_pass(
     let started_at = env.clock.monotonic();
     let first_pass_at = *progress.first_pass_at.get_or_insert(env.clock.now());
     let observations = LeaderObservations {
-        checks_startup_since: (!skips_startup_check()).then_some(first_pass_at),
+        checks_startup_since: Some(first_pass_at),
+        startup_check_speedup: startup_check_factor(),
         fenced: progress.down_nodes.fenced_nodes(&state, started_at),
         down_for: progress.down_nodes.down_for(started_at),
         ..prefetcher.observations()
@@ -278,8 +279,8 @@ mod tests {
 
     use super::*;
     use crate::leader::driver;
+    use crate::memory_store::memory_store;
     use crate::store::Consensus;
-    use crate::store::memory::memory_store;
 
     /// Wraps a consensus to reproduce states that are hard to hit by chance.
     struct LaggingConsensus {

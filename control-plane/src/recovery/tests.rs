@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::disk::Disk;
-use optimus_common::disk::sim::MemDisk;
 use optimus_common::env::Clock;
 use optimus_common::{Span, Timestamp, TokenId};
 use optimus_core::state::{ApplyResult, Command, State};
 use optimus_host::clock::HostClock;
 use optimus_host::disk::HostDisk;
 use optimus_host::env::HostEnv;
-use optimus_raft::{LogEntry, MemoryNetwork, RaftConfig, RaftNode, Tuning};
+use optimus_raft::{LogEntry, RaftConfig, RaftNode, Tuning};
+use optimus_test_support::disk::MemDisk;
 use parking_lot::Mutex;
 
 use super::archive::{Archive, ArchiveError, ArchiveFile, server_dir};
@@ -25,6 +25,7 @@ use super::schedule::{RecoveryMetrics, Schedule, is_due};
 use super::*;
 use crate::identity::root_key::RootKey;
 use crate::identity::{Identity, ServerNames};
+use crate::memory_network::MemoryNetwork;
 use crate::store::Store;
 use crate::store::consensus::{CoreMachine, RaftConsensus};
 

@@ -4,7 +4,6 @@
 
 pub mod consensus;
 pub mod disk_guard;
-pub mod memory;
 
 use std::future::Future;
 use std::pin::Pin;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use optimus_analysis::Sample;
-use optimus_common::disk::sim::MemDisk;
+use optimus_common::disk::VolatileDisk;
 use optimus_common::gauge::Gauge;
 use optimus_common::{Span, Timestamp};
 use optimus_core::observation::{Measured, Observation};
@@ -62,7 +62,7 @@ impl Telemetry {
 
     fn in_memory(budget: u64) -> Self {
         Telemetry::new(History::open(
-            Box::new(MemDisk::new()),
+            Box::new(VolatileDisk::default()),
             budget,
             Box::new(|| true),
         ))

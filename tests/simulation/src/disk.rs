@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use optimus_common::disk::sim::MemDisk;
 use optimus_common::disk::{Disk, DiskFile};
+use optimus_test_support::disk::MemDisk;
 
 /// Called when an operation hits the power failure armed with [`MemDisk::power_off_after`].
 pub type OnPowerLoss = Arc<dyn Fn() + Send + Sync>;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::disk::Disk;
-use optimus_common::disk::sim::Crash;
 use optimus_control_plane::cluster::membership::VOTERS_MAX;
 use optimus_core::state::Command;
 use optimus_raft::Role;
+use optimus_test_support::disk::Crash;
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;

@@ -1,6 +1,8 @@
 //! Tests of the fault model alone, and of the proxy in front of an echo server on loopback.
 #![allow(clippy::unwrap_used)]
 
+use optimus_test_support::until;
+
 use super::*;
 
 /// Timeout for a datagram that must arrive.
@@ -86,14 +88,6 @@ async fn receive(client: &UdpSocket) -> u32 {
 
 async fn send(client: &UdpSocket, n: u32) {
     client.send(&n.to_le_bytes()).await.unwrap();
-}
-
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + RECEIVE_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < end, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use optimus_agent::link::handler::{
     AllocHandler, FactsHandler, Handlers, LogHandler, OlderGeneration,
 };
 use optimus_agent::logs::LogError;
-use optimus_agent::testing::Unsupported;
+use optimus_common::backoff::Backoff;
 use optimus_common::env::Env;
 use optimus_common::protocol::{
     ALLOCS_PER_NODE_MAX, AllocStatus, Blob, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest,
@@ -27,10 +27,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 
 use super::proxy::SimProxy;
+use super::unsupported::Unsupported;
 
 /// Delay before the first restart. It doubles with each restart.
-const BACKOFF_FIRST: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Grace period after which a replica that does not exit is killed.
 const GRACE: Duration = Duration::from_secs(10);
 /// Maximum number of cached release scripts. The cache is cleared when it is full.
@@ -274,9 +274,7 @@ impl Host {
                 replica.phase = Phase::Backoff;
                 replica.ready = false;
                 replica.exit = Some(Box::new(exit));
-                let pause = BACKOFF_FIRST
-                    .saturating_mul(1 << replica.attempt.min(10))
-                    .min(BACKOFF_MAX);
+                let pause = BACKOFF.delay(replica.attempt);
                 replica.attempt += 1;
                 schedule(pause, replica.attempt, Event::Restart);
             }

@@ -13,6 +13,7 @@
 pub mod host;
 pub mod proxy;
 mod socket;
+pub mod unsupported;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -584,20 +584,8 @@ fn scheduled_backup_runs_and_a_frozen_workload_thaws_when_its_agent_is_killed() 
     );
     // Kill the agent while the workload is frozen, or as close to that moment as polling allows.
     let pid = pid_of(&bank.sandbox.ready_replicas("db", 1)[0]);
-    let frozen = || {
-        let group = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-        let freezer = group.lines().find_map(|line| line.split_once(":freezer:/"));
-        let state = match freezer {
-            Some((_, path)) => {
-                fs::read_to_string(format!("/sys/fs/cgroup/freezer/{path}/freezer.state"))
-            }
-            None => fs::read_to_string(format!(
-                "/sys/fs/cgroup{}/cgroup.events",
-                group.trim().trim_start_matches("0::")
-            )),
-        };
-        state.is_ok_and(|state| state.contains("FROZEN") || state.contains("frozen 1"))
-    };
+    let group = Cgroup::of(pid);
+    let frozen = || group.is_frozen();
     // This file keeps changing, so the workload stays frozen for as long as it takes to read it.
     let large = fs::File::create(bank.database().with_file_name("large")).unwrap();
     large.set_len(1 << 29).unwrap();

@@ -1,7 +1,6 @@
-//! The helpers that the shared `bucket` and `engine` modules expect from the binary that includes them.
+//! The helpers that the shared `bucket` module expects from the binary that includes them.
 
 use optimus_common::secret::SecretValue;
-pub use optimus_tests::harness::wait_for as until;
 
 /// A placeholder that the shared `bucket` module needs in order to compile. In these tests the cluster generates the real
 /// repository passwords.

@@ -8,6 +8,7 @@ use optimus_api_types::v1::Event;
 use optimus_common::{Bytes, Millicores};
 use optimus_control_plane::gateway::{HEARTBEAT, LEASE};
 use optimus_host::env::HostEnv;
+use optimus_test_support::until;
 use optimus_tests::harness::Sandbox;
 use optimus_tests::sim_agents::{Fleet, FleetConfig, raise_file_limit};
 
@@ -81,17 +82,6 @@ fn events(sandbox: &Sandbox, since: Option<u64>) -> Vec<Event> {
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect()
-}
-
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = std::time::Instant::now() + WAIT_TIMEOUT;
-    while !condition() {
-        assert!(
-            std::time::Instant::now() < end,
-            "timed out waiting for {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
 }
 
 /// Whether each slot runs exactly once across the connected hosts.

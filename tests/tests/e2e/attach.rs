@@ -234,12 +234,7 @@ fn interactive_exec_has_a_terminal_that_follows_resizes() {
 #[test]
 fn client_disconnect_kills_the_whole_exec_session() {
     let sandbox = deployed();
-    let group = |pid| {
-        fs::read_to_string(cgroup_dir(pid, "pids").unwrap().join("cgroup.procs"))
-            .unwrap()
-            .lines()
-            .count()
-    };
+    let group = |pid| Cgroup::of(pid).process_count();
     let main = pid_of(&sandbox.replicas("box")[0]);
     let before = group(main);
     let mut child = sandbox

@@ -47,13 +47,12 @@ fn dev_deploys_the_example_and_ctrl_c_leaves_nothing_behind() {
     sandbox.run(&["nodes"]).expect(0);
 
     // The kernel enforces the limits from the project file.
-    let memory = cgroup_file(pid_of(&items[0]), "memory", "memory.limit_in_bytes").unwrap();
-    assert_eq!(memory.trim(), (128u64 << 20).to_string());
+    assert_eq!(Cgroup::of(pid_of(&items[0])).memory_limit(), 128 << 20);
 
     let pids: Vec<i32> = items.iter().map(pid_of).collect();
     let groups: Vec<_> = pids
         .iter()
-        .map(|&pid| cgroup_dir(pid, "memory").unwrap())
+        .map(|&pid| Cgroup::of(pid).dir("memory"))
         .collect();
     sandbox.process(dev).signal(libc::SIGINT);
     assert_eq!(
@@ -217,18 +216,12 @@ fn cpu_limit_throttles_a_replica_to_half_a_core() {
         .to_string();
     sandbox.run(&["deploy", &example]).expect(0);
     let replica = &sandbox.ready_replicas("cpu-burner", 1)[0];
-    maximize_cpu_weight(pid_of(replica));
-    let used = || {
-        cgroup_file(pid_of(replica), "cpuacct", "cpuacct.usage")
-            .unwrap()
-            .trim()
-            .parse::<u64>()
-            .unwrap()
-    };
+    let group = Cgroup::of(pid_of(replica));
+    group.maximize_cpu_weight();
     let at = Instant::now();
-    let before = used();
+    let before = group.cpu_time();
     std::thread::sleep(Duration::from_secs(10)); // the measurement interval, not a wait for a condition
-    let cores = (used() - before) as f64 / at.elapsed().as_nanos() as f64;
+    let cores = (group.cpu_time() - before).div_duration_f64(at.elapsed());
     // A busy machine may give the replica less.
     assert!(
         (0.25..=0.55).contains(&cores),
@@ -245,7 +238,7 @@ fn top_shows_replica_and_node_usage() {
         .display()
         .to_string();
     sandbox.run(&["deploy", &example]).expect(0);
-    maximize_cpu_weight(pid_of(&sandbox.ready_replicas("cpu-burner", 1)[0]));
+    Cgroup::of(pid_of(&sandbox.ready_replicas("cpu-burner", 1)[0])).maximize_cpu_weight();
     let row = wait_for("the burner's use of CPU", || {
         let top = sandbox.run(&["top", "--json"]).expect(0).json();
         let row = top["items"].as_array()?.first()?.clone();
@@ -694,17 +687,6 @@ fn rootless_mode_runs_workloads_and_reports_unenforced_limits() {
 fn kill(pid: i32) {
     // SAFETY: plain kill(2) on a replica that this test started.
     assert_eq!(unsafe { libc::kill(pid, libc::SIGKILL) }, 0);
-}
-
-fn cgroup_file(pid: i32, controller: &str, file: &str) -> Option<String> {
-    fs::read_to_string(cgroup_dir(pid, controller)?.join(file)).ok()
-}
-
-/// Gives a replica the highest CPU weight on this machine, so that the test measures its limit and not its weight.
-fn maximize_cpu_weight(pid: i32) {
-    for dir in cgroup_dir(pid, "cpu").unwrap().ancestors().take(2) {
-        fs::write(dir.join("cpu.shares"), "262144").unwrap();
-    }
 }
 
 /// A tmpfs of a fixed size.

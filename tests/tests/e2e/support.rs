@@ -3,9 +3,6 @@
 use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-/// The shared `engine` module expects this name.
-pub use optimus_tests::harness::wait_for as until;
-
 /// Returns this host's address on its default route. Connecting a UDP socket only looks up the route and sends nothing.
 pub fn host_address() -> IpAddr {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();

@@ -206,11 +206,7 @@ fn teardown_removes_what_the_agent_left_running_and_purges_on_request() {
     sandbox.server();
     let agent = sandbox.agent();
     let pid = deploy_service(&sandbox);
-    let parent_cgroup = cgroup_dir(pid, "memory")
-        .unwrap()
-        .parent()
-        .unwrap()
-        .to_owned();
+    let parent_cgroup = Cgroup::of(pid).dir("memory").parent().unwrap().to_owned();
     let data = sandbox.path("agent").display().to_string();
 
     let refused = sandbox

@@ -135,6 +135,81 @@ fn product_code_deletes_trees_only_with_the_shared_function() {
     );
 }
 
+/// Tests that read cgroup files themselves tend to work on only one version. The isolation tests compare both on purpose.
+#[test]
+fn tests_read_cgroups_only_through_the_shared_helper() {
+    let found = Command::new("git")
+        .args([
+            "grep",
+            "-lE",
+            r"cpu\.(shares|cfs_|max)|memory\.(limit_in|max)|cpuacct|freezer\.state",
+        ])
+        .args(["--", "tests/*.rs", "*/tests/*.rs"])
+        .current_dir(repo_root())
+        .output()
+        .unwrap();
+    let allowed = [
+        "agent/tests/agent/isolation/mod.rs",
+        "tests/support/src/cgroup.rs",
+        file!(),
+    ];
+    let found = String::from_utf8(found.stdout).unwrap();
+    assert_eq!(
+        Vec::from_iter(found.lines()),
+        allowed,
+        "use optimus_test_support::cgroup"
+    );
+}
+
+/// A crate that resolves other features than `make dev` would compile its dependencies a second time.
+#[test]
+fn each_crate_is_tested_with_the_features_of_the_whole_workspace() {
+    let tree = |selection: &[&str]| -> BTreeSet<String> {
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo
+            .args([
+                "tree",
+                "--offline",
+                "--prefix",
+                "none",
+                "--format",
+                "{p} {f}",
+            ])
+            .args(selection)
+            .current_dir(repo_root());
+        let text = stdout_of(&mut cargo);
+        let lines = text
+            .lines()
+            .map(|line| line.trim_end_matches(" (*)").trim());
+        lines
+            .filter(|line| !line.is_empty() && !line.starts_with("optimus"))
+            .map(str::to_owned)
+            .collect()
+    };
+    let whole = tree(&["--workspace", "--exclude", "optimus-features"]);
+    let shared = tree(&["--package", "optimus-features"]);
+    let different = Vec::from_iter(whole.symmetric_difference(&shared));
+    assert!(
+        different.is_empty(),
+        "update tests/features/Cargo.toml: {different:#?}"
+    );
+    for member in workspace_members()
+        .iter()
+        .filter(|dir| *dir != "tests/features")
+    {
+        let manifest = fs::read_to_string(repo_root().join(member).join("Cargo.toml")).unwrap();
+        assert!(
+            manifest.contains("optimus-features"),
+            "{member} needs the dev-dependency optimus-features"
+        );
+    }
+}
+
+#[test]
+fn binary_links_no_test_code() {
+    assert_no_dependency_on("optimus", &["optimus-test-support", "optimus-features"]);
+}
+
 /// Editing a REST type must not recompile these crates or their tests.
 #[test]
 fn raft_and_the_node_crates_do_not_depend_on_rest_types() {
@@ -200,7 +275,7 @@ fn client_build_has_no_server_agent_or_proxy() {
         .collect();
     assert_eq!(
         Vec::from_iter(own),
-        ["api-types", "common", "detect", "host", "import"]
+        ["api-types", "cli", "common", "detect", "host", "import"]
     );
 }
 
@@ -340,24 +415,22 @@ fn modules_in_cycles(src: &Path) -> Vec<String> {
         .collect()
 }
 
+/// Returns the directories of the workspace's crates.
+fn workspace_members() -> Vec<String> {
+    let manifest = fs::read_to_string(repo_root().join("Cargo.toml")).unwrap();
+    let manifest: toml::Table = manifest.parse().unwrap();
+    manifest["workspace"]["members"].clone().try_into().unwrap()
+}
+
 #[test]
 fn no_crate_has_a_cycle_between_its_top_level_modules() {
-    let manifest = fs::read_to_string(repo_root().join("Cargo.toml")).unwrap();
-    let members = manifest
-        .split("\nmembers = [")
-        .nth(1)
-        .and_then(|rest| rest.split(']').next())
-        .unwrap();
-    let mut cycles: BTreeMap<_, _> = members
-        .split('"')
-        .skip(1)
-        .step_by(2)
-        .map(|dir| (dir, modules_in_cycles(&repo_root().join(dir).join("src"))))
+    let mut cycles: BTreeMap<_, _> = workspace_members()
+        .into_iter()
+        .map(|dir| repo_root().join(dir).join("src"))
+        .filter(|src| src.exists())
+        .map(|src| (src.clone(), modules_in_cycles(&src)))
         .collect();
-    assert!(
-        cycles.contains_key("agent"),
-        "the workspace members were not found: {members}"
-    );
+    assert!(cycles.contains_key(&repo_root().join("agent/src")));
     cycles.retain(|_, modules| !modules.is_empty());
     assert!(
         cycles.is_empty(),
@@ -386,9 +459,8 @@ fn cycle_check_follows_imports_and_ignores_comments_and_tests() {
 /// The build script that embeds the console has no dependencies, so the tests compile it on its own.
 /// Returns a command that runs it with `root` as the repository and `root/out` as its output directory.
 fn console_build_script(root: &Path) -> Command {
-    let [script, manifest_dir, out] =
-        ["script", "control-plane/api", "out"].map(|name| root.join(name));
-    let source = repo_root().join("control-plane/api/build.rs");
+    let [script, manifest_dir, out] = ["script", "cli/optimus", "out"].map(|name| root.join(name));
+    let source = repo_root().join("cli/optimus/build.rs");
     let compiled = Command::new("rustc")
         .args(["--edition", "2024", "-o"])
         .arg(&script)
@@ -402,6 +474,7 @@ fn console_build_script(root: &Path) -> Command {
     let mut run = Command::new(script);
     run.env_clear()
         .env("CARGO_MANIFEST_DIR", manifest_dir)
+        .env("CARGO_FEATURE_HOST", "1")
         .env("OUT_DIR", out);
     run
 }
@@ -437,6 +510,18 @@ fn cargo_install_without_npm_fails_unless_the_console_is_skipped() {
     assert!(refusal.contains("OPTIMUS_SKIP_CONSOLE=1"), "{refusal}");
     assert!(!stdout_of(script.env("OPTIMUS_SKIP_CONSOLE", "1")).contains("cargo::error"));
     assert!(dir.path().join("out/console_files.rs").exists());
+}
+
+#[test]
+fn debug_build_does_not_depend_on_the_console() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut script = console_build_script(dir.path());
+    let mut watches =
+        |profile: &str| stdout_of(script.env("PROFILE", profile)).contains("rerun-if-changed");
+    assert!(watches("release"));
+    assert!(!watches("debug"));
+    let source = fs::read_to_string(dir.path().join("out/console_files.rs")).unwrap();
+    assert!(source.contains("web/dist/site"), "{source}");
 }
 
 #[test]

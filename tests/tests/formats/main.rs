@@ -1,4 +1,4 @@
-//! Tests of file and wire formats, project detection, scheduling scenarios and the workspace layout. They start no
+//! Tests of file and wire formats, project detection and the workspace layout. They start no
 //! server and do not need root.
 #![allow(clippy::unwrap_used)]
 
@@ -10,4 +10,3 @@ mod golden;
 mod golden_pipelines;
 mod good_specs;
 mod layout;
-mod scenarios;

@@ -214,10 +214,8 @@ pub async fn within<T>(future: impl Future<Output = T>) -> T {
 }
 
 pub async fn eventually(condition: impl AsyncFn() -> bool) {
-    within(async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    optimus_test_support::until_some_within(PATIENCE, "a condition", async || {
+        condition().await.then_some(())
     })
     .await;
 }

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use optimus_runner::{
     ExitRecord, GATE_FILE, Request, RunOutcome, SOCKET, StartFile, Status, Step, User, start_time,
 };
+use optimus_test_support::wait_for;
 
 use crate::support::{
     Run, code_of, command, descendants, is_gone, leak_descriptors, proc_number, program,
-    runner_command, shell, signal_of, until,
+    runner_command, shell, signal_of,
 };
 
 #[test]
@@ -20,7 +21,7 @@ fn program_ignoring_stop_is_killed_with_its_descendants_after_the_grace() {
     let mut run = Run::start(&program("stubborn 5"));
     run.wait_for_output("escaped");
     // The program, one child and five processes that left its session. Their intermediate parents are exiting.
-    let pids = until("all processes have started", || {
+    let pids = wait_for("all processes have started", || {
         let pids = descendants(run.runner.id());
         (pids.iter().filter(|&&pid| !is_gone(pid)).count() == 7).then_some(pids)
     });
@@ -206,7 +207,7 @@ fn lock_files_are_held_until_all_processes_are_gone() {
     );
     let pids = descendants(first.runner.id());
     first.request(Request::Kill);
-    let third = until("the lock files are released", || {
+    let third = wait_for("the lock files are released", || {
         let mut next = Run::spawn(&StartFile {
             lock_files: lock_paths.clone(),
             ..program("sleep")
@@ -223,7 +224,7 @@ fn program_whose_main_thread_exited_is_still_killed() {
     let mut run = Run::start(&program("headless"));
     run.wait_for_output("headless");
     let pid = run.pid();
-    until("the main thread has exited", || {
+    wait_for("the main thread has exited", || {
         start_time(pid).filter(|(_, state)| *state == 'Z')
     });
     assert_eq!(run.request(Request::Kill), "ok");
@@ -235,9 +236,9 @@ fn program_whose_main_thread_exited_is_still_killed() {
 fn stop_during_startup_is_not_lost() {
     let mut run = Run::spawn(&program("stubborn 0"));
     let socket = run.dir.join(SOCKET);
-    until("the socket", || socket.exists().then_some(()));
+    wait_for("the socket", || socket.exists().then_some(()));
     // The socket exists before the program does. The reply comes once there is something to stop.
-    until("the runner accepts connections", || {
+    wait_for("the runner accepts connections", || {
         std::os::unix::net::UnixStream::connect(&socket).ok()
     });
     assert_eq!(run.request(Request::Kill), "ok");
@@ -262,7 +263,7 @@ fn the_program_dies_with_its_runner_also_under_another_user() {
         let pid = run.pid();
         assert!(!is_gone(pid));
         run.kill_runner();
-        until("the program has exited", || is_gone(pid).then_some(()));
+        wait_for("the program has exited", || is_gone(pid).then_some(()));
         assert_eq!(ExitRecord::read(&run.dir).unwrap(), None);
     }
 }
@@ -654,7 +655,7 @@ fn exited_orphans_are_reaped() {
     let run = Run::start(&program("orphans 10000"));
     run.wait_for_output("all orphaned");
     let runner = run.runner.id();
-    until("no zombie is left", || {
+    wait_for("no zombie is left", || {
         (descendants(runner).len() == 1).then_some(())
     });
     assert!(!is_gone(run.pid()));
@@ -728,7 +729,7 @@ fn garbage_and_many_clients_do_not_disturb_the_run() {
     // A client that never reads is dropped.
     let mut non_reader = run.connect();
     let flood = b"status\n".repeat(1000);
-    until("the client that never reads is dropped", || {
+    wait_for("the client that never reads is dropped", || {
         (!non_reader.try_send(&flood)).then_some(())
     });
     // With many clients, the newest is answered and old ones are evicted.
@@ -746,4 +747,66 @@ fn garbage_and_many_clients_do_not_disturb_the_run() {
         signal: libc::SIGINT,
     });
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGINT));
+}
+
+/// Makes `close_range` fail in the command and its children, as it does before Linux 5.9.
+fn refuse_close_range(command: &mut std::process::Command) {
+    use std::os::unix::process::CommandExt;
+    let step = |code: u32, jf, k| libc::sock_filter {
+        code: code as u16,
+        jt: 0,
+        jf,
+        k,
+    };
+    let mut filter = [
+        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        step(
+            libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K,
+            1,
+            libc::SYS_close_range as u32,
+        ),
+        step(
+            libc::BPF_RET,
+            0,
+            libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32,
+        ),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    // SAFETY: prctl(2) in the child before exec, with a program that outlives the call.
+    unsafe {
+        command.pre_exec(move || {
+            let program = libc::sock_fprog {
+                len: filter.len() as u16,
+                filter: filter.as_mut_ptr(),
+            };
+            libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
+            match libc::prctl(
+                libc::PR_SET_SECCOMP,
+                libc::SECCOMP_MODE_FILTER,
+                &raw const program,
+            ) {
+                0 => Ok(()),
+                _ => Err(std::io::Error::last_os_error()),
+            }
+        });
+    }
+}
+
+#[test]
+fn inherited_descriptors_are_closed_without_close_range() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path().join("run");
+    fs::create_dir(&dir).unwrap();
+    let mut run = Run::spawn_in(&program("print-state"), temporary, dir, |command| {
+        leak_descriptors(command, 3, 9);
+        leak_descriptors(command, 200, 203);
+        refuse_close_range(command);
+    });
+    assert_eq!(run.start_result(), "started");
+    assert_eq!(code_of(&run.wait()), Some(0), "{:?}", run.lines());
+    let lines = run.lines();
+    assert!(
+        lines.iter().any(|(_, text)| text == "fds [0, 1, 2]"),
+        "{lines:?}"
+    );
 }

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use optimus_runner::{LINE_MAX, Request, StartFile, Status};
+use optimus_test_support::wait_for;
 
-use crate::support::{Run, code_of, is_gone, program, shell, signal_of, until};
+use crate::support::{Run, code_of, is_gone, program, shell, signal_of};
 
 fn texts(run: &Run, letter: char) -> Vec<String> {
     run.lines()
@@ -136,7 +137,7 @@ fn old_segment_is_rotated_even_if_small() {
         log_age_ms: Some(200),
         ..shell("n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done")
     });
-    let segments = until("the first segment is deleted", || {
+    let segments = wait_for("the first segment is deleted", || {
         Some(run.segments()).filter(|segments| segments.first().is_some_and(|first| first.0 > 0))
     });
     assert!(
@@ -244,7 +245,7 @@ fn full_disk_only_drops_lines_and_reports_their_count() {
         )
     };
     // The rest of the last page still holds a few lines.
-    let lost = until("a line is lost", || {
+    let lost = wait_for("a line is lost", || {
         print();
         Some(dropped(&run)).filter(|&n| n >= 3)
     });
@@ -252,7 +253,7 @@ fn full_disk_only_drops_lines_and_reports_their_count() {
     fs::remove_file(filler).unwrap();
     run.wait_for_output("lines dropped, the disk was full]");
     let before = run.lines().len();
-    until("lines are written again", || {
+    wait_for("lines are written again", || {
         print();
         (run.lines().len() > before).then_some(())
     });

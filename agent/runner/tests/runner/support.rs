@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use optimus_runner::{
     ExitRecord, LOG_PREFIX, Request, RunOutcome, RunRecord, SOCKET, StartFile, start_time,
 };
+use optimus_test_support::wait_for;
 
 /// Far longer than anything here takes, because the machine may be busy.
 pub const DEADLINE: Duration = Duration::from_secs(180);
@@ -65,7 +66,7 @@ pub fn runner_command(dir: &Path) -> Command {
         .with_file_name("optimus-runner");
     assert!(
         runner.exists(),
-        "{} is missing: run `cargo build --workspace --bins` first",
+        "{} is missing: run `scripts/build` first",
         runner.display()
     );
     let mut command = Command::new(runner);
@@ -126,7 +127,7 @@ impl Run {
         self.record().pid
     }
     pub fn exit(&self) -> ExitRecord {
-        until("the exit record", || ExitRecord::read(&self.dir).unwrap())
+        wait_for("the exit record", || ExitRecord::read(&self.dir).unwrap())
     }
     /// Waits for the exit record and for the runner to exit.
     pub fn wait(&mut self) -> ExitRecord {
@@ -198,7 +199,7 @@ impl Run {
     }
     /// Waits until the log contains `text`.
     pub fn wait_for_output(&self, text: &str) {
-        until(text, || {
+        wait_for(text, || {
             self.segments()
                 .iter()
                 .any(|(_, b)| String::from_utf8_lossy(b).contains(text))
@@ -246,17 +247,6 @@ impl Client {
             Err(e) => assert_eq!(e.kind(), std::io::ErrorKind::ConnectionReset, "{e}"),
         }
         line.trim_end().to_owned()
-    }
-}
-
-pub fn until<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "never: {description}");
-        std::thread::sleep(Duration::from_millis(2));
     }
 }
 

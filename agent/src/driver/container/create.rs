@@ -491,8 +491,9 @@ fn environment(alloc: &DesiredAlloc, spec: &WorkloadSpec, node: &str) -> BTreeMa
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::{desired, spec};
+
     use super::*;
-    use crate::testing::{desired, spec};
 
     fn create_body(change: impl FnOnce(&mut WorkloadSpec, &mut Container)) -> ContainerCreateBody {
         create_body_in(&NetworkSetup::default(), change)

@@ -129,7 +129,7 @@ esac
         let path = dir.path().join("helper");
         std::fs::write(&path, HELPER).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-        crate::testing::wait_until_executable(&path);
+        optimus_test_support::wait_until_executable(&path);
         let helper = path.to_str().unwrap();
         assert_eq!(
             get(helper, "r.example")

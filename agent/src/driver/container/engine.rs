@@ -410,11 +410,11 @@ mod tests {
     use bollard::models::ContainerStateStatusEnum as Status;
     use optimus_common::env::Clock;
     use optimus_common::time::Timestamp;
+    use optimus_test_support::test_env;
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::{UnixListener, UnixStream};
 
     use super::*;
-    use crate::testing::test_env;
 
     /// A clock that sleeps for a tenth of the requested time.
     struct FastClock(Arc<dyn Clock>);

@@ -299,9 +299,9 @@ fn copy_upload(source: &Path, dir: &Path, index: usize, owner: Option<Owner>) ->
 #[allow(clippy::unwrap_used)]
 mod tests {
     use optimus_common::spec::Kind;
+    use optimus_test_support::{desired, spec};
 
     use super::*;
-    use crate::testing::{desired, spec};
 
     #[test]
     fn job_image_user_does_not_take_over_service_volume() {

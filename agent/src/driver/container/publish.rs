@@ -149,8 +149,9 @@ pub fn bindings(
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::{desired, spec};
+
     use super::*;
-    use crate::testing::{desired, spec};
 
     #[test]
     fn tcp_ports_on_one_address_stay_reachable_through_loopback() {

@@ -87,9 +87,9 @@ fn program_argv(
 #[allow(clippy::unwrap_used)]
 mod tests {
     use optimus_common::spec::Sidecar;
+    use optimus_test_support::spec;
 
     use super::*;
-    use crate::testing::spec;
 
     fn run(change: impl FnOnce(&mut WorkloadSpec)) -> (Option<i32>, String) {
         let mut spec = spec(&["echo", "main: $HOME", "two  words"]);

@@ -561,11 +561,11 @@ impl Driver for ProcessDriver {
 mod tests {
     use std::time::Duration;
 
+    use optimus_test_support::{desired, spec, test_env};
     use tokio::sync::watch;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::testing::{desired, spec, test_env};
 
     #[test]
     fn slow_start_uses_latest_lease() {

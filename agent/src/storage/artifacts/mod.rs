@@ -331,8 +331,9 @@ impl Drop for ArtifactTree {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::test_env;
+
     use super::*;
-    use crate::testing::test_env;
 
     #[test]
     fn abandoned_partial_files_are_deleted_also_after_a_restart() {

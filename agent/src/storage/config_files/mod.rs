@@ -364,9 +364,10 @@ fn read_cache(path: &std::path::Path, sealer: &Sealer) -> Option<Services> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
-    use crate::testing::{desired, spec, test_env};
     use optimus_common::secret::SecretValue;
+    use optimus_test_support::{desired, spec, test_env};
+
+    use super::*;
 
     fn endpoints(ports: &[u16]) -> Vec<ServiceReplica> {
         let replica = |port: &u16| ServiceReplica {

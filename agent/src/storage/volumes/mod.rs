@@ -279,8 +279,9 @@ pub fn create_mount_file(target: &Path) -> io::Result<()> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_test_support::{desired, spec};
+
     use super::*;
-    use crate::testing::{desired, spec};
 
     #[test]
     fn usage_is_rounded_and_nearly_full_volume_is_reported() {

@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use optimus_agent::testing::Claim;
-
-use crate::support::until;
+use optimus_test_support::Claim;
+use optimus_test_support::wait_for;
 
 /// Imported from the host's static busybox, so that nothing is downloaded.
 pub const IMAGE: &str = "optimus-test/busybox:1";
@@ -426,7 +425,7 @@ impl Registry {
             dir,
             address,
         };
-        until("the registry answers", || {
+        wait_for("the registry answers", || {
             std::net::TcpStream::connect(&registry.address)
                 .ok()
                 .map(drop)

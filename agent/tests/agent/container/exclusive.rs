@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
 use optimus_runner::start_time;
+use optimus_test_support::wait_for;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::engine::Engine;
 use super::survival::{self, LEASE};
 use super::{container_name, container_spec, leftover_cgroups, node, replica};
-use crate::support::until;
 
 /// Time between the lease expiry on a silent node and the start of a replacement elsewhere.
 const REPLACEMENT_MARGIN: Duration = Duration::from_secs(7);
@@ -56,7 +56,7 @@ impl Drop for Agent {
 
 /// Waits until an attempt is running and returns its pid.
 fn wait_for_pid(engine: &Engine, attempt: u32) -> u32 {
-    until("the container is running", || {
+    wait_for("the container is running", || {
         let found = engine.docker_try(&[
             "inspect",
             "--format",
@@ -79,7 +79,7 @@ fn is_alive(pid: u32) -> bool {
 /// Asserts that the container ends before a replacement could start, and that it cannot be restarted.
 fn assert_ends_with_lease(engine: &Engine, attempt: u32, pid: u32) {
     let started = Instant::now();
-    until("the watchdog has killed the container", || {
+    wait_for("the watchdog has killed the container", || {
         (!is_alive(pid)).then_some(())
     });
     assert!(
@@ -90,7 +90,7 @@ fn assert_ends_with_lease(engine: &Engine, attempt: u32, pid: u32) {
     let container = container_name(exclusive().id, attempt);
     let is_running =
         || engine.docker(&["inspect", "--format", "{{.State.Running}}", &container]) == "true";
-    until("the engine reports the container as stopped", || {
+    wait_for("the engine reports the container as stopped", || {
         (!is_running()).then_some(())
     });
     let restart = engine.docker_try(&["start", &container]);
@@ -115,7 +115,7 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     drop(first);
     let killed = Instant::now();
     let mut second = start();
-    until("the first agent's lease has expired", || {
+    wait_for("the first agent's lease has expired", || {
         (killed.elapsed() > LEASE + Duration::from_secs(1)).then_some(())
     });
     assert!(
@@ -126,7 +126,7 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     // Pause the agent. When it resumes, it learns why the container ended.
     let mut statuses = BufReader::new(second.0.stdout.take().unwrap()).lines();
     second.signal(Signal::STOP);
-    until("the watchdog has killed the container", || {
+    wait_for("the watchdog has killed the container", || {
         (!is_alive(pid)).then_some(())
     });
     second.signal(Signal::CONT);
@@ -187,7 +187,7 @@ fn exclusive_podman_container_ends_with_its_lease() {
 fn exclusive_container_that_exits_immediately_reports_its_exit_code() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    until("the container driver is available", || {
+    wait_for("the container driver is available", || {
         node.handlers()
             .facts
             .facts()

@@ -7,10 +7,11 @@ use std::os::unix::fs::MetadataExt;
 use optimus_common::AllocId;
 use optimus_common::protocol::Phase;
 use optimus_common::spec::{CommandLine, Driver, VolumeMount, WorkloadSpec};
+use optimus_test_support::wait_for;
 
 use super::engine::{Engine, IMAGE};
 use super::{container_spec_with, get, node, replica, web};
-use crate::support::{Node, until};
+use crate::support::Node;
 
 const DATABASE: &str = include_str!("entrypoints/database.sh");
 const WEB: &str = include_str!("entrypoints/web.sh");
@@ -146,7 +147,7 @@ fn official_database_images_keep_their_data_and_get_their_stop_signal() {
         "the host's users must not reach the volumes"
     );
     node.drop_all();
-    until("all containers are removed", || {
+    wait_for("all containers are removed", || {
         engine.containers().is_empty().then_some(())
     });
     assert_eq!(

@@ -11,10 +11,11 @@ use optimus_common::reason::Reason;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::{Driver, PullPolicy};
 use optimus_common::time::Span;
+use optimus_test_support::wait_for;
 
 use super::engine::{Engine, Registry};
 use super::{container_spec_with, node, replica};
-use crate::support::{Node, until};
+use crate::support::Node;
 
 fn replica_with_image(n: u128, image: &str, login: Option<&str>) -> DesiredAlloc {
     let mut spec = container_spec_with("cat /mark; echo; exec sleep 1000", |c| {
@@ -90,7 +91,7 @@ fn images_are_pulled_with_a_secret_or_a_credential_helper() {
     )
     .unwrap();
     fs::set_permissions(&helper, fs::Permissions::from_mode(0o755)).unwrap();
-    optimus_agent::testing::wait_until_executable(&helper);
+    optimus_test_support::wait_until_executable(&helper);
     node.configure(&format!(
         "[container.registries]\n{:?} = {{ helper = {helper:?} }}",
         registry.address
@@ -128,7 +129,7 @@ fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
         .collect();
     node.add_desired(allocs.clone());
     for alloc in &allocs {
-        until("the replica runs the pulled image", || {
+        wait_for("the replica runs the pulled image", || {
             node.logs(alloc.id, None)
                 .contains(&"first".to_owned())
                 .then_some(())
@@ -141,7 +142,7 @@ fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
     }
     always.spec = optimus_common::protocol::Blob::encode(&spec);
     node.add_desired([always.clone()]);
-    until("the replica runs the pulled image", || {
+    wait_for("the replica runs the pulled image", || {
         node.logs(always.id, None)
             .contains(&"second".to_owned())
             .then_some(())
@@ -155,7 +156,7 @@ fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
     };
     node.stop(always.id);
     node.until(always.id, "stopped", |s| s.phase == Phase::Stopped);
-    until("its container is gone", || {
+    wait_for("its container is gone", || {
         (!engine
             .containers()
             .iter()

@@ -12,7 +12,6 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use optimus_agent::testing::{desired, probe};
 use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest, Terminal, TerminalSize};
 use optimus_common::protocol::{DesiredAlloc, Phase};
@@ -23,10 +22,12 @@ use optimus_common::spec::{
 };
 use optimus_common::time::Span;
 use optimus_common::units::{Bytes, Millicores};
+use optimus_test_support::wait_for;
+use optimus_test_support::{desired, probe};
 
 use self::engine::{Engine, IMAGE};
 use crate::conformance::Suite;
-use crate::support::{Node, shell, until};
+use crate::support::{Node, shell};
 
 /// A container of [`IMAGE`] with this shell line.
 fn container_spec(line: &str) -> WorkloadSpec {
@@ -85,7 +86,7 @@ fn get(port: u16, path: &str) -> String {
 /// Runs the cases that all drivers share, and checks that they leave nothing behind.
 fn check_conformance(engine: &Engine, reports_oom: impl FnOnce(&Node) -> bool) {
     let mut node = node(engine);
-    until("the container driver is available", || {
+    wait_for("the container driver is available", || {
         node.handlers()
             .facts
             .facts()
@@ -99,7 +100,7 @@ fn check_conformance(engine: &Engine, reports_oom: impl FnOnce(&Node) -> bool) {
         spec: container_spec,
     }
     .run();
-    until("all containers are removed", || {
+    wait_for("all containers are removed", || {
         engine.containers().is_empty().then_some(())
     });
     assert!(node.stop_all());
@@ -130,7 +131,7 @@ fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
         "1000",
     ]);
     let mut node = node(&engine);
-    until("the container driver is available", || {
+    wait_for("the container driver is available", || {
         node.handlers()
             .facts
             .facts()
@@ -190,7 +191,7 @@ fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
     ]);
     assert_eq!(label, "web");
     node.drop_all();
-    until("only the unmanaged containers remain", || {
+    wait_for("only the unmanaged containers remain", || {
         (engine.containers().len() == 11).then_some(())
     });
     assert!(engine.containers().contains(&"stranger".to_owned()));
@@ -329,17 +330,7 @@ fn exec_file_copy_and_port_forwarding_work_in_a_container() {
 
 /// Returns the leftover container cgroup directories of a node, in any hierarchy.
 fn leftover_cgroups(owner: &str) -> Vec<std::path::PathBuf> {
-    let mut roots = vec![std::path::PathBuf::from("/sys/fs/cgroup")];
-    roots.extend(
-        std::fs::read_dir("/sys/fs/cgroup")
-            .unwrap()
-            .map(|e| e.unwrap().path()),
-    );
-    roots
-        .into_iter()
-        .map(|root| root.join(format!("{owner}-containers")))
-        .filter(|dir| dir.exists())
-        .collect()
+    optimus_test_support::cgroup::dirs_named(&format!("{owner}-containers"))
 }
 
 #[test]
@@ -412,7 +403,7 @@ fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
         .pid
         .unwrap();
     let group = optimus_agent::isolation::cgroup_of(pid).unwrap();
-    until("all child processes are running", || {
+    wait_for("all child processes are running", || {
         (group.pids().len() == 5).then_some(())
     });
     assert_eq!(group.read_back().pids, Some(32));
@@ -421,7 +412,7 @@ fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
     let from = group.usage().unwrap().cpu_usec;
     let started = Instant::now();
     let used = || group.usage().unwrap().cpu_usec - from;
-    until("it ran and was throttled for a while", || {
+    wait_for("it ran and was throttled for a while", || {
         (started.elapsed() > Duration::from_secs(2) && used() > 40_000).then_some(())
     });
     let used = used() as f64 / started.elapsed().as_micros() as f64;
@@ -459,7 +450,7 @@ fn command_checks_run_in_container_and_are_killed_on_timeout() {
     });
     let group = optimus_agent::isolation::cgroup_of(status.pid.unwrap()).unwrap();
     // At most two commands: the current check and one being killed.
-    until("timed-out check commands are killed", || {
+    wait_for("timed-out check commands are killed", || {
         (group.pids().len() <= 3).then_some(())
     });
 }
@@ -494,7 +485,7 @@ fn mounts_users_networks_and_commands_follow_the_spec() {
     with_entrypoint.user = Some("1234:5678".into());
     let b = replica(2, &with_entrypoint, None);
     node.add_desired([a.clone(), b.clone()]);
-    let lines = until("the replica has logged its output", || {
+    let lines = wait_for("the replica has logged its output", || {
         Some(node.logs(a.id, None)).filter(|l| l.iter().any(|l| l == "/tmp"))
     });
     assert!(
@@ -505,7 +496,7 @@ fn mounts_users_networks_and_commands_follow_the_spec() {
         lines.contains(&"lo".to_owned()) && !lines.contains(&"eth0".to_owned()),
         "{lines:?}"
     );
-    until("the arguments are passed without shell expansion", || {
+    wait_for("the arguments are passed without shell expansion", || {
         node.logs(b.id, None)
             .contains(&"entry and $HOME".to_owned())
             .then_some(())
@@ -517,7 +508,7 @@ fn mounts_users_networks_and_commands_follow_the_spec() {
             .contains("optimus.p.dev.cache")
     );
     node.drop_all();
-    until("containers are gone", || {
+    wait_for("containers are gone", || {
         engine.containers().is_empty().then_some(())
     });
     assert!(
@@ -574,7 +565,7 @@ fn before_commands_and_sidecars_run_in_the_container() {
     spec.stop.grace = Span::secs(90);
     let waiting = replica(3, &spec, None);
     node.add_desired([good.clone(), failing.clone(), waiting.clone()]);
-    until(
+    wait_for(
         "the sidecar, the before command and the main program have run in order",
         || (node.logs(good.id, None) == ["side", "first", "main", "it is there"]).then_some(()),
     );
@@ -588,7 +579,7 @@ fn before_commands_and_sidecars_run_in_the_container() {
         "{:?}",
         failed.last_lines
     );
-    until("the blocking before command has started", || {
+    wait_for("the blocking before command has started", || {
         node.logs(waiting.id, None)
             .contains(&"waits".to_owned())
             .then_some(())
@@ -630,7 +621,7 @@ fn strict_sandbox_allows_only_tmp_writes_and_drops_capabilities() {
     let allocs: Vec<_> = allocs.collect();
     node.add_desired(allocs.clone());
     let output_of = |n: usize| {
-        until("the replica has logged its capabilities", || {
+        wait_for("the replica has logged its capabilities", || {
             Some(node.logs(allocs[n].id, None))
                 .filter(|l| l.iter().any(|l| l.starts_with("CapBnd")))
         })
@@ -732,7 +723,7 @@ fn failed_starts_report_reason_and_leave_nothing() {
     );
     drop(holder);
     node.drop_all();
-    until("all containers are removed", || {
+    wait_for("all containers are removed", || {
         engine.containers().is_empty().then_some(())
     });
 }

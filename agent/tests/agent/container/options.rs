@@ -11,10 +11,11 @@ use optimus_common::spec::{
     Container, Driver, Mount, MountSource, PortProtocol, Ulimit, Upload, WorkloadSpec,
 };
 use optimus_common::time::Span;
+use optimus_test_support::wait_for;
 
 use super::engine::Engine;
 use super::{container_spec, container_spec_with, node, replica, web};
-use crate::support::{Node, until};
+use crate::support::Node;
 
 fn output_of(node: &Node, id: AllocId, line: &str) -> String {
     let argv = ["/bin/sh", "-c", line].map(str::to_owned).to_vec();
@@ -82,7 +83,7 @@ fn ports_are_published_on_the_chosen_address_and_protocols() {
 
     // Nothing listens for UDP in the container, so its kernel counts each datagram under `NoPorts`.
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
-    until("a datagram reaches the container", || {
+    wait_for("a datagram reaches the container", || {
         client.send_to(b"ping", ("127.0.0.2", by_spec)).unwrap();
         (output_of(
             &node,
@@ -180,7 +181,7 @@ fn each_replica_mounts_its_own_copy_of_an_upload() {
         .join("1/mounts");
     assert!(copy.is_dir());
     node.stop(allocs[0].id);
-    until("the copy is deleted", || (!copy.exists()).then_some(()));
+    wait_for("the copy is deleted", || (!copy.exists()).then_some(()));
 
     let missing = container_spec_with("true", |container| {
         container.mounts = vec![mount(None, "/conf", true)]

@@ -2,11 +2,11 @@
 
 use optimus_agent::isolation::CgroupRoot;
 use optimus_common::reason::Reason;
+use optimus_test_support::wait_for;
 use rustix::process::Signal;
 
 use super::engine::Engine;
 use super::{check_conformance, container_spec, node, replica, web};
-use crate::support::until;
 
 #[test]
 fn podman_driver_conforms() {
@@ -21,7 +21,7 @@ fn podman_driver_conforms() {
 fn container_stops_gracefully_while_the_engine_does_not_respond() {
     let engine = Engine::podman();
     let mut node = node(&engine);
-    until("the container driver is available", || {
+    wait_for("the container driver is available", || {
         node.handlers()
             .facts
             .facts()
@@ -43,7 +43,7 @@ fn container_stops_gracefully_while_the_engine_does_not_respond() {
         matches!(s.reason, Some(Reason::EngineDown { .. }))
     });
     node.stop(replica.id);
-    until("the container's process has ended", || {
+    wait_for("the container's process has ended", || {
         (!std::path::Path::new(&format!("/proc/{pid}")).exists()).then_some(())
     });
     engine.signal(Signal::CONT);
@@ -51,7 +51,7 @@ fn container_stops_gracefully_while_the_engine_does_not_respond() {
     let status = node.until(replica.id, "stopped", |s| s.phase.is_terminal());
     assert_eq!(status.last_exit.and_then(|exit| exit.code), Some(7));
     node.drop_all();
-    until("the container is removed", || {
+    wait_for("the container is removed", || {
         engine.containers().is_empty().then_some(())
     });
 }

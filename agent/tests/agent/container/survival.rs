@@ -6,16 +6,17 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use optimus_agent::agent::AgentConfig;
-use optimus_agent::testing::test_env;
 use optimus_common::lease::LEASE_RENEW_INTERVAL;
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::units::Bytes;
+use optimus_test_support::test_env;
+use optimus_test_support::wait_for;
 
 use super::engine::{Engine, IMAGE};
 use super::{container_name, container_spec, leftover_cgroups, node, replica, web};
 use crate::subprocess::AGENT_ENV;
-use crate::support::{agent_in, runner, until};
+use crate::support::{agent_in, runner};
 
 const LINES: usize = 30_000;
 /// A real server grants 8 s. This is longer, so that the next agent starts before expiry even on a busy machine.
@@ -165,7 +166,7 @@ fn repeated_agent_kills_duplicate_no_container_and_no_log_line() {
         (status.phase == Phase::Running).then_some(status)
     });
     let status = status.unwrap();
-    let all = until("the last line has been logged", || {
+    let all = wait_for("the last line has been logged", || {
         Some(lines_of(dir.path())).filter(|l| l.iter().any(|l| l == "O end"))
     });
     let stream_lines = |stream: &str| {
@@ -220,7 +221,7 @@ fn next_agent_learns_what_happened_while_none_was_running() {
     node.until(exiting.id, "running", |s| s.phase == Phase::Running);
     node.crash();
     engine.docker(&["exec", &container_name(exiting.id, 1), "touch", "/tmp/end"]);
-    until("the container has exited", || {
+    wait_for("the container has exited", || {
         (engine.docker(&[
             "inspect",
             "--format",
@@ -321,7 +322,7 @@ fn engine_outage_is_reported_and_containers_return_with_it() {
             .iter()
             .any(|c| c.kind == "engine_down")
     };
-    until("the node reports the engine_down condition", || {
+    wait_for("the node reports the engine_down condition", || {
         reports_engine_down(&node).then_some(())
     });
     // Whether the container ended with the engine or is merely unknown, the reason names the engine and nothing hangs.
@@ -347,7 +348,7 @@ fn engine_outage_is_reported_and_containers_return_with_it() {
     engine.start();
     node.ready(web.id);
     node.until(late.id, "running", |s| s.phase == Phase::Running);
-    until("the engine_down condition is cleared", || {
+    wait_for("the engine_down condition is cleared", || {
         (has_driver(&node) && !reports_engine_down(&node)).then_some(())
     });
     assert_eq!(
@@ -356,7 +357,7 @@ fn engine_outage_is_reported_and_containers_return_with_it() {
         process.pid,
         "process workloads must not be affected by the outage"
     );
-    until("each replica has exactly one container", || {
+    wait_for("each replica has exactly one container", || {
         (engine.containers().len() == 2).then_some(())
     });
 }

@@ -14,13 +14,15 @@ use std::time::{Duration, Instant};
 
 use optimus_agent::isolation::{CgroupRoot, ControlGroup, Disk, Limits, Version, detect};
 use optimus_agent::storage::volumes;
-use optimus_agent::testing::{desired, spec};
 use optimus_common::protocol::HostReserve;
 use optimus_common::spec::Io;
 use optimus_common::{Bytes, Millicores};
 use optimus_runner::{ExitRecord, Request, RunOutcome, RunRecord, SOCKET, StartFile};
+use optimus_test_support::cgroup;
+use optimus_test_support::wait_for;
+use optimus_test_support::{desired, spec};
 
-use crate::support::{runner, until};
+use crate::support::runner;
 
 const MIB: u64 = 1 << 20;
 
@@ -50,17 +52,7 @@ impl TestCgroupRoot {
     }
     /// Returns the parent cgroup's existing directories in all hierarchies.
     fn dirs(&self) -> Vec<PathBuf> {
-        let mut roots = vec![PathBuf::from("/sys/fs/cgroup")];
-        roots.extend(
-            fs::read_dir("/sys/fs/cgroup")
-                .unwrap()
-                .map(|e| e.unwrap().path()),
-        );
-        roots
-            .into_iter()
-            .map(|r| r.join(&self.name))
-            .filter(|d| d.is_dir())
-            .collect()
+        cgroup::dirs_named(&self.name)
     }
     /// Returns the names of the child cgroups in any hierarchy.
     fn groups(&self) -> BTreeSet<String> {
@@ -136,13 +128,13 @@ impl TestRun {
         TestRun { dir, runner }
     }
     fn pid(&self) -> u32 {
-        until("the program has started", || {
+        wait_for("the program has started", || {
             RunRecord::read(self.dir.path()).unwrap()
         })
         .pid
     }
     fn exit(&self) -> ExitRecord {
-        until("the program has exited", || {
+        wait_for("the program has exited", || {
             ExitRecord::read(self.dir.path()).unwrap()
         })
     }
@@ -156,7 +148,7 @@ impl TestRun {
         fs::read_to_string(self.dir.path().join("log.0")).unwrap_or_default()
     }
     fn wait_for_output(&self, text: &str) {
-        until(text, || self.output().contains(text).then_some(()));
+        wait_for(text, || self.output().contains(text).then_some(()));
     }
 }
 
@@ -204,7 +196,7 @@ fn gone(pid: u32) -> bool {
 
 /// Waits until all processes are dead. A killed process leaves its cgroup slightly before that.
 fn wait_until_dead(pids: &[u32]) {
-    until("all processes are dead", || {
+    wait_for("all processes are dead", || {
         pids.iter().all(|&pid| gone(pid)).then_some(())
     });
 }
@@ -723,15 +715,11 @@ fn cpu_limit_of_half_a_core_is_enforced() {
         .unwrap();
     // Measure the quota, not the weight: give the cgroup top priority over other load on this machine.
     for dir in owner.dirs().into_iter().flat_map(|d| [d.join("burner"), d]) {
-        for (file, max_value) in [("cpu.shares", "262144"), ("cpu.weight", "10000")] {
-            if dir.join(file).exists() {
-                fs::write(dir.join(file), max_value).unwrap();
-            }
-        }
+        cgroup::maximize_cpu_weight(&dir);
     }
     let run = TestRun::start(&group, "burn 2", None);
     run.pid();
-    until("the workload is using CPU", || {
+    wait_for("the workload is using CPU", || {
         (group.usage().unwrap().cpu_usec > 200_000).then_some(())
     });
     let before = group.usage().unwrap();
@@ -770,7 +758,7 @@ fn a_fork_bomb_is_contained_and_killed() {
         .unwrap();
     let run = TestRun::start(&group, "bomb", None);
     run.wait_for_output("fork refused");
-    until("the cgroup has reached its pids limit", || {
+    wait_for("the cgroup has reached its pids limit", || {
         (group.usage().unwrap().pids == 64).then_some(())
     });
     // The kernel's own count is briefly one higher while it rejects a fork.
@@ -814,7 +802,7 @@ fn killing_a_cgroup_reaches_processes_in_other_sessions() {
         .unwrap();
     let run = TestRun::start(&group, "escape 10", None);
     run.wait_for_output("escaped");
-    let pids = until("all processes have started", || {
+    let pids = wait_for("all processes have started", || {
         Some(group.pids()).filter(|p| p.len() == 11)
     });
     let started = Instant::now();
@@ -849,7 +837,7 @@ fn killing_a_cgroup_reaches_fork_bombs_fork_chains_and_leaderless_processes() {
         run.wait_for_output(expected_output);
         assert!(group.kill_all(), "{program_spec}: {:?}", group.pids());
         // Dead processes are counted until their parent reaps them.
-        until("the last process has been reaped", || {
+        wait_for("the last process has been reaped", || {
             (group.usage().unwrap().pids == 0).then_some(())
         });
         group.delete().unwrap();
@@ -872,7 +860,7 @@ fn main_process_exit_kills_its_whole_cgroup() {
         .unwrap();
     let run = TestRun::start(&group, "escape 5", None);
     run.wait_for_output("escaped");
-    let pids = until("all processes have started", || {
+    let pids = wait_for("all processes have started", || {
         Some(group.pids()).filter(|p| p.len() == 6)
     });
     rustix::process::kill_process(
@@ -976,23 +964,23 @@ fn frozen_cgroup_stops_and_resumes() {
     let run = TestRun::start(&group, "burn 1", None);
     run.pid();
     let used = |group: &ControlGroup| group.usage().unwrap().cpu_usec;
-    until("the workload is using CPU", || {
+    wait_for("the workload is using CPU", || {
         (used(&group) > 20_000).then_some(())
     });
     group.freeze(true);
-    until("it is frozen", || {
+    wait_for("it is frozen", || {
         let state = read_cgroup_file(&group, "freezer.state", "cgroup.events");
         (state == "FROZEN" || state.contains("frozen 1")).then_some(())
     });
     // Poll, because v2 reports a cgroup as frozen before its last time slice is accounted.
-    let before = until("CPU usage has stopped growing", || {
+    let before = wait_for("CPU usage has stopped growing", || {
         let before = used(&group);
         // A measurement: unfrozen, it would use 100 ms of CPU in this time.
         std::thread::sleep(Duration::from_millis(200));
         (used(&group) == before).then_some(before)
     });
     group.freeze(false);
-    until("the workload is using CPU again", || {
+    wait_for("the workload is using CPU again", || {
         (used(&group) > before + 20_000).then_some(())
     });
     // A frozen cgroup can still be killed.

@@ -22,11 +22,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    pub(super) what: Option<BackupCommand>,
+    pub what: Option<BackupCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum BackupCommand {
+pub enum BackupCommand {
     /// Back up a workload's volumes now, or directories on a node that belong to no workload
     #[command(
         after_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --node host-1"
@@ -188,7 +188,7 @@ pub(super) enum BackupCommand {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum KeysCommand {
+pub enum KeysCommand {
     /// Create a recovery key and print it once; with it, restic can open a repository without the cluster
     #[command(after_help = "Examples:\n  optimus backup keys create")]
     Create {
@@ -208,7 +208,7 @@ pub(super) enum KeysCommand {
 }
 
 #[derive(Debug, clap::Args)]
-pub(super) struct RestoreArgs {
+pub struct RestoreArgs {
     /// `db`, `env/db` or `project/env/db`
     pub(super) workload: String,
     /// Backup ID or ID prefix

@@ -48,7 +48,7 @@ pub(super) async fn rotate_key(
     Ok(())
 }
 
-pub(super) const KEY_PATH: &str = "/v1/backups/recovery-key";
+pub const KEY_PATH: &str = "/v1/backups/recovery-key";
 
 pub(super) async fn show_recovery_key(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;

@@ -6,14 +6,13 @@ mod format;
 mod get;
 mod keys;
 mod list;
-#[cfg(feature = "host")]
-mod recovery_key;
 mod restore;
 mod rm;
 mod usage;
 mod wait;
 
-pub use args::{Args, EXAMPLES};
+pub use args::{Args, BackupCommand, EXAMPLES, KeysCommand};
+pub use keys::KEY_PATH;
 
 use optimus_api_types::v1::{
     BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest,
@@ -21,7 +20,7 @@ use optimus_api_types::v1::{
 };
 use optimus_common::{Name, WorkloadKey};
 
-use self::args::{BackupCommand, KeysCommand, RestoreArgs};
+use self::args::RestoreArgs;
 use self::cancel::cancel;
 use self::get::download;
 use self::keys::{rotate_key, show_recovery_key};
@@ -207,16 +206,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             show_usage(&session, &key).await
         }
         Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
-        #[cfg(feature = "host")]
-        Some(BackupCommand::Keys {
-            what: Some(KeysCommand::Create { yes }),
-        }) => recovery_key::create_key(&session, *yes).await,
         Some(BackupCommand::Keys {
             what: Some(KeysCommand::Rotate { environment, yes }),
         }) => rotate_key(&session, environment, *yes).await,
-        #[cfg(feature = "host")]
-        Some(BackupCommand::VerifyRecoveryKey) => recovery_key::verify_key(&session).await,
-        #[cfg(not(feature = "host"))]
         Some(
             BackupCommand::Keys {
                 what: Some(KeysCommand::Create { .. }),

@@ -1,7 +1,5 @@
 //! `optimus cluster`: control plane membership, snapshots and disaster recovery.
 
-#[cfg(feature = "host")]
-pub(crate) mod recovery;
 mod rotate_ca;
 mod servers;
 
@@ -9,15 +7,9 @@ use optimus_api_types::v1::JoinTokenRequest;
 use optimus_common::Span;
 use optimus_common::join_token::Role;
 
-#[cfg(feature = "host")]
-use self::recovery::{archive, recover, restore, root_key, snapshot};
-#[cfg(not(feature = "host"))]
-use super::{
-    unavailable as archive, unavailable as recover, unavailable as restore,
-    unavailable as root_key, unavailable as snapshot,
-};
 use crate::client::Session;
 use crate::commands::nodes::join_tokens;
+use crate::extension::HostArgs;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
@@ -35,11 +27,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<ClusterCommand>,
+    pub what: Option<ClusterCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum ClusterCommand {
+pub enum ClusterCommand {
     /// Show the health of the cluster
     #[command(after_help = "Examples:\n  optimus cluster status")]
     Status,
@@ -66,7 +58,7 @@ enum ClusterCommand {
         /// Token from `optimus cluster join-token`
         token: String,
         #[command(flatten)]
-        server: Box<super::server::Args>,
+        server: HostArgs,
     },
     /// Remove a server: it loses its vote, then its membership, and its process exits
     #[command(after_help = "Examples:\n  optimus cluster leave --server 7")]
@@ -91,11 +83,9 @@ enum ClusterCommand {
     #[command(after_help = rotate_ca::EXAMPLES)]
     RotateCa(rotate_ca::Args),
     /// Export the cluster state to an encrypted snapshot file, or verify one
-    #[command(after_help = snapshot::EXAMPLES)]
-    Snapshot(snapshot::Args),
+    Snapshot(HostArgs),
     /// Create the data directory of a new server from a snapshot
-    #[command(after_help = restore::EXAMPLES)]
-    Restore(restore::Args),
+    Restore(HostArgs),
     /// Resume scheduling after a restore; `optimus cluster` shows what this will stop
     #[command(after_help = "Examples:\n  optimus cluster resume")]
     Resume {
@@ -104,24 +94,11 @@ enum ClusterCommand {
         yes: bool,
     },
     /// Recover from quorum loss by making this server the only member of its cluster
-    #[command(after_help = recover::EXAMPLES)]
-    Recover(recover::Args),
+    Recover(HostArgs),
     /// Verify a log archive and show the range it covers
-    #[command(after_help = archive::EXAMPLES)]
-    Archive(archive::Args),
+    Archive(HostArgs),
     /// Back up or rotate the root key, which snapshots do not contain
-    #[command(after_help = root_key::EXAMPLES)]
-    RootKey(root_key::Args),
-}
-
-/// Returns the server arguments for `cluster join`, which runs a server. Returns `args` unchanged for any other
-/// subcommand.
-#[cfg(feature = "host")]
-pub fn server_to_join(args: Args) -> Result<super::server::Args, Args> {
-    match args.what {
-        Some(ClusterCommand::Join { token, server }) => Ok(server.with_join_token(token)),
-        subcommand => Err(Args { what: subcommand }),
-    }
+    RootKey(HostArgs),
 }
 
 pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -149,9 +126,13 @@ pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<
         }
         Some(ClusterCommand::RotateCa(args)) => rotate_ca::run(&session()?, args).await,
         Some(ClusterCommand::Resume { yes }) => servers::resume(&session()?, yes).await,
-        #[cfg(feature = "host")]
-        Some(command) => recovery::run(command, global, terminal).await,
-        #[cfg(not(feature = "host"))]
-        Some(_) => Err(Failure::client_only()),
+        Some(
+            ClusterCommand::Join { .. }
+            | ClusterCommand::Snapshot(_)
+            | ClusterCommand::Restore(_)
+            | ClusterCommand::Recover(_)
+            | ClusterCommand::Archive(_)
+            | ClusterCommand::RootKey(_),
+        ) => Err(Failure::client_only()),
     }
 }

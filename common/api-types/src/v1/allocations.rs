@@ -69,7 +69,7 @@ pub struct Allocation {
 
 /// One line of `GET .../logs` (NDJSON).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct LogRecord {
     pub at: Timestamp,
     /// The replica name, for example `web-0`.

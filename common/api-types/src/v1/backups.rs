@@ -13,7 +13,7 @@ use super::RunTrigger;
 /// The backup status of a workload, which may have been removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Backups)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct WorkloadBackups {
     pub key: WorkloadKey,
     /// The backup policy of the current release. Unset if there is none or the workload was removed.
@@ -114,7 +114,7 @@ pub struct VerifiedBackup {
 
 /// A backup that can be restored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct RecoveryPoint {
     /// The snapshot ID, as shown by restic. A prefix is accepted wherever an ID is expected.
     pub id: String,

@@ -18,7 +18,7 @@ pub struct Version {
 
 /// A summary of the cluster, from `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct ClusterStatus {
     pub cluster: ClusterId,
     pub index: u64,

@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use super::{ChangeReport, ReasonView};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Deployment {
     pub id: DeploymentId,
     #[serde(flatten)]
@@ -115,7 +115,7 @@ pub struct TrafficView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct TrafficSide {
     pub requests: u64,
     /// Requests that got a server error or no response.
@@ -200,7 +200,7 @@ pub struct DeploymentStepView {
 /// A preview of a deploy, from `POST /v1/plan`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = PlanAnswer)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct PlanResponse {
     /// The state index that the plan is based on.
     pub index: u64,
@@ -269,7 +269,7 @@ pub struct PlannedMove {
     /// The replica name, for example `web-0`.
     pub copy: String,
     /// The standard name of `copy`.
-    // Unlike the fields in `api::aliases`, this one is set separately, because the plan's digest must not cover it.
+    // Unlike the fields in `crate::aliases`, this one is set separately, because the plan's digest must not cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<String>,
     /// The action: `place`, `stop`, `in_place` or `release_command`.

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 /// An overview of the cluster, from `GET /v1/fleet/summary`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct FleetSummary {
     /// Workload counts by phase: `ready`, `deploying`, `degraded` and `stopped`.
     pub workloads: BTreeMap<String, u32>,
@@ -28,7 +28,7 @@ pub struct FleetSummary {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = TroubledWorkload)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct DegradedWorkload {
     #[serde(flatten)]
     pub key: WorkloadKey,
@@ -58,7 +58,7 @@ pub struct WorkloadGroupSummary {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct WorkloadGroup {
     pub workloads: u32,
     pub copies_wanted: u32,

@@ -40,7 +40,7 @@ pub enum RunTrigger {
 
 /// One run of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct JobRun {
     pub id: RunId,
     #[serde(flatten)]

@@ -30,7 +30,7 @@ pub struct DrainView {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = DrainLeft)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct DrainRemainingReplica {
     /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
@@ -57,7 +57,7 @@ pub struct DrainRequest {
 
 /// A preview of a drain in the cluster's current state, from `GET /v1/nodes/{node}:preview-drain`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct DrainPreview {
     pub node: NodeId,
     pub copies: Vec<DrainPreviewEntry>,
@@ -67,7 +67,7 @@ pub struct DrainPreview {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = DrainFate)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct DrainPreviewEntry {
     /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
@@ -129,7 +129,7 @@ pub struct RebalanceResponse {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct RebalanceMove {
     pub allocation: AllocId,
     /// The replica's full name, for example `shop/prod/web-0`.

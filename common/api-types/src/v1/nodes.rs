@@ -19,7 +19,7 @@ pub enum NodePhase {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Node {
     pub id: NodeId,
     pub name: String,

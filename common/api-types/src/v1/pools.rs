@@ -24,7 +24,7 @@ pub struct PoolSettings {
 
 /// A named group of nodes that workloads can request. A pool exists if it has a node or has been configured.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Pool {
     pub name: String,
     pub layout: PoolLayout,

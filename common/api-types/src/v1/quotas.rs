@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 /// The total reservations of all replicas that have not terminated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct QuotaUsed {
     pub cpu: Millicores,
     pub memory: Bytes,

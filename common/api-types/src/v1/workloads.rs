@@ -27,7 +27,7 @@ pub enum WorkloadPhase {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `api::aliases`
+#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Workload {
     /// The unique ID. A workload that is removed and recreated with the same name gets a new ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -15,6 +15,7 @@ mod members;
 mod peers;
 mod roots;
 mod server_certificate;
+mod validity;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -40,6 +41,7 @@ pub use self::members::issued_by;
 pub use self::peers::{ExpectedServer, NoPins, PinTable, PinnedKeys, peer_client};
 pub use self::roots::{ROOTS_MAX, TrustRoots};
 pub use self::server_certificate::ServerCertificate;
+pub use self::validity::{Validity, validity};
 
 /// The DNS name in every server certificate. No other certificate has it.
 pub const SERVER_NAME: &str = "server.optimus.internal";
@@ -153,14 +155,16 @@ impl PeerIdentity {
             return Err(TlsError::NoIdentity);
         };
         let (cluster, role) = parse_uri(uri).ok_or(TlsError::NoIdentity)?;
-        let time =
-            |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
+        let Validity {
+            not_before,
+            not_after,
+        } = Validity::of(&parsed);
         Ok(PeerIdentity {
             cluster,
             role,
             key_fingerprint: sha256(parsed.tbs_certificate.subject_pki.raw),
-            not_before: time(parsed.validity().not_before.timestamp()),
-            not_after: time(parsed.validity().not_after.timestamp()),
+            not_before,
+            not_after,
         })
     }
 }

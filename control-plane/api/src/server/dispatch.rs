@@ -30,7 +30,7 @@ const DEPRECATED_SINCE: &str = "@1797465600";
 const SUNSET: &str = "Fri, 31 Dec 2027 00:00:00 GMT";
 
 /// Builds the router. Each path has one entry, which selects the route by custom verb and method.
-pub(crate) fn router(shared: Arc<ApiState>) -> Router {
+pub(crate) fn router(shared: Arc<ApiState>, console: console::Console) -> Router {
     let mut paths: BTreeMap<&'static str, Vec<&'static Route>> = BTreeMap::new();
     for route in shared.routes {
         for path in route.later_paths.iter().chain([&route.path]) {
@@ -56,14 +56,14 @@ pub(crate) fn router(shared: Arc<ApiState>) -> Router {
             }),
         );
     }
-    let router = router.fallback(|request: Request<Body>| async move {
+    let router = router.fallback(async move |request: Request<Body>| {
         let trace = request_trace(&request);
         if let Some(code) = request.uri().path().strip_prefix(DOCS_PREFIX) {
             let _ = trace.route.set("/errors/{code}");
             return error_pages::serve(request.method(), code)
                 .unwrap_or_else(|error| trace.error_response(error));
         }
-        if let Some(page) = console::try_serve(&request) {
+        if let Some(page) = console::try_serve(&console, &request) {
             let _ = trace.route.set("console");
             return page;
         }

@@ -79,6 +79,7 @@ pub struct ApiConfig {
     /// Proxies whose forwarding headers are trusted to identify the client.
     pub trusted_proxies: Vec<Cidr>,
     pub limits: Limits,
+    pub console: crate::Console,
 }
 
 /// The Unix socket that serves the host's root user.
@@ -166,7 +167,7 @@ impl Api {
             shutdown,
         );
         let shared = Arc::new(shared.map_err(io::Error::other)?);
-        let router = dispatch::router(shared.clone());
+        let router = dispatch::router(shared.clone(), config.console.clone());
         Ok(Api {
             config,
             shared,

@@ -525,12 +525,12 @@ impl Inner {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use optimus_common::Span;
+    use optimus_control_plane::agent_calls::NoAgents;
     use optimus_core::state::Command;
     use optimus_host::env::HostEnv;
 
     use super::*;
-    use optimus_control_plane::agent_calls::NoAgents;
-    use optimus_control_plane::store::memory::memory_store;
+    use crate::memory_store::memory_store;
 
     /// A restarted server applies missed entries during startup. A client that resumes from another server waits for
     /// them to be published.

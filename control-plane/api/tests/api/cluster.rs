@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use optimus_api::auth::Auth;
 use optimus_api::{ApiConfig, ApiDeps, Limits};
 use optimus_common::ClusterId;
-use optimus_common::disk::sim::MemDisk;
 use optimus_control_plane::breakers::Breakers;
 use optimus_control_plane::identity::admin_token::AdminToken;
 use optimus_control_plane::leader::webhooks::WebhookSender;
@@ -15,11 +14,13 @@ use optimus_control_plane::store::Store;
 use optimus_control_plane::store::consensus::{CoreMachine, RaftConsensus};
 use optimus_control_plane::telemetry::metrics::Metrics;
 use optimus_core::state::Command;
-use optimus_raft::{MemoryNetwork, RaftConfig, RaftNode, Tuning};
+use optimus_raft::{RaftConfig, RaftNode, Tuning};
+use optimus_test_support::disk::MemDisk;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::memory_network::MemoryNetwork;
 use crate::support::{
     DEADLINE, FakeAgents, FakeJoins, ReversingCipher, SingleServerAdmin, TestResponse, WEB,
     artifacts, env, join_node, project, tls,
@@ -108,6 +109,7 @@ impl Cluster {
                 allowed_hosts: vec![],
                 trusted_proxies: vec![],
                 limits: Limits::default(),
+                console: Default::default(),
             };
             let task = tokio::spawn(crate::support::serve(config, deps, shutdown.clone()));
             let client = reqwest::Client::builder()

@@ -27,6 +27,8 @@ mod jobs_and_nodes;
 mod join_exchange;
 mod limits;
 mod maintenance;
+#[path = "../../../../tests/support/doubles/memory_network.rs"]
+mod memory_network;
 mod metrics_page;
 mod notifications;
 mod oidc;

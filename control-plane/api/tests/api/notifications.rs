@@ -1,7 +1,6 @@
 //! Notification receivers: routing, retries, dropped messages and heartbeats.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use optimus_api_types::alerts::Alert;
 use optimus_common::Span;
@@ -12,7 +11,7 @@ use optimus_control_plane::store::ProposeError;
 use optimus_core::state::{ActiveAlert, AlertKey, AlertSubject, AlertTransition};
 use serde_json::{Value, json};
 
-use crate::support::{DEADLINE, ReversingCipher, TestResponse, TestServer, key};
+use crate::support::{ReversingCipher, TestResponse, TestServer, key};
 use crate::users::start_upgraded;
 use crate::webhooks::WebhookReceiver;
 
@@ -86,15 +85,8 @@ async fn status(server: &TestServer, name: &str) -> Value {
 }
 
 async fn wait_until(server: &TestServer, what: &str, condition: impl AsyncFn() -> bool) {
-    let started = Instant::now();
-    while !condition().await {
-        assert!(
-            started.elapsed() < DEADLINE,
-            "timed out waiting for {what}: {:?}",
-            server.store.state().receivers
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let what = std::fmt::from_fn(|f| write!(f, "{what}: {:?}", server.store.state().receivers));
+    optimus_test_support::until_some(&what, async || condition().await.then_some(())).await;
 }
 
 #[tokio::test]

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
@@ -21,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::support::{self, DEADLINE, TestResponse, TestServer};
+use crate::support::{self, TestResponse, TestServer};
 
 /// The repository `acme/shop` on a stand-in for Gitea. It lists refs and pull requests, but serves no commits.
 #[derive(Default)]
@@ -192,16 +191,8 @@ async fn start_connected(host: &GitHost, poll_interval: Option<Span>) -> TestSer
 }
 
 async fn wait_until(server: &TestServer, what: &str, condition: impl Fn(&State) -> bool) {
-    let poll = async {
-        while !condition(&server.store.state()) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    assert!(
-        tokio::time::timeout(DEADLINE, poll).await.is_ok(),
-        "timed out waiting for {what}: {:#?}",
-        server.store.state().pipelines
-    );
+    let what = std::fmt::from_fn(|f| write!(f, "{what}: {:#?}", server.store.state().pipelines));
+    optimus_test_support::until(&what, || condition(&server.store.state())).await;
 }
 
 async fn wait_for_first_poll(server: &TestServer) {

@@ -448,6 +448,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
         allowed_hosts,
         trusted_proxies: vec![],
         limits,
+        console: Default::default(),
     };
     let task = tokio::spawn(serve(config, deps, shutdown.clone()));
     let builder = || {
@@ -717,14 +718,10 @@ pub fn project(names: &[&str]) -> Value {
 
 /// Waits until `count` long polls are waiting for changes.
 pub async fn until_waiting(server: &TestServer, count: usize) {
-    let started = std::time::Instant::now();
-    while server.memory.listeners() < count {
-        assert!(
-            started.elapsed() < DEADLINE,
-            "timed out waiting for the long polls to start"
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    optimus_test_support::until("the long polls to start", || {
+        server.memory.listeners() >= count
+    })
+    .await;
 }
 
 /// Creates an artifact store in a temporary directory, which is deleted when the returned guard is dropped.

@@ -1,7 +1,6 @@
 //! Webhooks: events are delivered in order and retried after failures.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Bytes, Incoming};
@@ -12,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::support::{DEADLINE, ReversingCipher, TestResponse, TestServer, WEB};
+use crate::support::{ReversingCipher, TestResponse, TestServer, WEB};
 use crate::users::start_upgraded;
 
 /// A webhook receiver that records its requests. It rejects a body that contains `poison`, and, as Discord does, a text
@@ -93,16 +92,9 @@ impl WebhookReceiver {
     }
 }
 
-async fn wait_until(server: &TestServer, message: &str, condition: impl AsyncFn() -> bool) {
-    let started = Instant::now();
-    while !condition().await {
-        assert!(
-            started.elapsed() < DEADLINE,
-            "{message}: {}",
-            server.get("/v1/webhooks").await.json()
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+async fn wait_until(server: &TestServer, what: &str, condition: impl AsyncFn() -> bool) {
+    let what = std::fmt::from_fn(|f| write!(f, "{what}: {:?}", server.store.state().webhooks));
+    optimus_test_support::until_some(&what, async || condition().await.then_some(())).await;
 }
 
 #[tokio::test]

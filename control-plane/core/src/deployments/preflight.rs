@@ -26,6 +26,8 @@ pub struct LeaderObservations {
     pub down_for: BTreeMap<NodeId, Span>,
     /// When this leader began to watch replicas for the startup check. `None` turns the check off, as in a dry run.
     pub checks_startup_since: Option<Timestamp>,
+    /// End-to-end tests divide the times of the startup check by this factor. Zero counts as one.
+    pub startup_check_speedup: u32,
     /// See [`super::ErrorWatch::suspects`].
     pub suspects: BTreeSet<DeploymentId>,
 }

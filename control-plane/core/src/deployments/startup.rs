@@ -43,10 +43,11 @@ impl StartupCheck {
         let Some(leader_since) = observations.checks_startup_since else {
             return Self::default();
         };
+        let speedup = observations.startup_check_speedup.max(1);
         let earliest = if observations.suspects.contains(&deployment.id) {
             now + SUSPECT_RECHECK
         } else if deployment.created_at < leader_since {
-            wait_ends_at(leader_since, REPORTS_DELAY, now)
+            wait_ends_at(leader_since, divide(REPORTS_DELAY, speedup), now)
         } else {
             now
         };
@@ -60,7 +61,7 @@ impl StartupCheck {
             && deployment.from_release.is_some()
             && deployment.progress > 0;
         StartupCheck {
-            pending_until: ends_at(state, deployment, now)
+            pending_until: shortened_end(state, deployment, speedup, now)
                 .map(|at| at.max(earliest))
                 .filter(|at| *at > now),
             has_failed: has_replaced && replicas(state, deployment).any(is_looping),
@@ -89,6 +90,19 @@ fn replicas<'a>(
 
 /// Returns when the ready replicas will have stayed up for long enough, or `None` if there is nothing to check.
 pub(crate) fn ends_at(state: &State, deployment: &Deployment, now: Timestamp) -> Option<Timestamp> {
+    shortened_end(state, deployment, 1, now)
+}
+
+fn divide(span: Span, speedup: u32) -> Span {
+    Span(span.0 / u64::from(speedup))
+}
+
+fn shortened_end(
+    state: &State,
+    deployment: &Deployment,
+    speedup: u32,
+    now: Timestamp,
+) -> Option<Timestamp> {
     let only_scales = deployment.trigger == "scale"
         && state.workload(&deployment.key)?.stable == Some(deployment.release);
     if only_scales || !deployment.phase.is_forward() {
@@ -100,7 +114,11 @@ pub(crate) fn ends_at(state: &State, deployment: &Deployment, now: Timestamp) ->
         // A replica that has exited must also outlive its previous attempt.
         let previous = status.last_exit.as_ref().map_or(0, |exit| exit.ran_for.0);
         let required = Span(uptime.0.saturating_add(previous)).min(UPTIME_MAX);
-        Some(wait_ends_at(status.ready_since?, required, now))
+        Some(wait_ends_at(
+            status.ready_since?,
+            divide(required, speedup),
+            now,
+        ))
     };
     replicas(state, deployment).filter_map(proven_at).max()
 }

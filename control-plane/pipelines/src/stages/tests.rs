@@ -24,7 +24,6 @@ use optimus_control_plane::git::Git;
 use optimus_control_plane::identity::SecretBox;
 use optimus_control_plane::identity::root_key::RootKeyError;
 use optimus_control_plane::store::Store;
-use optimus_control_plane::store::memory::memory_store;
 use optimus_core::state::command::DeployItem;
 use optimus_core::state::{
     self, ApplyResult, Command, LEVEL, NewPipelineRun, PipelineChange, PipelineRun, SecretKey,
@@ -34,6 +33,7 @@ use optimus_host::env::HostEnv;
 use parking_lot::Mutex;
 
 use super::Stage;
+use crate::memory_store::memory_store;
 use crate::{Call, CallError, Caller, PipelineApi, PipelineDeps};
 
 const SOURCE: Digest = Digest([7; 32]);

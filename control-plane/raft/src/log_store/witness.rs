@@ -67,7 +67,7 @@ impl Witness {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::disk::sim::MemDisk;
+    use optimus_test_support::disk::MemDisk;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use optimus_common::disk::sim::{Crash, MemDisk};
+use optimus_test_support::disk::{Crash, MemDisk};
 
 use super::*;
 use crate::snapshots::{SnapshotStore, seal_head};

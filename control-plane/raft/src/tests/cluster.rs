@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use optimus_common::disk::Disk;
-use optimus_common::disk::sim::{Crash, MemDisk};
+use optimus_test_support::disk::{Crash, MemDisk};
 
 use super::*;
+use crate::memory_network::MemoryNetwork;
 use crate::network::Request;
 use crate::type_config::AppendRequest;
 use crate::types::Vote;
-use crate::{MemoryNetwork, PeerError, PeerRpc, ProposeError, ReadError, Role, Status};
+use crate::{PeerError, PeerRpc, ProposeError, ReadError, Role, Status};
 
 pub(super) struct Cluster {
     pub(super) network: MemoryNetwork,
@@ -60,7 +61,7 @@ impl Cluster {
     /// Waits for a leader that a majority follows, and returns its id.
     pub(super) async fn leader(&self) -> u64 {
         let mut found = None;
-        eventually("a leader", || {
+        until("a leader", || {
             found = self
                 .nodes
                 .iter()
@@ -104,7 +105,7 @@ impl Cluster {
     }
 
     pub(super) async fn converged(&self) -> State {
-        eventually("all servers have the same state", || {
+        until("all servers have the same state", || {
             let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().clone()).collect();
             states.windows(2).all(|w| w[0] == w[1])
         })
@@ -234,7 +235,7 @@ async fn lagging_server_catches_up_from_a_snapshot() {
     for n in 0..100 {
         cluster.write(set(&format!("k{n}"), n)).await;
     }
-    eventually("the leader purges", || {
+    until("the leader purges", || {
         cluster.nodes[&leader]
             .0
             .status()
@@ -321,14 +322,14 @@ async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
         .unwrap();
     network.connect(&leader);
     leader.initialize_single("s1:1").await.unwrap();
-    eventually("leads", || *leader.is_leader().borrow()).await;
+    until("leads", || *leader.is_leader().borrow()).await;
     for n in 0..70 {
         leader
             .propose(set(&format!("{n}{}", "x".repeat(60_000)), n))
             .await
             .unwrap();
     }
-    eventually("purges", || leader.status().purged.is_some_and(|p| p > 20)).await;
+    until("purges", || leader.status().purged.is_some_and(|p| p > 20)).await;
 
     let disk = MemDisk::new();
     let (learner, learner_state) = start(2, disk.clone(), tuning, unreliable(2)).await.unwrap();
@@ -341,7 +342,7 @@ async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
         slowest = slowest.max(started.elapsed());
     }
     let same = || learner_state.lock().1 == published.lock().1;
-    eventually("the learner has the leader's state", same).await;
+    until("the learner has the leader's state", same).await;
     let parts = parts.load(std::sync::atomic::Ordering::Relaxed);
     let largest = largest.load(std::sync::atomic::Ordering::Relaxed);
     println!("{parts} parts, the largest of {largest} bytes; slowest write meanwhile {slowest:?}");
@@ -456,7 +457,7 @@ async fn partitioned_leader_serves_neither_writes_nor_reads() {
         matches!(read, Err(ReadError::Timeout | ReadError::NoLeader { .. })),
         "{read:?}"
     );
-    eventually("another leader", || {
+    until("another leader", || {
         cluster
             .nodes
             .iter()
@@ -471,7 +472,7 @@ async fn partitioned_leader_serves_neither_writes_nor_reads() {
             .quorum_age_ms
             .is_none_or(|ms| ms > 2 * (status.election_timeout_ms + 1))
     };
-    eventually("the old leader has lost its quorum", || {
+    until("the old leader has lost its quorum", || {
         has_lost_quorum(cluster.nodes[&old].0.status())
     })
     .await;
@@ -505,7 +506,7 @@ async fn servers_join_as_learners_become_voters_and_leave() {
         nodes.insert(id, (node, published));
     }
     nodes[&1].0.initialize_single("s1:1").await.unwrap();
-    eventually("leads", || *nodes[&1].0.is_leader().borrow()).await;
+    until("leads", || *nodes[&1].0.is_leader().borrow()).await;
     nodes[&1].0.propose(set("a", 1)).await.unwrap();
     for id in 2..=3 {
         nodes[&1]
@@ -513,7 +514,7 @@ async fn servers_join_as_learners_become_voters_and_leave() {
             .add_learner(id, &format!("s{id}:1"))
             .await
             .unwrap();
-        eventually("the learner has caught up", || {
+        until("the learner has caught up", || {
             nodes[&id].1.lock().1.values.get("a") == Some(&1)
         })
         .await;
@@ -540,7 +541,7 @@ async fn servers_join_as_learners_become_voters_and_leave() {
         "no server may count as up to date with several voters"
     );
     assert_eq!(nodes[&1].0.status().members[&3], "s3:1");
-    eventually("server 3 learns that it is a voter", || {
+    until("server 3 learns that it is a voter", || {
         !nodes[&3].0.status().is_voteless()
     })
     .await;
@@ -549,12 +550,12 @@ async fn servers_join_as_learners_become_voters_and_leave() {
         .change_voters(BTreeSet::from([1, 2]))
         .await
         .unwrap();
-    eventually("server 3 learns that it has no vote", || {
+    until("server 3 learns that it has no vote", || {
         nodes[&3].0.status().is_voteless()
     })
     .await;
     nodes[&1].0.remove_learner(3).await.unwrap();
-    eventually("server 3 is removed", || {
+    until("server 3 is removed", || {
         !nodes[&1].0.status().members.contains_key(&3)
     })
     .await;
@@ -568,7 +569,7 @@ async fn servers_join_as_learners_become_voters_and_leave() {
     );
     // The leader leaves last. The other server may not have applied what the leader acknowledged on its way out.
     let _ = nodes[&1].0.change_voters(BTreeSet::from([2])).await; // it may step down before it can respond
-    eventually("the last voter is up to date", || {
+    until("the last voter is up to date", || {
         let up_to_date = nodes[&2].0.is_up_to_date();
         let leads = nodes[&2].0.status().role == Role::Leader;
         assert!(
@@ -594,7 +595,7 @@ async fn last_voter_is_up_to_date_only_once_it_is_the_leader() {
         .change_voters(BTreeSet::from([others[0]]))
         .await
         .unwrap();
-    eventually("the last voter is up to date", || {
+    until("the last voter is up to date", || {
         let up_to_date = last.is_up_to_date();
         assert!(
             !up_to_date || last.leader() == Some(others[0]),
@@ -641,7 +642,7 @@ async fn g3_append_with_a_gap_is_rejected_by_the_receiver() {
     )
     .await
     .unwrap();
-    eventually("appended", || node.status().last_log == Some(1)).await;
+    until("appended", || node.status().last_log == Some(1)).await;
     let nonsense = node
         .handle_peer_rpc(2, PeerRpc::Vote, Bytes::from_static(b"nonsense"))
         .await;

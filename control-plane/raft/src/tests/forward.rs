@@ -20,7 +20,7 @@ pub(super) fn paused() -> Tuning {
 pub(super) async fn cluster_with_leader() -> (Cluster, u64, Vec<u64>) {
     let cluster = Cluster::bootstrap(paused()).await;
     let leader = cluster.leader().await;
-    eventually("all know the leader", || {
+    until("all know the leader", || {
         cluster
             .nodes
             .values()
@@ -241,12 +241,12 @@ async fn leader_age_grows_while_the_leader_is_silent() {
         cluster.network.cut(other, lost);
         cluster.network.cut(lost, other);
     }
-    eventually("the leader age exceeds 3 s", || {
+    until("the leader age exceeds 3 s", || {
         age(lost).is_some_and(|ms| ms > 3000)
     })
     .await;
     cluster.network.heal();
-    eventually("the server hears from a leader again", || {
+    until("the server hears from a leader again", || {
         age(lost).is_some_and(|ms| ms <= 200)
     })
     .await;

@@ -84,7 +84,7 @@ async fn requests_move_from_a_frozen_leader_to_the_next() {
     let [safe, plain, read] = timed_requests(&cluster, leader, 1).await;
     assert!(safe.is_err() && plain.is_err() && read.is_err());
     cluster.network.heal();
-    eventually("one leader", || {
+    until("one leader", || {
         cluster
             .nodes
             .values()

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use optimus_common::disk::Disk;
-use optimus_common::disk::sim::MemDisk;
+use optimus_test_support::disk::MemDisk;
 
 use super::forward::{cluster_with_leader, paused};
 use super::*;
@@ -64,7 +64,7 @@ async fn full_follower_falls_behind_and_catches_up() {
     cluster.node(others[1]).linearizable().await.unwrap();
     assert_eq!(cluster.published_value(others[0], "n"), None);
     full.0.store(false, Ordering::Relaxed);
-    eventually("the follower catches up", || {
+    until("the follower catches up", || {
         cluster.published_value(others[0], "n") == Some(5)
     })
     .await;
@@ -85,7 +85,7 @@ async fn snapshot_waits_for_disk_space() {
     .await
     .unwrap();
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     let names = || disk.list().unwrap();
     let has_snapshot = || names().iter().any(|name| name.ends_with(".snap"));
     // The journal is preallocated, so small writes still fit.
@@ -100,7 +100,7 @@ async fn snapshot_waits_for_disk_space() {
     }
     assert!(!has_snapshot());
     disk.set_capacity(None);
-    eventually("the snapshot is written", has_snapshot).await;
+    until("the snapshot is written", has_snapshot).await;
     assert_eq!(node.propose(add("n", 1)).await.unwrap().1.after, 31);
     node.shutdown().await;
 }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use optimus_common::codec;
+use optimus_test_support::until;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -167,15 +168,6 @@ async fn start(
     })
     .await?;
     Ok((node, published))
-}
-
-/// Polls until `condition` holds.
-async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !condition() {
-        assert!(Instant::now() < deadline, "{description}: not within 20 s");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 /// Awaits a future with a 20-second timeout.

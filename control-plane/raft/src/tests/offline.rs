@@ -2,12 +2,11 @@
 
 use optimus_common::codec;
 use optimus_common::disk::Disk;
-use optimus_common::disk::sim::{Crash, MemDisk};
+use optimus_test_support::disk::{Crash, MemDisk};
 
 use super::*;
-use crate::{
-    MemoryNetwork, NoPeers, Role, SalvageError, Seed, StartError, StoreError, owner, salvage, seed,
-};
+use crate::memory_network::MemoryNetwork;
+use crate::{NoPeers, Role, SalvageError, Seed, StartError, StoreError, owner, salvage, seed};
 
 const INDEX: u64 = 5_000_000_007;
 
@@ -56,7 +55,7 @@ async fn seeded_server_leads_continues_at_its_index_and_accepts_learners() {
     .unwrap();
     network.connect(&node);
     node.initialize_single("new:1").await.unwrap(); // no-op: the server is already a member
-    eventually("the seeded server leads", || {
+    until("the seeded server leads", || {
         node.status().role == Role::Leader
     })
     .await;
@@ -84,7 +83,7 @@ async fn seeded_server_leads_continues_at_its_index_and_accepts_learners() {
     node.change_voters([INDEX, index].into()).await.unwrap();
     let (last, _) = node.propose(add("k", 1)).await.unwrap();
     learner.wait_applied(last).await.unwrap();
-    eventually("both servers have the same state", || {
+    until("both servers have the same state", || {
         learner_state.lock().1 == published.lock().1
     })
     .await;
@@ -208,7 +207,7 @@ async fn salvage_applies_uncommitted_entries_too() {
         nodes.push(node);
     }
     nodes[0].initialize(members).await.unwrap();
-    eventually("a leader", || {
+    until("a leader", || {
         nodes.iter().any(|n| n.status().role == Role::Leader)
     })
     .await;
@@ -269,7 +268,7 @@ async fn entries_are_read_by_range_and_reveal_purges() {
         .await
         .unwrap();
     node.initialize_single("a:1").await.unwrap();
-    eventually("the server is the leader", || {
+    until("the server is the leader", || {
         node.status().role == Role::Leader
     })
     .await;
@@ -302,7 +301,7 @@ async fn entries_are_read_by_range_and_reveal_purges() {
             .is_empty()
     );
     node.trigger_snapshot().await.unwrap();
-    eventually("the log is purged", || {
+    until("the log is purged", || {
         node.status().purged.is_some_and(|p| p > 3)
     })
     .await;

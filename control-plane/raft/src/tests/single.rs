@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use optimus_common::disk::Disk;
-use optimus_common::disk::sim::{Crash, MemDisk};
 use optimus_host::disk::HostDisk;
+use optimus_test_support::disk::{Crash, MemDisk};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -27,7 +27,7 @@ async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     let (node, published) = start_single(HostDisk::open(dir.path()).unwrap()).await;
     node.initialize_single("here:1").await.unwrap();
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     assert_eq!(
         node.propose(set("a", 1)).await.unwrap().1,
         Answer {
@@ -76,7 +76,7 @@ async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     .await
     .unwrap();
     let opened = started.elapsed();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     println!("start {opened:?}, leader after {:?}", started.elapsed());
     node.linearizable().await.unwrap();
     let after = published.lock().1.clone();
@@ -108,7 +108,7 @@ async fn sole_voter_knows_its_state_is_up_to_date() {
         "a server without a cluster must not be up to date"
     );
     node.initialize_single("here:1").await.unwrap();
-    eventually("the server is up to date", || node.is_up_to_date()).await;
+    until("the server is up to date", || node.is_up_to_date()).await;
     for _ in 0..20 {
         let (index, _) = node.propose(add("n", 1)).await.unwrap();
         assert!(node.is_up_to_date() && published.lock().0 >= index);
@@ -122,7 +122,7 @@ async fn sole_voter_knows_its_state_is_up_to_date() {
     );
 
     let (node, published) = start_single(disk).await;
-    eventually("the restarted server is up to date", || {
+    until("the restarted server is up to date", || {
         node.is_up_to_date()
     })
     .await;
@@ -139,7 +139,7 @@ async fn concurrent_proposers_share_entries_and_get_their_own_responses() {
     let dir = tempfile::tempdir().unwrap();
     let (node, published) = start_single(HostDisk::open(dir.path()).unwrap()).await;
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     let started = Instant::now();
     let mut tasks = JoinSet::new();
     for client in 0..64u64 {
@@ -190,7 +190,7 @@ async fn a_full_queue_and_a_too_large_proposal_are_refused() {
         .await
         .unwrap();
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     let refused = node
         .propose_many(vec![set("a", 1); MAX_BATCH_COMMANDS + 1])
         .await;
@@ -240,11 +240,11 @@ async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
             .await
             .unwrap();
         node.initialize_single("here:1").await.unwrap();
-        eventually("leads", || *node.is_leader().borrow()).await;
+        until("leads", || *node.is_leader().borrow()).await;
         for n in 0..200 {
             node.propose(add("n", n)).await.unwrap();
         }
-        eventually("purges", || node.status().purged.is_some_and(|p| p > 100)).await;
+        until("purges", || node.status().purged.is_some_and(|p| p > 100)).await;
         let before = published.lock().1.clone();
         drop(node);
         disk.crash(Crash::LoseAll);
@@ -253,7 +253,7 @@ async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
             published.lock().0 > 100,
             "restored from a snapshot before the log is read"
         );
-        eventually("leads", || *node.is_leader().borrow()).await;
+        until("leads", || *node.is_leader().borrow()).await;
         node.linearizable().await.unwrap();
         assert_eq!(published.lock().1, before);
         node.shutdown().await;
@@ -265,7 +265,7 @@ async fn failed_flush_stops_the_node_with_its_reason() {
     let disk = MemDisk::new();
     let (node, _) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     disk.fail_sync(1);
     let failed = node.propose(set("a", 2)).await;
@@ -279,7 +279,7 @@ async fn failed_flush_stops_the_node_with_its_reason() {
             .contains("simulated sync failure")
     );
     assert!(node.status().fatal.is_some());
-    eventually("stops leading", || !*node.is_leader().borrow()).await;
+    until("stops leading", || !*node.is_leader().borrow()).await;
     assert!(matches!(
         node.propose(set("a", 3)).await,
         Err(ProposeError::Fatal(_))
@@ -288,7 +288,7 @@ async fn failed_flush_stops_the_node_with_its_reason() {
 
     disk.crash(Crash::LoseAll);
     let (node, published) = start_single(disk).await;
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     node.linearizable().await.unwrap();
     assert_eq!(published.lock().1.values["a"], 1);
     node.shutdown().await;
@@ -321,7 +321,7 @@ async fn a_committed_command_that_does_not_decode_stops_the_server() {
     let disk = MemDisk::new();
     let (node, _) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     let (index, _) = node.propose(add("a", 1)).await.unwrap();
     node.shutdown().await;
@@ -355,7 +355,7 @@ async fn state_that_needs_a_newer_binary_stops_the_server_unpublished() {
     let disk = MemDisk::new();
     let (node, published) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     let failed = with_timeout(node.propose(set("newer", 1))).await;
     assert!(
@@ -419,7 +419,7 @@ async fn state_machine_panic_stops_the_server_and_fails_every_proposal() {
             };
             let node = RaftNode::start(config(at)).await.unwrap();
             node.initialize_single("here:1").await.unwrap();
-            eventually("leads", || *node.is_leader().borrow()).await;
+            until("leads", || *node.is_leader().borrow()).await;
             node.propose("fine".to_owned()).await.unwrap();
             if at == "apply" {
                 let all =
@@ -447,10 +447,10 @@ async fn state_machine_panic_stops_the_server_and_fails_every_proposal() {
             // A binary without the bug can open the store again.
             disk.crash(Crash::LoseAll);
             let node = RaftNode::start(config("never")).await.unwrap();
-            eventually("leads", || *node.is_leader().borrow()).await;
+            until("leads", || *node.is_leader().borrow()).await;
             node.propose("fine".to_owned()).await.unwrap();
             node.trigger_snapshot().await.unwrap();
-            eventually("the snapshot is taken", || {
+            until("the snapshot is taken", || {
                 node.status().snapshot == node.status().applied
             })
             .await;
@@ -475,7 +475,7 @@ async fn dead_or_hung_core_stops_the_server() {
             .await
             .unwrap();
         node.initialize_single("here:1").await.unwrap();
-        eventually("leads", || *node.is_leader().borrow()).await;
+        until("leads", || *node.is_leader().borrow()).await;
         let (release, held) = std::sync::mpsc::channel::<()>();
         let raft = node.raft().clone();
         let held = parking_lot::Mutex::new(held);
@@ -592,7 +592,7 @@ async fn writes_continue_while_a_snapshot_is_written() {
     };
     let (node, _) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     for n in 0..200 {
         with_timeout(node.propose(add("n", n))).await.unwrap();
     }
@@ -604,13 +604,13 @@ async fn writes_continue_while_a_snapshot_is_written() {
     );
     *held.0.lock() = false;
     held.1.notify_all();
-    eventually("purges", || node.status().purged.is_some_and(|p| p > 40)).await;
+    until("purges", || node.status().purged.is_some_and(|p| p > 40)).await;
     // The slow snapshot did not stop the snapshot policy (upstream d0e245a2), so later ones follow.
     let first = node.status().snapshot;
     for n in 0..120 {
         with_timeout(node.propose(add("n", n))).await.unwrap();
     }
-    eventually("a later snapshot", || node.status().snapshot > first).await;
+    until("a later snapshot", || node.status().snapshot > first).await;
     node.shutdown().await;
 }
 
@@ -626,11 +626,11 @@ async fn a_log_purged_beyond_its_snapshots_is_refused() {
         .await
         .unwrap();
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     for n in 0..30 {
         node.propose(set("n", n)).await.unwrap();
     }
-    eventually("purges", || node.status().purged.is_some()).await;
+    until("purges", || node.status().purged.is_some()).await;
     node.shutdown().await;
     for name in disk.list().unwrap().iter().filter(|n| n.ends_with(".snap")) {
         disk.remove(name).unwrap();
@@ -650,10 +650,10 @@ async fn a_restored_state_is_shown_to_readers() {
     let disk = MemDisk::new();
     let (node, published) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     node.trigger_snapshot().await.unwrap();
-    eventually("the snapshot is taken", || {
+    until("the snapshot is taken", || {
         node.status().snapshot == node.status().applied
     })
     .await;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
 use optimus_common::disk::Disk;
-use optimus_common::disk::sim::MemDisk;
 use optimus_host::disk::HostDisk;
+use optimus_test_support::disk::MemDisk;
 use tokio::sync::watch;
 
 use super::Kv;

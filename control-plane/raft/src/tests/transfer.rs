@@ -3,13 +3,14 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
-use optimus_common::disk::sim::MemDisk;
+use optimus_test_support::disk::MemDisk;
 
 use super::*;
 use crate::election::transfer::ElectionMessage;
+use crate::memory_network::MemoryNetwork;
 use crate::network::{Peer, PeerTransport, Reply};
 use crate::types::Vote;
-use crate::{IoMode, MemoryNetwork, PeerError, PeerRpc, ProposeError, Role, TransferError};
+use crate::{IoMode, PeerError, PeerRpc, ProposeError, Role, TransferError};
 
 struct Cluster {
     network: MemoryNetwork,
@@ -58,7 +59,7 @@ impl Cluster {
     /// Waits for a leader that a majority follows, and returns its id.
     async fn leader(&self) -> u64 {
         let mut found = None;
-        eventually("a leader", || {
+        until("a leader", || {
             found = self
                 .nodes
                 .iter()
@@ -93,7 +94,7 @@ impl Cluster {
 
     /// Waits until all servers have the same state, and returns it.
     async fn converged(&self) -> State {
-        eventually("all servers have the same state", || {
+        until("all servers have the same state", || {
             let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().clone()).collect();
             states.windows(2).all(|w| w[0] == w[1])
         })
@@ -158,7 +159,7 @@ impl Load {
     /// Waits for this many more acknowledged writes.
     async fn wait_for_writes(&self, n: u64) {
         let from = self.count.load(Ordering::Relaxed);
-        eventually("writes continue", || {
+        until("writes continue", || {
             self.count.load(Ordering::Relaxed) >= from + n
         })
         .await;
@@ -330,7 +331,7 @@ async fn single_server_has_no_transfer_target() {
         .await
         .unwrap();
     node.initialize_single("here:1").await.unwrap();
-    eventually("leads", || *node.is_leader().borrow()).await;
+    until("leads", || *node.is_leader().borrow()).await;
     assert_eq!(
         node.transfer_leader(None).await,
         Err(TransferError::NoOther)
@@ -661,7 +662,7 @@ async fn partitioned_server_does_not_depose_the_leader() {
         node.propose(set("n", n)).await.unwrap();
     }
     cluster.network.heal();
-    eventually("the partitioned server catches up", || {
+    until("the partitioned server catches up", || {
         cluster.nodes[&away].1.lock().1.values.get("n") == Some(&n)
     })
     .await;
@@ -696,7 +697,7 @@ async fn server_that_alone_lost_the_leader_gets_no_pre_vote() {
     cluster.converged().await;
     to.store((1..=3).find(|id| *id != leader).unwrap(), Ordering::Relaxed);
     on.store(true, Ordering::Relaxed);
-    eventually("the server has requested several pre-votes", || {
+    until("the server has requested several pre-votes", || {
         pre_vote_count.load(Ordering::Relaxed) >= 10
     })
     .await;
@@ -720,18 +721,18 @@ async fn leader_that_receives_no_responses_steps_down() {
     for peer in (1..=3).filter(|id| *id != old) {
         cluster.network.cut(peer, old);
     }
-    eventually("the old leader no longer counts as the leader", || {
+    until("the old leader no longer counts as the leader", || {
         !*cluster.node(old).is_leader().borrow()
     })
     .await;
-    eventually("another server is the leader", || {
+    until("another server is the leader", || {
         cluster
             .nodes
             .iter()
             .any(|(id, (n, _))| *id != old && *n.is_leader().borrow())
     })
     .await;
-    eventually("the old leader steps down", || {
+    until("the old leader steps down", || {
         cluster.node(old).status().role != Role::Leader
     })
     .await;
@@ -793,7 +794,7 @@ async fn leader_that_never_got_a_response_steps_down() {
     .await;
     let term = cluster.term();
     lost.store(true, Ordering::Relaxed);
-    eventually("each newly elected leader steps down", || {
+    until("each newly elected leader steps down", || {
         cluster.term() >= term + 3
     })
     .await;
@@ -812,7 +813,7 @@ async fn partitioned_leader_soon_stops_counting_as_leader() {
     for peer in (1..=3).filter(|id| *id != old) {
         cluster.network.cut(old, peer);
     }
-    eventually("another server is the leader", || {
+    until("another server is the leader", || {
         cluster
             .nodes
             .iter()
@@ -820,7 +821,7 @@ async fn partitioned_leader_soon_stops_counting_as_leader() {
     })
     .await;
     let both = Instant::now();
-    eventually("the old leader no longer counts as the leader", || {
+    until("the old leader no longer counts as the leader", || {
         !*cluster.node(old).is_leader().borrow()
     })
     .await;

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::store::memory::memory_store;
+use crate::memory_store::memory_store;
 
 const PERIOD: Duration = Duration::from_secs(10);
 

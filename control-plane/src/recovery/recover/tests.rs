@@ -5,15 +5,16 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::time::{Duration, Instant};
 
 use optimus_common::{Span, TokenId};
 use optimus_core::state::{Command, LEVEL, ServerFacts};
 use optimus_host::env::HostEnv;
-use optimus_raft::{MemoryNetwork, RaftConfig, RaftNode, Role, Tuning};
+use optimus_raft::{RaftConfig, RaftNode, Role, Tuning};
+use optimus_test_support::until;
 
 use super::*;
 use crate::identity::{Identity, ServerNames};
+use crate::memory_network::MemoryNetwork;
 use crate::store::Store;
 use crate::store::consensus::{CoreMachine, RaftConsensus};
 
@@ -46,14 +47,6 @@ async fn server(dir: &Path, id: u64, network: &MemoryNetwork) -> Server {
     network.connect(&raft);
     let store = Store::new(Arc::new(consensus(raft.clone())), HostEnv::new());
     Server { raft, store }
-}
-
-async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within 20 s");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 async fn token(store: &Store) -> TokenId {
@@ -92,7 +85,7 @@ async fn survivor_recovers_with_all_its_data_and_former_servers_cannot_rejoin() 
         .await
         .unwrap();
     let mut leader = 0;
-    eventually("a leader", || {
+    until("a leader", || {
         let found = servers
             .iter()
             .find(|(_, s)| s.raft.status().role == Role::Leader);
@@ -205,7 +198,7 @@ async fn survivor_recovers_with_all_its_data_and_former_servers_cannot_rejoin() 
     let id = recovered.timeline.server;
     assert!(id > last_index + lineage::GAP - 1);
     let recovered_server = server(&dirs[&survivor], id, &network).await;
-    eventually("the survivor leads", || {
+    until("the survivor leads", || {
         recovered_server.raft.status().role == Role::Leader
     })
     .await;
@@ -262,7 +255,7 @@ async fn survivor_recovers_with_all_its_data_and_former_servers_cannot_rejoin() 
         .await
         .unwrap();
     let last = token(&recovered_server.store).await;
-    eventually("the new server holds everything", || {
+    until("the new server holds everything", || {
         let state = second.store.state();
         state.tokens.contains_key(&last) && tokens.iter().all(|t| state.tokens.contains_key(t))
     })

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use optimus_common::Name;
-use optimus_common::disk::sim::MemDisk;
 use optimus_common::gauge::Gauges;
+use optimus_test_support::disk::MemDisk;
 
 use super::*;
 

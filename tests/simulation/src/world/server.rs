@@ -8,7 +8,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use optimus_common::disk::Disk;
-use optimus_common::disk::sim::{Crash, MemDisk};
 use optimus_common::env::{Clock, Env, Spawn};
 use optimus_control_plane::cluster::self_registration::{self, ServerRegistration};
 use optimus_control_plane::gateway::leases::{self, Leases};
@@ -20,6 +19,7 @@ use optimus_control_plane::store::consensus::{CoreMachine, Observer, RaftConsens
 use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, ServerFacts, State};
 use optimus_raft::runtime::{Hooks, StoreEvent, spawn_in};
 use optimus_raft::{IoMode, RaftConfig, RaftNode, Tuning};
+use optimus_test_support::disk::{Crash, MemDisk};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;

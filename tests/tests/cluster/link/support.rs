@@ -18,7 +18,6 @@ use optimus_agent::link::handler::{
 use optimus_agent::link::{AgentIdentity, Link, LinkStatus};
 use optimus_agent::logs::LogError;
 use optimus_agent::network::ServerLink;
-use optimus_agent::testing::Unsupported;
 use optimus_common::env::{Clock, Env};
 use optimus_common::join_token::Role;
 use optimus_common::protocol::{
@@ -34,6 +33,8 @@ use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Sto
 use optimus_core::state::{Alloc, ApplyResult, Proposal, Release, State};
 use optimus_host::clock::HostClock;
 use optimus_host::env::HostEnv;
+pub use optimus_test_support::until;
+use optimus_tests::sim_agents::unsupported::Unsupported;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -41,15 +42,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Timeout of every wait in these tests.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Polls until `condition` holds.
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
 
 /// Measures elapsed time minus the time this thread waited for a CPU, because other programs may be using all of them.
 pub struct Stopwatch {

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_agent::testing::Ports;
 use optimus_common::Timestamp;
+use optimus_test_support::Ports;
 use optimus_tests::harness::*;
 use serde_json::Value;
 

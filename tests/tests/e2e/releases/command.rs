@@ -22,7 +22,7 @@ async fn release_command_runs_once_before_the_replicas_and_its_failure_rolls_bac
         go.display()
     );
     cluster.deploy("web", &[WebService::new("web", 2, "v1", &waits)]);
-    until("the command to run", async || {
+    until_some("the command to run", async || {
         (read_notes() == "began 1 v1\n").then_some(())
     })
     .await;

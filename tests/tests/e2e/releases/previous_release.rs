@@ -33,7 +33,7 @@ async fn old_replica_that_dies_during_a_canary_is_replaced_with_the_old_release(
     let pid = victim["pid"].as_i64().unwrap() as i32;
     // SAFETY: plain kill(2) on a replica that this test started.
     assert_eq!(unsafe { libc::kill(pid, libc::SIGKILL) }, 0);
-    until("the killed replica to restart", async || {
+    until_some("the killed replica to restart", async || {
         old(&cluster)
             .iter()
             .any(|c| c["id"] == victim["id"] && c["pid"] != pid)
@@ -56,7 +56,7 @@ async fn old_replica_that_dies_during_a_canary_is_replaced_with_the_old_release(
         // SAFETY: as above.
         unsafe { libc::kill(replica["pid"].as_i64().unwrap() as i32, libc::SIGKILL) };
     }
-    until("four old replicas on the remaining node", async || {
+    until_some("four old replicas on the remaining node", async || {
         (old(&cluster)
             .iter()
             .filter(|c| c["node_name"] != "second")
@@ -75,7 +75,7 @@ async fn old_replica_that_dies_during_a_canary_is_replaced_with_the_old_release(
         deployment["release"], 2,
         "the canary must continue: {deployment:#}"
     );
-    let seen = until("one canary and four old replicas", async || {
+    let seen = until_some("one canary and four old replicas", async || {
         let seen = edge.endpoints("web");
         let new = seen.releases.values().filter(|r| **r == 2).count();
         (new == 1 && seen.releases.len() == 5).then_some(seen)
@@ -269,7 +269,7 @@ async fn aborting_a_deployment_in_any_phase_leaves_the_old_release_intact() {
                 .contains("changed our minds"),
             "{ended:#}"
         );
-        let view = until("only the old endpoints to remain", async || {
+        let view = until_some("only the old endpoints to remain", async || {
             Some(edge.endpoints(name)).filter(|view| view.releases == before.releases)
         })
         .await;

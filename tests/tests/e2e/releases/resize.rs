@@ -1,30 +1,9 @@
 //! Tests in-place resizing: new limits are applied in the kernel without a restart, or rejected with a reason.
 
-use std::fs;
-use std::path::PathBuf;
-
+use optimus_test_support::cgroup::{self, Cgroup};
 use serde_json::Value;
 
 use super::support::*;
-
-/// Reads a number from a file in a process's v1 cgroup.
-fn cgroup_value(pid: i32, controller: &str, file: &str) -> u64 {
-    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    let line = groups
-        .lines()
-        .find(|l| {
-            l.split(':')
-                .nth(1)
-                .is_some_and(|c| c.split(',').any(|c| c == controller))
-        })
-        .unwrap();
-    let group = line.splitn(3, ':').nth(2).unwrap().trim_start_matches('/');
-    let path = PathBuf::from("/sys/fs/cgroup")
-        .join(controller)
-        .join(group)
-        .join(file);
-    fs::read_to_string(path).unwrap().trim().parse().unwrap()
-}
 
 fn limits(replica: &Value) -> (&Value, &Value) {
     (
@@ -48,7 +27,7 @@ async fn limits_are_resized_in_place_but_not_below_current_usage() {
     );
     cluster.wait_phase("web", &["done"]).await;
     let pids = cluster.pids("web");
-    let limit = |pid: i32| cgroup_value(pid, "memory", "memory.limit_in_bytes") >> 20;
+    let limit = |pid: i32| Cgroup::of(pid).memory_limit() >> 20;
     assert_eq!(
         pids.iter().map(|pid| limit(*pid)).collect::<Vec<_>>(),
         [128, 128]
@@ -69,12 +48,9 @@ async fn limits_are_resized_in_place_but_not_below_current_usage() {
         pids.iter().map(|pid| limit(*pid)).collect::<Vec<_>>(),
         [256, 256]
     );
-    assert_eq!(
-        cgroup_value(pids[0], "cpu", "cpu.cfs_quota_us") * 1000
-            / cgroup_value(pids[0], "cpu", "cpu.cfs_period_us"),
-        300
-    );
-    assert_eq!(cgroup_value(pids[0], "cpu", "cpu.shares"), 102);
+    assert_eq!(Cgroup::of(pids[0]).cpu_limit(), 300);
+    let weight = if cgroup::is_v2() { 10 } else { 102 };
+    assert_eq!(Cgroup::of(pids[0]).cpu_weight(), weight);
     for copy in cluster.sandbox.replicas("web") {
         assert_eq!(
             limits(&copy),
@@ -131,7 +107,7 @@ async fn limits_are_resized_in_place_but_not_below_current_usage() {
         why.contains("cannot enforce") && why.contains("memory"),
         "{why}"
     );
-    until("the old limits to be reported", async || {
+    until_some("the old limits to be reported", async || {
         let copy = cluster.sandbox.replicas("big").remove(0);
         (copy["limits"]["memory_limit"] == 128 << 20
             && copy["release"] == 1

@@ -48,7 +48,7 @@ restart.delay = "100ms"
 
 #[test]
 fn deploy_fails_with_the_log_of_the_attempt_that_crashed() {
-    let mut sandbox = Sandbox::with_startup_check();
+    let mut sandbox = Sandbox::with_full_startup_check();
     sandbox.dev(&[]);
     let dir = sandbox.project("shop", &[("optimus.toml", CRASHING), ("app.py", APP)]);
     let output = sandbox

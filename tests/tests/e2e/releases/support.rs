@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
+pub use optimus_test_support::until_some;
 use optimus_tests::api_client::ApiClient;
 use optimus_tests::edge_router::{EdgeRouter, EndpointView};
 use optimus_tests::harness::{Sandbox, WAIT_TIMEOUT, bin_dir};
@@ -84,7 +85,7 @@ impl TestCluster {
         let edge = EdgeRouter::start(self.api.clone(), name, workloads)
             .await
             .unwrap();
-        until("the router to be known", async || edge.acked().1).await;
+        until_some("the router to be known", async || edge.acked().1).await;
         edge
     }
 
@@ -109,7 +110,7 @@ impl TestCluster {
                 .ok()
                 .filter(|response| !response.is_retryable())
         };
-        let response = until(path, try_get).await;
+        let response = until_some(path, try_get).await;
         assert!(
             response.is_success(),
             "{path}: {} {}",
@@ -194,21 +195,9 @@ pub fn alive(pid: i32) -> bool {
     })
 }
 
-/// Polls until `condition` returns a value. On timeout, panics with a message that names `what`.
-pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let end = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        if let Some(value) = condition().await {
-            return value;
-        }
-        assert!(Instant::now() < end, "timed out waiting for {what}");
-        tokio::time::sleep(POLL).await;
-    }
-}
-
 /// Waits until the router has `n` endpoints for a workload, all with a positive weight.
 pub async fn wait_routed(edge: &EdgeRouter, workload: &str, n: usize) -> EndpointView {
-    until(&format!("{n} endpoints of {workload}"), async || {
+    until_some(&format!("{n} endpoints of {workload}"), async || {
         let view = edge.endpoints(workload);
         (view.set.endpoints.len() == n && view.set.endpoints.iter().all(|e| e.weight > 0))
             .then_some(view)

@@ -102,7 +102,7 @@ async fn no_request_fails_while_six_replicas_are_replaced() {
     let router = edge.router("web");
 
     let load = Load::start(router.address, 200);
-    until("a hundred requests before", async || {
+    until_some("a hundred requests before", async || {
         (load.sent() >= 100).then_some(())
     })
     .await;
@@ -110,7 +110,7 @@ async fn no_request_fails_while_six_replicas_are_replaced() {
     cluster.wait_phase("web", &["done"]).await;
     let after = wait_routed(&edge, "web", 6).await;
     let sent_at_end = load.sent();
-    until("a hundred requests after", async || {
+    until_some("a hundred requests after", async || {
         (load.sent() >= sent_at_end + 100).then_some(())
     })
     .await;
@@ -242,7 +242,7 @@ async fn time_scale_down(cluster: &TestCluster, edge: &EdgeRouter, acks: bool) -
         "a replica must not stop before routers acknowledge its removal"
     );
     edge.withhold_acks(!acks);
-    until("the replica to exit", async || (!alive(last)).then_some(())).await;
+    until_some("the replica to exit", async || (!alive(last)).then_some(())).await;
     let lifetime = scaled_at.elapsed();
     edge.withhold_acks(false);
     lifetime

@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use openraft::raft::AppendEntriesResponse;
 use openraft::storage::RaftLogStorageExt;
 use openraft::{CommittedLeaderId, EntryPayload};
-use optimus_common::disk::sim::{Change, Crash, MemDisk};
+use optimus_test_support::disk::{Change, Crash, MemDisk};
 use redb::ReadableDatabase;
 use tokio::sync::watch;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use optimus_common::codec;
-use optimus_common::disk::sim::MemDisk;
 use optimus_raft::{Capture, Machine, ProposeError, RaftConfig, RaftNode, Role, Tuning};
+use optimus_test_support::disk::MemDisk;
 use serde::{Deserialize, Serialize};
 
 use super::*;
@@ -144,7 +144,7 @@ impl ThreeServers {
 
     pub async fn leader(&self) -> u64 {
         let mut found = None;
-        eventually("a leader", || {
+        until("a leader", || {
             found = self
                 .members
                 .iter()
@@ -191,7 +191,7 @@ impl ThreeServers {
     }
 
     async fn wait_for_keys(&self, count: usize) {
-        eventually("all servers have every key", || {
+        until("all servers have every key", || {
             self.members
                 .values()
                 .all(|m| m.published.lock().len() == count)

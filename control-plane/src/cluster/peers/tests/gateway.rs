@@ -7,7 +7,7 @@ use crate::cluster::peers::PeerServe;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::identity::admin_token::AdminToken;
 use crate::identity::{Identity, ServerNames, root_key};
-use crate::store::memory::memory_store;
+use crate::memory_store::memory_store;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_reach_each_other_on_the_agent_port() {

@@ -79,7 +79,7 @@ async fn garbage_closes_only_its_own_connection() {
     }
     append(&one, &two.peer(), "after").await.unwrap();
     assert_eq!(echo.calls(), 2, "garbage must not reach the handler");
-    eventually("each garbage request used its own connection", || {
+    until("each garbage request used its own connection", || {
         two.used() == garbage.len() + 1
     })
     .await;
@@ -114,7 +114,7 @@ async fn a_peer_holds_a_bounded_number_of_connections() {
     let mut connections = Vec::new();
     for _ in 0..6 {
         connections.push(connect_raw(&fixture, 3, &two).await);
-        eventually("served", || two.accepted() == connections.len()).await;
+        until("served", || two.accepted() == connections.len()).await;
     }
     for (_, connection) in &connections[..2] {
         assert_eq!(

@@ -35,7 +35,7 @@ async fn bodies_of_any_size_round_trip_over_one_connection() {
         echo.calls.lock().iter().all(|(from, _)| *from == 1),
         "the caller must be identified by its certificate"
     );
-    eventually("all calls used one connection", || two.used() == 1).await;
+    until("all calls used one connection", || two.used() == 1).await;
     one.close_endpoint().await;
 }
 
@@ -80,7 +80,7 @@ async fn many_calls_at_once_share_one_dial() {
     for call in calls {
         assert_eq!(call.await.unwrap().unwrap(), "all at once");
     }
-    eventually("all calls used one connection", || two.used() == 1).await;
+    until("all calls used one connection", || two.used() == 1).await;
 }
 
 /// Reads a stream's next request, whose body is a short string.
@@ -155,7 +155,7 @@ async fn slow_responses_do_not_trigger_a_redial() {
         append(&one, &two.peer(), "still there").await.unwrap(),
         "still there"
     );
-    eventually(
+    until(
         "one connection is used, because the peer acknowledged every packet",
         || two.used() == 1,
     )
@@ -278,7 +278,7 @@ async fn a_server_that_moved_is_called_at_its_new_address() {
     append(&one, &old.peer(), "here").await.unwrap();
     let moved = TestServer::start(old.settings.clone(), echo.clone(), None);
     // Calls go to the old address until the new one answers; then all go there.
-    eventually("the new address is used", || {
+    until("the new address is used", || {
         echo.calls() > 0 || {
             let one = one.clone();
             let peer = moved.peer();
@@ -289,7 +289,7 @@ async fn a_server_that_moved_is_called_at_its_new_address() {
     .await;
     let before = echo.calls();
     append(&one, &moved.peer(), "there").await.unwrap();
-    eventually("calls arrive at the new address", || echo.calls() > before).await;
+    until("calls arrive at the new address", || echo.calls() > before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

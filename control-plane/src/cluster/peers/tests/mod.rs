@@ -23,6 +23,7 @@ use optimus_host::env::HostEnv;
 use optimus_host::tls::{self, Key, PinTable, TrustRoots};
 use optimus_host::transport;
 use optimus_raft::{Peer, PeerError, PeerHandler, PeerRpc, PeerTransport as _};
+use optimus_test_support::until;
 use parking_lot::Mutex;
 use quinn::Endpoint;
 use rustls::client::ResolvesClientCert;
@@ -351,14 +352,5 @@ async fn expect_refusal(from: &Arc<QuicPeers>, to: &Peer) -> String {
     match append(from, to, "let me in").await {
         Err(PeerError::Unreachable(reason) | PeerError::NotSent(reason)) => reason,
         other => panic!("{other:?}"),
-    }
-}
-
-/// Polls until `condition` holds.
-async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within 20 s");
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -1,0 +1,298 @@
+//! `optimus dev`: runs a server and an agent in one process.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use optimus_agent::agent::{Agent, dev_cgroup_owner};
+use optimus_agent::link;
+use optimus_cli::client::{Session, context};
+use optimus_cli::commands::console;
+use optimus_cli::commands::deploy::deploy_paths;
+use optimus_cli::dirs::container_engine;
+use optimus_cli::project::Scope;
+use optimus_cli::ui::output::Terminal;
+use optimus_cli::ui::wait::WaitNotice;
+use optimus_common::Span;
+use optimus_common::env::Env;
+use optimus_common::join_token::Role;
+use optimus_control_plane::artifacts::sources::Sources;
+use optimus_control_plane::identity::join_tokens::JoinTokens;
+use optimus_host::env::HostEnv;
+use optimus_server::Server;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    admin_context, create_agent_dirs, host_name, init_logging, proxy, runner_path, service,
+    shutdown_signal, stop_replicas, sync_context_ca, warn_unenforced,
+};
+use crate::commands::dev::DevConfig;
+use crate::commands::proxy::ListenAddresses;
+use crate::uploaded::UploadedSourceReader;
+
+/// Maximum time `dev` waits at shutdown for workloads to stop gracefully. Their own grace period is usually shorter.
+const STOP_DEADLINE: Duration = Duration::from_secs(30);
+/// Lifetime of the join token for `dev`'s own agent. A longer join means something is wrong.
+const TOKEN_TTL: Span = Span::secs(300);
+/// Time `dev` waits for each project that it deploys at startup.
+const DEPLOY_DEADLINE: Duration = Duration::from_secs(300);
+
+/// Runs `optimus dev`: one server and one agent in this process.
+///
+/// # Errors
+/// Fails if either cannot start or stops unexpectedly.
+pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
+    init_logging("warn")?;
+    let DevConfig {
+        dirs,
+        data_dir,
+        api_listen,
+        agent_listen,
+        proxy: listen,
+        ports,
+        keep,
+        terminal,
+    } = config;
+    let env = HostEnv::new();
+    let dev_data = DevData::open(&data_dir)?;
+    let server_config = optimus_server::ServerConfig {
+        data_dir: data_dir.join("server"),
+        api_listen,
+        agent_listen,
+        advertise: vec![],
+        allow_hosts: vec![],
+        join: None,
+        peers: vec![],
+        recovery: Default::default(),
+        // Allow webhooks to a program under development on the same machine.
+        http: optimus_server::HttpOptions {
+            local_webhooks: true,
+            local_ingress: true,
+            console: crate::console::load(),
+            sources: Some(Sources::new(UploadedSourceReader)),
+            ..Default::default()
+        },
+    };
+    let server = Server::start(server_config, env.clone()).await?;
+    let previous_context = context::current();
+    let context = admin_context(&server);
+    context::write_context("dev", &context)?;
+    context::set_current("dev")?;
+
+    let shutdown = CancellationToken::new();
+    let (agent, link) = match dev_agent(
+        &server,
+        &data_dir.join("agent"),
+        (*ports.start(), *ports.end()),
+        listen,
+        &env,
+        &shutdown,
+    )
+    .await
+    {
+        Ok(started) => started,
+        Err(error) => {
+            server.stop().await;
+            return Err(error);
+        }
+    };
+    let session = Session::from_context(context, Scope::default(), terminal)
+        .map_err(|failure| anyhow::anyhow!("{}", failure.summary))?;
+    print_banner(&terminal, &server, &data_dir, keep);
+    print_console_link(&session).await;
+    warn_unenforced(&terminal, &agent.handlers().facts.facts());
+    proxy::report_problems(&agent, move |problem| {
+        terminal.note(&format!(
+            "{} {problem}",
+            terminal.stderr_paint().error("WARNING:")
+        ))
+    });
+
+    let mut stop_requested = std::pin::pin!(shutdown_signal());
+    let deployed = deploy_paths(&session, &dirs, Some(DEPLOY_DEADLINE));
+    let mut outcome = None;
+    if !dirs.is_empty() {
+        tokio::select! {
+            result = &mut stop_requested => outcome = Some(result),
+            cause = server.fatal() => outcome = Some(Err(anyhow::anyhow!("fatal server error: {cause}"))),
+            deployed = deployed => match deployed {
+                Ok(()) => {
+                    terminal.note(&next_steps(&dirs));
+                    // Print a new link: the first may have expired during the build and startup.
+                    print_console_link(&session).await;
+                }
+                // Print the error and keep running, so that the user can investigate.
+                Err(failure) => failure.print(&terminal),
+            }
+        }
+    }
+    let outcome = match outcome {
+        Some(outcome) => outcome,
+        None => tokio::select! {
+            result = stop_requested => result,
+            cause = server.fatal() => Err(anyhow::anyhow!("fatal server error: {cause}")),
+            never = sync_context_ca(&server) => match never {},
+        },
+    };
+
+    if keep && service::stops_workloads_on_exit() {
+        stop_replicas(agent).await;
+        shutdown.cancel();
+        let _ = link.await;
+        server.stop().await;
+    } else if keep {
+        terminal.note("leaving workloads running; `optimus dev --keep` reattaches to them");
+        shutdown.cancel();
+        let _ = link.await;
+        agent.detach().await;
+        server.stop().await;
+    } else {
+        terminal.note("stopping all workloads (press Ctrl-C again to leave them running)");
+        let mut notice = WaitNotice::start();
+        tokio::select! {
+            in_time = notice.during("waiting for workloads to stop", Box::pin(agent.stop_all(STOP_DEADLINE))) => if !in_time {
+                terminal.note("some workloads did not stop in time and were killed");
+            },
+            second_signal = shutdown_signal() => {
+                second_signal?;
+                bail!("workloads are still running; `optimus dev --data-dir {}` reattaches to them", data_dir.display());
+            }
+        }
+        shutdown.cancel();
+        let _ = link.await;
+        server.stop().await;
+        dev_data.remove();
+        context::remove_context("dev", previous_context.as_deref())?;
+    }
+    outcome
+}
+
+async fn dev_agent(
+    server: &Server,
+    dir: &Path,
+    ports: (u16, u16),
+    listen: ListenAddresses,
+    env: &Env,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<(Agent, tokio::task::JoinHandle<()>)> {
+    let name = host_name();
+    create_agent_dirs(dir)?;
+    let identity = match link::AgentIdentity::open(dir)? {
+        Some(identity) => identity,
+        None => {
+            let token = server
+                .gateway
+                .create(Role::Agent, TOKEN_TTL, 1)
+                .await
+                .context("failed to create a join token")?;
+            link::join_or_open(Some(&token.token), &name, dir, env).await?
+        }
+    };
+    let agent = Agent::start(
+        optimus_agent::agent::AgentConfig {
+            data_dir: dir.to_owned(),
+            runner: runner_path()?,
+            ports,
+            allow_unenforced: true,
+            workload_user: None,
+            address: "127.0.0.1".into(),
+            name: Some(name),
+            cgroup_owner: dev_cgroup_owner(identity.node),
+            labels: BTreeMap::new(),
+            mock: false,
+            container_engine: container_engine(),
+            proxy: Some(proxy::config(&identity, listen, true)),
+        },
+        env.clone(),
+    )
+    .await?;
+    let link = tokio::spawn(link::run(
+        identity,
+        agent.handlers(),
+        env.clone(),
+        shutdown.child_token(),
+    ));
+    Ok((agent, link))
+}
+
+/// The data directory of `dev`, which is cleaned up on exit unless `--keep` is set.
+struct DevData {
+    dir: PathBuf,
+    created: bool,
+}
+
+const DEV_SUBDIRS: [&str; 2] = ["server", "agent"];
+
+impl DevData {
+    fn open(dir: &Path) -> anyhow::Result<Self> {
+        let is_new = !dir.exists();
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
+        Ok(DevData {
+            dir: dir.to_owned(),
+            created: is_new,
+        })
+    }
+
+    fn remove(self) {
+        for subdir in DEV_SUBDIRS {
+            let path = self.dir.join(subdir);
+            if let Err(error) = optimus_host::tree::remove(&path)
+                && error.kind() != std::io::ErrorKind::NotFound
+            {
+                tracing::warn!(path = %path.display(), %error, "failed to remove");
+            }
+        }
+        if self.created {
+            let _ = std::fs::remove_dir(&self.dir);
+        }
+    }
+}
+
+fn print_banner(terminal: &Terminal, server: &Server, data_dir: &Path, keep: bool) {
+    let paint = terminal.stderr_paint();
+    terminal.note(&format!(
+        "{} {}: a server and an agent in one process\n  API     https://{}\n  login   the CLI is logged in (context `dev`); the token is in {}\n  data    {}{}",
+        paint.bold("Optimus dev"),
+        env!("CARGO_PKG_VERSION"),
+        server.api_addr,
+        data_dir.join("server/admin.token").display(),
+        data_dir.display(),
+        if keep { ", kept" } else { ", removed on exit" },
+    ));
+    let end = if keep && !service::stops_workloads_on_exit() {
+        "leaves the workloads running"
+    } else {
+        "stops everything"
+    };
+    terminal.note(&format!(
+        "  next    in another terminal: `optimus status`, `optimus deploy DIR`, `optimus logs -f NAME`; Ctrl-C here {end}\n"
+    ));
+}
+
+/// Prints a login link for the console. Nothing depends on it, so a failure is only reported.
+async fn print_console_link(session: &Session) {
+    let terminal = session.terminal;
+    if !crate::console::load().is_built() {
+        return terminal.note(
+            "  console not included in this binary: run `scripts/web build`, then rebuild\n",
+        );
+    }
+    match console::create_login_link(session).await {
+        Ok((link, _)) => {
+            terminal.note(&format!("  console {link}\n          single use, valid for 5 minutes; `optimus console` prints a new link\n"))
+        }
+        Err(failure) => failure.print(&terminal),
+    }
+}
+
+fn next_steps(dirs: &[PathBuf]) -> String {
+    format!(
+        "deployed {}; Ctrl-C stops everything",
+        dirs.iter()
+            .map(|d| d.display().to_string())
+            .collect::<Vec<_>>()
+            .join(", ")
+    )
+}
