@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Prints the nextest filterset of the default tier, after checking the lists of tests against the built tests.
 
-Usage: cargo nextest list --message-format json | tiers.py [--partial]
+Usage: cargo nextest list --message-format json | tiers.py [--partial] [--without-root]
 
 With --partial, only some test binaries are listed, and the entries of the others are not checked.
+With --without-root, it prints the filterset of the tests that need no root instead.
 """
 
 import json
@@ -14,6 +15,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 EXTENDED = "tests/extended.txt"
+NEEDS_ROOT = "tests/needs-root.txt"
 GUIDE = "docs/development/testing.md"
 FEATURES_HEADING = "## End-to-end tests by feature\n"
 
@@ -26,7 +28,7 @@ class TierError(Exception):
 
 
 class Entry(NamedTuple):
-    """One test of a binary, or a whole module if the name ends in `::`."""
+    """One test of a binary, or a whole module if the name ends in `::`, or all tests if the name is `*`."""
 
     binary: str
     name: str
@@ -35,6 +37,8 @@ class Entry(NamedTuple):
         return f"{self.binary} {self.name}"
 
     def pattern(self) -> str:
+        if self.name == "*":
+            return "^"
         return f"^{self.name}" if self.name.endswith("::") else f"^{self.name}$"
 
     def matches(self, binary: str, test: str) -> bool:
@@ -42,13 +46,13 @@ class Entry(NamedTuple):
 
 
 def parse_entry(text: str, file: str) -> Entry:
-    if not re.fullmatch(r"[\w-]+ [\w:]+", text):
+    if not re.fullmatch(r"[\w-]+ ([\w:]+|\*)", text):
         raise TierError(f"{file}: `{text}` is not BINARY TEST or BINARY MODULE::")
     return Entry(*text.split())
 
 
-def parse_extended(text: str) -> list[Entry]:
-    return [parse_entry(line, EXTENDED) for line in text.splitlines() if line and not line.startswith("#")]
+def parse_extended(text: str, file: str = EXTENDED) -> list[Entry]:
+    return [parse_entry(line, file) for line in text.splitlines() if line and not line.startswith("#")]
 
 
 def parse_features(guide: str) -> list[Entry]:
@@ -68,15 +72,25 @@ def parse_listing(text: str) -> Tests:
     return tests
 
 
+def unmatched(tests: Tests, entries: list[Entry], file: str) -> list[str]:
+    return [
+        f"{file}: `{entry}` matches no test; correct or remove the line"
+        for entry in entries
+        if not any(entry.matches(entry.binary, test) for test in tests.get(entry.binary, ()))
+    ]
+
+
+def all_except(entries: list[Entry]) -> str:
+    skipped = " | ".join(f"(binary(={entry.binary}) & test(/{entry.pattern()}/))" for entry in entries)
+    return f"not ({skipped})" if skipped else "all()"
+
+
 def default_filterset(tests: Tests, extended: list[Entry], features: list[Entry], partial: bool) -> str:
     """Fails if an entry matches no test, or if a feature's test is not in the default tier."""
     if partial:
         extended = [entry for entry in extended if entry.binary in tests]
         features = [entry for entry in features if entry.binary in tests]
-    problems = []
-    for entry in extended:
-        if not any(entry.matches(entry.binary, test) for test in tests.get(entry.binary, ())):
-            problems.append(f"{EXTENDED}: `{entry}` matches no test; correct or remove the line")
+    problems = unmatched(tests, extended, EXTENDED)
     for feature in features:
         if feature.name not in tests.get(feature.binary, ()):
             problems.append(f"{GUIDE}: `{feature}` is not a test; correct the feature table")
@@ -84,15 +98,27 @@ def default_filterset(tests: Tests, extended: list[Entry], features: list[Entry]
             problems.append(f"{GUIDE}: `{feature}` must run in the default tier; remove it from {EXTENDED}")
     if problems:
         raise TierError("\n".join(problems))
-    skipped = " | ".join(f"(binary(={entry.binary}) & test(/{entry.pattern()}/))" for entry in extended)
-    return f"not ({skipped})" if skipped else "all()"
+    return all_except(extended)
+
+
+def unprivileged_filterset(tests: Tests, needs_root: list[Entry], partial: bool) -> str:
+    """Fails if an entry matches no test."""
+    needs_root = [entry for entry in needs_root if entry.binary in tests or not partial]
+    if problems := unmatched(tests, needs_root, NEEDS_ROOT):
+        raise TierError("\n".join(problems))
+    return all_except(needs_root)
 
 
 def main() -> None:
     try:
         extended = parse_extended((ROOT / EXTENDED).read_text())
         features = parse_features((ROOT / GUIDE).read_text())
-        print(default_filterset(parse_listing(sys.stdin.read()), extended, features, partial="--partial" in sys.argv))
+        needs_root = parse_extended((ROOT / NEEDS_ROOT).read_text(), NEEDS_ROOT)
+        tests = parse_listing(sys.stdin.read())
+        partial = "--partial" in sys.argv
+        default = default_filterset(tests, extended, features, partial)
+        unprivileged = unprivileged_filterset(tests, needs_root, partial)
+        print(unprivileged if "--without-root" in sys.argv else default)
     except TierError as error:
         sys.exit(f"error: {error}")
 
