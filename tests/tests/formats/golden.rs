@@ -17,11 +17,16 @@ use optimus_common::codec::{self, FRAME_HEAD};
 use optimus_common::environment::{
     EnvironmentRules, FrozenUntil, ResourceDefaults, ResourceMaximum,
 };
+use optimus_common::exposition;
 use optimus_common::ids::RequestId;
 use optimus_common::join_token::Role;
 use optimus_common::protocol::*;
 use optimus_common::reason::{Exit, InfeasibleNode, InfeasibleReason, Oom};
 use optimus_common::spec::{self, ParseContext, WorkloadSpec};
+use optimus_common::stats::StatChange;
+use optimus_common::usage::{
+    AllocUsage, HistoryRequest, HistoryResponse, Point, UsageInterval, UsageReport,
+};
 use optimus_common::{
     AllocId, BuildId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, RunId,
     Span, Timestamp, TokenId, UserName, WorkloadKey,
@@ -40,11 +45,11 @@ use optimus_core::state::{DeliveryResult, ReceiverChange, ReceiverProgress};
 use optimus_tests::harness::repo_root;
 use uuid::Uuid;
 
-fn uuid(n: u128) -> Uuid {
+pub fn uuid(n: u128) -> Uuid {
     Uuid::from_u128(n)
 }
 
-fn key() -> WorkloadKey {
+pub fn key() -> WorkloadKey {
     let name = |n: &str| Name::new(n).unwrap();
     WorkloadKey {
         project: name("shop"),
@@ -53,7 +58,7 @@ fn key() -> WorkloadKey {
     }
 }
 
-fn spec_of(text: &str) -> WorkloadSpec {
+pub fn spec_of(text: &str) -> WorkloadSpec {
     let context = ParseContext {
         default_project: Name::new("shop").ok(),
         base_dir: "/srv/shop".into(),
@@ -1424,7 +1429,7 @@ fn quota_key() -> QuotaKey {
     }
 }
 
-fn environment_rules() -> EnvironmentRules {
+pub fn environment_rules() -> EnvironmentRules {
     EnvironmentRules {
         description: "what customers see".into(),
         require_login: false,
@@ -1465,7 +1470,7 @@ fn secret_key() -> SecretKey {
     }
 }
 
-fn vault() -> WrappedDataKey {
+pub fn vault() -> WrappedDataKey {
     WrappedDataKey {
         id: vec![5; 16],
         key_sealed: vec![6; 73],
@@ -1541,7 +1546,7 @@ fn alerts_evaluated(node: NodeId) -> Command {
     Command::Alerts(AlertChange::Evaluated { after: 3, steps })
 }
 
-fn volume_key() -> VolumeKey {
+pub fn volume_key() -> VolumeKey {
     VolumeKey {
         project: key().project,
         environment: key().environment,
@@ -1643,161 +1648,18 @@ fn webhook() -> WebhookChange {
     }
 }
 
-/// Returns the golden file name of a command. The exhaustive match stops compiling when a command is added without one.
-fn name_of(command: &Command) -> &'static str {
-    match command {
-        Command::Access(_) => "access",
-        Command::Audited { .. } => "acted",
-        Command::Audit(_) => "audit",
-        Command::Ingress(_) => "ingress",
-        Command::CreateCluster { .. } => "create_cluster",
-        Command::CreateToken { .. } => "create_token",
-        Command::RevokeToken { .. } => "revoke_token",
-        Command::AdmitNode { .. } => "admit_node",
-        Command::NodeUp { .. } => "node_up",
-        Command::NodeDown { .. } => "node_down",
-        Command::RecordDuplicateNode { .. } => "node_twice",
-        Command::NodeCertificate { .. } => "node_certificate",
-        Command::Deploy { .. } => "deploy",
-        Command::Restart { .. } => "restart",
-        Command::RefreshSecrets { .. } => "take_secrets",
-        Command::Scale { .. } => "scale",
-        Command::StopWorkload { .. } => "stop_workload",
-        Command::RemoveWorkload { .. } => "remove_workload",
-        Command::Plan(plan) if !plan.migrate.is_empty() => "plan_migrate",
-        Command::Plan(plan)
-            if plan
-                .deployments
-                .iter()
-                .any(|step| matches!(step, DeploymentStep::AwaitPrefetch { .. })) =>
-        {
-            "plan_lacks"
-        }
-        Command::Plan(plan) if plan.level() == 4 => "plan_held",
-        Command::Plan(_) => "plan",
-        Command::Report { .. } => "report",
-        Command::AdmitServer { .. } => "admit_server",
-        Command::ServerUp { .. } => "server_up",
-        Command::RaiseVersion { .. } => "raise_version",
-        Command::RemoveServer { .. } => "remove_server",
-        Command::ForgetServer { .. } => "forget_server",
-        Command::RemoveNode { .. } => "remove_node",
-        Command::RotateCa { .. } => "rotate_ca",
-        Command::RotationWaited { .. } => "rotation_waited",
-        Command::AbortRotation { .. } => "abort_rotation",
-        Command::ForceRotation => "force_rotation",
-        Command::ResumeCluster => "resume_cluster",
-        Command::StepRotation { .. } => "step_rotation",
-        Command::MemberCa { .. } => "member_ca",
-        Command::MemberClock { .. } => "member_clock",
-        Command::ControlDeployment {
-            action: DeploymentAction::Approve { .. },
-            ..
-        } => "approve",
-        Command::ControlDeployment { .. } => "steer",
-        Command::SetEnvironment { .. } => "set_environment",
-        Command::RemoveEnvironment { .. } => "remove_environment",
-        Command::Promote { .. } => "promote",
-        Command::Resize { .. } => "resize",
-        Command::Rewrap(_) => "rewrap",
-        Command::CountTraffic { .. } => "count_traffic",
-        Command::Autoscale(_) => "autoscale",
-        Command::AckEndpoints { .. } => "ack_endpoints",
-        Command::DeployIf { .. } => "deploy_if",
-        Command::StartRun(_) => "start_run",
-        Command::CancelRun { .. } => "cancel_run",
-        Command::RunSteps(_) => "run_steps",
-        Command::ChangeNode {
-            change: NodeChange::Drain { .. },
-            ..
-        } => "drain_node",
-        Command::ChangeNode {
-            change: NodeChange::DrainWithVolumes { .. },
-            ..
-        } => "drain_with_volumes",
-        Command::ChangeNode {
-            change: NodeChange::Set { .. },
-            ..
-        } => "set_node",
-        Command::ChangeNode { .. } => "change_node",
-        Command::NodeDrained { .. } => "node_drained",
-        Command::SetRebalance { .. } => "set_rebalance",
-        Command::Rebalance { .. } => "rebalance",
-        Command::SetQuota { .. } => "set_quota",
-        Command::RemoveQuota { .. } => "remove_quota",
-        Command::SetSecurityPolicy { .. } => "set_security_policy",
-        Command::Override { .. } => "override",
-        Command::SetMaintenance { .. } => "set_maintenance",
-        Command::Patch { .. } => "patch",
-        Command::SetPool { .. } => "set_pool",
-        Command::RemovePool { .. } => "remove_pool",
-        Command::SetVolume { .. } => "set_volume",
-        Command::RemoveVolume { .. } => "remove_volume",
-        Command::MoveVolume { .. } => "move_volume",
-        Command::Council(_) => "council",
-        Command::SetSecret { .. } => "set_secret",
-        Command::Batch(_) => "batch",
-        Command::TemplateSource { .. } => "template_source",
-        Command::GenerateSecret { .. } => "generate_secret",
-        Command::Database { change, .. } => match change {
-            optimus_core::state::DatabaseChange::RotatePassword { .. } => {
-                "rotate_database_password"
-            }
-            optimus_core::state::DatabaseChange::PasswordChanged { .. } => {
-                "database_password_changed"
-            }
-            optimus_core::state::DatabaseChange::RevealUrl => "reveal_database_url",
-            optimus_core::state::DatabaseChange::Pair { .. } => "database_pair",
-        },
-        Command::RemoveSecret { .. } => "remove_secret",
-        Command::AckEvents { .. } => "ack_events",
-        Command::FlushEvents { .. } => "flush_events",
-        Command::Alerts(optimus_core::state::AlertChange::SetRule { .. }) => "set_alert_rule",
-        Command::Alerts(optimus_core::state::AlertChange::Silence(_)) => "silence_alerts",
-        Command::Alerts(_) => "alerts_evaluated",
-        Command::StartOneOff { .. } => "start_one_off",
-        Command::RecordAttach { .. } => "enter_copy",
-        Command::Artifact(ArtifactChange::Stored { .. }) => "artifact_held",
-        Command::Artifact(ArtifactChange::Lost { .. }) => "artifact_lost",
-        Command::Artifact(ArtifactChange::Drop { .. }) => "artifact_drop",
-        Command::If { .. } => "if",
-        Command::Backup { step, .. } => match step {
-            BackupStep::Arm { .. } => "backup_arm",
-            BackupStep::Due { .. } => "backup_due",
-            BackupStep::Request { .. } => "backup_ask",
-            BackupStep::EnterPhase { .. } => "backup_enter",
-            BackupStep::End {
-                outcome: Ok(outcome),
-                ..
-            } if !outcome.copies.is_empty() => "backup_copied",
-            BackupStep::End { .. } => "backup_end",
-            BackupStep::Cancel { .. } => "backup_cancel",
-            BackupStep::SetOverdue { .. } => "backup_late",
-            BackupStep::SetUnarchived { .. } => "backup_log",
-            BackupStep::WalStatus { .. } => "backup_wal_status",
-            BackupStep::Delete { .. } => "backup_let_go",
-        },
-        Command::SetBackupKey { .. } => "set_backup_key",
-        Command::Build { step, .. } => match step {
-            BuildStep::Wait { .. } => "build_wait",
-            BuildStep::Begin { .. } => "build_begin",
-            BuildStep::Progress { .. } => "build_reach",
-            BuildStep::Requeue { .. } => "build_lose",
-            BuildStep::Succeed { .. } => "build_succeed",
-            BuildStep::Fail { .. } => "build_fail",
-            BuildStep::Cancel { .. } => "build_cancel",
-        },
-        Command::Webhook(WebhookChange::Progress { .. }) => "webhook_told",
-        Command::Webhook(WebhookChange::Dropped { .. }) => "webhook_dropped",
-        Command::Receiver(ReceiverChange::Progress { .. }) => "receiver_progress",
-        Command::Receiver(_) => "receiver",
-        Command::Webhook(_) => "webhook",
-        Command::Otlp(_) => "otlp",
-        Command::Pipeline { .. } => "pipeline",
-    }
+/// Returns every sample command with the name of its golden file.
+pub fn all_commands() -> impl Iterator<Item = (&'static str, Command)> {
+    commands()
+        .into_iter()
+        .chain(ingress_commands())
+        .chain(pair_commands())
+        .chain(stack_commands())
+        .chain(crate::golden_pipelines::commands())
+        .chain(crate::golden_changes::commands())
 }
 
-fn messages() -> Vec<(&'static str, Message)> {
+pub fn messages() -> Vec<(&'static str, Message)> {
     let alloc = DesiredAlloc {
         id: AllocId(uuid(7)),
         key: key(),
@@ -2156,6 +2018,88 @@ fn messages() -> Vec<(&'static str, Message)> {
             }
             .into(),
         ),
+        ("usage_report", {
+            let change = |value| StatChange { metric: 3, value };
+            UsageReport {
+                at: Timestamp(5),
+                host: vec![change(Some(70_000))],
+                allocs: vec![AllocUsage {
+                    alloc: AllocId(uuid(7)),
+                    changes: vec![change(None)],
+                }],
+                gone: vec![AllocId(uuid(8))],
+            }
+            .into()
+        }),
+        (
+            "usage_interval",
+            UsageInterval {
+                every: Span::secs(5),
+            }
+            .into(),
+        ),
+        (
+            "history_request",
+            HistoryRequest {
+                alloc: Some(AllocId(uuid(7))),
+                metrics: vec![1, 3],
+                from: Timestamp(5),
+                to: Timestamp(70_000),
+                step: Span::secs(10),
+            }
+            .into(),
+        ),
+        (
+            "history_response",
+            HistoryResponse {
+                series: vec![vec![
+                    None,
+                    Some(Point {
+                        mean: 300,
+                        max: 70_000,
+                    }),
+                ]],
+            }
+            .into(),
+        ),
+        (
+            "routing",
+            RoutingFrame {
+                update: Blob::encode(&7),
+                more: true,
+            }
+            .into(),
+        ),
+        (
+            "proxy_report",
+            ProxyReportFrame {
+                report: Blob::encode(&7),
+            }
+            .into(),
+        ),
+        (
+            "scrape_request",
+            ScrapeRequest {
+                allocs: vec![AllocId(uuid(7))],
+                with_samples: true,
+            }
+            .into(),
+        ),
+        ("scrape", {
+            let mut parser = exposition::Parser::new(10);
+            parser
+                .feed(b"# HELP hits Requests.\n# TYPE hits counter\nhits{path=\"/\"} 2.5\n")
+                .unwrap();
+            Scrape {
+                alloc: AllocId(uuid(7)),
+                at: Timestamp(5),
+                took: Span(7),
+                series: 300,
+                error: Some(ScrapeError::new("too_large", "the page is too large")),
+                families: parser.finish().unwrap(),
+            }
+            .into()
+        }),
     ]
 }
 
@@ -2172,19 +2116,7 @@ fn golden(dir: &Path, name: &str, fresh: &[u8]) -> Vec<u8> {
 #[test]
 fn every_command_of_v1_still_decodes() {
     let dir = repo_root().join("tests/golden/commands-v1");
-    for (name, command) in commands()
-        .into_iter()
-        .chain(ingress_commands())
-        .chain(pair_commands())
-        .chain(stack_commands())
-        .chain(crate::golden_pipelines::commands())
-    {
-        // Some commands have several forms, such as `backup_ask_until`.
-        assert!(
-            name.starts_with(name_of(&command)),
-            "{name} is a {}",
-            name_of(&command)
-        );
+    for (name, command) in all_commands() {
         let proposal = Proposal {
             at: Timestamp(1_000),
             request: Some((RequestId(uuid(6)), vec![1, 2, 3])),

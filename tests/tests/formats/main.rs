@@ -7,6 +7,8 @@ mod detection;
 mod doc_links;
 mod fuzz_corpus;
 mod golden;
+mod golden_changes;
+mod golden_coverage;
 mod golden_pipelines;
 mod good_specs;
 mod layout;
