@@ -238,3 +238,41 @@ pub fn daemon_nodes<'a>(
         node.up && check_constraints(node, &release.spec).is_ok() && (!node.cordoned || holds())
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use optimus_common::security_policy::NON_ROOT_LABEL;
+
+    use super::*;
+    use crate::scheduler::tests::{Cluster, name, node_id, spec};
+
+    #[test]
+    fn missing_agent_capabilities_are_reported_in_a_fixed_order() {
+        let mut spec = spec(
+            "image = 'nginx'\ncontainer = { host_pid = true, privileged = true, ulimits.nofile = 1024 }",
+        );
+        spec.labels.insert(NON_ROOT_LABEL.into(), "true".into());
+        spec.bindings.own_ports.insert(name("web"), 8000);
+        let cluster = Cluster::with(1, |_, facts| facts.drivers = vec!["container".into()]);
+        let mut node = Node::clone(&cluster.state.nodes[&node_id(0)]);
+        let expected = [
+            "agent.protocol >= 8 (required by `container.ulimits`)",
+            "agent.databases (databases and these references in `env` require a newer agent)",
+            "agent.compose (these container settings require a newer agent)",
+            "container.allow.privileged (add \"privileged\" to `container.allow`",
+            "container.allow.host-pid (add \"host-pid\" to `container.allow`",
+            "agent.non_root (the security policy requires a newer agent)",
+        ];
+        for expected in expected {
+            let Err(InfeasibleReason::Constraint { rule, found: None }) =
+                check_constraints(&node, &spec)
+            else {
+                panic!("the node is not refused for {expected}");
+            };
+            assert!(rule.starts_with(expected), "{rule}");
+            let attribute = rule.split(' ').next().unwrap_or_default();
+            node.facts.attributes.insert(attribute.into(), "1".into());
+        }
+        assert_eq!(check_constraints(&node, &spec), Ok(()));
+    }
+}
