@@ -20,6 +20,7 @@ mod pairs;
 mod parse;
 mod print;
 mod steps;
+mod trace;
 mod world;
 
 use std::fs;
@@ -99,7 +100,7 @@ fn play_lines(played: &mut ScenarioRun, text: &str) -> Result<(), Failure> {
             line: number,
             section,
             text: line.to_owned(),
-            changes: print::changes(&before, &played.world.state),
+            changes: trace::changes(&before, &played.world.state),
             trace: std::mem::take(&mut played.world.trace),
         });
         done.map_err(|error| Failure {

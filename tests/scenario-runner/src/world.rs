@@ -22,12 +22,11 @@ use uuid::Uuid;
 
 use super::agents::Agents;
 use super::load::{self, Load};
-use super::{pairs, print};
+use super::pairs;
+use super::trace::{self, START_TIME};
 
 /// Maximum rounds of leader and agent activity in one `settle`. A scenario that needs more does not converge.
 const ROUNDS_MAX: usize = 200;
-/// The start time of every scenario.
-pub const START_TIME: Timestamp = Timestamp(1_800_000_000_000);
 
 /// An invariant that is checked after every command, from the line that declares it onward.
 #[derive(Debug, Clone)]
@@ -128,7 +127,7 @@ impl World {
         let index = self.state.index + 1;
         let before = self.state.clone();
         self.log.push((index, proposal.clone()));
-        let summary = self.tracing.then(|| print::command(&proposal.command));
+        let summary = self.tracing.then(|| trace::command(&proposal.command));
         let planned = if let Command::Plan(plan) = &proposal.command {
             Some(plan.clone())
         } else {
@@ -139,9 +138,9 @@ impl World {
             self.count(&before, &plan);
         }
         if let Some(summary) = summary {
-            let changes = print::changes(&before, &self.state);
+            let changes = trace::changes(&before, &self.state);
             self.trace
-                .push(format!("{} {summary}", print::clock(self.now)));
+                .push(format!("{} {summary}", trace::clock(self.now)));
             self.trace
                 .extend(changes.into_iter().map(|c| format!("  {c}")));
         }
@@ -541,7 +540,7 @@ impl World {
             }
         });
         self.rule_violation =
-            broken.map(|message| format!("at {}: {message}", print::clock(self.now)));
+            broken.map(|message| format!("at {}: {message}", trace::clock(self.now)));
     }
 
     pub(super) fn check_invariants(&self) -> anyhow::Result<()> {

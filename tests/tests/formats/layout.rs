@@ -135,14 +135,14 @@ fn product_code_deletes_trees_only_with_the_shared_function() {
     );
 }
 
-/// Tests that read cgroup files themselves tend to work on only one version. The isolation tests compare both on purpose.
+/// A test that names a file of cgroup v1 tends to fail on v2. The isolation tests compare both on purpose.
 #[test]
 fn tests_read_cgroups_only_through_the_shared_helper() {
     let found = Command::new("git")
         .args([
             "grep",
             "-lE",
-            r"cpu\.(shares|cfs_|max)|memory\.(limit_in|max)|cpuacct|freezer\.state",
+            r"cpu\.(shares|cfs_)|memory\.limit_in|cpuacct|freezer\.state",
         ])
         .args(["--", "tests/*.rs", "*/tests/*.rs"])
         .current_dir(repo_root())

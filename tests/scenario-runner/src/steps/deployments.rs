@@ -7,6 +7,7 @@ use optimus_core::view;
 use super::super::parse::{expect_contains, expect_eq};
 use super::super::world::{World, key};
 use super::{StepDef, StepKind, Vocabulary};
+use crate::trace::phase_name;
 
 pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
     StepDef {
@@ -62,13 +63,4 @@ fn deployment(world: &World, name: &str) -> anyhow::Result<Deployment> {
         .newest_deployment(row)
         .context("it has no deployment")?;
     Ok(view::deployment(&world.state, row))
-}
-
-pub fn phase_name(phase: DeploymentPhase) -> String {
-    match phase {
-        DeploymentPhase::RollingBack => "rolling-back".into(),
-        DeploymentPhase::Succeeded => "succeeded".into(),
-        DeploymentPhase::RolledBack => "rolled-back".into(),
-        other => format!("{other:?}").to_lowercase(),
-    }
 }

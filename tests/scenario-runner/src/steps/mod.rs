@@ -27,8 +27,6 @@ use anyhow::{bail, ensure};
 use optimus_common::protocol::NodeFingerprint;
 use optimus_common::spec::WorkloadSpec;
 
-pub(super) use deployments::phase_name;
-
 use super::agents::BEHAVIOURS;
 use super::parse::{self, Args, Section, Token};
 use super::world::World;
