@@ -1,0 +1,121 @@
+//! The steps of a journey, and their form in a printed script.
+
+use std::fmt;
+
+use crate::model::{App, Flaw};
+
+/// One upload, from which the listed workloads are deployed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Deploy {
+    pub parts: Vec<(App, Flaw)>,
+    /// `web` gets `ingress.auth = "login"`.
+    pub login: bool,
+    /// `web` gets a canary that waits for promotion.
+    pub canary: bool,
+    pub no_wait: bool,
+}
+
+impl Deploy {
+    /// Returns a deploy of sound code for every workload.
+    pub fn sound() -> Self {
+        Deploy {
+            parts: App::ALL.map(|app| (app, Flaw::None)).into(),
+            ..Deploy::default()
+        }
+    }
+
+    pub fn flaw(&self, app: App) -> Option<Flaw> {
+        self.parts
+            .iter()
+            .find(|part| part.0 == app)
+            .map(|part| part.1)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    Deploy(Deploy),
+    SetVariable(App),
+    /// Stores a value that the application accepts or rejects. A rotation also rolls it out.
+    SetSecret {
+        rejected: bool,
+        rotate: bool,
+    },
+    Restart(App),
+    Scale(App, u32),
+    Stop(App),
+    RollBack(App, Option<u64>),
+    Promote(App),
+    Abort(App),
+    RestartServer,
+    RestartAgent,
+    /// Starts or ends the outage of a system outside the cluster that `web` needs.
+    Outage(bool),
+    Traffic(bool),
+    /// Lets this many seconds pass.
+    Wait(u64),
+    /// Follows the printed next steps, and then repairs whatever is still broken.
+    Recover,
+}
+
+impl Action {
+    /// Returns whether the action is a command that may change the workload.
+    pub fn touches(&self, app: App) -> bool {
+        use Action::*;
+        match self {
+            Deploy(deploy) => deploy.flaw(app).is_some(),
+            SetSecret { rotate, .. } => *rotate && app.reads_secret(),
+            SetVariable(named)
+            | Restart(named)
+            | Scale(named, _)
+            | Stop(named)
+            | RollBack(named, _)
+            | Promote(named)
+            | Abort(named) => *named == app,
+            RestartServer | RestartAgent | Outage(_) | Traffic(_) | Wait(_) | Recover => false,
+        }
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let when = |condition: bool, text| if condition { text } else { "" };
+        match self {
+            Action::Deploy(deploy) => {
+                write!(f, "deploy")?;
+                for (app, flaw) in &deploy.parts {
+                    write!(f, " {app}{}", flaw.label())?;
+                }
+                write!(
+                    f,
+                    "{}{}{}",
+                    when(deploy.login, ", with a login"),
+                    when(deploy.canary, ", as a canary"),
+                    when(deploy.no_wait, ", without waiting")
+                )
+            }
+            Action::SetVariable(app) => write!(f, "set a variable of {app}"),
+            Action::SetSecret { rejected, rotate } => {
+                let verb = if *rotate { "rotate" } else { "set" };
+                write!(
+                    f,
+                    "{verb} the secret{}",
+                    when(*rejected, " to a rejected value")
+                )
+            }
+            Action::Restart(app) => write!(f, "restart {app}"),
+            Action::Scale(app, replicas) => write!(f, "scale {app} to {replicas}"),
+            Action::Stop(app) => write!(f, "stop {app}"),
+            Action::RollBack(app, None) => write!(f, "roll back {app}"),
+            Action::RollBack(app, Some(to)) => write!(f, "roll back {app} to {to}"),
+            Action::Promote(app) => write!(f, "promote {app}"),
+            Action::Abort(app) => write!(f, "abort {app}"),
+            Action::RestartServer => write!(f, "restart the server"),
+            Action::RestartAgent => write!(f, "restart the agent"),
+            Action::Outage(on) => write!(f, "outage {}", if *on { "begins" } else { "ends" }),
+            Action::Traffic(on) => write!(f, "traffic {}", if *on { "on" } else { "off" }),
+            Action::Wait(seconds) => write!(f, "wait {seconds}s"),
+            Action::Recover => write!(f, "follow the next steps, then repair"),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The promises that a journey checks after each action and during waits. J6 needs actions, and is in [`crate::journey`].
+
+mod effects;
+mod health;
+mod rollbacks;
+mod watch;
+
+use crate::action::Action;
+use crate::condition::{Condition, condition};
+use crate::driver::{Driver, Outcome, Rollout, View};
+use crate::model::App;
+
+/// The settling time of J2, in seconds. It covers the watch period, and the five minutes of the default 5xx alert.
+pub const SETTLE: u64 = 420;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// A stable name, which `known-failures.txt` may list.
+    pub kind: &'static str,
+    /// The index of the action in the script.
+    pub step: usize,
+    pub message: String,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub step: usize,
+    pub violations: Vec<Violation>,
+}
+
+impl Report {
+    pub fn add(&mut self, kind: &'static str, app: App, what: &str) {
+        if self.violations.iter().all(|known| known.kind != kind) {
+            self.violations.push(Violation {
+                kind,
+                step: self.step,
+                message: format!("{app} {what}"),
+            });
+        }
+    }
+}
+
+/// One action, with the cluster before and after it.
+struct Step<'a> {
+    action: &'a Action,
+    serial: u32,
+    outcome: Outcome,
+    before: &'a View,
+    after: &'a View,
+    traffic: bool,
+    outage: bool,
+}
+
+impl Step<'_> {
+    fn touches(&self, app: App) -> bool {
+        self.outcome != Outcome::Refused && self.action.touches(app)
+    }
+
+    fn condition(&self, app: App) -> Condition {
+        condition(self.after, app, self.outage)
+    }
+
+    /// Returns the rollouts whose automatic rollback ended in this step.
+    fn rolled_back(&self, app: App) -> impl Iterator<Item = &Rollout> {
+        // A manual rollback ends a pending rollout with the same outcome.
+        let is_manual = matches!(self.action, Action::RollBack(..)) && self.touches(app);
+        let is_rolled_back = |rollout: &&Rollout| rollout.outcome == Outcome::RolledBack;
+        let earlier = self.before.of(app).rollouts.iter().filter(is_rolled_back);
+        let rollouts = self.after.of(app).rollouts.iter().filter(is_rolled_back);
+        rollouts
+            .filter(move |rollout| !is_manual && earlier.clone().all(|old| old.id != rollout.id))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Checks {
+    pub report: Report,
+    traffic: bool,
+    outage: bool,
+    effects: effects::Effects,
+    rollbacks: rollbacks::Rollbacks,
+    health: [health::Health; 2],
+    watches: [watch::Watch; 2],
+}
+
+impl Checks {
+    pub fn observe(
+        &mut self,
+        driver: &impl Driver,
+        action: &Action,
+        serial: u32,
+        outcome: Outcome,
+        before: &View,
+        after: &View,
+    ) {
+        match action {
+            Action::Traffic(on) => self.traffic = *on,
+            Action::Outage(on) => self.outage = *on,
+            _ => {}
+        }
+        let step = Step {
+            action,
+            serial,
+            outcome,
+            before,
+            after,
+            traffic: self.traffic,
+            outage: self.outage,
+        };
+        self.effects.check(&step, &mut self.report);
+        self.rollbacks.check(&step, &mut self.report);
+        for app in App::SERVICES {
+            let health = &mut self.health[app as usize];
+            health.check(app, &step, &mut self.report);
+            self.watches[app as usize].check(app, &step, health, driver, &mut self.report);
+        }
+    }
+
+    /// Returns whether the service has a release that served requests well, and to which it may return.
+    pub fn has_served_well(&self, app: App) -> bool {
+        self.watches[app as usize].has_served_well
+    }
+}

@@ -1,0 +1,183 @@
+//! J2: an automatic rollback has a cause and covers its unit, and a failure after a command raises an alert.
+
+use std::collections::BTreeMap;
+
+use super::health::FAILURE_RULES;
+use super::{Report, Step};
+use crate::action::Action;
+use crate::condition::{Condition, own_condition};
+use crate::driver::{Outcome, Rollout, Run};
+use crate::model::App;
+
+/// The seconds within which the rest of a unit returns, or an alert fires.
+const REACTION_MAX: u64 = 120;
+/// An outage that ended fewer seconds before a rollout may still be in its request counts.
+const OUTAGE_MARGIN: u64 = 30;
+
+#[derive(Default)]
+pub(super) struct Rollbacks {
+    /// By upload.
+    units: BTreeMap<u32, Unit>,
+    /// The last time at which something other than its own release made `web` fail.
+    outage_at: Option<u64>,
+    /// The kinds of violation that follow unless an alert fires, with the time of each failure.
+    awaited_alerts: BTreeMap<App, (&'static str, u64)>,
+}
+
+#[derive(Default)]
+struct Unit {
+    is_broken: bool,
+    /// The workloads that have a sound release to return to, and have not been changed since the deploy.
+    members: Vec<App>,
+    rolled_back_at: Option<u64>,
+}
+
+impl Rollbacks {
+    pub fn check(&mut self, step: &Step<'_>, report: &mut Report) {
+        let has_api = [step.before, step.after].iter().all(|view| {
+            let api = view.of(App::Api);
+            !api.replicas.is_empty() && api.replicas.iter().all(|program| program.is_sound())
+        });
+        let has_broken_api = step
+            .rolled_back(App::Api)
+            .any(|rollout| !rollout.program.is_sound());
+        if step.outage || *step.action == Action::Outage(false) || !has_api || has_broken_api {
+            self.outage_at = Some(step.after.now);
+        }
+        self.track_units(step);
+        for app in App::SERVICES {
+            for rollout in step.rolled_back(app) {
+                self.check_rollback(app, rollout, step, report);
+            }
+        }
+        self.check_units(step, report);
+        self.check_alerts(step, report);
+    }
+
+    fn track_units(&mut self, step: &Step<'_>) {
+        for unit in self.units.values_mut() {
+            unit.members.retain(|app| !step.touches(*app));
+        }
+        if let Action::Deploy(deploy) = step.action {
+            let can_return = |app: &App| {
+                let seen = step.before.of(*app);
+                let is_deployed = seen
+                    .rollouts
+                    .last()
+                    .is_some_and(|last| last.outcome == Outcome::Done && last.program.is_sound());
+                is_deployed
+                    && !seen.stopped
+                    && (app.is_job() || own_condition(step.before, *app) == Condition::Working)
+            };
+            let members = deploy
+                .parts
+                .iter()
+                .map(|part| part.0)
+                .filter(can_return)
+                .collect();
+            self.units.insert(
+                step.serial,
+                Unit {
+                    members,
+                    ..Unit::default()
+                },
+            );
+        }
+        for rollout in step.after.workloads.iter().flat_map(|seen| &seen.rollouts) {
+            if let Some(unit) = self.units.get_mut(&rollout.program.upload) {
+                unit.is_broken |= !rollout.program.is_sound();
+            }
+        }
+    }
+
+    fn check_rollback(
+        &mut self,
+        app: App,
+        rollout: &Rollout,
+        step: &Step<'_>,
+        report: &mut Report,
+    ) {
+        let now = step.after.now;
+        let Some(unit) = self.units.get_mut(&rollout.program.upload) else {
+            return;
+        };
+        let has_outage = self
+            .outage_at
+            .is_some_and(|at| at + OUTAGE_MARGIN >= rollout.began);
+        if !unit.is_broken && !has_outage {
+            report.add(
+                "j2-sound-release-rolled-back",
+                app,
+                "was rolled back, although its whole unit is sound",
+            );
+        }
+        if unit.members.contains(&app) {
+            unit.rolled_back_at.get_or_insert(now);
+        }
+        let had_succeeded = step
+            .before
+            .of(app)
+            .rollouts
+            .iter()
+            .any(|old| old.id == rollout.id && old.outcome == Outcome::Done);
+        if had_succeeded {
+            self.awaited_alerts
+                .insert(app, ("j2-rollback-without-alert", now));
+        }
+    }
+
+    fn check_units(&self, step: &Step<'_>, report: &mut Report) {
+        for (upload, unit) in &self.units {
+            let is_due = unit
+                .rolled_back_at
+                .is_some_and(|at| step.after.now >= at + REACTION_MAX);
+            let stays = |app: &&App| {
+                step.after
+                    .of(**app)
+                    .target
+                    .is_some_and(|program| program.upload == *upload)
+            };
+            if is_due && let Some(app) = unit.members.iter().find(stays) {
+                report.add(
+                    "j2-unit-partly-rolled-back",
+                    *app,
+                    "stays, although a service of the same deploy was rolled back",
+                );
+            }
+        }
+    }
+
+    fn check_alerts(&mut self, step: &Step<'_>, report: &mut Report) {
+        let now = step.after.now;
+        let failed_run = |runs: &[Run]| {
+            runs.last()
+                .filter(|run| run.outcome == Outcome::Failed)
+                .map(|run| run.number)
+        };
+        let (before, after) = (step.before.of(App::Import), step.after.of(App::Import));
+        if failed_run(&after.runs) > failed_run(&before.runs) {
+            self.awaited_alerts
+                .insert(App::Import, ("j2-failed-job-without-alert", now));
+        }
+        // One alert may report the rollback of a whole unit.
+        let mut rules = App::SERVICES
+            .iter()
+            .flat_map(|app| &step.after.of(*app).alerts);
+        let has_unit_alert = rules.any(|rule| !FAILURE_RULES.contains(&rule.as_str()));
+        // A user who acts on the workload needs no alert.
+        self.awaited_alerts.retain(|app, (_, at)| {
+            let is_handled = *at < now && step.touches(*app);
+            let seen = step.after.of(*app);
+            seen.alerts.is_empty() && !seen.stopped && !has_unit_alert && !is_handled
+        });
+        for (app, (kind, at)) in &self.awaited_alerts {
+            if now >= at + REACTION_MAX {
+                report.add(
+                    kind,
+                    *app,
+                    "failed after its command had returned, and no alert fired",
+                );
+            }
+        }
+    }
+}

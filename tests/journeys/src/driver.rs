@@ -1,0 +1,92 @@
+//! The boundary between a journey and a cluster. Everything here is visible to a user.
+
+use crate::action::Action;
+use crate::model::{App, Program};
+
+/// A cluster that starts without workloads or traffic, and with a secret that the application accepts.
+pub trait Driver {
+    /// Performs an action other than [`Action::Recover`], and waits as its command would. `serial` identifies the upload
+    /// or value that the action introduces.
+    fn perform(&mut self, action: &Action, serial: u32) -> Outcome;
+
+    fn view(&self) -> View;
+
+    /// Returns the sentences that `status` and `diagnose` print about a workload, including their next steps.
+    fn advice(&self, app: App) -> Vec<String>;
+}
+
+/// How a command or a rollout ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Done,
+    /// The work continues, or waits for the user.
+    Pending,
+    Refused,
+    Failed,
+    /// The rollout was rolled back automatically.
+    RolledBack,
+    /// The rollout was aborted or superseded.
+    Cancelled,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct View {
+    /// Seconds since the journey began.
+    pub now: u64,
+    /// In the order of [`App::ALL`]. A workload that does not exist has the default view.
+    pub workloads: [WorkloadView; 4],
+}
+
+impl View {
+    pub fn of(&self, app: App) -> &WorkloadView {
+        &self.workloads[app as usize]
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct WorkloadView {
+    /// The number of the release that should run, and its program.
+    pub release: u64,
+    pub target: Option<Program>,
+    pub stopped: bool,
+    /// Whether the site asks visitors to log in. `None` if it has no route.
+    pub login: Option<bool>,
+    pub replicas: Vec<Program>,
+    /// Oldest first, as are the runs.
+    pub rollouts: Vec<Rollout>,
+    pub runs: Vec<Run>,
+    /// The problems that `status` lists, without notices.
+    pub problems: Vec<Problem>,
+    /// The rules of the alerts that have fired and not resolved.
+    pub alerts: Vec<String>,
+}
+
+impl WorkloadView {
+    pub fn is_pending(&self) -> bool {
+        self.rollouts
+            .iter()
+            .any(|rollout| rollout.outcome == Outcome::Pending)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Rollout {
+    pub id: String,
+    pub program: Program,
+    pub began: u64,
+    pub outcome: Outcome,
+}
+
+#[derive(Debug, Clone)]
+pub struct Run {
+    pub number: u64,
+    pub upload: u32,
+    pub outcome: Outcome,
+}
+
+#[derive(Debug, Clone)]
+pub struct Problem {
+    pub code: String,
+    pub next_step: String,
+    pub has_alert: bool,
+}

@@ -1,0 +1,224 @@
+//! Turns a user's command into the proposals that the CLI and the API make, and waits for its rollouts.
+
+use std::sync::Arc;
+
+use optimus_common::artifact::Digest;
+use optimus_common::spec::overrides::Change;
+use optimus_common::spec::{ParseContext, WorkloadSpec, parse_toml};
+use optimus_common::{Bytes, DeploymentId};
+use optimus_core::state::{
+    ApplyResult, ArtifactChange, Command, DeployItem, DeploymentAction, Release, SecretKey, State,
+    WrappedDataKey,
+};
+
+use super::{FastDriver, key, view};
+use crate::action::{Action, Deploy};
+use crate::driver::Outcome;
+use crate::model::{App, Flaw, Program, project_file};
+
+const SECRET: &str = "TOKEN";
+const VARIABLE: &str = "SETTING";
+/// A command stops waiting after this many seconds, and its work counts as pending.
+const WAIT_MAX: u64 = 300;
+
+impl FastDriver {
+    pub(super) fn run_command(&mut self, action: &Action, serial: u32) -> Outcome {
+        let first_id = self.ids;
+        let mut is_accepted = false;
+        for command in self.commands(action, serial) {
+            is_accepted |= !matches!(self.apply(command), ApplyResult::Refused(_));
+        }
+        let ids = first_id + 1..=self.ids;
+        self.settle();
+        if !is_accepted {
+            return Outcome::Refused;
+        }
+        if matches!(action, Action::Deploy(deploy) if deploy.no_wait) {
+            return Outcome::Pending;
+        }
+        // These commands may continue the newest deployment instead of starting one.
+        let continued = match action {
+            Action::Promote(app) | Action::Abort(app) | Action::RollBack(app, _) => self
+                .state
+                .workload(&key(*app))
+                .and_then(|row| row.deployment),
+            _ => None,
+        };
+        let started = ids.map(|id| DeploymentId(uuid::Uuid::from_u128(id)));
+        self.follow(&started.chain(continued).collect::<Vec<_>>())
+    }
+
+    fn follow(&mut self, ids: &[DeploymentId]) -> Outcome {
+        for _ in 0..WAIT_MAX {
+            let mut rows = ids.iter().filter_map(|id| self.state.deployments.get(id));
+            if rows
+                .clone()
+                .all(|row| row.phase.is_final() || view::awaits_promotion(row))
+            {
+                let other = rows.find(|row| view::outcome(row) != Outcome::Done);
+                return other.map_or(Outcome::Done, |row| view::outcome(row));
+            }
+            self.advance(1);
+        }
+        Outcome::Pending
+    }
+
+    fn commands(&mut self, action: &Action, serial: u32) -> Vec<Command> {
+        let deployment = DeploymentId(self.next_id());
+        let control = |app: &App, action| Command::ControlDeployment {
+            key: key(*app),
+            action,
+            reason: None,
+            deployment,
+        };
+        vec![match action {
+            Action::Deploy(deploy) => self.deploy(deploy, serial),
+            Action::SetVariable(app) => {
+                return Vec::from_iter(self.set_variable(*app, serial, deployment));
+            }
+            Action::SetSecret {
+                rejected,
+                rotate: false,
+            } => set_secret(serial, *rejected),
+            Action::SetSecret { rejected, .. } => return self.rotate_secret(serial, *rejected),
+            Action::Restart(app) => Command::Restart {
+                key: key(*app),
+                deployment,
+            },
+            Action::Scale(app, replicas) => Command::Scale {
+                key: key(*app),
+                replicas: *replicas,
+                deployment,
+            },
+            Action::Stop(app) => Command::StopWorkload { key: key(*app) },
+            Action::RollBack(app, to) => control(app, DeploymentAction::RollBack { to: *to }),
+            Action::Promote(app) => control(app, DeploymentAction::Promote),
+            Action::Abort(app) => control(app, DeploymentAction::Abort),
+            other => panic!("`{other}` is not a command"),
+        }]
+    }
+
+    fn deploy(&mut self, deploy: &Deploy, serial: u32) -> Command {
+        let text = project_file(deploy.login, deploy.canary);
+        let context = ParseContext {
+            default_project: None,
+            base_dir: "/shop".into(),
+            environment: None,
+        };
+        let project = parse_toml("optimus.toml", &text, &context)
+            .unwrap_or_else(|errors| panic!("the project file is invalid: {errors}"));
+        // The digest stands in for the upload's content, so that `program` can read it back from any release.
+        let mut digest = [0; 32];
+        digest[28..].copy_from_slice(&serial.to_le_bytes());
+        for (app, flaw) in &deploy.parts {
+            digest[*app as usize] = *flaw as u8;
+        }
+        let digest = Digest(digest);
+        self.store_artifact(digest);
+        let mut items = Vec::new();
+        for (app, _) in &deploy.parts {
+            let key = key(*app);
+            let spec = WorkloadSpec {
+                artifact: Some(digest),
+                ..project.spec.workloads[&key.workload].clone()
+            };
+            items.push(DeployItem {
+                key,
+                spec: Arc::new(spec),
+                source: Some(text.as_str().into()),
+                file: Some("/shop/optimus.toml".into()),
+                deployment: DeploymentId(self.next_id()),
+            });
+        }
+        Command::Deploy { items }
+    }
+
+    fn store_artifact(&mut self, digest: Digest) {
+        let server = *self
+            .state
+            .servers
+            .keys()
+            .next()
+            .expect("the cluster has a server");
+        self.apply(Command::Artifact(ArtifactChange::Stored {
+            digest,
+            size: Bytes(1),
+            server,
+            provenance: None,
+        }));
+    }
+
+    fn set_variable(&self, app: App, serial: u32, deployment: DeploymentId) -> Option<Command> {
+        let base = self.state.edit_base(&key(app))?;
+        let mut wanted = WorkloadSpec::clone(&base.spec);
+        wanted.env.insert(VARIABLE.into(), serial.to_string());
+        let change = Change::new(&base.spec, base.overrides.as_deref(), &wanted, &[])
+            .expect("a variable can be overridden");
+        Some(Command::Override {
+            key: key(app),
+            based_on: base.number,
+            change: Box::new(change),
+            deployment,
+        })
+    }
+
+    /// Mirrors the API's handler, which restarts each reader of the secret.
+    fn rotate_secret(&mut self, serial: u32, rejected: bool) -> Vec<Command> {
+        let readers: Vec<_> = self
+            .state
+            .secret_readers(&secret_key())
+            .map(|row| row.key.clone())
+            .collect();
+        let mut commands = vec![set_secret(serial, rejected)];
+        for key in readers {
+            commands.push(Command::Restart {
+                key,
+                deployment: DeploymentId(self.next_id()),
+            });
+        }
+        commands
+    }
+}
+
+fn secret_key() -> SecretKey {
+    SecretKey::for_workload(&key(App::Web), SECRET)
+}
+
+/// The state never opens a sealed value, so the value is stored as plain bytes.
+pub(super) fn set_secret(serial: u32, rejected: bool) -> Command {
+    let mut sealed = vec![u8::from(rejected); 100];
+    sealed[..4].copy_from_slice(&serial.to_le_bytes());
+    let data_key = WrappedDataKey {
+        id: vec![1; 16],
+        key_sealed: vec![1; 80],
+        root_key: vec![],
+    };
+    Command::SetSecret {
+        key: secret_key(),
+        sealed,
+        data_key,
+    }
+}
+
+/// Returns the program that a replica of the release runs.
+pub(super) fn program(state: &State, release: &Release) -> Program {
+    let number = |bytes: &[u8]| u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
+    let Digest(digest) = release.spec.artifact.expect("every release has an upload");
+    let app = App::ALL
+        .iter()
+        .position(|app| app.name() == release.key.workload.as_str());
+    let secret = state
+        .secret_of(release, SECRET)
+        .map(|(_, version)| &version.sealed);
+    Program {
+        upload: number(&digest[28..]),
+        flaw: Flaw::ALL[usize::from(digest[app.expect("the workload is part of the application")])],
+        variable: release
+            .spec
+            .env
+            .get(VARIABLE)
+            .and_then(|value| value.parse().ok()),
+        secret: secret.map(|sealed| number(sealed)),
+        rejects_secret: secret.is_some_and(|sealed| sealed[4] == 1),
+    }
+}

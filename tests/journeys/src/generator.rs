@@ -1,0 +1,152 @@
+//! Turns a seed into a script.
+
+use crate::action::{Action, Deploy};
+use crate::checks::SETTLE;
+use crate::model::{App, Flaw};
+
+/// A SplitMix64 generator. It is defined here so that no dependency update changes the script of a seed.
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        ((mixed ^ (mixed >> 31)) % bound as u64) as usize
+    }
+
+    fn percent(&mut self, chance: usize) -> bool {
+        self.below(100) < chance
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
+    }
+}
+
+/// Returns a script of `steps` actions. It is a series of episodes: a few actions in quick succession, and then a wait.
+pub fn script(seed: u64, steps: usize) -> Vec<Action> {
+    let mut random = Random(seed);
+    let mut script = Vec::new();
+    // Most promises need a release that has served well, so most journeys begin with one.
+    if random.percent(85) {
+        script.extend([
+            Action::Deploy(Deploy::sound()),
+            Action::Traffic(true),
+            Action::Wait(SETTLE),
+        ]);
+    }
+    while script.len() < steps {
+        script.extend(episode(&mut random));
+    }
+    script.truncate(steps.saturating_sub(1));
+    script.push(Action::Recover);
+    script
+}
+
+/// An outage or a pause in traffic ends with its episode, because it would suspend most checks of later ones.
+fn episode(random: &mut Random) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let has_outage = random.percent(14);
+    let is_quiet = random.percent(50);
+    if has_outage {
+        actions.extend([
+            Action::Outage(true),
+            Action::Wait(random.pick(&[5, SETTLE, SETTLE])),
+        ]);
+    }
+    if is_quiet {
+        actions.push(Action::Traffic(false));
+    }
+    let deploys = random.percent(if has_outage { 25 } else { 70 });
+    if deploys {
+        actions.push(deploy(random));
+    }
+    for _ in 0..random.pick(&[usize::from(!deploys), 1, 1, 2]) {
+        actions.push(action(random));
+    }
+    // A restart is the usual reaction to an alert whose cause is unknown.
+    if has_outage && !deploys {
+        actions.push(Action::Restart(App::Web));
+    }
+    if has_outage || (is_quiet && random.percent(20)) {
+        actions.push(Action::Wait(random.pick(&[150, SETTLE])));
+    }
+    if has_outage {
+        actions.push(Action::Outage(false));
+    }
+    if is_quiet || random.percent(20) {
+        actions.push(Action::Traffic(true));
+    }
+    actions.push(Action::Wait(random.pick(&[
+        30,
+        150,
+        SETTLE + 60,
+        SETTLE + 60,
+    ])));
+    if random.percent(20) {
+        actions.push(Action::Recover);
+    }
+    actions
+}
+
+fn deploy(random: &mut Random) -> Action {
+    let apps: &[App] = random.pick(&[
+        &App::ALL[..],
+        &App::ALL,
+        &App::SERVICES,
+        &[App::Web],
+        &[App::Web],
+        &[App::Api],
+    ]);
+    let mut parts = Vec::new();
+    for &app in apps {
+        let flaw = match app {
+            App::Web if random.percent(55) => random.pick(&[
+                Flaw::Errors,
+                Flaw::Errors,
+                Flaw::CrashesAtOnce,
+                Flaw::CrashesLater,
+            ]),
+            App::Api if random.percent(35) => random.pick(&Flaw::ALL[1..]),
+            App::Import | App::Billing if random.percent(20) => Flaw::CrashesAtOnce,
+            _ => Flaw::None,
+        };
+        parts.push((app, flaw));
+    }
+    let has_web = apps.contains(&App::Web);
+    Action::Deploy(Deploy {
+        parts,
+        login: has_web && random.percent(35),
+        canary: has_web && random.percent(12),
+        no_wait: random.percent(12),
+    })
+}
+
+fn action(random: &mut Random) -> Action {
+    let service = random.pick(&[App::Web, App::Web, App::Web, App::Api]);
+    let any = random.pick(&[App::Web, App::Web, App::Api, App::Import, App::Billing]);
+    match random.below(22) {
+        0..=3 => Action::SetVariable(any),
+        4..=6 => Action::SetSecret {
+            rejected: random.percent(50),
+            rotate: random.percent(80),
+        },
+        7..=9 => Action::Restart(service),
+        10 => Action::Restart(any),
+        11 => Action::Scale(service, random.pick(&[1, 2, 3])),
+        12 | 13 => Action::Stop(random.pick(&[
+            App::Billing,
+            App::Billing,
+            App::Import,
+            App::Web,
+            App::Api,
+        ])),
+        14 | 15 => Action::RollBack(service, None),
+        16 => Action::Promote(App::Web),
+        17 => Action::Abort(App::Web),
+        18 | 19 => Action::RestartServer,
+        20 => Action::RestartAgent,
+        _ => deploy(random),
+    }
+}
