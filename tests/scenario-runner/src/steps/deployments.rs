@@ -1,7 +1,7 @@
 //! Steps that check the phase and reason of deployments.
 
 use anyhow::Context;
-use optimus_api_types::v1::{Deployment, DeploymentPhase};
+use optimus_api_types::v1::Deployment;
 use optimus_core::view;
 
 use super::super::parse::{expect_contains, expect_eq};
