@@ -8,6 +8,7 @@ mod destinations;
 #[path = "../../../agent/tests/agent/container/engine.rs"]
 mod engine;
 mod failover;
+mod freeze;
 mod lifecycle;
 mod schedule;
 mod support;
