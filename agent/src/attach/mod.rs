@@ -45,7 +45,7 @@ pub async fn serve(
                     "use `optimus run WORKLOAD -- COMMAND` to give the command a replica of its own"
                 }
             };
-            return run_command(&*run, argv, terminal, channels, |kill| {
+            return run_command(&*run, argv, terminal, channels, None, |kill| {
                 let what = match kill {
                     OomKill::Replica { limit } => format!("the replica was killed because it and the command together exceeded its memory limit of {limit}"),
                     OomKill::Command => "a process was killed because the replica and the command together exceeded the replica's memory limit".to_owned(),
@@ -63,7 +63,9 @@ pub async fn serve(
                     "out of memory: the command exceeded its limit of {memory_limit} and a process was killed; raise the limit with --memory"
                 )
             };
-            return run_command(&*run, argv, terminal, channels, explain).await;
+            // On cgroup v2 the kernel kills the whole replica, so the command's own status can be lost.
+            let killed = Some(AttachExit::Signal(libc::SIGKILL));
+            return run_command(&*run, argv, terminal, channels, killed, explain).await;
         }
         AttachRequest::Signal { signal } => run
             .signal(signal.number())
@@ -83,11 +85,13 @@ pub async fn serve(
 }
 
 /// Runs a command. If the kernel kills a process for lack of memory meanwhile, `explain` gives the user's message.
+/// `killed` then stands in for an unknown exit status. Without it, the message is returned as an error.
 async fn run_command(
     run: &dyn Run,
     argv: Vec<String>,
     terminal: Option<Terminal>,
     channels: AttachChannels,
+    killed: Option<AttachExit>,
     explain: impl FnOnce(OomKill) -> String,
 ) -> AttachExit {
     let to_client = channels.to_client.clone();
@@ -97,9 +101,11 @@ async fn run_command(
     let Some(message) = watch.finish(run, &exit).await.map(explain) else {
         return exit;
     };
-    if matches!(exit, AttachExit::Error(_)) {
-        return AttachExit::Error(message);
-    }
+    let exit = match (exit, killed) {
+        (AttachExit::Error(_), None) => return AttachExit::Error(message),
+        (AttachExit::Error(_), Some(killed)) => killed,
+        (exit, _) => exit,
+    };
     let notice = StreamChunk {
         channel: channel::NOTICE,
         bytes: message.into_bytes(),
