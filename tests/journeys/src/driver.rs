@@ -15,7 +15,7 @@ pub trait Driver {
     fn advice(&self, app: App) -> Vec<String>;
 }
 
-/// How a command or a rollout ended.
+/// The outcome of a command or a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Done,

@@ -38,7 +38,7 @@ impl fmt::Display for App {
     }
 }
 
-/// What is wrong with a version of the code. A job with any flaw fails.
+/// The defect of a version of the code. A job with any flaw fails.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Flaw {
     #[default]
@@ -66,7 +66,7 @@ impl Flaw {
     }
 }
 
-/// What a replica reports about itself. An upload or a value is identified by the serial number of its action.
+/// The report of a replica about itself. An upload or a value is identified by the serial number of its action.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Program {
     pub upload: u32,

@@ -33,7 +33,7 @@ pub trait Channel: Send + Sync + 'static {
     type Row: Send + Sync + 'static;
     /// This leader's record of what a target has received.
     type Progress: Send + 'static;
-    /// What a request contained, and its outcome.
+    /// The content of a request, and its outcome.
     type Attempt: Send + 'static;
 
     fn targets(state: &State) -> BTreeMap<Name, Arc<Self::Row>>;
@@ -67,7 +67,7 @@ pub trait Channel: Send + Sync + 'static {
     fn forget(&self, _name: &Name) {}
 }
 
-/// What the loop does next for one target.
+/// The next action of the loop for one target.
 pub enum Step<A> {
     /// Runs this request as a job.
     Send(BoxFuture<'static, A>),
