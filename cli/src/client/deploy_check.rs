@@ -1,7 +1,8 @@
 //! The last step of a command that waits for deployments: checks the workloads against the list of problems.
 
-use optimus_api_types::problems::ProblemList;
-use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase, Workload};
+use optimus_api_types::problems::{Problem, ProblemList};
+use optimus_api_types::releases::Release;
+use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase, Workload, WorkloadPhase};
 use optimus_common::WorkloadKey;
 use optimus_common::spec::Kind;
 use tokio::time::Instant;
@@ -47,18 +48,17 @@ pub async fn check_unchanged(session: &Session, key: &WorkloadKey) -> Result<(),
     }
 }
 
-/// Waits for the workload's run and checks it, if it is a job that runs on a deploy and the session waits for those.
+/// Waits for the workload's run and checks it, if it is a job that runs on a deploy.
 pub async fn check_job(
     session: &Session,
     key: &WorkloadKey,
     is_new: bool,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    if session.waits_for_jobs()
-        && let Some(job) = fetch_workload(session, key).await?
+    if let Some(job) = fetch_workload(session, key).await?
         && deploy_jobs::runs_on_deploy(&job)
     {
-        deploy_jobs::wait_for_run(session, &job, is_new, deadline).await?;
+        if_readable(deploy_jobs::wait_for_run(session, &job, is_new, deadline).await)?;
     }
     Ok(())
 }
@@ -86,6 +86,25 @@ async fn fetch_workload(session: &Session, key: &WorkloadKey) -> Result<Option<W
     if_readable(response.map(|response| response.value))
 }
 
+/// Returns whether the workload's release has failed every request since it was deployed.
+async fn has_failed_from_the_start(
+    session: &Session,
+    workload: &Workload,
+) -> Result<bool, Failure> {
+    let path = format!(
+        "{}/releases/{}",
+        target::path(&workload.key),
+        workload.release
+    );
+    let release = if_readable(session.client.get::<Release>(&path, &[], HEADLINE).await)?;
+    let verdict = release.and_then(|response| response.value.verdict);
+    let began_at = workload
+        .deployment
+        .as_ref()
+        .map(|deployment| deployment.created_at);
+    Ok(verdict.is_some_and(|verdict| !verdict.served_requests && verdict.failing_since > began_at))
+}
+
 async fn check_problems(
     session: &Session,
     workload: &Workload,
@@ -111,10 +130,15 @@ async fn check_problems(
         );
         warn(session, key, &text);
     }
-    if deploy_jobs::runs_on_deploy(workload) && !is_unchanged && !session.waits_for_jobs() {
-        session.terminal.note(&format!(
-            "{key} is a job that may still be running; `optimus jobs` shows its result"
-        ));
+    if workload.phase == WorkloadPhase::Stopped {
+        warn(
+            session,
+            key,
+            &format!(
+                "it is stopped and stays so; `optimus restart {key}` starts release {}",
+                workload.release
+            ),
+        );
     }
     let query = [
         ("project", key.project.to_string()),
@@ -126,17 +150,19 @@ async fn check_problems(
         .await;
     let list = if_readable(response.map(|response| response.value))?.unwrap_or_default();
     let is_freshly_proven = !is_unchanged && workload.copies_ready >= workload.copies_wanted;
-    let (fatal, others): (Vec<_>, Vec<_>) = list
-        .problems
-        .iter()
-        .partition(|problem| problem.fails_deploy(is_freshly_proven));
+    let is_about_requests = |problem: &Problem| problem.code == "requests_failing";
+    let fails_requests = list.problems.iter().any(is_about_requests)
+        && has_failed_from_the_start(session, workload).await?;
+    let (fatal, others): (Vec<_>, Vec<_>) = list.problems.iter().partition(|problem| {
+        problem.fails_deploy(is_freshly_proven) || (fails_requests && is_about_requests(problem))
+    });
     // A user who has just made a site private must learn that it is not, or that its settings have no effect. The
     // same goes for a database that cannot fail over, and for data that is not kept.
     let notices = list.notices.iter().filter(|notice| {
         notice.code.starts_with("auth_")
             || matches!(
                 notice.code.as_str(),
-                "no_redundancy" | "too_few_servers" | "volume_not_kept"
+                "no_redundancy" | "secret_rolled_back" | "too_few_servers" | "volume_not_kept"
             )
     });
     for problem in others.into_iter().chain(notices) {

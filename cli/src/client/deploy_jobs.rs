@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_api_types::v1::{JobRun, Page, RunPhase, Workload};
+use optimus_api_types::v1::{JobRun, Page, RunPhase, Workload, WorkloadPhase};
 use optimus_common::spec::{Kind, RunOn};
 use tokio::time::Instant;
 
@@ -11,12 +11,19 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::wait::WaitNotice;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a deploy watches a run by default. Most jobs that cannot work fail within this time, with their retries.
+const WATCHED_FOR: Duration = Duration::from_secs(10);
+/// A run starts with its deployment. A release that has none after this time changed only settings, and starts none.
+const START_DELAY_MAX: Duration = Duration::from_secs(3);
 
 pub fn runs_on_deploy(workload: &Workload) -> bool {
-    workload.spec.kind == Kind::Job && workload.spec.job_runs().on == RunOn::Deploy
+    workload.phase != WorkloadPhase::Stopped
+        && workload.spec.kind == Kind::Job
+        && workload.spec.job_runs().on == RunOn::Deploy
 }
 
-/// Fails unless the newest run of the job's release succeeds. Only a release that `is_new` must have a run.
+/// Fails if the newest run of the job's release fails. Unless the session waits for jobs, the run of a release that
+/// `is_new` is watched for a few seconds, and that of another release is only checked.
 pub async fn wait_for_run(
     session: &Session,
     job: &Workload,
@@ -25,6 +32,7 @@ pub async fn wait_for_run(
 ) -> Result<(), Failure> {
     let key = &job.key;
     let path = format!("{}/runs", target::path(key));
+    let began = Instant::now();
     let mut notice = WaitNotice::start();
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
@@ -35,7 +43,7 @@ pub async fn wait_for_run(
             .await?;
         let of_release = runs.items.iter().filter(|run| run.release == job.release);
         match of_release.max_by_key(|run| run.number) {
-            None if !is_new => return Ok(()),
+            None if !is_new || began.elapsed() >= START_DELAY_MAX => return Ok(()),
             Some(run) if run.phase == RunPhase::Succeeded => return Ok(()),
             Some(run) if run.phase.is_final() => {
                 let summary = format!("run {} of {key} did not succeed", run.number);
@@ -44,6 +52,13 @@ pub async fn wait_for_run(
                 )));
             }
             _ => {}
+        }
+        let has_watched = !is_new || began.elapsed() >= WATCHED_FOR || Instant::now() >= deadline;
+        if has_watched && !session.waits_for_jobs() {
+            session.terminal.note(&format!(
+                "{key} is a job that may still be running; `optimus jobs` shows its result"
+            ));
+            return Ok(());
         }
         if Instant::now() >= deadline {
             return Err(

@@ -30,6 +30,9 @@ pub struct Args {
     /// Release to promote [default: the last one deployed successfully]
     #[arg(long, value_name = "RELEASE", requires = "from")]
     release: Option<u64>,
+    /// Promote even a release that was rejected or is failing in its environment
+    #[arg(long, requires = "from")]
+    force: bool,
     /// Show what would change without deploying
     #[arg(long, requires = "from", conflicts_with_all = ["no_wait", "timeout"])]
     dry_run: bool,
@@ -48,6 +51,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         from,
         to,
         release,
+        force,
         dry_run,
         reason,
         scope,
@@ -90,6 +94,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         release: *release,
         releases: Default::default(),
         if_plan: None,
+        force: *force,
     };
     let path = format!("/v1/projects/{project}/envs/{to}:promote");
     let headline = format!("cannot promote from {from} to {to}");

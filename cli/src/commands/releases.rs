@@ -1,6 +1,6 @@
 //! `optimus releases`: lists the releases of a workload, or prints the project file of one.
 
-use optimus_api_types::releases::Release;
+use optimus_api_types::releases::{Release, VerdictStatus};
 use optimus_api_types::v1::Page;
 
 use crate::client::{Session, target};
@@ -48,6 +48,13 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     if let Some(commit) = &release.commit {
         terminal.note(&format!("commit {}", commit_text(commit)));
+    }
+    if let Some(reason) = release
+        .verdict
+        .as_ref()
+        .and_then(|verdict| verdict.reason.as_ref())
+    {
+        terminal.note(&format!("rejected: {}", escape_control(reason)));
     }
     let Some(source) = &release.source else {
         return Err(Failure::new(
@@ -98,6 +105,7 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
             } else {
                 release.number.to_string()
             },
+            verdict_label(release).to_owned(),
             release.copies.to_string(),
             resources.cpu_range().to_string(),
             resources.memory_limit.human(),
@@ -115,10 +123,23 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
         }
         row
     });
-    let mut header = vec!["RELEASE", "REPLICAS", "CPU", "MEMORY", "AGE"];
+    let mut header = vec!["RELEASE", "VERDICT", "REPLICAS", "CPU", "MEMORY", "AGE"];
     if page.items.iter().any(|release| release.commit.is_some()) {
         header.extend(["COMMIT", "AUTHOR", "MESSAGE"]);
     }
     terminal.table(&header, rows.collect())?;
     Ok(())
+}
+
+fn verdict_label(release: &Release) -> &'static str {
+    let Some(verdict) = &release.verdict else {
+        return "-";
+    };
+    match verdict.status {
+        VerdictStatus::Rejected => "rejected",
+        _ if verdict.failing_since.is_some() => "failing",
+        VerdictStatus::Unverified => "unverified",
+        VerdictStatus::Working if verdict.served_requests => "working",
+        VerdictStatus::Working => "working (no requests)",
+    }
 }

@@ -7,6 +7,7 @@ use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::change_report;
+use crate::ui::confirm::{confirm_if_interactive, is_interactive};
 use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
@@ -24,7 +25,8 @@ pub const RETRY: &str = "Examples:
   optimus retry web";
 pub const ROLLBACK: &str = "Examples:
   optimus rollback web           roll back to the previous release
-  optimus rollback web --to 12   roll back to release 12";
+  optimus rollback web --to 12   roll back to release 12
+  optimus rollback web --dry-run show the target and what would change";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -41,9 +43,15 @@ pub struct Args {
 
 #[derive(Debug, clap::Args)]
 pub struct RollbackArgs {
-    /// Release to roll back to [default: the previous one]
+    /// Release to roll back to [default: the previous one that was not rejected]
     #[arg(long, value_name = "RELEASE")]
     to: Option<u64>,
+    /// Show the target and what would change, without rolling back
+    #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
+    dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     args: Args,
 }
@@ -112,7 +120,53 @@ pub async fn rollback(
     global: &GlobalArgs,
     terminal: Terminal,
 ) -> Result<(), Failure> {
+    if args.dry_run || (!args.yes && is_interactive(&terminal)) {
+        let session = Session::open(global, &args.args.scope, terminal)?;
+        let key = resolve_workload(&session, &args.args.workload, "rollback").await?;
+        let path = format!("{}:rollback", target::path(&key));
+        let request = DeploymentActionRequest {
+            reason: args.args.reason.clone(),
+            to: args.to,
+        };
+        let query = [("dry_run", "true".to_owned())];
+        let headline = format!("cannot rollback {key}");
+        let preview = session
+            .client
+            .post_query::<ActionResponse>(&path, &query, &request, &headline)
+            .await?
+            .value;
+        if terminal.json && args.dry_run {
+            return Ok(terminal.json_document(&preview)?);
+        }
+        let target = rollback_target(&preview);
+        terminal.note(&format!("{key} would be rolled back{target}"));
+        if let Some(report) = preview.report.as_ref().filter(|_| !terminal.json) {
+            change_report::print(&terminal, report)?;
+        }
+        if args.dry_run {
+            return Ok(());
+        }
+        confirm_if_interactive(
+            &terminal,
+            false,
+            &format!("This will roll back {key}{target}."),
+        )?;
+    }
     send_action("rollback", &args.args, args.to, global, terminal).await
+}
+
+/// Returns the words " to release N". A rollout that is cancelled returns to the release that it started from.
+fn rollback_target(response: &ActionResponse) -> String {
+    let release = response
+        .deployment
+        .as_ref()
+        .and_then(|deployment| match deployment.phase {
+            DeploymentPhase::RollingBack => deployment.from_release,
+            _ => Some(deployment.release),
+        });
+    release
+        .map(|release| format!(" to release {release}"))
+        .unwrap_or_default()
 }
 
 async fn send_action(
@@ -138,7 +192,11 @@ async fn send_action(
     }
     if let Some(report) = &response.value.report {
         change_report::announce(&terminal, &key, report);
+        for sentence in change_report::changed_secrets(report) {
+            change_report::warn(&terminal, &format!("{key}: {sentence}"));
+        }
     }
+    let target = rollback_target(&response.value);
     let is_new_rollback = response.value.deployment.as_ref().is_some_and(|d| {
         d.trigger == "rollback" || (action == "rollback" && d.phase == DeploymentPhase::Held)
     });
@@ -149,8 +207,8 @@ async fn send_action(
         "resume" => format!("resumed the deployment of {key}"),
         "abort" => format!("aborted the deployment of {key}"),
         "retry" => format!("retried the deployment of {key}"),
-        _ if args.wait.no_wait || !is_new_rollback => format!("rolling back {key}"),
-        _ => format!("rolled back {key}"),
+        _ if args.wait.no_wait || !is_new_rollback => format!("rolling back {key}{target}"),
+        _ => format!("rolled back {key}{target}"),
     };
     // Do not wait after a pause, which has no end, or for a deployment that is aborted or rolled back, which never
     // succeeds.

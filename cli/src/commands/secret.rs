@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::client::Session;
 use crate::commands::{secret_import, secret_warning};
-use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Failure, escape_control};
 use crate::ui::format::{ago, local_time};
@@ -73,6 +73,8 @@ enum SecretCommand {
         yes: bool,
         #[command(flatten)]
         scope: ScopeArgs,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Set a secret for each variable of an env file; nothing is set if any variable is invalid
     #[command(
@@ -86,6 +88,8 @@ enum SecretCommand {
         restart: bool,
         #[command(flatten)]
         scope: ScopeArgs,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Set a new value and roll it out: replicas are signalled if their config file specifies it, and
     /// otherwise get a rolling restart
@@ -106,6 +110,8 @@ enum SecretCommand {
         yes: bool,
         #[command(flatten)]
         scope: ScopeArgs,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Remove a secret that no workload uses and no kept release needs
     #[command(
@@ -155,6 +161,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             file,
             restart,
             yes,
+            wait,
             ..
         }) => {
             let (name, path) = resolve_secret(&session, secret)?;
@@ -166,16 +173,20 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 )?;
             }
             let value = read_value(&name, file.as_ref(), &terminal)?;
-            set(&session, &name, &path, value, *restart).await
+            set(&session, &name, &path, value, *restart, wait).await
         }
-        Some(SecretCommand::Import { file, restart, .. }) => {
-            secret_import::run(&session, file, *restart).await
-        }
+        Some(SecretCommand::Import {
+            file,
+            restart,
+            wait,
+            ..
+        }) => secret_import::run(&session, file, *restart, wait).await,
         Some(SecretCommand::Rotate {
             secret,
             file,
             random,
             yes,
+            wait,
             ..
         }) => {
             let (name, path) = resolve_secret(&session, secret)?;
@@ -189,7 +200,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             } else {
                 read_value(&name, file.as_ref(), &terminal)?
             };
-            set(&session, &name, &path, value, true).await
+            set(&session, &name, &path, value, true, wait).await
         }
         Some(SecretCommand::Rm {
             secret, force, yes, ..
@@ -242,6 +253,7 @@ async fn set(
     path: &str,
     value: SecretValue,
     restart: bool,
+    wait: &WaitArgs,
 ) -> Result<(), Failure> {
     let request = SecretRequest { value, restart };
     let response = session
@@ -249,7 +261,44 @@ async fn set(
         .put::<SecretResponse>(path, &request, &format!("cannot set secret {name}"))
         .await?
         .value;
-    print_set_result(session, &response)
+    print_set_result(session, &response)?;
+    follow_rollouts(session, vec![response], wait).await
+}
+
+/// Waits until the workloads run with the new values, and fails if one of them could not.
+pub(super) async fn follow_rollouts(
+    session: &Session,
+    responses: Vec<SecretResponse>,
+    wait: &WaitArgs,
+) -> Result<(), Failure> {
+    if wait.no_wait {
+        return Ok(());
+    }
+    let mut failure: Option<Failure> = None;
+    for response in responses {
+        for deployment in response.deployments {
+            let message = format!(
+                "{} has the new value of {}",
+                deployment.key, response.secret.name
+            );
+            let action = optimus_api_types::v1::ActionResponse {
+                index: response.index,
+                deployment: Some(deployment),
+                changed: true,
+                report: None,
+            };
+            // A workload that fails must not hide the results of the others.
+            if let Err(next) = session.finish_action(action, wait, &message, None).await {
+                if next.is_quiet() {
+                    return Err(next);
+                }
+                if let Some(earlier) = failure.replace(next) {
+                    earlier.print(&session.terminal);
+                }
+            }
+        }
+    }
+    failure.map_or(Ok(()), Err)
 }
 
 /// Generates 32 random bytes as hex.
@@ -360,7 +409,7 @@ fn print_set_result(session: &Session, response: &SecretResponse) -> Result<(), 
     }
     if !response.refreshed.is_empty() {
         terminal.note(&format!(
-            "updating the config files of {} without a restart",
+            "updating {} without a restart",
             names(response.refreshed.iter().map(Name::to_string).collect())
         ));
     }

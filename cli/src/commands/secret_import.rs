@@ -22,7 +22,12 @@ const FILE_MAX: usize = 1024 * 1024;
 /// Maximum number of invalid variables that an error lists.
 const PROBLEMS_MAX: usize = 20;
 
-pub async fn run(session: &Session, file: &Path, restart: bool) -> Result<(), Failure> {
+pub async fn run(
+    session: &Session,
+    file: &Path,
+    restart: bool,
+    wait: &crate::flags::WaitArgs,
+) -> Result<(), Failure> {
     let scope = session.scope.or(&session.defaults);
     let Some((project, environment)) = scope.project.zip(scope.environment) else {
         return Err(
@@ -102,7 +107,8 @@ pub async fn run(session: &Session, file: &Path, restart: bool) -> Result<(), Fa
             };
         }
     }
-    report(session, &format!("{project}/{environment}"), &responses)
+    report(session, &format!("{project}/{environment}"), &responses)?;
+    super::secret::follow_rollouts(session, responses, wait).await
 }
 
 pub(super) fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, String> {

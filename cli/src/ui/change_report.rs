@@ -36,6 +36,18 @@ pub fn removed_gates(report: &ChangeReport) -> Vec<String> {
     sentences
 }
 
+/// Returns a sentence for each secret of which a deployment uses another version.
+pub fn changed_secrets(report: &ChangeReport) -> impl Iterator<Item = String> {
+    report.changes.iter().filter_map(|change| {
+        let name = change.field.strip_prefix("secrets.")?;
+        Some(format!(
+            "secret {name} changes from {} to {}",
+            change.from.as_ref()?,
+            change.to.as_ref()?
+        ))
+    })
+}
+
 /// Prints the report as part of a plan.
 pub fn print(terminal: &Terminal, report: &ChangeReport) -> io::Result<()> {
     let paint = terminal.stdout_paint();

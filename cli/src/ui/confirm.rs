@@ -31,7 +31,7 @@ pub fn confirm_required(terminal: &Terminal, yes: bool, warning: &str) -> Result
     prompt(terminal, warning)
 }
 
-fn is_interactive(terminal: &Terminal) -> bool {
+pub fn is_interactive(terminal: &Terminal) -> bool {
     terminal.stdin_tty && terminal.stderr_tty
 }
 

@@ -136,6 +136,9 @@ pub struct PromoteRequest {
     /// Promote only if the plan still matches this `digest` from a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_plan: Option<String>,
+    /// Promote a release even if it was rejected or is failing in the source environment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]

@@ -24,6 +24,9 @@ pub struct Release {
     /// The number of this release's replicas that have not terminated.
     pub copies: u32,
     pub spec: WorkloadSpec,
+    /// Whether the release has been seen to work. Unset for a job, and before cluster version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<ReleaseVerdict>,
     /// The versions of the release's secrets, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
@@ -41,4 +44,31 @@ pub struct Release {
     /// current release, and omitted in lists. Unset if there is no file or it cannot be parsed any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drift: Option<Vec<SpecChange>>,
+}
+
+/// What is known about how a release ran.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseVerdict {
+    pub status: VerdictStatus,
+    /// When it was found to work, or was rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
+    /// Why it was rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Whether it has served requests well.
+    pub served_requests: bool,
+    /// Set while its latest requests have all failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_since: Option<Timestamp>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VerdictStatus {
+    /// It has not passed a watch period yet.
+    Unverified,
+    Working,
+    /// It failed. A rollback skips it, and a promotion refuses it.
+    Rejected,
 }

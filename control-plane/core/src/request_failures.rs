@@ -121,7 +121,8 @@ impl Window {
 pub struct RequestWindows(BTreeMap<WorkloadKey, Window>);
 
 impl RequestWindows {
-    /// Returns the workloads with a fired alert, and with neither a good response nor a deployment to suggest recovery.
+    /// Returns the workloads with a fired alert, and with neither a good response nor another release to suggest
+    /// recovery.
     pub fn unrecovered(&self, state: &State) -> BTreeSet<WorkloadKey> {
         let alerts = state.alerts.active.iter().filter_map(|(alert, row)| {
             let AlertSubject::Workload(key) = &alert.subject else {
@@ -131,7 +132,15 @@ impl RequestWindows {
                 .0
                 .get(key)
                 .is_some_and(|window| window.bad_since.is_none());
-            let deployed_at = state.deployments_of(key).next_back()?.created_at;
+            let mut changes = state.deployments_of(key).filter(|row| {
+                let previous = row.replaces.or(row.from_release);
+                let keeps_release = previous
+                    .is_some_and(|previous| state.are_equivalent(key, previous, row.release));
+                !keeps_release && row.trigger != "scale"
+            });
+            let deployed_at = changes
+                .next_back()
+                .map_or(Timestamp(0), |row| row.created_at);
             (!has_served && deployed_at < row.alert.fired_at?).then(|| key.clone())
         });
         alerts.collect()
@@ -153,7 +162,14 @@ impl RequestWindows {
         for (key, window) in &mut self.0 {
             let release = state.workload(key).and_then(|row| row.stable);
             // The errors of a replaced release say nothing about its successor.
-            if window.release != release && window.bad_since.is_some_and(|since| since < now) {
+            let is_same = window
+                .release
+                .zip(release)
+                .is_some_and(|(old, new)| state.are_equivalent(key, old, new));
+            if window.release != release
+                && !is_same
+                && window.bad_since.is_some_and(|since| since < now)
+            {
                 window.intervals.clear();
             }
             window.release = release;

@@ -43,6 +43,13 @@ pub fn between(old: &State, new: &State) -> BTreeSet<ChangedObject> {
             changed.insert(ChangedObject::Node(row.node));
         }
     }
+    // A workload's problems depend on the records of its releases.
+    for item in old.verdicts.diff(&new.verdicts) {
+        let (DiffItem::Add(key, _)
+        | DiffItem::Remove(key, _)
+        | DiffItem::Update { new: (key, _), .. }) = item;
+        changed.insert(ChangedObject::Workload(key.clone()));
+    }
     for (before, after) in differences(&old.workloads, &new.workloads) {
         let Some(row) = after.or(before) else {
             continue;

@@ -50,7 +50,7 @@ pub struct SecretReader {
 }
 
 /// The response to setting a secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = SecretAnswer)]
 pub struct SecretResponse {
     pub index: u64,
@@ -62,4 +62,7 @@ pub struct SecretResponse {
     /// The workloads whose replicas receive the new version in their files without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refreshed: Vec<Name>,
+    /// The deployments that roll the new version out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deployments: Vec<super::Deployment>,
 }

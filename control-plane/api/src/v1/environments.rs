@@ -439,6 +439,7 @@ fn prepare_promotion(
         release: requested_release,
         releases,
         if_plan: _,
+        force,
     } = request;
     if !releases.is_empty() && (!workloads.is_empty() || requested_release.is_some()) {
         return Err(ApiError::bad_request(
@@ -531,6 +532,15 @@ fn prepare_promotion(
                 release: number,
             })
         })?;
+        if let Some(failure) = optimus_core::problems::release_failure(state, release) {
+            let detail = format!("release {number} of {key} {failure}");
+            if !force {
+                return Err(ApiError::conflict(detail).hint(format!(
+                    "run `optimus diagnose {key}`, or promote it anyway with `--force`"
+                )));
+            }
+            promotion.warnings.push(detail);
+        }
         let mut promoted = spec::promote_spec(
             &release.spec_without_overrides(),
             &key,

@@ -141,11 +141,14 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let newest = state.secrets.get(&key).and_then(|row| row.versions.last());
-        if newest.is_some_and(|version| {
-            secrets
-                .open(state, &key, version)
-                .is_ok_and(|stored| stored == value)
-        }) {
+        // A value that was rolled back gets a new version, which is how a user asks for it again.
+        if !is_rolled_back(state, &key)
+            && newest.is_some_and(|version| {
+                secrets
+                    .open(state, &key, version)
+                    .is_ok_and(|stored| stored == value)
+            })
+        {
             return Ok(None);
         }
         let (sealed, data_key) = secrets
@@ -161,6 +164,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let mut secret = to_api(&committed.state, &key)?;
     let mut restarted = Vec::new();
     let mut refreshed = Vec::new();
+    let mut deployments = Vec::new();
     let outdated = secret.readers.iter().filter(|reader| {
         restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version)
     });
@@ -175,9 +179,12 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
         let deployment = DeploymentId(ctx.store().env.new_id());
         // A workload that reads the secret from an updatable file needs no restart.
         let state = &committed.state;
+        // Unlike a restart, a refresh neither starts a stopped workload nor repeats a job.
         let release = state
             .workload(&workload)
-            .and_then(|row| state.release(&workload, row.release));
+            .filter(|row| !row.stopped)
+            .and_then(|row| state.release(&workload, row.release))
+            .filter(|release| release.spec.kind != optimus_common::spec::Kind::Job);
         let (command, updated) =
             match release.is_some_and(|release| release.spec.restarts_for_secret(&key.name)) {
                 true => (
@@ -199,11 +206,13 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
             continue;
         };
         match ctx.store().propose(command).await? {
-            // The workload was stopped or removed in the meantime, or it is a job, whose next run gets the new version
-            // anyway.
+            // The workload was removed in the meantime.
             ApplyResult::Refused(_) => {}
             _ => updated.push(reader.workload.clone()),
         }
+        let state = ctx.store().state();
+        let row = state.deployments.get(&deployment);
+        deployments.extend(row.map(|row| optimus_core::view::deployment(&state, row)));
     }
     // The state may include later writes, whose versions the caller must not take for its own.
     if let Some(row) = committed.state.secrets.get(&key)
@@ -226,8 +235,20 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
             secret,
             restarted,
             refreshed,
+            deployments,
         },
     )
+}
+
+/// Returns whether a workload keeps an older version of a secret, because the newest was rolled back.
+fn is_rolled_back(state: &optimus_core::state::State, key: &SecretKey) -> bool {
+    let workloads = state.workloads_in(&key.scope.project, &key.scope.environment);
+    let mut releases = workloads.filter_map(|row| state.release(&row.key, row.release));
+    releases.any(|release| {
+        state
+            .withheld_secrets(release)
+            .any(|name| *name == key.name)
+    })
 }
 
 #[derive(Debug, Default, Deserialize, IntoParams)]

@@ -10,9 +10,9 @@ use super::readings::{Finding, Reading, compare, compare_value};
 use crate::alert_rules::rules_of;
 use crate::problems::readiness::failed_runs;
 use crate::problems::{Health, WorkloadFacts, codes, diagnose_command};
-use crate::state::{AlertKey, AlertSubject, Node};
+use crate::state::{AlertKey, AlertSubject, Node, Trigger};
 
-/// A job without a schedule was started by a user or a program that saw the result, so it alerts only after this many
+/// A run that a user or a program requested has shown its result to them, so such a job alerts only after this many
 /// failed runs in a row.
 const UNSCHEDULED_FAILURES: usize = 3;
 
@@ -100,6 +100,8 @@ impl<'a> Checker<'a> {
             }
             (_, Some(JobFailed), Reading::Breach(_))
                 if workload_spec.schedule.is_none()
+                    && failed_runs(self.health.state, workload.row)
+                        .all(|run| run.trigger == Trigger::Request)
                     && failed_runs(self.health.state, workload.row).count()
                         < UNSCHEDULED_FAILURES =>
             {

@@ -5,7 +5,8 @@ use optimus_common::spec::Strategy;
 
 use super::deployments::DeploymentParams;
 use super::*;
-use crate::state::Approval;
+use crate::deployments::restore::{Kept, restored};
+use crate::state::{Approval, Departure};
 
 impl Applier<'_> {
     pub(super) fn deployment_action(
@@ -269,7 +270,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Returns the newest different release that was deployed successfully and is still stored.
+    /// Returns the newest different release that was deployed successfully and is still stored. Rejected releases,
+    /// and those that an automatic rollback has left, are skipped.
     fn previous_good_release(&self, workload: &Workload) -> Option<u64> {
         let current = self.state.release(&workload.key, workload.release)?;
         let succeeded = |d: &&Arc<Deployment>| {
@@ -278,7 +280,15 @@ impl Applier<'_> {
         let retained_release = |d: &Arc<Deployment>| {
             self.state
                 .release(&workload.key, d.release)
-                .filter(|r| !r.is_equivalent_to(current))
+                .filter(|r| {
+                    !restored(self.state, current, r, Kept::Protection).is_equivalent_to(current)
+                })
+                .filter(|r| {
+                    let record = self.state.release_record(&r.key, r.number);
+                    record.is_none_or(|record| {
+                        !record.is_rejected() && record.left != Some(Departure::Automatic)
+                    })
+                })
                 .map(|r| r.number)
         };
         let mut history: Vec<_> = self
@@ -307,8 +317,15 @@ impl Applier<'_> {
         };
         let current = self.state.release(&key, workload.release);
         if !retry
-            && current
-                .is_some_and(|current| current.number == release || current.is_equivalent_to(&row))
+            && current.is_some_and(|current| {
+                current.number == release
+                    || current.is_equivalent_to(&restored(
+                        self.state,
+                        current,
+                        &row,
+                        Kept::Protection,
+                    ))
+            })
         {
             return ApplyResult::Refused(CommandError::InvalidDeploymentAction {
                 key,
@@ -327,6 +344,9 @@ impl Applier<'_> {
         if let Some(refusal) = self.refuse_release(&key, release) {
             return ApplyResult::Refused(refusal);
         }
+        let restored =
+            (!retry).then(|| self.restore_release(&mut workload, release, Kept::Protection));
+        let release = restored.flatten().unwrap_or(release);
         self.label_release(&key, release);
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);

@@ -4,8 +4,10 @@ use optimus_common::DeploymentId;
 use optimus_common::spec::Strategy;
 
 use super::*;
+use crate::deployments::restore::Kept;
 use crate::deployments::{RELAPSES_MAX, needs_release_command, strategy_of};
 use crate::future_timestamps::is_far_future;
+use crate::state::Departure;
 
 /// Parameters of a new deployment.
 pub(super) struct DeploymentParams {
@@ -146,6 +148,11 @@ impl Applier<'_> {
             DeploymentPhase::Superseded,
             Some(Reason::Superseded { by: release }),
         );
+        self.record_replacement(workload, release);
+        if trigger == "rollback" {
+            self.record_departure(&workload.key, workload.release, release, Departure::Manual);
+        }
+        self.set_resumes_on_deploy(&workload.key, false);
         let deployment = self.new_deployment(workload, params, DeploymentPhase::Preparing);
         self.state.insert_deployment(deployment);
         workload.release = release;
@@ -234,6 +241,13 @@ impl Applier<'_> {
             .and_then(|w| w.deployment)
             .and_then(|id| self.state.deployments.get(&id));
         used.extend(newest.and_then(|d| d.from_release));
+        used.extend(self.state.baseline_for(key, current));
+        used.extend(
+            self.state
+                .verdicts
+                .get(key)
+                .and_then(|row| row.watch?.baseline),
+        );
         used.extend(
             self.state
                 .workloads
@@ -250,6 +264,9 @@ impl Applier<'_> {
         for &number in numbers.iter().rev().skip(RELEASES_KEPT) {
             if number != current && Some(number) != stable && !used.contains(&number) {
                 self.state.releases.remove(&(key.clone(), number));
+                if let Some(row) = self.state.verdicts.get_mut(key) {
+                    Arc::make_mut(row).releases.remove(&number);
+                }
             }
         }
         let ended: Vec<_> = self
@@ -264,7 +281,22 @@ impl Applier<'_> {
     }
 
     pub(super) fn deployment_step(&mut self, step: DeploymentStep) -> bool {
+        let has_changed = self.apply_deployment_step(step);
+        if has_changed {
+            self.start_pending_rollbacks();
+        }
+        has_changed
+    }
+
+    fn apply_deployment_step(&mut self, step: DeploymentStep) -> bool {
         let id = match &step {
+            DeploymentStep::Judge {
+                key,
+                release,
+                finding,
+            } => {
+                return self.judge(key, *release, finding.clone()).is_some();
+            }
             DeploymentStep::Hold { .. }
             | DeploymentStep::Admit { .. }
             | DeploymentStep::Expire { .. }
@@ -303,7 +335,8 @@ impl Applier<'_> {
             DeploymentStep::Hold { .. }
             | DeploymentStep::Admit { .. }
             | DeploymentStep::Expire { .. }
-            | DeploymentStep::Build { .. } => {
+            | DeploymentStep::Build { .. }
+            | DeploymentStep::Judge { .. } => {
                 return false;
             }
             DeploymentStep::AwaitPrefetch { reason, .. } => {
@@ -349,6 +382,7 @@ impl Applier<'_> {
                 self.promote(&deployment);
             }
             DeploymentStep::Succeed { .. } => {
+                self.watch_succeeded(&deployment, &workload);
                 self.put_workload(Workload {
                     stable: Some(deployment.release),
                     updated_at: at,
@@ -370,6 +404,10 @@ impl Applier<'_> {
             DeploymentStep::RolledBack { .. } => {
                 if deployment.phase != DeploymentPhase::RollingBack {
                     return false;
+                }
+                // The crashes before the rollback belong to the release that was left.
+                if let Some(row) = self.deployment_mut(id) {
+                    row.crashes.clear();
                 }
                 // Keep the original failure reason.
                 let phase = if deployment.aborted {
@@ -482,6 +520,19 @@ impl Applier<'_> {
             .and_then(|n| self.state.release(key, n))
             .cloned();
         let auto = release.as_ref().is_none_or(|r| r.spec.update.auto_rollback);
+        let is_new = previous.as_ref().is_none_or(|previous| {
+            !self
+                .state
+                .are_equivalent(key, previous.number, deployment.release)
+        });
+        if is_new
+            && deployment.prepared
+            && deployment.phase.is_forward()
+            && deployment.trigger != "scale"
+            && is_fault_of_release(&reason)
+        {
+            self.reject(key, deployment.release, &reason);
+        }
         match previous {
             _ if deployment.phase == DeploymentPhase::RollingBack => {
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason))
@@ -493,20 +544,39 @@ impl Applier<'_> {
                 };
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason));
             }
-            Some(previous) if auto => self.roll_back(deployment, workload, previous.number, reason),
+            Some(previous) if auto => {
+                self.roll_back(deployment, workload, previous.number, reason);
+                self.roll_back_units(key, &[deployment.release]);
+            }
             _ => self.end_deployment(id, DeploymentPhase::Failed, Some(reason)),
         }
     }
 
-    /// Starts a rollback as a phase of the same deployment. It creates no release, uses no canary and keeps the old
-    /// replicas that still run.
+    /// Starts a rollback as a phase of the same deployment. It uses no canary and keeps the old replicas that still
+    /// run.
     pub(super) fn roll_back(
         &mut self,
         deployment: &Deployment,
-        workload: Workload,
+        mut workload: Workload,
         previous: u64,
         reason: Reason,
     ) {
+        let key = &deployment.key;
+        let restored = self
+            .restore_release(&mut workload, previous, Kept::Protection)
+            .unwrap_or(previous);
+        if restored != previous {
+            workload.stable = workload.stable.map(|_| restored);
+            if let Some(row) = self.deployment_mut(deployment.id) {
+                row.from_release = Some(restored);
+            }
+            let watch = self.verdicts_mut(key).and_then(|row| row.watch.as_mut());
+            if let Some(watch) = watch.filter(|watch| watch.release == previous) {
+                watch.release = restored;
+            }
+        }
+        let previous = restored;
+        self.record_departure(key, workload.release, previous, Departure::Automatic);
         // Since the deployment ended, the autoscaler may have changed the count.
         let keeps_count = workload.autoscaling.is_some() && deployment.phase.is_final();
         let replicas = deployment
@@ -528,4 +598,16 @@ impl Applier<'_> {
         }
         self.end_deployment(deployment.id, DeploymentPhase::RollingBack, Some(reason));
     }
+}
+
+/// Returns whether a failure says something about the release, and not only about what it waited for.
+fn is_fault_of_release(reason: &Reason) -> bool {
+    !matches!(
+        reason.root_cause(),
+        Reason::NoNodes
+            | Reason::NoNodeFits { .. }
+            | Reason::OverQuota { .. }
+            | Reason::Missing { .. }
+            | Reason::WaitsFor { .. }
+    )
 }

@@ -301,12 +301,16 @@ impl Applier<'_> {
             .state
             .replicas_for(&held.key, &release.spec, release.overrides.as_deref())
             .unwrap_or(workload.replicas);
+        let kind = match held.trigger.as_str() {
+            "deploy" => super::side_effects::ChangeKind::of(&release),
+            _ => super::side_effects::ChangeKind::Deploy,
+        };
         let trigger = if held.trigger == "retry" {
             "retry"
         } else {
             "deploy"
         };
-        self.start_deployment(
+        self.start_change(
             &mut workload,
             DeploymentParams {
                 id: held.id,
@@ -315,6 +319,7 @@ impl Applier<'_> {
                 from_copies,
                 trigger,
             },
+            kind,
         );
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
             let row = Arc::make_mut(row);

@@ -1,7 +1,10 @@
 //! Counts the crashes of a watched release and starts its rollback. [`crate::deployments::watch`] has the rules.
 
+use super::deployments::DeploymentParams;
 use super::*;
+use crate::deployments::restore::{Kept, restored};
 use crate::deployments::watch::{self, CRASH_LOOP_CRASHES};
+use crate::state::Departure;
 
 impl Applier<'_> {
     /// Handles a replica's change of status from `old` to `new`.
@@ -23,9 +26,17 @@ impl Applier<'_> {
         let Some(workload) = self.state.workload(&alloc.key).map(|w| Workload::clone(w)) else {
             return;
         };
-        let watched = watch::watched_deployment(self.state, &workload, self.at)
-            .filter(|d| d.release == alloc.release);
-        let Some(row) = watched.map(|d| d.id).and_then(|id| self.deployment_mut(id)) else {
+        let watched = watch::watched_deployment(self.state, &workload, self.at).filter(|_| {
+            self.state
+                .are_equivalent(&alloc.key, alloc.release, workload.release)
+        });
+        let Some(id) = watched.map(|d| d.id) else {
+            return;
+        };
+        if let Some(record) = self.record_mut(&alloc.key, workload.release) {
+            record.has_crashed = true;
+        }
+        let Some(row) = self.deployment_mut(id) else {
             return;
         };
         let crashes = row.crashes.entry(alloc.index).or_default();
@@ -38,7 +49,7 @@ impl Applier<'_> {
         let Some(previous) = watch::rollback_target(self.state, &deployment, self.at) else {
             return;
         };
-        self.undo_succeeded(&deployment, workload, previous, reason);
+        self.return_to_baseline(workload, previous, reason);
     }
 
     /// Rolls back a watched release whose requests fail. Returns whether it did.
@@ -52,32 +63,115 @@ impl Applier<'_> {
             && matches!(reason, Reason::AnalysisFailed { .. })
             && watch::watched_deployment(self.state, &workload, self.at)
                 .is_some_and(|d| d.id == deployment.id);
-        let Some(previous) = deployment.from_release.filter(|_| applies) else {
+        let previous = match self.state.supports(Feature::Verdicts) {
+            true => watch::restorable_release(self.state, deployment, self.at),
+            false => deployment.from_release,
+        };
+        let Some(previous) = previous.filter(|_| applies) else {
             return false;
         };
-        self.undo_succeeded(deployment, workload, previous, reason);
+        self.return_to_baseline(workload, previous, reason);
         true
     }
 
-    fn undo_succeeded(
-        &mut self,
-        deployment: &Deployment,
-        workload: Workload,
-        previous: u64,
-        reason: Reason,
-    ) {
-        if let Some(row) = self.deployment_mut(deployment.id) {
-            row.ended_at = None;
-            row.crashes.clear();
+    /// Rejects a watched release, and leaves it together with the releases that ran between it and its baseline.
+    pub(super) fn return_to_baseline(&mut self, workload: Workload, baseline: u64, reason: Reason) {
+        let key = workload.key.clone();
+        let row = self.state.verdicts_of(&key);
+        let since = row.releases.get(&baseline).and_then(|record| record.ran_at);
+        let between = row.releases.iter().filter(|(_, record)| {
+            since.is_some() && record.ran_at > since && record.left.is_none()
+        });
+        let mut left: Vec<u64> = between.map(|(number, _)| *number).collect();
+        left.push(workload.release);
+        for &number in &left {
+            if let Some(record) = self.record_mut(&key, number) {
+                record.left = Some(Departure::Automatic);
+            }
         }
-        self.roll_back(
-            deployment,
-            Workload {
-                stable: Some(previous),
-                ..workload
-            },
-            previous,
-            reason,
-        );
+        self.reject(&key, workload.release, &reason);
+        self.undo_release(workload, baseline, Kept::LiveSettings, reason);
+        self.roll_back_units(&key, &left);
+        self.start_pending_rollbacks();
+    }
+
+    /// Rolls back a release whose own deployment has succeeded.
+    pub(super) fn undo_release(
+        &mut self,
+        mut workload: Workload,
+        previous: u64,
+        kept: Kept,
+        reason: Reason,
+    ) -> Option<()> {
+        let key = workload.key.clone();
+        let at = self.at;
+        let newest = self.state.deployments.get(&workload.deployment?)?.clone();
+        let previous = self.restore_release(&mut workload, previous, kept)?;
+        let mut id = newest.id;
+        // The newest deployment may be the record of another release's failure, which must stay.
+        if newest.release != workload.release {
+            id =
+                optimus_common::DeploymentId(uuid::Uuid::from_u128(id.0.as_u128().wrapping_add(1)));
+            let params = DeploymentParams {
+                id,
+                release: workload.release,
+                from: Some(previous),
+                from_copies: workload.replicas,
+                trigger: "restart",
+            };
+            let row = self.new_deployment(&workload, params, DeploymentPhase::Succeeded);
+            self.state.insert_deployment(Deployment {
+                trigger: "deploy".into(),
+                prepared: true,
+                ..row
+            });
+            workload.deployment = Some(id);
+        }
+        let row = self.deployment_mut(id)?;
+        row.ended_at = None;
+        row.crashes.clear();
+        row.from_release = Some(previous);
+        let deployment = row.clone();
+        if let Some(row) = self.verdicts_mut(&key) {
+            row.watch = None;
+            row.releases.entry(previous).or_default().ran_at = Some(at);
+        }
+        workload.stable = Some(previous);
+        self.roll_back(&deployment, workload, previous, reason);
+        Some(())
+    }
+
+    /// Returns the release that a rollback to `old` runs. That is a new one if it must keep settings of the current one.
+    pub(super) fn restore_release(
+        &mut self,
+        workload: &mut Workload,
+        old: u64,
+        kept: Kept,
+    ) -> Option<u64> {
+        let key = workload.key.clone();
+        let current = self.state.release(&key, workload.release)?;
+        let stored = self.state.release(&key, old)?.clone();
+        let release = restored(self.state, current, &stored, kept);
+        if release.is_equivalent_to(&stored) {
+            return Some(old);
+        }
+        let number = workload.newest + 1;
+        workload.newest = number;
+        let release = Release {
+            number,
+            created_at: self.at,
+            force_restart: false,
+            ..release
+        };
+        self.state
+            .releases
+            .insert((key.clone(), number), Arc::new(release));
+        self.copy_record(&key, old, number);
+        if self.state.job(&key).is_some() {
+            let first = self.state.runs_count_from(&stored);
+            self.record_mut(&key, number)?.runs_from = Some(first);
+            self.skip_deploy_run(&key, number);
+        }
+        Some(number)
     }
 }

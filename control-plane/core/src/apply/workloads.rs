@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use optimus_common::spec::overrides::Cause;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{DeploymentId, Name};
 
 use super::deployments::DeploymentParams;
 use super::overrides::Lineage;
+use super::side_effects::ChangeKind;
 use super::*;
 use crate::state::{BackupRow, ENVIRONMENTS_MAX, EnvironmentKey, ReleaseOriginRecord, is_unbuilt};
 use crate::{bindings, databases};
@@ -88,6 +90,16 @@ impl Applier<'_> {
         };
         let mut deployments = Vec::new();
         let mut unchanged = Vec::new();
+        let mut unit = Vec::new();
+        let is_from_file = |lineage: &Lineage| {
+            lineage
+                .overrides
+                .as_ref()
+                .is_none_or(|overrides| overrides.cause == Cause::File)
+        };
+        if lineages.iter().all(is_from_file) {
+            self.resume_awaited_jobs(&items);
+        }
         for ((mut item, lineage), spec) in items.into_iter().zip(lineages).zip(bound) {
             item.spec = spec;
             if let Some(spec) = self.state.with_policy_label(&item.key.project, &item.spec) {
@@ -106,10 +118,14 @@ impl Applier<'_> {
             self.record_file(&item);
             if has_changed {
                 deployments.push(id);
+                if uploaded.is_some() && item.spec.database.is_none() {
+                    unit.push(item.key);
+                }
             } else {
                 unchanged.push(item.key);
             }
         }
+        self.record_unit(&unit);
         ApplyResult::Deployed {
             index: self.index,
             deployments,
@@ -260,7 +276,7 @@ impl Applier<'_> {
                 return false;
             }
             if same_spec
-                && !workload.stopped
+                && (!workload.stopped || self.stays_stopped(workload, ChangeKind::Deploy))
                 && workload.replicas == replicas
                 && (settled || in_progress)
             {
@@ -316,6 +332,7 @@ impl Applier<'_> {
             },
             overrides,
         };
+        let kind = ChangeKind::of(&release);
         self.state
             .releases
             .insert((item.key.clone(), number), Arc::new(release));
@@ -369,7 +386,7 @@ impl Applier<'_> {
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);
         workload.replicas = replicas;
-        self.start_deployment(
+        self.start_change(
             &mut workload,
             DeploymentParams {
                 id: item.deployment,
@@ -378,6 +395,7 @@ impl Applier<'_> {
                 from_copies,
                 trigger: "deploy",
             },
+            kind,
         );
         self.put_workload(workload);
         true
@@ -414,7 +432,15 @@ impl Applier<'_> {
             return self.done();
         }
         let number = workload.newest + 1;
-        let secrets = self.state.secret_versions(&key, &current.spec);
+        let mut secrets = self.state.secret_versions(&key, &current.spec);
+        for name in self.state.withheld_secrets(&current) {
+            secrets.extend(
+                current
+                    .secrets
+                    .get(name)
+                    .map(|version| (name.clone(), *version)),
+            );
+        }
         if !force_restart && secrets == current.secrets {
             return self.unchanged();
         }
@@ -442,16 +468,20 @@ impl Applier<'_> {
             false if force_restart => "restart",
             false => "secrets",
         };
-        self.start_deployment(
-            &mut workload,
-            DeploymentParams {
-                id: deployment,
-                release: number,
-                from,
-                from_copies,
-                trigger,
-            },
-        );
+        if self.state.are_equivalent(&key, current.number, number) {
+            self.copy_record(&key, current.number, number);
+        }
+        let params = DeploymentParams {
+            id: deployment,
+            release: number,
+            from,
+            from_copies,
+            trigger,
+        };
+        match force_restart {
+            true => self.start_deployment(&mut workload, params),
+            false => self.start_change(&mut workload, params, ChangeKind::Settings),
+        }
         self.put_workload(workload);
         self.done()
     }
@@ -685,6 +715,12 @@ impl Applier<'_> {
             Some(Reason::Cancelled),
         );
         workload.stopped = true;
+        // A pipeline stops the jobs of a run that failed, and the next run deploys them again.
+        let is_pipeline = self
+            .state
+            .repository(&key.project)
+            .is_some_and(|repository| self.actor == Some(repository.identity()));
+        self.set_resumes_on_deploy(&key, is_pipeline);
         // Scheduled times that pass while the job is stopped do not count as missed.
         if let Some(row) = self.state.jobs.get_mut(&key) {
             let row = Arc::make_mut(row);
@@ -763,6 +799,7 @@ impl Applier<'_> {
             workload.replicas = count;
         }
         self.forget_failures(&workload.key, workload.replicas);
+        self.update_watch_clock(&workload);
         self.state.insert_workload(workload);
     }
 

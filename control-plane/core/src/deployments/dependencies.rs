@@ -55,7 +55,10 @@ pub(super) fn has_dependency_outage(
     now: Timestamp,
 ) -> bool {
     let key = &deployment.key;
-    let Some(release) = state.release(key, deployment.release) else {
+    let Some(release) = state
+        .workload(key)
+        .and_then(|row| state.release(key, row.release))
+    else {
         return false;
     };
     let mut undeclared = state
@@ -78,7 +81,7 @@ pub(super) fn has_dependency_outage(
             && undeclared.any(|other| !is_ready(state, &other.key, now)))
 }
 
-fn may_use(client: &Release, server: &Release) -> bool {
+pub(crate) fn may_use(client: &Release, server: &Release) -> bool {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '-';
     let mut words = client
         .spec
@@ -95,6 +98,11 @@ fn one_off_job<'a>(state: &'a State, key: &WorkloadKey) -> Option<&'a Arc<Releas
     let release = state.release(key, state.workload(key)?.release)?;
     (release.spec.kind == Kind::Job && release.spec.job_runs().on == RunOn::Deploy)
         .then_some(release)
+}
+
+/// Returns whether a run belongs to a job's release, or to an earlier one with the same code.
+fn counts_for(state: &State, run: &JobRun, release: &Release) -> bool {
+    (state.runs_count_from(release)..=release.number).contains(&run.release)
 }
 
 /// Reports a workload in `after` that has failed, so that waiting for it is pointless.
@@ -156,7 +164,7 @@ fn job_failure(state: &State, key: &WorkloadKey, since: Timestamp) -> Option<Str
             .unwrap_or_default()
     };
     let deployment = state.deployments_of(key).next_back()?;
-    let runs = || state.runs_of(key).filter(|run| run.release == job.number);
+    let runs = || state.runs_of(key).filter(|run| counts_for(state, run, job));
     let has_failed = matches!(
         deployment.phase,
         DeploymentPhase::Failed | DeploymentPhase::RollingBack | DeploymentPhase::RolledBack
@@ -241,7 +249,7 @@ fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
         }),
         Kind::Job => {
             let done = |run: &Arc<JobRun>| {
-                run.release == release.number && run.phase == RunPhase::Succeeded
+                counts_for(state, run, release) && run.phase == RunPhase::Succeeded
             };
             // While a newer release is being built or is held, the runs of the current one prove nothing.
             release.spec.job_runs().on == RunOn::Request

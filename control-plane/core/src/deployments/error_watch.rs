@@ -1,7 +1,9 @@
-//! Finds releases to roll back for their 5xx responses, during a rollout of any strategy and its watch period.
+//! Finds releases to roll back for their 5xx responses, during a rollout of any strategy and its watch period. It also
+//! reports when a release serves well, fails or recovers, and when its watch period has ended.
 //!
 //! Each server keeps the counts of its own proxies in memory, and only a decision enters the Raft log.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_common::routing::Traffic;
@@ -11,10 +13,12 @@ use super::dependencies::has_dependency_outage;
 use super::proportion::Proportion;
 use super::responses::Responses;
 use super::watch;
-use crate::state::{Deployment, DeploymentStep, Feature, State};
+use crate::state::{Deployment, DeploymentStep, Feature, ReleaseFinding, ReleaseRecord, State};
 
 /// Maximum number of releases with counts. Further releases are not compared.
 const RELEASES_MAX: usize = 4000;
+/// Maximum number of findings in one evaluation. The others are reported by the next ones.
+const FINDINGS_MAX: usize = 500;
 /// The counts of a release are dropped after this time without a request.
 const KEPT_FOR: Span = Span::secs(3600);
 
@@ -29,6 +33,8 @@ pub struct ErrorWatch {
 struct CountedRelease {
     /// The watched deployment for which counting began.
     deployment: Option<DeploymentId>,
+    /// The release had served well before counting began, so it is not to blame for these errors.
+    follows_success: bool,
     responses: Responses,
 }
 
@@ -44,11 +50,13 @@ impl ErrorWatch {
                 continue;
             }
             let deployment = compared_deployment(state, &release, now).map(|row| row.id);
+            let record = state.release_record(&alloc.key, alloc.release);
             let counted = self.releases.entry(release).or_default();
             // A retried release is not judged by its earlier attempt.
             if deployment.is_some() && deployment != counted.deployment {
                 *counted = CountedRelease {
                     deployment,
+                    follows_success: record.is_some_and(|record| record.served.is_some()),
                     responses: Responses::default(),
                 };
             }
@@ -72,32 +80,92 @@ impl ErrorWatch {
                 && state.release(key, *number).is_some()
                 && !(counted.responses.has_errors() && is_excused())
         });
-        self.suspects.clear();
-        let mut steps = Vec::new();
+        let mut suspects = BTreeSet::new();
+        let mut steps = self.findings(state, now);
         for (release, counted) in &self.releases {
-            let compared = counted.deployment.and_then(|id| {
-                let deployment =
-                    compared_deployment(state, release, now).filter(|row| row.id == id)?;
-                let target = watch::restorable_release(state, deployment, now)?;
-                Some((id, self.releases.get(&(deployment.key.clone(), target))?))
-            });
+            let (key, number) = release;
+            let compared = counted
+                .deployment
+                .filter(|_| !counted.follows_success)
+                .and_then(|id| {
+                    let deployment =
+                        compared_deployment(state, release, now).filter(|row| row.id == id)?;
+                    let target = watch::restorable_release(state, deployment, now)?;
+                    Some((id, self.responses_of(state, key, target)?))
+                });
             let Some((id, previous)) = compared else {
                 continue;
             };
-            if counted.responses.is_suspicious(&previous.responses, now) {
-                self.suspects.insert(id);
+            if counted.responses.is_suspicious(&previous, now) {
+                suspects.insert(id);
             }
-            if let Some(what) = counted.responses.regression_from(&previous.responses) {
-                let reason = Reason::AnalysisFailed { what };
-                steps.push(DeploymentStep::Fail { id, reason });
-            }
+            let Some(what) = counted.responses.regression_from(&previous) else {
+                continue;
+            };
+            let is_watched = state
+                .workload(key)
+                .is_some_and(|row| watch::active_watch(state, row, now).is_some());
+            steps.push(match is_watched {
+                true => judge(key, *number, ReleaseFinding::Regressed { what }),
+                false => DeploymentStep::Fail {
+                    id,
+                    reason: Reason::AnalysisFailed { what },
+                },
+            });
         }
+        self.suspects = suspects;
         steps
+    }
+
+    fn responses_of(
+        &self,
+        state: &State,
+        key: &WorkloadKey,
+        release: u64,
+    ) -> Option<Cow<'_, Responses>> {
+        match self.releases.get(&(key.clone(), release)) {
+            Some(counted) => Some(Cow::Borrowed(&counted.responses)),
+            None => Responses::recorded(state.release_record(key, release)?).map(Cow::Owned),
+        }
+    }
+
+    /// Returns the steps that bring the records of releases up to date.
+    fn findings(&self, state: &State, now: Timestamp) -> Vec<DeploymentStep> {
+        if !state.supports(Feature::Verdicts) {
+            return Vec::new();
+        }
+        let unknown = ReleaseRecord::default();
+        let counted = self
+            .releases
+            .iter()
+            .filter_map(|((key, release), counted)| {
+                let record = state.release_record(key, *release).unwrap_or(&unknown);
+                Some(judge(key, *release, counted.responses.finding(record)?))
+            });
+        let ended = state.verdicts.iter().filter_map(|(key, row)| {
+            let watch = row.watch.filter(|watch| now >= watch.ends_at())?;
+            let counted = self.releases.get(&(key.clone(), watch.release));
+            let has_errors = counted.is_some_and(|counted| counted.responses.is_degraded());
+            Some(judge(
+                key,
+                watch.release,
+                ReleaseFinding::WatchEnded { has_errors },
+            ))
+        });
+        counted.chain(ended).take(FINDINGS_MAX).collect()
     }
 
     /// Returns the deployments that should not succeed yet, because their first requests have failed.
     pub fn suspects(&self) -> BTreeSet<DeploymentId> {
         self.suspects.clone()
+    }
+}
+
+fn judge(key: &WorkloadKey, release: u64, finding: ReleaseFinding) -> DeploymentStep {
+    DeploymentStep::Judge {
+        key: key.clone(),
+        release,
+        finding,
     }
 }
 
@@ -112,7 +180,7 @@ fn compared_deployment<'a>(
     let is_rolling_out = deployment.phase.is_forward()
         && deployment.paused.is_none()
         && watch::allows_rollback(state, deployment);
-    (deployment.release == *release
+    (workload.release == *release
         && state.supports(Feature::ErrorWatch)
         && (is_rolling_out || watch::watched_deployment(state, workload, now).is_some()))
     .then_some(deployment)

@@ -25,13 +25,14 @@ mod preflight;
 mod proportion;
 mod release_step;
 mod responses;
+pub(crate) mod restore;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod startup;
 mod step;
 pub mod watch;
 
-pub(crate) use dependencies::awaited_dependency;
+pub(crate) use dependencies::{awaited_dependency, may_use};
 pub use error_watch::ErrorWatch;
 pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
 pub(crate) use preflight::{

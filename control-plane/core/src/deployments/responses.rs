@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use optimus_common::{Span, Timestamp};
 
 use super::proportion::Proportion;
+use crate::state::{ReleaseFinding, ReleaseRecord, RequestSample};
 
 /// Number of seconds with requests that are kept individually.
 const RECENT_MAX: usize = 60;
@@ -21,6 +22,13 @@ const MIN_EFFECT: f64 = 0.1;
 const GOOD_START_REQUESTS: u64 = 3;
 /// The log likelihood ratio at which the error rate counts as having risen after a good start.
 const GOOD_START_EVIDENCE: f64 = 4.0;
+
+/// This many failed requests in a row mark a release as failing.
+const FAILING_REQUESTS: u64 = 5;
+/// Minimum time from a recovery to the next failure that is recorded. It bounds the writes to the Raft log.
+const FAILING_AGAIN_AFTER: Span = Span::secs(10);
+/// A release that serves well is recorded after each of these numbers of requests: early, and with a useful sample.
+const SERVED_REQUESTS: [u64; 2] = [5, 50];
 
 /// The responses of one release.
 #[derive(Debug, Clone, Default)]
@@ -48,6 +56,52 @@ impl Responses {
         if self.recent.len() > RECENT_MAX {
             self.recent.pop_front();
         }
+    }
+
+    /// Stands in for the responses of a release that this server has not counted, or has forgotten.
+    pub fn recorded(record: &ReleaseRecord) -> Option<Self> {
+        let sample = record.served.filter(|_| !record.is_failing)?;
+        let mut responses = Responses::default();
+        responses.add(
+            Proportion {
+                bad: sample.errors,
+                total: sample.requests,
+            },
+            Timestamp(0),
+        );
+        Some(responses)
+    }
+
+    /// Returns what these responses add to the record of their release.
+    pub fn finding(&self, record: &ReleaseRecord) -> Option<ReleaseFinding> {
+        let (last_at, newest) = *self.recent.back()?;
+        if record.is_failing {
+            let has_succeeded =
+                newest.bad < newest.total && last_at.0 / 1000 >= record.failing_changed_at.0 / 1000;
+            return has_succeeded.then_some(ReleaseFinding::Recovered);
+        }
+        let latest = self.tails().find(|tail| tail.total >= FAILING_REQUESTS)?;
+        if latest.bad == latest.total {
+            return (last_at >= record.failing_changed_at + FAILING_AGAIN_AFTER)
+                .then_some(ReleaseFinding::Failing);
+        }
+        let known = record.served.map_or(0, |sample| sample.requests);
+        let needed = SERVED_REQUESTS.into_iter().find(|needed| *needed > known)?;
+        let good = self
+            .tails()
+            .filter(|tail| tail.total >= needed && tail.fraction() <= MIN_EFFECT)
+            .last()?;
+        Some(ReleaseFinding::Served(RequestSample {
+            requests: good.total,
+            errors: good.bad,
+        }))
+    }
+
+    /// Returns whether a notable share of the latest requests failed.
+    pub fn is_degraded(&self) -> bool {
+        self.tails()
+            .last()
+            .is_some_and(|tail| tail.bad >= FAILING_REQUESTS && tail.fraction() > MIN_EFFECT)
     }
 
     pub fn has_errors(&self) -> bool {

@@ -1,8 +1,8 @@
 //! The watch period: a release that starts to crash-loop soon after its deployment succeeded is rolled back.
 //! [`super::ErrorWatch`] does the same for a release whose requests fail.
 //!
-//! Crashes are counted in the deployment's row as agents report them. Only the workload's newest deployment is watched,
-//! and a rollback never is, so a release is rolled back at most once and its predecessor stays.
+//! Crashes are counted in the row of the workload's newest deployment, as agents report them. A release returns to its
+//! baseline, which is not watched again, so automatic rollbacks never go further back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,25 +11,38 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::AllocStatus;
 use optimus_common::reason::Exit;
 use optimus_common::spec::Kind;
-use optimus_common::{Reason, Span, Timestamp};
+use optimus_common::{Reason, Timestamp};
 
 use super::dependencies::has_dependency_outage;
 use super::preflight::secret_missing;
-use crate::state::{Alloc, Deployment, State, Workload};
+pub use crate::state::WATCH_PERIOD;
+use crate::state::{Alloc, Deployment, Feature, State, Watch, Workload};
 
-/// How long a release is watched after its deployment has succeeded.
-pub const WATCH_PERIOD: Span = Span::secs(300);
 /// Number of crashes after which a replica counts as crash-looping.
 pub const CRASH_LOOP_CRASHES: u32 = 3;
 const SIGTERM: i32 = 15;
 
-/// Returns the workload's deployment if its release is being watched.
+/// Returns the watch of a workload's target release, unless it has ended or a rollback is in progress.
+pub(crate) fn active_watch(state: &State, workload: &Workload, now: Timestamp) -> Option<Watch> {
+    let watch = state.verdicts.get(&workload.key)?.watch?;
+    let newest = state.deployments.get(&workload.deployment?)?;
+    let is_active = now < watch.ends_at()
+        && !workload.stopped
+        && newest.phase != DeploymentPhase::RollingBack
+        && state.are_equivalent(&workload.key, watch.release, workload.release);
+    is_active.then_some(watch)
+}
+
+/// Returns the workload's newest deployment if its release is being watched.
 pub(crate) fn watched_deployment<'a>(
     state: &'a State,
     workload: &Workload,
     now: Timestamp,
 ) -> Option<&'a Arc<Deployment>> {
     let deployment = state.deployments.get(&workload.deployment?)?;
+    if state.supports(Feature::Verdicts) {
+        return active_watch(state, workload, now).map(|_| deployment);
+    }
     let is_recent =
         deployment.phase == DeploymentPhase::Succeeded && now < deployment.ended_at? + WATCH_PERIOD;
     (is_recent && !workload.stopped && allows_rollback(state, deployment)).then_some(deployment)
@@ -82,8 +95,10 @@ pub(crate) fn rollback_target(
     deployment: &Deployment,
     now: Timestamp,
 ) -> Option<u64> {
-    let is_replica =
-        |a: &&Arc<Alloc>| a.run && a.release == deployment.release && !a.is_release_step();
+    let target = state.workload(&deployment.key)?.release;
+    let is_replica = |a: &&Arc<Alloc>| {
+        a.run && state.are_equivalent(&a.key, a.release, target) && !a.is_release_step()
+    };
     let slots: BTreeSet<u32> = state
         .allocs_of(&deployment.key)
         .filter(is_replica)
@@ -105,13 +120,24 @@ pub(crate) fn rollback_target(
     restorable_release(state, deployment, now)
 }
 
+/// Returns the release that an automatic rollback would return to: the baseline of a watched release, or else the
+/// release before the rollout.
+fn previous_release(state: &State, deployment: &Deployment, now: Timestamp) -> Option<u64> {
+    let workload = state.workload(&deployment.key)?;
+    let Some(watch) = active_watch(state, workload, now) else {
+        return deployment.from_release;
+    };
+    let release = state.release(&workload.key, workload.release)?;
+    watch.baseline.filter(|_| release.spec.update.auto_rollback)
+}
+
 /// Returns the previous release, unless a rollback cannot help: a dependency is down, or that release cannot start.
-pub(super) fn restorable_release(
+pub(crate) fn restorable_release(
     state: &State,
     deployment: &Deployment,
     now: Timestamp,
 ) -> Option<u64> {
-    let previous = state.release(&deployment.key, deployment.from_release?)?;
+    let previous = state.release(&deployment.key, previous_release(state, deployment, now)?)?;
     // Only a user may bring back a route on a host that another environment serves.
     if !state
         .enforced_host_owners(&previous.key, previous.number)
@@ -134,7 +160,7 @@ pub(crate) fn crash_loop(restarts: u32, last: Reason) -> Reason {
 
 #[cfg(test)]
 mod tests {
-    use optimus_common::AllocId;
+    use optimus_common::{AllocId, Span};
 
     use super::*;
 

@@ -63,6 +63,18 @@ impl Health<'_> {
                         severity: ProblemSeverity::Notice,
                         ..alert
                     }),
+                // The stored advice is about a condition that has cleared, and could do harm now.
+                None if spec.is_some_and(|spec| spec.condition.is_some()) => {
+                    problems.push(Problem {
+                        severity: ProblemSeverity::Warning,
+                        summary: alert
+                            .summary
+                            .replacen(" is firing: ", " is recovering: ", 1),
+                        next_step: "none; the alert resolves once its condition has stayed clear"
+                            .to_owned(),
+                        ..alert
+                    })
+                }
                 None => problems.push(alert),
             }
         }

@@ -33,6 +33,7 @@ use optimus_common::spec::Kind;
 use optimus_common::{Name, Reason, Timestamp, WorkloadKey};
 
 pub(crate) use self::crashes::crash_loop;
+pub use self::releases::release_failure;
 pub(crate) use self::replicas::WorkloadFacts;
 pub(crate) use self::requests::rejections;
 pub use self::requests::release_broke_requests;
@@ -156,6 +157,7 @@ impl<'a> Health<'a> {
         }
         if !facts.row.stopped {
             found.extend(private_sites::problems(self.state, key));
+            found.extend(releases::secrets_rolled_back(self.state, facts.row));
         }
         found.extend(releases::deployment_failed(self, facts));
         found.extend(releases::deployment_waiting(self.state, facts.row));
@@ -175,12 +177,20 @@ impl<'a> Health<'a> {
         self.observation.is_some_and(|seen| {
             seen.failing_requests.contains_key(key) || rejections(seen, key).is_some()
         }) || self.logged_oom_kill(key).is_some()
+            || self.has_recorded_problem(key)
             || !private_sites::problems(self.state, key).is_empty()
             || !references::problems(self.state, key, self.now).is_empty()
             || !self.certificate_problems(Some(key)).is_empty()
             || self
                 .firing
                 .contains_key(&AlertSubject::Workload(key.clone()))
+    }
+
+    fn has_recorded_problem(&self, key: &WorkloadKey) -> bool {
+        self.state.verdicts.get(key).is_some_and(|row| {
+            !row.rolled_back_secrets.is_empty()
+                || row.releases.values().any(|record| record.is_failing)
+        })
     }
 
     fn certificate_problems(&self, owner: Option<&WorkloadKey>) -> &[Problem] {

@@ -1,4 +1,4 @@
-//! Detects failed and waiting deployments.
+//! Detects failed and waiting deployments, and secrets that were rolled back.
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_api_types::v1::ReasonView;
@@ -8,7 +8,7 @@ use optimus_common::{Reason, Span};
 use super::readiness::why_never_started;
 use super::{Health, WorkloadFacts, codes, symptom};
 use crate::deployments::preflight;
-use crate::state::{Deployment, State, Workload};
+use crate::state::{Deployment, Release, State, Verdict, Workload};
 
 /// A failed deployment that left the previous release running becomes a notice after this time.
 const FAILURE_RECENT: Span = Span::secs(1800);
@@ -48,6 +48,31 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
         problem.next_step = "fix the cause, then run `optimus deploy`".to_owned();
     }
     Some(problem)
+}
+
+/// Reports the secrets whose newest value was rolled back, because the older value may be one that had to be replaced.
+pub(super) fn secrets_rolled_back(state: &State, row: &Workload) -> Option<Problem> {
+    let release = state.release(&row.key, row.release)?;
+    let names: Vec<&str> = state
+        .withheld_secrets(release)
+        .map(String::as_str)
+        .collect();
+    let next_step = format!(
+        "set it again with `optimus secret rotate {}/{}/{}`, or deploy",
+        row.key.project,
+        row.key.environment,
+        names.first()?
+    );
+    let summary = format!(
+        "it runs with an older value of {}, because the newest was rolled back",
+        names.join(", ")
+    );
+    Some(Problem::new(
+        codes::SECRET_ROLLED_BACK,
+        ProblemSeverity::Notice,
+        summary,
+        next_step,
+    ))
 }
 
 /// Reports a deployment that continues only after a user's action.
@@ -99,4 +124,21 @@ fn awaited_action(state: &State, row: &Workload, deployment: &Deployment) -> Opt
             Reason::AwaitingApproval { .. } | Reason::Missing { .. }
         )
     })
+}
+
+/// Describes the evidence against promoting a release, if there is any.
+pub fn release_failure(state: &State, release: &Release) -> Option<String> {
+    let record = state.release_record(&release.key, release.number)?;
+    if let Verdict::Rejected { reason, .. } = &record.verdict {
+        return Some(format!("was rejected: {reason}"));
+    }
+    if record.is_failing {
+        return Some("is failing: its last requests got a 5xx response".to_owned());
+    }
+    let replicas = state
+        .allocs_of(&release.key)
+        .filter(|alloc| alloc.run && alloc.release == release.number);
+    let mut reasons = replicas.filter_map(|alloc| alloc.status.as_ref()?.reason.as_ref());
+    let crash_loop = reasons.find(|reason| matches!(reason, Reason::CrashLoop { .. }))?;
+    Some(format!("is failing: {crash_loop}"))
 }

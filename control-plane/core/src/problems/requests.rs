@@ -1,9 +1,10 @@
 //! Detects services that fail or reject their requests.
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
-use optimus_common::{Span, WorkloadKey};
+use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::{Health, codes, symptom};
+use crate::deployments::may_use;
 use crate::observation::Observation;
 use crate::request_failures::RequestFailures;
 use crate::state::{State, Workload};
@@ -15,20 +16,76 @@ const REJECTED_MIN: u64 = 10;
 const REJECTED_FOR_MIN: Span = Span::secs(30);
 
 pub(super) fn failing(health: &Health<'_>, row: &Workload) -> Option<Problem> {
-    let failures = health.observation?.failing_requests.get(&row.key)?;
-    let summary = format!(
-        "{} of the last {} requests got a 5xx response",
-        failures.errors, failures.requests
-    );
+    let state = health.state;
+    let record = state.release_record(&row.key, row.release);
+    let took_over_at = record
+        .filter(|record| !record.is_failing)
+        .and_then(|record| record.ran_at);
+    let observed = health
+        .observation
+        .and_then(|seen| seen.failing_requests.get(&row.key));
+    // Errors from before the release took over belong to its predecessor.
+    let (summary, since) =
+        match observed.filter(|failures| Some(failures.last_error_at) >= took_over_at) {
+            Some(failures) => (
+                format!(
+                    "{} of the last {} requests got a 5xx response",
+                    failures.errors, failures.requests
+                ),
+                failures.since,
+            ),
+            None => {
+                let since = record
+                    .filter(|record| record.is_failing)?
+                    .failing_changed_at;
+                (
+                    "the last requests got a 5xx response, and none has succeeded since".to_owned(),
+                    Some(since),
+                )
+            }
+        };
     let mut problem = symptom(codes::REQUESTS_FAILING, &row.key, summary, None);
     problem.severity = ProblemSeverity::Critical;
-    problem.since = failures.since;
-    if release_broke_requests(health.state, health.observation, row) {
+    problem.since = since;
+    if release_broke_requests(state, health.observation, row) {
         problem
             .evidence
             .push(format!("the errors began with release {}", row.release));
+    } else if let Some(dependency) = since.and_then(|since| changed_dependency(state, row, since)) {
+        problem.evidence.push(format!(
+            "the errors began with release {} of {}, which it uses",
+            dependency.release, dependency.key
+        ));
+        problem.next_step = format!("optimus rollback {}", dependency.key);
     }
     Some(problem)
+}
+
+/// Returns a service that `row` may call, and whose new release took over just before the errors began at `since`.
+fn changed_dependency<'s>(
+    state: &'s State,
+    row: &'s Workload,
+    since: Timestamp,
+) -> Option<&'s Workload> {
+    let client = state.release(&row.key, row.release)?;
+    let mut others = state
+        .workloads_in(&row.key.project, &row.key.environment)
+        .filter(|other| other.key != row.key && !other.stopped);
+    let changed = others.find(|other| {
+        let record = state.release_record(&other.key, other.release);
+        let took_over_at = record
+            .filter(|record| record.served.is_none())
+            .and_then(|record| record.ran_at);
+        state
+            .release(&other.key, other.release)
+            .is_some_and(|server| {
+                took_over_at
+                    .is_some_and(|at| (server.created_at..at + COUNTS_SETTLE).contains(&since))
+                    && may_use(client, server)
+                    && state.baseline_for(&other.key, other.release).is_some()
+            })
+    });
+    changed.map(|other| &**other)
 }
 
 /// Returns whether the previous release served its requests until the last deployment, and the current release has
@@ -51,7 +108,18 @@ pub fn release_broke_requests(
                 && failures.last_error_at >= settled_at,
         )
     };
-    check() == Some(true)
+    let by_records = || {
+        let record = state.release_record(&row.key, row.release)?;
+        let baseline =
+            state.release_record(&row.key, state.baseline_for(&row.key, row.release)?)?;
+        Some(
+            record.is_failing
+                && !record.is_proven()
+                && baseline.served.is_some()
+                && !baseline.is_failing,
+        )
+    };
+    by_records() == Some(true) || check() == Some(true)
 }
 
 /// Returns a workload's latest requests, if all of them got a 4xx response.

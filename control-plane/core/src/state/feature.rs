@@ -139,6 +139,9 @@ features! {
     /// Stack templates can come from a Git repository.
     TemplateSources = 7;
 
+    /// Releases have verdicts, a deploy is rolled back as a unit, and a change of settings starts nothing.
+    Verdicts = 8;
+
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 
     /// The agent applies the settings of `WorkloadSpec::container_extension`.

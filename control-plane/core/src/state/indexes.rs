@@ -255,6 +255,8 @@ impl State {
         if self.workloads.remove(key).is_none() {
             return;
         }
+        self.verdicts.remove(key);
+        self.pending_rollbacks.remove(key);
         self.indexes.claims.set(key, BTreeSet::new());
         let environment = EnvironmentKey::for_workload(key);
         if let Some(count) = self.indexes.workloads.get_mut(&environment) {

@@ -136,6 +136,12 @@ pub struct State {
     /// The git repositories of one-click templates, by name.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub template_sources: OrdMap<Name, Arc<super::TemplateSource>>,
+    /// How the releases of each workload ran.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub verdicts: OrdMap<WorkloadKey, Arc<super::Verdicts>>,
+    /// The workloads that have yet to follow the rollback of another one of their deploy.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub pending_rollbacks: OrdMap<WorkloadKey, Arc<super::PendingRollback>>,
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,
 }

@@ -55,6 +55,7 @@ mod routing;
 mod secrets;
 mod stacks;
 mod users;
+mod verdicts;
 
 fn id(n: u128) -> uuid::Uuid {
     uuid::Uuid::from_u128(n)

@@ -188,6 +188,7 @@ async fn promote(stage: &Stage) -> StageResult<Vec<String>> {
         release: None,
         releases,
         if_plan: None,
+        force: false,
     };
     let to = stage.environment()?;
     Ok(stage

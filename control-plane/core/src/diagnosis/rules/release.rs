@@ -59,10 +59,24 @@ fn bad_release(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
     let number = replica.alloc.release;
     let deployment = recent_deployment(state, case.workload, case.now)
         .filter(|d| d.release == number && d.trigger != "rollback")?;
-    let previous = deployment.from_release?;
-    let previous_worked = state
-        .deployments_of(key)
-        .any(|d| d.release == previous && d.phase == DeploymentPhase::Succeeded)
+    // The release before an unproven one may be just as broken, so the baseline is the one to compare with.
+    let is_unproven = state
+        .release_record(key, number)
+        .is_some_and(|record| !record.is_proven());
+    let baseline = state
+        .baseline_for(key, number)
+        .filter(|_| is_unproven && deployment.phase == DeploymentPhase::Succeeded);
+    let previous = baseline.or(deployment.from_release)?;
+    let has_succeeded = || {
+        state
+            .deployments_of(key)
+            .any(|d| d.release == previous && d.phase == DeploymentPhase::Succeeded)
+    };
+    let has_failed = state
+        .release_record(key, previous)
+        .is_some_and(|record| record.is_rejected() || (record.is_failing && !record.is_proven()));
+    let previous_worked = (baseline.is_some() || has_succeeded())
+        && !has_failed
         && !case
             .replicas
             .iter()

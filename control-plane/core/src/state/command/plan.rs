@@ -122,4 +122,10 @@ pub enum DeploymentStep {
     Build {
         id: DeploymentId,
     },
+    /// Records what a server has seen of a release.
+    Judge {
+        key: WorkloadKey,
+        release: u64,
+        finding: crate::state::ReleaseFinding,
+    },
 }

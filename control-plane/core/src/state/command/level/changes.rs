@@ -22,6 +22,7 @@ impl Gated for DeploymentStep {
             | Self::Expire { .. }
             | Self::AwaitPrefetch { .. }
             | Self::Build { .. } => Feature::FirstRelease,
+            Self::Judge { .. } => Feature::Verdicts,
             Self::EnterPhase { excused, .. } => {
                 newest_used(Feature::Orchestration, [(Feature::FirstRelease, *excused)])
             }

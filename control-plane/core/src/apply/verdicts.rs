@@ -1,0 +1,275 @@
+//! Keeps the records of releases: their watch periods, what servers have seen of them, and their verdicts.
+
+use super::*;
+use crate::deployments::watch;
+use crate::state::{
+    Departure, ReleaseFinding, ReleaseRecord, Verdict, Verdicts, WATCH_PERIOD, Watch,
+};
+
+impl Applier<'_> {
+    /// Returns a workload's records, or `None` while some server cannot store them.
+    pub(super) fn verdicts_mut(&mut self, key: &WorkloadKey) -> Option<&mut Verdicts> {
+        if !self.state.supports(Feature::Verdicts) {
+            return None;
+        }
+        if !self.state.verdicts.contains_key(key) {
+            let row = self.state.verdicts_of(key);
+            self.state.verdicts.insert(key.clone(), row);
+        }
+        self.state.verdicts.get_mut(key).map(Arc::make_mut)
+    }
+
+    pub(super) fn record_mut(
+        &mut self,
+        key: &WorkloadKey,
+        release: u64,
+    ) -> Option<&mut ReleaseRecord> {
+        Some(self.verdicts_mut(key)?.releases.entry(release).or_default())
+    }
+
+    /// Gives a release the record of one that runs the same program, so that a restart forgets nothing.
+    pub(super) fn copy_record(&mut self, key: &WorkloadKey, from: u64, to: u64) {
+        if let Some(row) = self.verdicts_mut(key) {
+            let record = row.releases.get(&from).cloned().unwrap_or_default();
+            row.releases.insert(
+                to,
+                ReleaseRecord {
+                    runs_from: None,
+                    ..record
+                },
+            );
+        }
+    }
+
+    /// Starts or continues the watch period for a deployment that succeeds. `workload` is the row from before.
+    pub(super) fn watch_succeeded(
+        &mut self,
+        deployment: &Deployment,
+        workload: &Workload,
+    ) -> Option<()> {
+        let key = &workload.key;
+        let number = deployment.release;
+        let at = self.at;
+        let release = self.state.release(key, number)?.clone();
+        let stable = workload
+            .stable
+            .and_then(|stable| self.state.release(key, stable))
+            .cloned();
+        let watched = self.verdicts_mut(key)?.watch;
+        if stable
+            .as_ref()
+            .is_some_and(|stable| stable.is_equivalent_to(&release))
+        {
+            let continues =
+                watched.filter(|watch| self.state.are_equivalent(key, watch.release, number));
+            self.verdicts_mut(key)?.watch = continues.map(|watch| Watch {
+                release: number,
+                ..watch
+            });
+            return Some(());
+        }
+        let is_rollback = deployment.trigger == "rollback";
+        if !is_rollback && stable.is_some_and(|stable| stable.spec == release.spec) {
+            self.record_rotated_secrets(key, number);
+        }
+        let record = self.record_mut(key, number)?;
+        record.ran_at = Some(at);
+        record.left = None;
+        if record.is_rejected() {
+            record.verdict = Verdict::Unverified;
+        }
+        // A user who returns to a release that has worked must not be taken further back.
+        let is_trusted = is_rollback && record.is_proven();
+        let needs_watch = release.spec.kind != optimus_common::spec::Kind::Job
+            && !(is_rollback && record.is_working());
+        let served_before = deployment.from_release.filter(|from| {
+            let record = self.state.release_record(key, *from);
+            !is_rollback
+                && record.is_none_or(|record| record.ran_at.is_none() && !record.is_rejected())
+        });
+        let baseline = self.state.baseline_for(key, number).or(served_before);
+        self.verdicts_mut(key)?.watch = needs_watch.then_some(Watch {
+            release: number,
+            baseline: baseline.filter(|_| !is_trusted),
+            began_at: at,
+            ran: Span(0),
+            running_since: None,
+        });
+        Some(())
+    }
+
+    /// Runs the clock of a watch period only while its release has replicas.
+    pub(super) fn update_watch_clock(&mut self, workload: &Workload) -> Option<()> {
+        let key = &workload.key;
+        let mut watch = self.state.verdicts.get(key)?.watch?;
+        let runs = !workload.stopped
+            && workload.replicas > 0
+            && self
+                .state
+                .are_equivalent(key, watch.release, workload.release);
+        match (watch.running_since, runs) {
+            (None, true) => watch.running_since = Some(self.at),
+            (Some(since), false) => {
+                watch.ran = Span(watch.ran.0.saturating_add(self.at.since(since).0));
+                watch.running_since = None;
+            }
+            _ => return None,
+        }
+        self.verdicts_mut(key)?.watch = Some(watch);
+        Some(())
+    }
+
+    /// Applies a finding. Returns `None` if it is outdated or already known.
+    pub(super) fn judge(
+        &mut self,
+        key: &WorkloadKey,
+        release: u64,
+        finding: ReleaseFinding,
+    ) -> Option<()> {
+        self.state.release(key, release)?;
+        let workload = Workload::clone(self.state.workload(key)?);
+        let known = self
+            .state
+            .release_record(key, release)
+            .cloned()
+            .unwrap_or_default();
+        let at = self.at;
+        match finding {
+            ReleaseFinding::Served(sample) => {
+                if known
+                    .served
+                    .is_some_and(|known| known.requests >= sample.requests)
+                {
+                    return None;
+                }
+                self.record_mut(key, release)?.served = Some(sample);
+                if workload.stable == Some(release) && workload.release == release {
+                    self.record_rotated_secrets(key, release);
+                }
+            }
+            ReleaseFinding::Failing | ReleaseFinding::Recovered => {
+                let is_failing = finding == ReleaseFinding::Failing;
+                if known.is_failing == is_failing {
+                    return None;
+                }
+                let record = self.record_mut(key, release)?;
+                record.is_failing = is_failing;
+                record.failing_changed_at = at;
+            }
+            ReleaseFinding::Regressed { what } => {
+                let deployment = watch::watched_deployment(self.state, &workload, at)
+                    .filter(|_| workload.release == release)?
+                    .clone();
+                let baseline = watch::restorable_release(self.state, &deployment, at)?;
+                self.return_to_baseline(workload, baseline, Reason::AnalysisFailed { what });
+            }
+            ReleaseFinding::WatchEnded { has_errors } => {
+                let watch = self
+                    .state
+                    .verdicts
+                    .get(key)?
+                    .watch
+                    .filter(|watch| watch.release == release && at >= watch.ends_at())?;
+                let has_run = watch.ran.0
+                    + watch.running_since.map_or(0, |since| at.since(since).0)
+                    >= WATCH_PERIOD.0;
+                let has_passed = has_run && !has_errors && self.failure_of(key, release).is_none();
+                self.verdicts_mut(key)?.watch = None;
+                if has_passed {
+                    self.record_mut(key, release)?.verdict = Verdict::Working { at };
+                    self.record_rotated_secrets(key, release);
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Describes how a release is failing now, if it is.
+    fn failure_of(&self, key: &WorkloadKey, release: u64) -> Option<Reason> {
+        let replicas = self
+            .state
+            .allocs_of(key)
+            .filter(|alloc| alloc.run && alloc.release == release);
+        let mut reasons = replicas.filter_map(|alloc| alloc.status.as_ref()?.reason.as_ref());
+        let crash_loop = reasons
+            .find(|reason| matches!(reason, Reason::CrashLoop { .. }))
+            .cloned();
+        let is_failing = self
+            .state
+            .release_record(key, release)
+            .is_some_and(|record| record.is_failing);
+        let what = "its last requests all failed".to_owned();
+        crash_loop.or(is_failing.then_some(Reason::AnalysisFailed { what }))
+    }
+
+    /// Records that a user replaces the stable release with `next`. If it is failing and has never worked, it is
+    /// rejected.
+    pub(super) fn record_replacement(&mut self, workload: &Workload, next: u64) -> Option<()> {
+        let key = &workload.key;
+        let stable = workload
+            .stable
+            .filter(|stable| !self.state.are_equivalent(key, *stable, next))?;
+        let record = self.record_mut(key, stable)?;
+        if record.is_proven() || record.is_rejected() {
+            return None;
+        }
+        let reason = self.failure_of(key, stable)?;
+        self.reject(key, stable, &reason);
+        Some(())
+    }
+
+    /// Rejects a release, and those that differ from it only by a restart.
+    pub(super) fn reject(&mut self, key: &WorkloadKey, release: u64, reason: &Reason) {
+        let verdict = Verdict::Rejected {
+            at: self.at,
+            reason: Box::new(reason.clone()),
+        };
+        for number in self.equivalents(key, release) {
+            if let Some(record) = self.record_mut(key, number) {
+                record.verdict = verdict.clone();
+            }
+        }
+    }
+
+    /// Records a rollback from one release to another.
+    pub(super) fn record_departure(
+        &mut self,
+        key: &WorkloadKey,
+        from: u64,
+        to: u64,
+        departure: Departure,
+    ) -> Option<()> {
+        if self.state.are_equivalent(key, from, to) {
+            return None;
+        }
+        for number in self.equivalents(key, from) {
+            self.record_mut(key, number)?.left = Some(departure);
+        }
+        let restored = self.state.release(key, to)?.clone();
+        let left = self.state.release(key, from)?.clone();
+        let row = self.verdicts_mut(key)?;
+        for (name, version) in &left.secrets {
+            if restored
+                .secrets
+                .get(name)
+                .is_some_and(|restored| restored < version)
+            {
+                row.rolled_back_secrets.insert(name.clone(), *version);
+            }
+        }
+        Some(())
+    }
+
+    fn record_rotated_secrets(&mut self, key: &WorkloadKey, release: u64) -> Option<()> {
+        let secrets = self.state.release(key, release)?.secrets.clone();
+        self.verdicts_mut(key)?.rotated_secrets = secrets;
+        Some(())
+    }
+
+    fn equivalents(&self, key: &WorkloadKey, release: u64) -> Vec<u64> {
+        let numbers = self.state.releases_of(key).map(|row| row.number);
+        numbers
+            .filter(|number| self.state.are_equivalent(key, *number, release))
+            .collect()
+    }
+}

@@ -1,0 +1,98 @@
+//! Decides what a rollback restores. An earlier release comes back with the settings that must not go back in time.
+
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::overrides::copy_field;
+
+use crate::state::{Feature, Release, State};
+
+/// What a rollback keeps of the current release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kept {
+    /// The login, password and address limits of its site.
+    Protection,
+    /// Also its domains, and the secrets that were rotated successfully. No user is there to confirm losing them.
+    LiveSettings,
+}
+
+/// Returns `old` with what is kept of `current`. The result still has the number of `old`.
+pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Kept) -> Release {
+    if !state.supports(Feature::Verdicts) {
+        return old.clone();
+    }
+    let protected = with_fields(old, current, &protection_fields(&current.spec));
+    if kept == Kept::Protection {
+        return protected;
+    }
+    let routed = with_fields(
+        &protected,
+        current,
+        &domain_fields(&current.spec, &old.spec),
+    );
+    let is_valid = crate::ingress::check_deploy(state, &[(&old.key, &*routed.spec)]).is_ok();
+    let base = if is_valid { routed } else { protected };
+    let mut rotated = base.clone();
+    let versions = &state.verdicts_of(&old.key).rotated_secrets;
+    for (name, version) in &mut rotated.secrets {
+        let in_use = current.secrets.get(name).copied();
+        let newer = versions.get(name).copied().min(in_use);
+        *version = newer.unwrap_or(0).max(*version);
+    }
+    // If the secrets are the only difference, they are what failed.
+    let is_pointless = rotated.is_equivalent_to(current);
+    let has_all = rotated
+        .secrets
+        .keys()
+        .all(|name| state.secret_of(&rotated, name).is_some());
+    if is_pointless || !has_all {
+        base
+    } else {
+        rotated
+    }
+}
+
+fn protection_fields(current: &WorkloadSpec) -> Vec<String> {
+    let ingress = &current.network.ingress;
+    let mut fields = Vec::new();
+    if !ingress.auth.is_none() || ingress.basic_auth.is_some() {
+        fields.extend(["ingress.auth", "ingress.basic_auth", "ingress.auth_exempt"]);
+    }
+    if !ingress.allow.is_empty() {
+        fields.push("ingress.allow");
+    }
+    if !ingress.default_url {
+        fields.push("ingress.default_url");
+    }
+    fields.into_iter().map(str::to_owned).collect()
+}
+
+/// A release without ports has nothing that a domain could lead to.
+fn domain_fields(current: &WorkloadSpec, old: &WorkloadSpec) -> Vec<String> {
+    let routes = current
+        .network
+        .domains
+        .iter()
+        .filter(|_| !old.ports.is_empty());
+    routes.map(|route| format!("domain.{route}")).collect()
+}
+
+/// Copies fields in every layer, so that an override stays an override and the next deploy merges as usual.
+fn with_fields(old: &Release, current: &Release, fields: &[String]) -> Release {
+    let from = current.layers();
+    let mut layers = old.layers();
+    for field in fields {
+        copy_field(field, &from.spec, &mut layers.spec);
+        copy_field(field, &from.overrides.values, &mut layers.overrides.values);
+        copy_field(field, &from.overrides.file, &mut layers.overrides.file);
+        match from.overrides.entries.get(field) {
+            Some(entry) => layers
+                .overrides
+                .entries
+                .insert(field.clone(), entry.clone()),
+            None => layers.overrides.entries.remove(field),
+        };
+    }
+    if layers.spec == *old.spec {
+        return old.clone();
+    }
+    old.with_layers(layers)
+}

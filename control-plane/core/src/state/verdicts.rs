@@ -1,0 +1,225 @@
+//! What is known about how each release ran: its verdict, its watch period, and the deploy that it belongs to.
+//!
+//! A deployment that succeeded only shows that replicas started. The records here say whether the release worked, and
+//! they outlive restarts, scaling and leaders.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use optimus_common::model::deployments::DeploymentPhase;
+use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
+use serde::{Deserialize, Serialize};
+
+use super::{Feature, Release, SecretKey, State};
+
+/// How long a release must run to pass its watch period.
+pub const WATCH_PERIOD: Span = Span::secs(300);
+/// A watch ends after this time, even if the release has hardly run.
+const WATCH_AGE_MAX: Span = Span::secs(24 * 3600);
+
+/// The records of one workload. Those of a release are dropped with the release.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verdicts {
+    pub releases: BTreeMap<u64, ReleaseRecord>,
+    pub watch: Option<Watch>,
+    /// The newest version of each secret that was rolled out successfully.
+    pub rotated_secrets: BTreeMap<String, u64>,
+    /// The version of each secret that was last rolled back.
+    pub rolled_back_secrets: BTreeMap<String, u64>,
+    /// The job is stopped, but not at a user's request for this job alone, so its next deploy starts it.
+    pub resumes_on_deploy: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReleaseRecord {
+    pub verdict: Verdict,
+    /// When the release last took over from a different one.
+    pub ran_at: Option<Timestamp>,
+    /// The requests that showed it to serve well.
+    pub served: Option<RequestSample>,
+    /// Its latest requests all failed, and none has succeeded since.
+    pub is_failing: bool,
+    /// When `is_failing` last changed.
+    pub failing_changed_at: Timestamp,
+    /// A replica crashed during the watch period.
+    pub has_crashed: bool,
+    pub left: Option<Departure>,
+    /// Identifies the deploy that built it together with other workloads, by the log index of that deploy.
+    pub unit: Option<u64>,
+    /// For a job, the earlier release whose runs count for this one, because only settings have changed since.
+    pub runs_from: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    #[default]
+    Unverified,
+    /// It passed a watch period.
+    Working {
+        at: Timestamp,
+    },
+    Rejected {
+        at: Timestamp,
+        reason: Box<Reason>,
+    },
+}
+
+/// The kind of rollback that left a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Departure {
+    Manual,
+    Automatic,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestSample {
+    pub requests: u64,
+    pub errors: u64,
+}
+
+/// The watch period of a release. Only the time in which the release has replicas counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Watch {
+    pub release: u64,
+    /// The release to compare with and to return to.
+    pub baseline: Option<u64>,
+    pub began_at: Timestamp,
+    /// The running time before `running_since`.
+    pub ran: Span,
+    pub running_since: Option<Timestamp>,
+}
+
+/// A change in what a server knows about a release.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReleaseFinding {
+    Served(RequestSample),
+    Failing,
+    /// A request has succeeded after `Failing`.
+    Recovered,
+    /// Its requests fail, and those of its baseline did not.
+    Regressed {
+        what: String,
+    },
+    WatchEnded {
+        has_errors: bool,
+    },
+}
+
+/// A rollback that waits for the rollbacks of the workloads that list this one in `after`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PendingRollback {
+    pub from: u64,
+    pub to: u64,
+    pub reason: Reason,
+}
+
+impl Watch {
+    pub fn ends_at(&self) -> Timestamp {
+        let latest = self.began_at + WATCH_AGE_MAX;
+        let remaining = Span(WATCH_PERIOD.0.saturating_sub(self.ran.0));
+        match self.running_since {
+            Some(since) => latest.min(since + remaining),
+            None if remaining == Span(0) => self.began_at,
+            None => latest,
+        }
+    }
+}
+
+impl ReleaseRecord {
+    pub fn is_rejected(&self) -> bool {
+        matches!(self.verdict, Verdict::Rejected { .. })
+    }
+
+    pub fn is_working(&self) -> bool {
+        matches!(self.verdict, Verdict::Working { .. })
+    }
+
+    /// Returns whether the release has been seen to work, so that a later failure probably has another cause.
+    pub fn is_proven(&self) -> bool {
+        self.is_working() || (self.served.is_some() && !self.has_crashed)
+    }
+}
+
+impl State {
+    /// Returns a workload's records. A release from before they existed counts as working if its deployment succeeded.
+    pub fn verdicts_of(&self, key: &WorkloadKey) -> Arc<Verdicts> {
+        if let Some(row) = self.verdicts.get(key) {
+            return Arc::clone(row);
+        }
+        let mut row = Verdicts::default();
+        for deployment in self.deployments_of(key) {
+            if let (DeploymentPhase::Succeeded, Some(at)) = (deployment.phase, deployment.ended_at)
+            {
+                let record = row.releases.entry(deployment.release).or_default();
+                record.verdict = Verdict::Working { at };
+                record.ran_at = Some(at);
+            }
+        }
+        Arc::new(row)
+    }
+
+    /// Returns the stored record of a release.
+    pub fn release_record(&self, key: &WorkloadKey, release: u64) -> Option<&ReleaseRecord> {
+        self.verdicts.get(key)?.releases.get(&release)
+    }
+
+    /// Returns whether two releases of a workload have the same spec and secrets, as after a restart.
+    pub fn are_equivalent(&self, key: &WorkloadKey, a: u64, b: u64) -> bool {
+        let both = || self.release(key, a).zip(self.release(key, b));
+        a == b || both().is_some_and(|(a, b)| a.is_equivalent_to(b))
+    }
+
+    /// Returns the release to judge `release` against: the last one that served well, or else the last one that ran
+    /// without a failure. Rejected releases and those left by a rollback do not count.
+    pub fn baseline_for(&self, key: &WorkloadKey, release: u64) -> Option<u64> {
+        let candidates = self
+            .verdicts
+            .get(key)?
+            .releases
+            .iter()
+            .filter(|(number, record)| {
+                let ran_well = record.is_proven() || !(record.is_failing || record.has_crashed);
+                record.ran_at.is_some()
+                    && ran_well
+                    && record.left.is_none()
+                    && !record.is_rejected()
+                    && self.release(key, **number).is_some()
+                    && !self.are_equivalent(key, **number, release)
+            });
+        let best = candidates
+            .max_by_key(|(number, record)| (record.served.is_some(), record.ran_at, **number));
+        best.map(|(number, _)| *number)
+    }
+
+    /// Returns the first release of a job whose runs count for `release`.
+    pub fn runs_count_from(&self, release: &Release) -> u64 {
+        let record = self.release_record(&release.key, release.number);
+        record
+            .and_then(|record| record.runs_from)
+            .unwrap_or(release.number)
+    }
+
+    /// Returns the secrets whose newest version was rolled back from a workload, and which `release` has an older
+    /// version of. A restart keeps those older versions.
+    pub fn withheld_secrets<'s>(
+        &'s self,
+        release: &'s Release,
+    ) -> impl Iterator<Item = &'s String> {
+        let row = self
+            .verdicts
+            .get(&release.key)
+            .filter(|_| self.supports(Feature::Verdicts));
+        let rolled_back = row.into_iter().flat_map(|row| &row.rolled_back_secrets);
+        rolled_back.filter_map(|(name, version)| {
+            let secret = self
+                .secrets
+                .get(&SecretKey::for_workload(&release.key, name))?;
+            (secret.newest == *version && release.secrets.get(name)? < version).then_some(name)
+        })
+    }
+}

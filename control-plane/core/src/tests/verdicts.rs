@@ -1,0 +1,406 @@
+//! The second action: what a restart, an edit, a further deploy or a rollback does after a release has gone wrong.
+
+use optimus_common::artifact::Digest;
+use optimus_common::routing::{self, RequestCounts};
+use optimus_common::spec::network::IngressAuth;
+
+use super::*;
+use crate::deployments::ErrorWatch;
+use crate::problems::{self, codes};
+
+/// A cluster with visitors. A program whose version is 500 answers every request with that status.
+struct Site {
+    world: World,
+    watch: ErrorWatch,
+}
+
+type Action = fn(&mut Site);
+
+impl Site {
+    /// Deploys version 1 of `web`, and lets it serve.
+    fn new() -> Self {
+        let mut site = Site {
+            world: World::new(2),
+            watch: ErrorWatch::default(),
+        };
+        site.deploy(version(1));
+        site.serve(10);
+        site
+    }
+
+    /// Deploys `web` while nobody visits it.
+    fn deploy(&mut self, spec: WorkloadSpec) {
+        self.world.deploy("web", spec);
+        self.world.run(5);
+    }
+
+    fn serve(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            for replica in self.world.replicas("web") {
+                let release = self
+                    .world
+                    .state
+                    .release(&replica.key, replica.release)
+                    .unwrap();
+                let status = if release.spec.run == version(500).run {
+                    500
+                } else {
+                    200
+                };
+                let mut counts = RequestCounts::default();
+                counts.record(status, std::time::Duration::ZERO);
+                let row = routing::Traffic {
+                    service: key("web"),
+                    alloc: Some(replica.id),
+                    counts,
+                };
+                self.watch.count(&[row], &self.world.state, self.world.now);
+            }
+            self.idle(1);
+        }
+    }
+
+    fn idle(&mut self, seconds: u64) {
+        self.world.run(seconds);
+        let deployments = self.watch.evaluate(&self.world.state, self.world.now);
+        self.world.apply(Command::Plan(Plan {
+            deployments,
+            ..Plan::default()
+        }));
+    }
+
+    fn act(&mut self, command: impl FnOnce(WorkloadKey, DeploymentId) -> Command) {
+        let id = DeploymentId(self.world.next_id());
+        let result = self.world.apply(command(key("web"), id));
+        assert!(matches!(result, ApplyResult::Done { .. }), "{result:?}");
+        self.world.run(5);
+    }
+
+    fn restart(&mut self) {
+        self.act(|key, deployment| Command::Restart { key, deployment });
+    }
+
+    fn roll_back(&mut self) {
+        self.act(|key, deployment| Command::ControlDeployment {
+            key,
+            action: DeploymentAction::RollBack { to: None },
+            reason: None,
+            deployment,
+        });
+    }
+
+    fn rotate(&mut self) {
+        set_secret(&mut self.world);
+        self.act(|key, deployment| Command::RefreshSecrets { key, deployment });
+    }
+
+    fn running(&self) -> Arc<Release> {
+        target(&self.world, "web")
+    }
+
+    fn record(&self, release: u64) -> ReleaseRecord {
+        self.world
+            .state
+            .release_record(&key("web"), release)
+            .unwrap()
+            .clone()
+    }
+
+    fn has_problem(&self, code: &str) -> bool {
+        let row = self.world.state.workload(&key("web")).unwrap();
+        problems::of_workload(&self.world.state, None, row, self.world.now)
+            .iter()
+            .any(|problem| problem.code == code)
+    }
+}
+
+fn version(n: u32) -> WorkloadSpec {
+    WorkloadSpec {
+        replicas: Some(1),
+        ..spec_version(n)
+    }
+}
+
+fn with_debug_logs(mut spec: WorkloadSpec) -> WorkloadSpec {
+    spec.env.insert("LOG_LEVEL".into(), "debug".into());
+    spec
+}
+
+fn with_secret(spec: WorkloadSpec) -> WorkloadSpec {
+    WorkloadSpec {
+        secrets: vec!["KEY".into()],
+        ..spec
+    }
+}
+
+fn set_secret(world: &mut World) {
+    let data_key = WrappedDataKey {
+        id: vec![1; 16],
+        key_sealed: vec![1; 80],
+        root_key: vec![],
+    };
+    world.apply(Command::SetSecret {
+        key: SecretKey::for_workload(&key("web"), "KEY"),
+        sealed: vec![2; 100],
+        data_key,
+    });
+}
+
+fn target(world: &World, name: &str) -> Arc<Release> {
+    let row = world.state.workload(&key(name)).unwrap();
+    world.state.release(&row.key, row.release).unwrap().clone()
+}
+
+#[test]
+fn no_second_action_ends_the_watch() {
+    let actions: [Action; 6] = [
+        |site| site.deploy(with_debug_logs(version(500))),
+        Site::restart,
+        |site| {
+            site.act(|key, deployment| Command::Scale {
+                key,
+                replicas: 2,
+                deployment,
+            })
+        },
+        |site| site.watch = ErrorWatch::default(),
+        |site| {
+            site.world.behaviour.insert(3, Behaviour::Crashes);
+            site.deploy(version(3));
+            site.idle(200);
+        },
+        |site| {
+            site.act(|key, _| Command::StopWorkload { key });
+            site.idle(400);
+            site.restart();
+        },
+    ];
+    for (index, action) in actions.into_iter().enumerate() {
+        let mut site = Site::new();
+        site.deploy(version(500));
+        action(&mut site);
+        site.serve(40);
+        assert_eq!(site.running().number, 1, "action {index}");
+        assert_eq!(
+            site.world.deployment("web").phase,
+            DeploymentPhase::RolledBack,
+            "action {index}"
+        );
+        assert!(site.world.ready("web") >= 1, "action {index}");
+    }
+}
+
+#[test]
+fn release_works_after_its_watch_period() {
+    let mut site = Site::new();
+    assert_eq!(site.record(1).verdict, Verdict::Unverified);
+    site.idle(300);
+    assert!(site.record(1).is_working() && site.record(1).served.is_some());
+}
+
+#[test]
+fn rollback_skips_a_release_that_was_failing_when_it_was_replaced() {
+    let mut site = Site::new();
+    let mut bad = version(500);
+    bad.update.auto_rollback = false;
+    site.deploy(bad);
+    site.serve(20);
+    site.deploy(version(3));
+    assert!(site.record(2).is_rejected());
+    site.roll_back();
+    assert_eq!(site.running().number, 1);
+    assert!(
+        !site.record(3).is_rejected(),
+        "a sound release is only left"
+    );
+}
+
+#[test]
+fn failure_outlasts_a_restart_and_ends_with_a_good_request() {
+    let mut site = Site {
+        world: World::new(1),
+        watch: ErrorWatch::default(),
+    };
+    site.deploy(version(500));
+    site.serve(10);
+    site.restart();
+    site.watch = ErrorWatch::default();
+    site.idle(400);
+    assert!(site.has_problem(codes::REQUESTS_FAILING));
+    assert!(!site.record(2).is_working());
+    assert!(problems::release_failure(&site.world.state, &site.running()).is_some());
+
+    let mut counts = RequestCounts::default();
+    counts.record(200, std::time::Duration::ZERO);
+    let row = routing::Traffic {
+        service: key("web"),
+        alloc: Some(site.world.replicas("web")[0].id),
+        counts,
+    };
+    site.watch.count(&[row], &site.world.state, site.world.now);
+    site.idle(1);
+    assert!(!site.has_problem(codes::REQUESTS_FAILING));
+}
+
+#[test]
+fn no_rollback_makes_a_private_site_public() {
+    let private = |n| {
+        let mut spec = version(n);
+        spec.network.ingress.auth = IngressAuth::Login;
+        spec
+    };
+    let rollbacks: [(u32, Action); 3] = [
+        (500, |site| site.serve(40)),
+        (2, Site::roll_back),
+        (3, |site| site.idle(200)),
+    ];
+    for (n, roll_back) in rollbacks {
+        let mut site = Site::new();
+        if n == 3 {
+            site.world.behaviour.insert(2, Behaviour::Crashes);
+        }
+        site.deploy(private(n));
+        roll_back(&mut site);
+        assert_eq!(*site.running().spec, private(1), "version {n}");
+        assert!(site.world.deployment("web").phase.is_final(), "version {n}");
+        assert_eq!(site.world.ready("web"), 1, "version {n}");
+    }
+}
+
+#[test]
+fn automatic_rollback_keeps_a_secret_that_was_rotated() {
+    let mut site = Site::new();
+    set_secret(&mut site.world);
+    site.deploy(with_secret(version(2)));
+    site.serve(10);
+    site.rotate();
+    site.deploy(with_secret(version(500)));
+    site.serve(40);
+    assert_eq!(site.running().spec.run, version(2).run);
+    assert_eq!(site.running().secrets["KEY"], 2);
+}
+
+#[test]
+fn restart_does_not_use_a_secret_that_was_rolled_back() {
+    let mut site = Site::new();
+    set_secret(&mut site.world);
+    site.deploy(with_secret(version(2)));
+    site.world.behaviour.insert(3, Behaviour::Crashes);
+    site.rotate();
+    site.idle(200);
+    site.restart();
+    assert_eq!(site.running().secrets["KEY"], 1);
+    assert!(site.has_problem(codes::SECRET_ROLLED_BACK));
+    site.rotate();
+    assert_eq!(site.running().secrets["KEY"], 3);
+    assert!(!site.has_problem(codes::SECRET_ROLLED_BACK));
+}
+
+/// Deploys workloads from one upload.
+fn deploy_upload(world: &mut World, upload: u8, specs: Vec<(&str, WorkloadSpec)>) {
+    let digest = Digest([upload; 32]);
+    let server = *world.state.servers.keys().next().unwrap();
+    world.apply(Command::Artifact(ArtifactChange::Stored {
+        digest,
+        size: Bytes(1),
+        server,
+        provenance: None,
+    }));
+    let items = specs.into_iter().map(|(name, spec)| DeployItem {
+        key: key(name),
+        spec: Arc::new(WorkloadSpec {
+            artifact: Some(digest),
+            ..spec
+        }),
+        source: None,
+        file: None,
+        deployment: DeploymentId(world.next_id()),
+    });
+    let items = items.collect();
+    let result = world.apply(Command::Deploy { items });
+    assert!(matches!(result, ApplyResult::Deployed { .. }), "{result:?}");
+    world.run(8);
+}
+
+#[test]
+fn deploy_is_rolled_back_as_a_unit() {
+    let mut site = Site {
+        world: World::new(2),
+        watch: ErrorWatch::default(),
+    };
+    let project = |n| {
+        let mut web = version(n);
+        web.update.after = vec![key("api").workload];
+        let mut manual = version(1);
+        manual.update.auto_rollback = false;
+        vec![
+            ("api", version(1)),
+            ("web", web),
+            ("manual", manual),
+            ("edited", version(1)),
+        ]
+    };
+    deploy_upload(&mut site.world, 1, project(1));
+    site.serve(10);
+    deploy_upload(&mut site.world, 2, project(500));
+    site.world.deploy("edited", version(9));
+    site.serve(40);
+    let releases = ["api", "web", "manual", "edited"].map(|name| target(&site.world, name).number);
+    assert_eq!(releases, [1, 1, 2, 3]);
+    assert!(site.world.deployment("api").ended_at >= site.world.deployment("web").ended_at);
+    assert!(site.world.state.pending_rollbacks.is_empty());
+}
+
+fn job(n: u32) -> WorkloadSpec {
+    with_secret(WorkloadSpec {
+        kind: Kind::Job,
+        replicas: None,
+        ..spec_version(n)
+    })
+}
+
+#[test]
+fn stopped_job_stays_stopped_and_new_secrets_repeat_no_run() {
+    let mut site = Site {
+        world: World::new(1),
+        watch: ErrorWatch::default(),
+    };
+    // Runs are started by commands of the reconciler, which `World` does not apply.
+    let runs = |site: &mut Site| {
+        let world = &mut site.world;
+        let outcome = reconciler::reconcile(&world.state, world.now, &mut || AllocId(id(5)));
+        for command in outcome.commands {
+            world.apply(command);
+        }
+        world.state.runs_of(&key("web")).count()
+    };
+    set_secret(&mut site.world);
+    site.deploy(job(1));
+    assert_eq!(runs(&mut site), 1);
+    site.rotate();
+    assert_eq!((runs(&mut site), site.running().secrets["KEY"]), (1, 2));
+    site.act(|key, _| Command::StopWorkload { key });
+    site.deploy(job(2));
+    assert!(site.world.state.workload(&key("web")).unwrap().stopped);
+    assert_eq!(runs(&mut site), 1);
+    site.restart();
+    assert_eq!(
+        (runs(&mut site), &site.running().spec.run),
+        (2, &job(2).run)
+    );
+}
+
+#[test]
+fn new_secret_does_not_start_a_stopped_service() {
+    let mut site = Site::new();
+    set_secret(&mut site.world);
+    site.deploy(with_secret(version(2)));
+    site.act(|key, _| Command::StopWorkload { key });
+    site.rotate();
+    assert_eq!(site.world.ready("web"), 0);
+    site.restart();
+    assert_eq!(
+        (site.world.ready("web"), site.running().secrets["KEY"]),
+        (1, 2)
+    );
+}
