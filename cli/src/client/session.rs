@@ -212,7 +212,7 @@ impl Session {
             index,
             deployment,
             changed,
-            report: _,
+            ..
         } = response;
         if !changed {
             self.terminal

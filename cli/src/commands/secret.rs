@@ -286,6 +286,7 @@ pub(super) async fn follow_rollouts(
                 deployment: Some(deployment),
                 changed: true,
                 report: None,
+                others: vec![],
             };
             // A workload that fails must not hide the results of the others.
             if let Err(next) = session.finish_action(action, wait, &message, None).await {

@@ -27,6 +27,9 @@ pub struct Release {
     /// Whether the release has been seen to work. Unset for a job, and before cluster version 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<ReleaseVerdict>,
+    /// The other workloads that the deploy of this code changed. Set only for the current release.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deployed_with: Vec<optimus_common::Name>,
     /// The versions of the release's secrets, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,

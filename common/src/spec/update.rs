@@ -191,6 +191,16 @@ pub struct ReleaseStep {
 }
 
 impl WorkloadSpec {
+    /// Returns whether the value of a variable contains `name` as a whole label of a host name.
+    pub fn mentions_host(&self, name: &str) -> bool {
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '-';
+        let mut words = self
+            .env
+            .values()
+            .flat_map(|value| value.split(is_separator));
+        words.any(|word| word == name)
+    }
+
     /// Returns whether a replica that runs this spec must restart to run `new`. These changes need no restart: fields
     /// that only the control plane reads (counts, wait times, priority and backup schedule), labels, monitoring, limits that
     /// the agent applies or monitors at runtime, and network settings other than `expose`.

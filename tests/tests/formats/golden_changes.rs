@@ -545,6 +545,9 @@ fn deployments() -> Samples {
             ("steer_resume", Resume),
             ("steer_abort", Abort),
             ("steer_retry", Retry),
+            ("steer_roll_back_code", RollBackCode { to: Some(1) }),
+            ("steer_roll_back_deploy", RollBackDeploy { code_only: true }),
+            ("steer_reject", Reject { release: 2 }),
         ],
     );
     samples.extend(wrap(
@@ -554,6 +557,14 @@ fn deployments() -> Samples {
             ("plan_enter_excused", enter(true)),
             ("plan_promote", DeploymentStep::Promote { id }),
             ("plan_build", DeploymentStep::Build { id }),
+            (
+                "plan_judge",
+                DeploymentStep::Judge {
+                    key: key(),
+                    release: 2,
+                    finding: optimus_core::state::ReleaseFinding::WatchEnded { has_errors: true },
+                },
+            ),
         ],
     ));
     samples

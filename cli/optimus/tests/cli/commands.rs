@@ -63,6 +63,7 @@ pub fn shop(request: &RecordedRequest) -> Reply {
 fn action(changed: bool) -> ActionResponse {
     ActionResponse {
         report: None,
+        others: vec![],
         index: 9,
         deployment: None,
         changed,

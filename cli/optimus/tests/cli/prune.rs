@@ -21,6 +21,7 @@ fn setup(phase: DeploymentPhase) -> (FakeApi, TestEnv) {
             }
             ("DELETE", MAILER) => Reply::json(ActionResponse {
                 report: None,
+                others: vec![],
                 index: 11,
                 deployment: None,
                 changed: true,

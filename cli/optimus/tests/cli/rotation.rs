@@ -49,6 +49,7 @@ fn cluster(views: Vec<ClusterView>) -> FakeApi {
             }
             ("POST", "/v1/cluster:rotate-ca") => Reply::json(ActionResponse {
                 report: None,
+                others: vec![],
                 index: 5,
                 deployment: None,
                 changed: true,

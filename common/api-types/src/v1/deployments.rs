@@ -292,6 +292,34 @@ pub struct DeploymentActionRequest {
     /// For a rollback, the release to roll back to. Defaults to the previous release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
+    /// For a rollback: restore only the code, and keep the current variables, secrets and other settings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub code_only: bool,
+    /// For a rollback: also roll back the workloads that were built from the same upload or commit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub whole_deploy: bool,
+    /// For a rollback: reject this release, because a check has found it to be broken. If it is still the current one,
+    /// it is rolled back as after a failure, together with the workloads that were deployed with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reject: Option<u64>,
+}
+
+/// What the rollback of a whole deploy does to another of its workloads.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct OtherRollback {
+    pub key: WorkloadKey,
+    /// The release that it had before the rollback.
+    pub release: u64,
+    /// The release that it returns to. Unset if it is left alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<u64>,
+    /// Why it is not rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_alone: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<Deployment>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<ChangeReport>,
 }
 
 /// The addresses of a workload's replicas, for routers. Returned by `GET /v1/endpoints`.

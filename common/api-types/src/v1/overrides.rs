@@ -112,6 +112,9 @@ pub struct ChangeReport {
     pub replaced: Vec<Override>,
     /// A sentence for each backup policy, domain and volume mount that is removed.
     pub removals: Vec<String>,
+    /// The workload was stopped, and this change starts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starts_stopped: bool,
 }
 
 /// A changed field of the project file. The values are TOML, and are unset if the field is absent or has its default.
@@ -125,7 +128,7 @@ pub struct SettingChange {
 }
 
 impl ChangeReport {
-    /// Returns a sentence for each removal, and for each override that gives way to another value.
+    /// Returns a sentence for each removal, each override that is replaced, and the start of a stopped workload.
     pub fn warnings(&self) -> Vec<String> {
         let lost = self
             .replaced
@@ -140,7 +143,15 @@ impl ChangeReport {
                 or_unset(&old.file_value)
             )
         });
-        self.removals.iter().cloned().chain(lost).collect()
+        let starts = self
+            .starts_stopped
+            .then(|| "starts the workload, which was stopped".to_owned());
+        self.removals
+            .iter()
+            .cloned()
+            .chain(lost)
+            .chain(starts)
+            .collect()
     }
 
     /// Returns a sentence for each override that is in force, or whose value the project file now has.

@@ -104,6 +104,9 @@ pub struct ActionResponse {
     /// The changed settings, if the action selects another release, as a rollback does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<super::ChangeReport>,
+    /// For the rollback of a whole deploy, its other workloads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<super::OtherRollback>,
 }
 
 /// The response to removing a quota, a pool's settings or a volume.

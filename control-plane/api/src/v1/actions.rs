@@ -197,12 +197,22 @@ pub(super) async fn commit_workload_change(
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, body)?;
     let mut before = None;
+    let mut whole_deploy = None;
     let committed = commit(&ctx, fingerprint, &query, |state| {
         before = follows
             .as_ref()
             .and_then(|(key, _)| state.workload(key))
             .cloned();
-        command(state)
+        let command = command(state)?;
+        if let Command::ControlDeployment {
+            key,
+            action: optimus_core::state::DeploymentAction::RollBackDeploy { .. },
+            ..
+        } = &command
+        {
+            whole_deploy = Some((key.clone(), state.clone()));
+        }
+        Ok(command)
     })
     .await?;
     let state = &committed.state;
@@ -228,6 +238,9 @@ pub(super) async fn commit_workload_change(
             deployment: row.map(|row| view::deployment(state, row)),
             changed,
             report: before.and_then(|before| settings::action_report(state, &before)),
+            others: whole_deploy
+                .map(|(key, before)| view::other_rollbacks(&before, state, &key))
+                .unwrap_or_default(),
         },
     )?;
     Ok(committed.with_operation_location(

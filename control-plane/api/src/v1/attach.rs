@@ -321,6 +321,7 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
         &ctx,
         &ActionResponse {
             report: None,
+            others: vec![],
             index: committed.index(),
             deployment: None,
             changed: true,

@@ -224,6 +224,7 @@ async fn change_roles(
         deployment: None,
         changed: true,
         report: None,
+        others: vec![],
     };
     committed.respond(&ctx, &response)
 }

@@ -62,25 +62,43 @@ pub(crate) async fn approve(ctx: Ctx) -> Result<Response, ApiError> {
     commit_deployment_action(ctx, |_| DeploymentAction::Approve { by }).await
 }
 
-/// Roll back to the previous release, or to another retained release.
+/// Roll back to the previous release that was not rejected, or to another retained release.
+///
+/// The site keeps its protection. A dry run shows the target and what would change.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:rollback", tag = "deployments",
     operation_id = "rollback", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn rollback(ctx: Ctx) -> Result<Response, ApiError> {
-    commit_deployment_action(ctx, |to| DeploymentAction::RollBack { to: to.take() }).await
+    commit_deployment_action(ctx, |request| {
+        if let Some(release) = request.reject.take() {
+            return DeploymentAction::Reject { release };
+        }
+        let code_only = std::mem::take(&mut request.code_only);
+        if std::mem::take(&mut request.whole_deploy) {
+            return DeploymentAction::RollBackDeploy { code_only };
+        }
+        let to = request.to.take();
+        match code_only {
+            true => DeploymentAction::RollBackCode { to },
+            false => DeploymentAction::RollBack { to },
+        }
+    })
+    .await
 }
 
+/// `make_action` takes the fields of the request that it uses. Any other field is an error.
 async fn commit_deployment_action(
     mut ctx: Ctx,
-    make_action: impl FnOnce(&mut Option<u64>) -> DeploymentAction,
+    make_action: impl FnOnce(&mut DeploymentActionRequest) -> DeploymentAction,
 ) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
-    let DeploymentActionRequest { reason, mut to } = if bytes.is_empty() {
+    let mut request: DeploymentActionRequest = if bytes.is_empty() {
         DeploymentActionRequest::default()
     } else {
         json::parse(&bytes)?
     };
+    let reason = request.reason.take();
     let field_error = |pointer: &str, message: String| {
         let error = FieldError {
             pointer: pointer.into(),
@@ -97,13 +115,34 @@ async fn commit_deployment_action(
             format!("the reason must be a single line of at most {REASON_MAX} bytes"),
         ));
     }
-    let action = make_action(&mut to);
-    let reviewed = to.take_if(|_| matches!(action, DeploymentAction::Approve { .. }));
-    if to.is_some() {
-        return Err(field_error(
+    let action = make_action(&mut request);
+    let reviewed = request
+        .to
+        .take_if(|_| matches!(action, DeploymentAction::Approve { .. }));
+    let unused = [
+        (
+            request.to.is_some(),
             "/to",
-            "a target release is only valid for a rollback or an approval".into(),
-        ));
+            "a target release is only valid for a rollback or an approval of one workload",
+        ),
+        (
+            request.code_only,
+            "/code_only",
+            "`code_only` is only valid for a rollback without `reject`",
+        ),
+        (
+            request.whole_deploy,
+            "/whole_deploy",
+            "`whole_deploy` is only valid for a rollback without `reject`",
+        ),
+        (
+            request.reject.is_some(),
+            "/reject",
+            "`reject` is only valid for a rollback",
+        ),
+    ];
+    if let Some((_, pointer, message)) = unused.into_iter().find(|(is_set, ..)| *is_set) {
+        return Err(field_error(pointer, message.into()));
     }
     let deployment = DeploymentId(ctx.store().env.new_id());
     commit_workload_change(ctx, &bytes, Some((key.clone(), None)), |state| {

@@ -201,6 +201,7 @@ async fn apply(mut ctx: Ctx, overrides: bool) -> Result<Response, ApiError> {
     let deployment = deployment.map(|row| view::deployment(state, row));
     let action = ActionResponse {
         report: None,
+        others: vec![],
         index: committed.index(),
         deployment,
         changed: committed.has_changed(),

@@ -6,7 +6,7 @@ use optimus_common::spec::Strategy;
 use super::deployments::DeploymentParams;
 use super::*;
 use crate::deployments::restore::{Kept, restored};
-use crate::state::{Approval, Departure};
+use crate::state::Approval;
 
 impl Applier<'_> {
     pub(super) fn deployment_action(
@@ -134,27 +134,24 @@ impl Applier<'_> {
                 if !matches!(newest.phase, Failed | RolledBack | Cancelled) {
                     return reject(DeploymentActionError::NotFailed);
                 }
-                return self.redeploy_release(workload, id, newest.release, "retry", true);
+                return self.redeploy_release(workload, id, newest.release, None);
             }
             DeploymentAction::RollBack { to } => {
-                let to_previous = to.is_none() || to == newest.from_release;
-                if newest.phase == DeploymentPhase::RollingBack && to_previous {
-                    return self.unchanged();
-                }
-                if forward && newest.from_release.is_some() && to_previous {
-                    self.abort_deployment(&newest, workload, Reason::Aborted { why }, false);
+                return self.roll_back_on_request(workload, to, Kept::Protection, why, id);
+            }
+            DeploymentAction::RollBackCode { to } => {
+                return self.roll_back_on_request(workload, to, Kept::Settings, why, id);
+            }
+            DeploymentAction::RollBackDeploy { code_only } => {
+                let kept = if code_only {
+                    Kept::Settings
                 } else {
-                    let held = newest.phase == DeploymentPhase::Failed
-                        && workload.release == newest.release;
-                    let before = if held { newest.from_release } else { None };
-                    let Some(to) = to
-                        .or(before)
-                        .or_else(|| self.previous_good_release(&workload))
-                    else {
-                        return reject(DeploymentActionError::NoOtherRelease);
-                    };
-                    return self.redeploy_release(workload, id, to, "rollback", false);
-                }
+                    Kept::Protection
+                };
+                return self.roll_back_deploy(workload, kept, why, id);
+            }
+            DeploymentAction::Reject { release } => {
+                return self.reject_on_request(workload, release, why);
             }
         }
         self.done()
@@ -243,7 +240,7 @@ impl Applier<'_> {
         }
     }
 
-    fn abort_deployment(
+    pub(super) fn abort_deployment(
         &mut self,
         deployment: &Deployment,
         workload: Workload,
@@ -270,67 +267,32 @@ impl Applier<'_> {
         }
     }
 
-    /// Returns the newest different release that was deployed successfully and is still stored. Rejected releases,
-    /// and those that an automatic rollback has left, are skipped.
-    fn previous_good_release(&self, workload: &Workload) -> Option<u64> {
-        let current = self.state.release(&workload.key, workload.release)?;
-        let succeeded = |d: &&Arc<Deployment>| {
-            d.phase == DeploymentPhase::Succeeded && d.release != workload.release
-        };
-        let retained_release = |d: &Arc<Deployment>| {
-            self.state
-                .release(&workload.key, d.release)
-                .filter(|r| {
-                    !restored(self.state, current, r, Kept::Protection).is_equivalent_to(current)
-                })
-                .filter(|r| {
-                    let record = self.state.release_record(&r.key, r.number);
-                    record.is_none_or(|record| {
-                        !record.is_rejected() && record.left != Some(Departure::Automatic)
-                    })
-                })
-                .map(|r| r.number)
-        };
-        let mut history: Vec<_> = self
-            .state
-            .deployments_of(&workload.key)
-            .filter(succeeded)
-            .collect();
-        // A release that waited for its build ran after the edits that were requested in the meantime.
-        if self.state.supports(Feature::Overrides) {
-            history.sort_by_key(|row| row.ended_at);
-        }
-        history.into_iter().rev().find_map(retained_release)
-    }
-
-    fn redeploy_release(
+    /// Deploys a stored release again. A rollback says what it keeps of the current one, and a retry keeps nothing.
+    pub(super) fn redeploy_release(
         &mut self,
         mut workload: Workload,
         id: DeploymentId,
         release: u64,
-        trigger: &'static str,
-        retry: bool,
+        kept: Option<Kept>,
     ) -> ApplyResult {
+        let retry = kept.is_none();
+        let trigger = if retry { "retry" } else { "rollback" };
         let key = workload.key.clone();
-        let Some(row) = self.state.release(&key, release).cloned() else {
+        let Some(mut row) = self.state.release(&key, release).cloned() else {
             return ApplyResult::Refused(CommandError::NoSuchRelease { key, release });
         };
         let current = self.state.release(&key, workload.release);
-        if !retry
-            && current.is_some_and(|current| {
-                current.number == release
-                    || current.is_equivalent_to(&restored(
-                        self.state,
-                        current,
-                        &row,
-                        Kept::Protection,
-                    ))
-            })
-        {
-            return ApplyResult::Refused(CommandError::InvalidDeploymentAction {
-                key,
-                why: DeploymentActionError::AlreadyCurrent(release),
-            });
+        if let Some((kept, current)) = kept.zip(current) {
+            row = Arc::new(restored(self.state, current, &row, kept));
+            if current.number == release || current.is_equivalent_to(&row) {
+                let why = match kept {
+                    Kept::Settings if current.number != release => {
+                        DeploymentActionError::SameCode(release)
+                    }
+                    _ => DeploymentActionError::AlreadyCurrent(release),
+                };
+                return ApplyResult::Refused(CommandError::InvalidDeploymentAction { key, why });
+            }
         }
         let changes_replica_override = current.is_some_and(|current| {
             current.override_entries().get("replicas") != row.override_entries().get("replicas")
@@ -344,9 +306,8 @@ impl Applier<'_> {
         if let Some(refusal) = self.refuse_release(&key, release) {
             return ApplyResult::Refused(refusal);
         }
-        let restored =
-            (!retry).then(|| self.restore_release(&mut workload, release, Kept::Protection));
-        let release = restored.flatten().unwrap_or(release);
+        let restored = kept.and_then(|kept| self.restore_release(&mut workload, release, kept));
+        let release = restored.unwrap_or(release);
         self.label_release(&key, release);
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);
@@ -383,15 +344,17 @@ impl Applier<'_> {
         };
         // A replica count that came with an unfinished release is reverted with it.
         workload.replicas = replicas.unwrap_or(from_copies);
-        self.start_deployment(
+        let params = DeploymentParams {
+            id,
+            release,
+            from,
+            from_copies,
+            trigger,
+        };
+        self.start_change(
             &mut workload,
-            DeploymentParams {
-                id,
-                release,
-                from,
-                from_copies,
-                trigger,
-            },
+            params,
+            super::side_effects::ChangeKind::Deploy,
         );
         self.put_workload(workload);
         self.done()

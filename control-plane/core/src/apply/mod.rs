@@ -41,6 +41,7 @@ mod quotas;
 mod release_commits;
 mod release_watch;
 mod reports;
+mod rollbacks;
 mod secrets;
 mod security_policy;
 mod servers;

@@ -167,6 +167,12 @@ impl Applier<'_> {
             .releases
             .insert((key.clone(), number), Arc::new(release));
         self.copy_record(&key, old, number);
+        if kept == Kept::Settings {
+            // This code has never run with these settings.
+            let record = self.record_mut(&key, number)?;
+            record.verdict = crate::state::Verdict::Unverified;
+            record.is_failing = false;
+        }
         if self.state.job(&key).is_some() {
             let first = self.state.runs_count_from(&stored);
             self.record_mut(&key, number)?.runs_from = Some(first);

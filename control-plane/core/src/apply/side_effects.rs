@@ -34,6 +34,13 @@ impl Applier<'_> {
         let id = params.id;
         let release = params.release;
         let stays_stopped = self.stays_stopped(workload, kind);
+        if workload.stopped
+            && workload.stable.is_some()
+            && !stays_stopped
+            && let Some(row) = self.verdicts_mut(&workload.key)
+        {
+            row.started_by = Some(id);
+        }
         self.carry_over_runs(workload, release, kind);
         self.start_deployment(workload, params);
         if stays_stopped {

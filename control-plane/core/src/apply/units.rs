@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::spec::Kind;
-
 use super::*;
 use crate::deployments::restore::Kept;
-use crate::state::{PendingRollback, RunPhase};
+use crate::deployments::unit::{self, Initiator};
+use crate::state::PendingRollback;
 
 impl Applier<'_> {
     /// Records that the newest releases of `members` form a unit.
     pub(super) fn record_unit(&mut self, members: &[WorkloadKey]) {
         let index = self.index;
-        for key in members.iter().filter(|_| members.len() > 1) {
+        for key in members {
             let newest = self.state.workload(key).map(|row| row.newest);
             if let Some(record) = newest.and_then(|newest| self.record_mut(key, newest)) {
                 record.unit = Some(index);
@@ -32,25 +31,34 @@ impl Applier<'_> {
             failed.workload
         ));
         let reason = Reason::Aborted { why };
-        let others = self
-            .state
-            .workloads_in(&failed.project, &failed.environment)
-            .filter(|row| row.key != *failed);
-        for row in others.cloned().collect::<Vec<_>>() {
-            self.follow_unit(Workload::clone(&row), &units, &reason);
+        let members = unit::others(self.state, failed, &units, Initiator::Failure);
+        let members: Vec<_> = members
+            .iter()
+            .map(|member| (Workload::clone(member.workload), member.target))
+            .collect();
+        for (mut workload, target) in members {
+            self.cancel_held_member(&mut workload, &units, &reason);
+            if let Ok(to) = target {
+                self.follow_unit(workload, to, &reason);
+            }
         }
     }
 
-    fn follow_unit(&mut self, mut workload: Workload, units: &BTreeSet<u64>, reason: &Reason) {
-        let key = workload.key.clone();
-        let held = self.state.held_deployment(&workload).map(|row| row.release);
-        if held.is_some_and(|held| self.is_in_units(&key, held, units)) {
-            self.drop_held(&mut workload, DeploymentPhase::Cancelled, reason.clone());
+    /// Cancels a member that still waits for its build or an approval.
+    pub(super) fn cancel_held_member(
+        &mut self,
+        workload: &mut Workload,
+        units: &BTreeSet<u64>,
+        reason: &Reason,
+    ) {
+        let held = self.state.held_deployment(workload).map(|row| row.release);
+        if held.is_some_and(|held| unit::is_in(self.state, &workload.key, held, units)) {
+            self.drop_held(workload, DeploymentPhase::Cancelled, reason.clone());
             self.put_workload(workload.clone());
         }
-        let Some(to) = self.release_before_units(&workload, units) else {
-            return;
-        };
+    }
+
+    fn follow_unit(&mut self, workload: Workload, to: u64, reason: &Reason) {
         match self.running_deployment(&workload) {
             Some(running) if running.phase == DeploymentPhase::RollingBack => {}
             Some(running) if running.from_release == Some(to) => {
@@ -62,49 +70,11 @@ impl Applier<'_> {
                     to,
                     reason: reason.clone(),
                 };
-                self.state.pending_rollbacks.insert(key, Arc::new(pending));
+                self.state
+                    .pending_rollbacks
+                    .insert(workload.key, Arc::new(pending));
             }
         }
-    }
-
-    fn is_in_units(&self, key: &WorkloadKey, release: u64, units: &BTreeSet<u64>) -> bool {
-        let unit = self
-            .state
-            .release_record(key, release)
-            .and_then(|record| record.unit);
-        unit.is_some_and(|unit| units.contains(&unit))
-    }
-
-    /// Returns the release that a member ran before the units, or `None` if it is left alone.
-    fn release_before_units(&self, workload: &Workload, units: &BTreeSet<u64>) -> Option<u64> {
-        let key = &workload.key;
-        let release = self.state.release(key, workload.release)?;
-        // A job whose run failed stays, so that its failure can be seen and the run can be repeated.
-        let has_failed_run =
-            release.spec.kind == Kind::Job
-                && self.state.runs_of(key).next_back().is_some_and(|run| {
-                    run.release == release.number && run.phase == RunPhase::Failed
-                });
-        if workload.stopped
-            || has_failed_run
-            || !release.spec.update.auto_rollback
-            || !self.is_in_units(key, release.number, units)
-        {
-            return None;
-        }
-        let members = self
-            .state
-            .deployments_of(key)
-            .filter(|row| self.is_in_units(key, row.release, units));
-        let mut replaced = members.filter_map(|row| row.from_release);
-        let previous = replaced.find(|from| !self.is_in_units(key, *from, units))?;
-        let is_rejected = self
-            .state
-            .release_record(key, previous)
-            .is_some_and(|record| record.is_rejected());
-        let can_return = self.state.release(key, previous).is_some()
-            && self.state.enforced_host_owners(key, previous).is_empty();
-        (can_return && !is_rejected).then_some(previous)
     }
 
     /// Starts the pending rollbacks that no longer wait for a workload that lists them in `after`.

@@ -3,22 +3,85 @@
 use std::sync::Arc;
 
 use optimus_common::model::deployments::DeploymentPhase;
+use optimus_common::spec::overrides::Cause;
 use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{Reason, Timestamp, WorkloadKey};
 
+use super::unit::has_same_code;
 use super::{RESTARTS_MAX, serving_replicas};
 use crate::scheduler::{self, daemon_nodes};
 use crate::state::{Deployment, Feature, JobRun, Release, RunPhase, State};
 
 /// Returns the workloads in `after`, and the databases that `env` refers to.
-fn dependencies(release: &Release) -> impl Iterator<Item = WorkloadKey> {
+fn dependencies<'a>(
+    state: &'a State,
+    release: &'a Release,
+) -> impl Iterator<Item = WorkloadKey> + 'a {
     let spec = &release.spec;
     let others = (spec.update.after.iter())
         .chain(spec.bindings.databases.keys())
         .filter(|name| **name != release.key.workload);
-    others.map(|name| WorkloadKey {
+    let keys = others.map(|name| WorkloadKey {
         workload: name.clone(),
         ..release.key.clone()
+    });
+    keys.filter(move |key| !is_irrelevant(state, release, key))
+}
+
+/// Returns whether a dependency cannot hold a deployment back. Code that has run before needs no newer migration, and
+/// workloads that are rolled back together return in the reverse order.
+fn is_irrelevant(state: &State, release: &Release, dependency: &WorkloadKey) -> bool {
+    let newest = |key| state.deployments_of(key).next_back();
+    let (Some(ours), Some(theirs)) = (newest(&release.key), newest(dependency)) else {
+        return false;
+    };
+    let stable = state
+        .workload(&release.key)
+        .and_then(|row| state.release(&row.key, row.stable?));
+    let Some(stable) = stable.filter(|_| state.supports(Feature::Verdicts)) else {
+        return false;
+    };
+    let is_job = one_off_job(state, dependency).is_some();
+    if ours.trigger == "rollback" {
+        return is_job || roll_back_together(ours, theirs);
+    }
+    let is_edit =
+        release.force_restart || ours.trigger == "secrets" || release.cause() != Cause::File;
+    is_job && is_edit && theirs.created_at < ours.created_at && has_same_code(stable, release)
+}
+
+fn roll_back_together(a: &Deployment, b: &Deployment) -> bool {
+    a.trigger == "rollback" && b.trigger == "rollback" && a.created_at == b.created_at
+}
+
+/// Reports a workload that lists the release's in `after` and must return first. The wait ends after half the deadline,
+/// because that workload may not become ready until its dependency has returned too.
+pub(super) fn returning_dependent(
+    state: &State,
+    release: &Release,
+    now: Timestamp,
+) -> Option<Reason> {
+    let key = &release.key;
+    let ours = state.deployments_of(key).next_back().filter(|row| {
+        row.trigger == "rollback" && now.since(row.created_at).0 < row.deadline.0 / 2
+    })?;
+    let dependent = state
+        .workloads_in(&key.project, &key.environment)
+        .find(|other| {
+            state
+                .deployments_of(&other.key)
+                .next_back()
+                .is_some_and(|theirs| {
+                    let left = theirs
+                        .from_release
+                        .and_then(|from| state.release(&other.key, from));
+                    roll_back_together(ours, theirs)
+                        && theirs.phase.is_forward()
+                        && left.is_some_and(|left| left.spec.update.after.contains(&key.workload))
+                })
+        })?;
+    Some(Reason::WaitsFor {
+        workload: dependent.key.workload.to_string(),
     })
 }
 
@@ -28,7 +91,7 @@ pub(super) fn unready_dependency(
     release: &Release,
     now: Timestamp,
 ) -> Option<Reason> {
-    dependencies(release)
+    dependencies(state, release)
         .find(|key| !is_ready(state, key, now) || is_restarting_with(state, key, release))
         .map(|key| Reason::WaitsFor {
             workload: key.workload.to_string(),
@@ -82,15 +145,9 @@ pub(super) fn has_dependency_outage(
 }
 
 pub(crate) fn may_use(client: &Release, server: &Release) -> bool {
-    let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '-';
-    let mut words = client
-        .spec
-        .env
-        .values()
-        .flat_map(|value| value.split(is_separator));
     server.spec.kind == Kind::Service
         && (!server.spec.network.expose.is_empty()
-            || words.any(|word| word == server.key.workload.as_str()))
+            || client.spec.mentions_host(server.key.workload.as_str()))
 }
 
 /// Returns the current release of a job that runs once per release.
@@ -107,7 +164,7 @@ fn counts_for(state: &State, run: &JobRun, release: &Release) -> bool {
 
 /// Reports a workload in `after` that has failed, so that waiting for it is pointless.
 pub(crate) fn failed_dependency(state: &State, release: &Release) -> Option<Reason> {
-    dependencies(release)
+    dependencies(state, release)
         .find_map(|key| {
             let is_removed = release.spec.bindings.databases.contains_key(&key.workload)
                 && crate::databases::release(state, &key).is_none();
@@ -201,7 +258,7 @@ pub(crate) fn awaited_dependency(
     {
         return None;
     }
-    let awaited = dependencies(release).find(|key| {
+    let awaited = dependencies(state, release).find(|key| {
         (one_off_job(state, key).is_some() && !is_ready(state, key, deployment.progress_at))
             || service_failure(state, key).is_some()
     })?;

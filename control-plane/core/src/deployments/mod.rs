@@ -30,6 +30,7 @@ pub(crate) mod restore;
 mod simulation;
 pub(crate) mod startup;
 mod step;
+pub mod unit;
 pub mod watch;
 
 pub(crate) use dependencies::{awaited_dependency, may_use};

@@ -6,7 +6,7 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
 use optimus_common::{Bytes, DeploymentId, NodeId, Reason, Span, Timestamp, WorkloadKey};
 
-use super::dependencies::{failed_dependency, unready_dependency};
+use super::dependencies::{failed_dependency, returning_dependent, unready_dependency};
 use super::fetch_timeout;
 use crate::scheduler;
 use crate::state::{AllocatedResources, Deployment, Release, State, Workload};
@@ -172,8 +172,9 @@ pub fn preflight(
     {
         return Some(missing);
     }
-    if let Some(dependency) =
-        failed_precondition(state, release).or_else(|| unready_dependency(state, release, now))
+    if let Some(dependency) = failed_precondition(state, release)
+        .or_else(|| unready_dependency(state, release, now))
+        .or_else(|| returning_dependent(state, release, now))
     {
         return Some(dependency);
     }

@@ -1,7 +1,9 @@
 //! Decides what a rollback restores. An earlier release comes back with the settings that must not go back in time.
 
+use std::sync::Arc;
+
 use optimus_common::spec::WorkloadSpec;
-use optimus_common::spec::overrides::copy_field;
+use optimus_common::spec::overrides::{changed_fields, copy_field};
 
 use crate::state::{Feature, Release, State};
 
@@ -12,15 +14,38 @@ pub(crate) enum Kept {
     Protection,
     /// Also its domains, and the secrets that were rotated successfully. No user is there to confirm losing them.
     LiveSettings,
+    /// Everything but its code.
+    Settings,
 }
+
+/// The fields that say how to start and reach one version of a program, and so return with its code.
+const CODE_FIELDS: [&str; 10] = [
+    "before",
+    "expose",
+    "health",
+    "image",
+    "ingress.port",
+    "liveness",
+    "ports",
+    "publish",
+    "release_command",
+    "run",
+];
 
 /// Returns `old` with what is kept of `current`. The result still has the number of `old`.
 pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Kept) -> Release {
     if !state.supports(Feature::Verdicts) {
         return old.clone();
     }
+    // The settings of a database belong to its version.
+    if kept == Kept::Settings
+        && current.spec.database.is_none()
+        && current.spec.kind == old.spec.kind
+    {
+        return with_settings(old, current);
+    }
     let protected = with_fields(old, current, &protection_fields(&current.spec));
-    if kept == Kept::Protection {
+    if kept != Kept::LiveSettings {
         return protected;
     }
     let routed = with_fields(
@@ -48,6 +73,36 @@ pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Ke
     } else {
         rotated
     }
+}
+
+/// Returns the code of `old` with the settings and secrets of `current`.
+fn with_settings(old: &Release, current: &Release) -> Release {
+    let mut fields = changed_fields(&old.spec, &current.spec);
+    for release in [old, current] {
+        fields.extend(
+            release
+                .overrides
+                .iter()
+                .flat_map(|row| row.entries.keys().cloned()),
+        );
+    }
+    fields.retain(|field| !CODE_FIELDS.contains(&field.as_str()));
+    // `autoscale` needs the range in `replicas`.
+    fields.sort_by(|a, b| b.cmp(a));
+    let mut release = with_fields(old, current, &fields);
+    let spec = Arc::make_mut(&mut release.spec);
+    spec.secrets.clone_from(&current.spec.secrets);
+    spec.generated_secrets
+        .clone_from(&current.spec.generated_secrets);
+    spec.bindings.clone_from(&current.spec.bindings);
+    spec.network
+        .domains
+        .clone_from(&current.spec.network.domains);
+    if spec.ports.is_empty() {
+        spec.network.domains.clear();
+    }
+    release.secrets.clone_from(&current.secrets);
+    release
 }
 
 fn protection_fields(current: &WorkloadSpec) -> Vec<String> {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_api_types::v1::{ChangeReport, DeploymentPhase, Override, SettingChange};
 use optimus_common::WorkloadKey;
-use optimus_common::spec::WorkloadSpec;
-use optimus_common::spec::overrides::removals;
+use optimus_common::spec::overrides::{Cause, removals};
+use optimus_common::spec::{Kind, WorkloadSpec};
 use serde_json::{Map, Value, json};
 
 use super::edit::get;
@@ -102,6 +102,7 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
         changes: changes(&old, &after.spec),
         overrides: overrides(after),
         replaced: vec![],
+        starts_stopped: false,
         removals: removed
             .iter()
             .map(|removal| format!("removes {removal}"))
@@ -134,12 +135,28 @@ pub fn add_replaced(report: &mut ChangeReport, before: &Release, after: &Release
 
 /// Describes what a deployment changes. The first deployment of a workload has no report.
 pub fn deployment_report(state: &State, deployment: &Deployment) -> Option<ChangeReport> {
+    let records = state.verdicts.get(&deployment.key);
+    // A deployment that waits for its build or an approval has not started the workload yet.
+    let will_start = state
+        .workload(&deployment.key)
+        .is_some_and(|row| row.held == Some(deployment.id) && row.stopped && row.stable.is_some())
+        && state
+            .release(&deployment.key, deployment.release)
+            .is_some_and(|release| {
+                release.spec.kind != Kind::Job && release.cause() == Cause::File
+            });
+    let starts_stopped =
+        will_start || records.is_some_and(|row| row.started_by == Some(deployment.id));
+    let previous = deployment.replaces.or(deployment.from_release);
     let before = state.release(
         &deployment.key,
-        deployment.replaces.or(deployment.from_release)?,
+        previous.or(starts_stopped.then_some(deployment.release))?,
     )?;
     let after = state.release(&deployment.key, deployment.release)?;
-    let mut report = report(before, after, None);
+    let mut report = ChangeReport {
+        starts_stopped,
+        ..report(before, after, None)
+    };
     // The deployment may also have replaced edits that were still waiting for approval.
     let superseded = state.deployments_of(&deployment.key).filter(|row| {
         row.phase == DeploymentPhase::Superseded && row.release + 1 == deployment.release
@@ -165,7 +182,14 @@ pub fn action_report(state: &State, before: &Workload) -> Option<ChangeReport> {
         key,
         newly_held.map_or(workload.release, |held| held.release),
     )?;
-    (old.number != new.number).then(|| report(old, new, None))
+    let records = state.verdicts.get(key);
+    let starts_stopped = before.stopped
+        && !workload.stopped
+        && records.is_some_and(|row| row.started_by == workload.deployment);
+    (old.number != new.number).then(|| ChangeReport {
+        starts_stopped,
+        ..report(old, new, None)
+    })
 }
 
 /// Describes a workload for which a deploy started no deployment.

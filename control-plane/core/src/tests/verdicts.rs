@@ -404,3 +404,130 @@ fn new_secret_does_not_start_a_stopped_service() {
         (1, 2)
     );
 }
+
+#[test]
+fn rollback_of_code_keeps_variables_and_secrets() {
+    let mut site = Site::new();
+    set_secret(&mut site.world);
+    site.deploy(with_secret(version(2)));
+    site.deploy(with_secret(version(3)));
+    site.deploy(with_debug_logs(with_secret(version(3))));
+    site.rotate();
+    site.world
+        .deployment_action("web", DeploymentAction::RollBackCode { to: None });
+    site.idle(10);
+    assert_eq!(
+        *site.running().spec,
+        with_debug_logs(with_secret(version(2)))
+    );
+    assert_eq!(site.running().secrets["KEY"], 2);
+    assert_eq!(site.world.ready("web"), 1);
+
+    let result = site
+        .world
+        .deployment_action("web", DeploymentAction::RollBackCode { to: Some(2) });
+    let why = crate::state::command::DeploymentActionError::SameCode(2);
+    assert_eq!(
+        result,
+        ApplyResult::Refused(CommandError::InvalidDeploymentAction {
+            key: key("web"),
+            why
+        })
+    );
+}
+
+/// Deploys `api` and `web` twice, the second time with a new service.
+fn deployed_twice() -> World {
+    let mut world = World::new(2);
+    let mut web = version(1);
+    web.update.after = vec![key("api").workload];
+    let both = vec![("api", version(1)), ("web", web)];
+    deploy_upload(&mut world, 1, both.clone());
+    deploy_upload(&mut world, 2, [both, vec![("new", version(1))]].concat());
+    world
+}
+
+#[test]
+fn whole_deploy_is_rolled_back_in_reverse_order() {
+    let mut world = deployed_twice();
+    let before = world.state.clone();
+    world.deployment_action("api", DeploymentAction::RollBackDeploy { code_only: false });
+    let others = crate::view::other_rollbacks(&before, &world.state, &key("api"));
+    let others: Vec<_> = others
+        .iter()
+        .map(|other| {
+            (
+                other.key.workload.as_str(),
+                other.to,
+                other.left_alone.as_deref(),
+            )
+        })
+        .collect();
+    assert_eq!(
+        others,
+        [
+            ("new", None, Some("this is its first release")),
+            ("web", Some(1), None)
+        ]
+    );
+    let awaited = |name| {
+        let row = world.state.workload(&key(name)).unwrap();
+        crate::deployments::preflight(&world.state, row, &target(&world, name), world.now)
+    };
+    assert_eq!(
+        awaited("api"),
+        Some(Reason::WaitsFor {
+            workload: "web".into()
+        })
+    );
+    assert_eq!(awaited("web"), None);
+    world.run(20);
+    for name in ["api", "web"] {
+        assert_eq!(target(&world, name).number, 1);
+        assert_eq!(world.deployment(name).phase, DeploymentPhase::Succeeded);
+    }
+}
+
+#[test]
+fn failed_check_rejects_a_release_once() {
+    let mut world = deployed_twice();
+    for _ in 0..2 {
+        world.deployment_action("web", DeploymentAction::Reject { release: 2 });
+        world.run(20);
+        assert_eq!(
+            ["api", "web"].map(|name| target(&world, name).number),
+            [1, 1]
+        );
+    }
+    let is_rejected = |name, release| {
+        world
+            .state
+            .release_record(&key(name), release)
+            .unwrap()
+            .is_rejected()
+    };
+    assert!(is_rejected("web", 2) && !is_rejected("web", 1) && !is_rejected("api", 2));
+    let left = crate::deployments::unit::left_behind(
+        &world.state,
+        world.state.release(&key("web"), 2).unwrap(),
+    );
+    assert_eq!(
+        left,
+        ["new, from the same deploy, was not rolled back: this is its first release"]
+    );
+}
+
+#[test]
+fn deploy_reports_that_it_starts_a_stopped_service() {
+    let mut site = Site::new();
+    let starts = |site: &Site| {
+        let report =
+            crate::settings::deployment_report(&site.world.state, &site.world.deployment("web"));
+        report.unwrap().starts_stopped
+    };
+    site.act(|key, _| Command::StopWorkload { key });
+    site.deploy(version(1));
+    assert!(starts(&site));
+    site.deploy(version(2));
+    assert!(!starts(&site));
+}

@@ -52,7 +52,7 @@ pub use pipelines::{pipeline_run, preview, repository};
 pub use pools::{pool, pool_names, pool_row};
 pub use problems::problems;
 pub use quotas::quota;
-pub use releases::release;
+pub use releases::{other_rollbacks, release};
 pub use secrets::secret;
 pub use security_policy::security_policy;
 pub use stacks::stack;

@@ -1,8 +1,11 @@
 //! Converts release rows to API types.
 
 use optimus_api_types::releases as api;
+use optimus_api_types::v1::OtherRollback;
+use optimus_common::WorkloadKey;
 use optimus_common::spec::Kind;
 
+use crate::deployments::unit;
 use crate::state::{Feature, Release, State, Verdict};
 
 pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release {
@@ -19,25 +22,54 @@ pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release 
         commit,
         overrides: _,
     } = row;
+    let is_current = state
+        .workload(key)
+        .is_some_and(|workload| workload.release == *number);
     api::Release {
         key: key.clone(),
         number: *number,
         created_at: *created_at,
-        current: state
-            .workload(key)
-            .is_some_and(|workload| workload.release == *number),
+        current: is_current,
         copies: state
             .allocs_of(key)
             .filter(|alloc| alloc.release == *number && !alloc.has_ended())
             .count() as u32,
         spec: (**spec).clone(),
         verdict: verdict(state, row),
+        deployed_with: match is_current {
+            true => unit::deployed_with(state, key)
+                .iter()
+                .map(|member| member.workload.key.workload.clone())
+                .collect(),
+            false => vec![],
+        },
         secrets: secrets.clone(),
         promoted_from: origin.as_ref().map(super::origin),
         commit: commit.as_deref().cloned(),
         source: source.as_deref().filter(|_| with_source).map(str::to_owned),
         drift: None, // Filled in from the file when a single release is requested.
     }
+}
+
+/// Describes what the rollback of a whole deploy, which led from `before` to `after`, did to the workloads beside `key`.
+pub fn other_rollbacks(before: &State, after: &State, key: &WorkloadKey) -> Vec<OtherRollback> {
+    let others = unit::deployed_with(before, key).into_iter().map(|member| {
+        let old = member.workload;
+        let returned = after
+            .workload(&old.key)
+            .filter(|new| new.release != old.release);
+        let left_alone = member.target.err().unwrap_or(unit::LeftAlone::NoTarget);
+        let deployment = returned.and_then(|new| after.deployments.get(&new.deployment?));
+        OtherRollback {
+            key: old.key.clone(),
+            release: old.release,
+            to: returned.map(|new| new.release),
+            left_alone: returned.is_none().then(|| left_alone.to_string()),
+            deployment: deployment.map(|row| super::deployment(after, row)),
+            report: returned.and_then(|_| crate::settings::action_report(after, old)),
+        }
+    });
+    others.collect()
 }
 
 fn verdict(state: &State, row: &Release) -> Option<api::ReleaseVerdict> {

@@ -454,7 +454,7 @@ pub(super) async fn abort(stage: &Stage) -> StageResult {
     }
     let request = DeploymentActionRequest {
         reason: Some(format!("pipeline run {} was stopped", stage.run.number)),
-        to: None,
+        ..Default::default()
     };
     for release in &releases {
         let Some(row) = release

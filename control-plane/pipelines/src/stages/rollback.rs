@@ -112,6 +112,7 @@ async fn request(
                     &DeploymentActionRequest {
                         reason,
                         to: Some(to),
+                        ..Default::default()
                     },
                 )
                 .await;

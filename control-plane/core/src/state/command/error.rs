@@ -243,6 +243,14 @@ pub enum DeploymentActionError {
     #[error("a deployment is in progress; resize the replicas after it finishes or is aborted")]
     #[serde(rename = "UnderWay")]
     InProgress,
+    #[error(
+        "no retained release that worked has other code; to restore earlier settings, roll back without `--code-only`"
+    )]
+    NoOtherCode,
+    #[error(
+        "release {0} has the same code as the current release; to restore its settings, roll back without `--code-only`"
+    )]
+    SameCode(u64),
 }
 
 /// An error in the parameters or payload of a job run.

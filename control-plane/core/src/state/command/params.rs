@@ -31,6 +31,18 @@ pub enum DeploymentAction {
     Approve {
         by: String,
     },
+    /// Like `RollBack`, but keeps the current settings and secrets.
+    RollBackCode {
+        to: Option<u64>,
+    },
+    /// Rolls back the workload together with the others that were built from the same upload or commit.
+    RollBackDeploy {
+        code_only: bool,
+    },
+    /// Rejects a release that has failed a check. If it is the current one, it is rolled back with its unit.
+    Reject {
+        release: u64,
+    },
 }
 
 /// Requested resource limits. `None` keeps the current value.

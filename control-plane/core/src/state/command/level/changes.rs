@@ -40,6 +40,9 @@ impl Gated for DeploymentAction {
             | Self::Retry
             | Self::RollBack { .. } => Feature::Orchestration,
             Self::Approve { .. } => Feature::Environments,
+            Self::RollBackCode { .. } | Self::RollBackDeploy { .. } | Self::Reject { .. } => {
+                Feature::Verdicts
+            }
         }
     }
 }
