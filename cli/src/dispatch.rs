@@ -63,7 +63,7 @@ async fn run_async(
             commands::rollout::run(RolloutAction::Retry, &args, &global, terminal).await
         }
         Command::Approve(args) => commands::rollout::approve(&args, &global, terminal).await,
-        Command::Rollback(args) => commands::rollout::rollback(&args, &global, terminal).await,
+        Command::Rollback(args) => commands::rollback::run(&args, &global, terminal).await,
         Command::Maintenance(args) => commands::maintenance::run(&args, &global, terminal).await,
         Command::Stop(args) => commands::stop::run(&args, &global, terminal).await,
         Command::Rm(args) => commands::rm::run(&args, &global, terminal).await,

@@ -3,14 +3,23 @@
 use optimus_api_types::problems::{Problem, ProblemList};
 use optimus_api_types::releases::Release;
 use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase, Workload, WorkloadPhase};
-use optimus_common::WorkloadKey;
 use optimus_common::spec::Kind;
+use optimus_common::{Reason, Timestamp, WorkloadKey};
 use tokio::time::Instant;
 
 use super::{Session, deploy_jobs, follow, target};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::progress::Progress;
 use crate::ui::remote_text::plain_text;
+
+/// What a command has changed about a workload that it checks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Deployed,
+    /// Only a workload that it uses was deployed, at this time.
+    Dependency(Timestamp),
+    Nothing,
+}
 
 const HEADLINE: &str = "cannot check the result of the deployment";
 
@@ -29,8 +38,11 @@ pub async fn check_deployment(
         };
         match workload.deployment.clone().filter(is_undone) {
             Some(undone) => progress.deployment = undone,
-            None => check_problems(session, &workload, false).await?,
+            None => check_problems(session, &workload, Change::Deployed).await?,
         }
+    }
+    if progress.deployment.phase == DeploymentPhase::RolledBack {
+        report_restored(session, &progress.deployment).await?;
     }
     if let Some(warning) = progress.deployment.analysis_warning() {
         warn(session, &progress.deployment.key, &warning);
@@ -40,12 +52,67 @@ pub async fn check_deployment(
         .map_or(Ok(()), Err)
 }
 
-/// Fails if a workload that needed no deployment does not work.
-pub async fn check_unchanged(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
-    match fetch_workload(session, key).await? {
-        Some(workload) => check_problems(session, &workload, true).await,
-        None => Ok(()),
+/// Fails if a workload that needed no deployment does not work. `deployed` are the deployments of the same command.
+pub async fn check_unchanged(
+    session: &Session,
+    key: &WorkloadKey,
+    deployed: &[Deployment],
+) -> Result<(), Failure> {
+    let Some(workload) = fetch_workload(session, key).await? else {
+        return Ok(());
+    };
+    let spec = &workload.spec;
+    let is_used = |deployment: &&Deployment| {
+        let name = &deployment.key.workload;
+        deployment.phase == DeploymentPhase::Succeeded
+            && (spec.update.after.contains(name)
+                || spec.bindings.databases.contains_key(name)
+                || spec.mentions_host(name.as_str()))
+    };
+    let change = match deployed.iter().find(is_used) {
+        Some(deployment) => Change::Dependency(deployment.created_at),
+        None => Change::Nothing,
+    };
+    check_problems(session, &workload, change).await
+}
+
+/// Warns about what a rollback has not repaired: an applied migration, and problems of the release that is back.
+async fn report_restored(session: &Session, deployment: &Deployment) -> Result<(), Failure> {
+    let key = &deployment.key;
+    let reason = deployment.reason.as_ref().map(|reason| &reason.detail);
+    if deployment.release_step.is_some() && !matches!(reason, Some(Reason::ReleaseCommand { .. })) {
+        warn(
+            session,
+            key,
+            "the release command has run, and a rollback does not undo its migrations",
+        );
     }
+    for problem in fetch_problems(session, key).await?.problems {
+        if problem.fails_deploy(false) {
+            warn(
+                session,
+                key,
+                &format!(
+                    "the restored release has a problem too: {}",
+                    problem.summary
+                ),
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn fetch_problems(session: &Session, key: &WorkloadKey) -> Result<ProblemList, Failure> {
+    let query = [
+        ("project", key.project.to_string()),
+        ("environment", key.environment.to_string()),
+        ("workload", key.workload.to_string()),
+    ];
+    let response = session
+        .client
+        .get::<ProblemList>("/v1/problems", &query, HEADLINE)
+        .await;
+    Ok(if_readable(response.map(|response| response.value))?.unwrap_or_default())
 }
 
 /// Waits for the workload's run and checks it, if it is a job that runs on a deploy.
@@ -108,8 +175,9 @@ async fn has_failed_from_the_start(
 async fn check_problems(
     session: &Session,
     workload: &Workload,
-    is_unchanged: bool,
+    change: Change,
 ) -> Result<(), Failure> {
+    let is_unchanged = change != Change::Deployed;
     let client = &session.client;
     let key = &workload.key;
     if let Some(warning) = &workload.url_warning {
@@ -140,21 +208,15 @@ async fn check_problems(
             ),
         );
     }
-    let query = [
-        ("project", key.project.to_string()),
-        ("environment", key.environment.to_string()),
-        ("workload", key.workload.to_string()),
-    ];
-    let response = client
-        .get::<ProblemList>("/v1/problems", &query, HEADLINE)
-        .await;
-    let list = if_readable(response.map(|response| response.value))?.unwrap_or_default();
+    let list = fetch_problems(session, key).await?;
     let is_freshly_proven = !is_unchanged && workload.copies_ready >= workload.copies_wanted;
     let is_about_requests = |problem: &Problem| problem.code == "requests_failing";
     let fails_requests = list.problems.iter().any(is_about_requests)
         && has_failed_from_the_start(session, workload).await?;
     let (fatal, others): (Vec<_>, Vec<_>) = list.problems.iter().partition(|problem| {
-        problem.fails_deploy(is_freshly_proven) || (fails_requests && is_about_requests(problem))
+        // A failure from before the deployment of a dependency may be the one that it repairs.
+        let may_be_repaired = matches!(change, Change::Dependency(at) if problem.since.is_some_and(|since| since < at));
+        !may_be_repaired && (problem.fails_deploy(is_freshly_proven) || (fails_requests && is_about_requests(problem)))
     });
     // A user who has just made a site private must learn that it is not, or that its settings have no effect. The
     // same goes for a database that cannot fail over, and for data that is not kept.

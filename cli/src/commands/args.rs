@@ -137,8 +137,8 @@ pub enum Command {
     #[command(after_help = rollout::RETRY)]
     Retry(rollout::Args),
     /// Roll back to the previous release
-    #[command(after_help = rollout::ROLLBACK)]
-    Rollback(rollout::RollbackArgs),
+    #[command(after_help = super::rollback::EXAMPLES)]
+    Rollback(super::rollback::Args),
     /// Stop all replicas of a workload without removing it
     #[command(after_help = stop::EXAMPLES)]
     Stop(stop::Args),

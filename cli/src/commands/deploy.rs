@@ -487,8 +487,12 @@ async fn wait_for_deployments(
                 failures.push(failure);
             }
         }
+        let deployed: Vec<_> = states
+            .values()
+            .map(|progress| progress.deployment.clone())
+            .collect();
         for key in unchanged.iter().filter(|_| followed.is_ok()) {
-            let mut checked = deploy_check::check_unchanged(session, key).await;
+            let mut checked = deploy_check::check_unchanged(session, key, &deployed).await;
             if checked.is_ok() {
                 checked = deploy_check::check_job(session, key, false, deadline).await;
             }

@@ -64,6 +64,7 @@ pub(crate) mod remote_setup;
 pub(crate) mod repo;
 pub(crate) mod restart;
 pub(crate) mod rm;
+pub(crate) mod rollback;
 pub(crate) mod rollout;
 pub(crate) mod run;
 pub(crate) mod runs;

@@ -1,5 +1,4 @@
-//! Commands that control a deployment: `optimus approve`, `promote`, `pause`, `resume`, `abort`, `retry` and
-//! `rollback`.
+//! Commands that control a deployment: `optimus approve`, `promote`, `pause`, `resume`, `abort` and `retry`.
 
 use optimus_api_types::v1::{ActionResponse, DeploymentActionRequest, DeploymentPhase};
 
@@ -7,7 +6,6 @@ use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::change_report;
-use crate::ui::confirm::{confirm_if_interactive, is_interactive};
 use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
@@ -23,37 +21,18 @@ pub const ABORT: &str = "Examples:
   optimus abort web --reason \"wrong branch\"";
 pub const RETRY: &str = "Examples:
   optimus retry web";
-pub const ROLLBACK: &str = "Examples:
-  optimus rollback web           roll back to the previous release
-  optimus rollback web --to 12   roll back to release 12
-  optimus rollback web --dry-run show the target and what would change";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// `web`, `env/web` or `project/env/web`
-    workload: String,
+    pub(super) workload: String,
     /// Reason to record with the action
     #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+    pub(super) reason: Option<String>,
     #[command(flatten)]
-    scope: ScopeArgs,
+    pub(super) scope: ScopeArgs,
     #[command(flatten)]
-    wait: WaitArgs,
-}
-
-#[derive(Debug, clap::Args)]
-pub struct RollbackArgs {
-    /// Release to roll back to [default: the previous one that was not rejected]
-    #[arg(long, value_name = "RELEASE")]
-    to: Option<u64>,
-    /// Show the target and what would change, without rolling back
-    #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
-    dry_run: bool,
-    /// Do not prompt for confirmation
-    #[arg(long, short)]
-    yes: bool,
-    #[command(flatten)]
-    args: Args,
+    pub(super) wait: WaitArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -115,60 +94,6 @@ pub async fn approve(
     send_action("approve", &args.args, args.release, global, terminal).await
 }
 
-pub async fn rollback(
-    args: &RollbackArgs,
-    global: &GlobalArgs,
-    terminal: Terminal,
-) -> Result<(), Failure> {
-    if args.dry_run || (!args.yes && is_interactive(&terminal)) {
-        let session = Session::open(global, &args.args.scope, terminal)?;
-        let key = resolve_workload(&session, &args.args.workload, "rollback").await?;
-        let path = format!("{}:rollback", target::path(&key));
-        let request = DeploymentActionRequest {
-            reason: args.args.reason.clone(),
-            to: args.to,
-        };
-        let query = [("dry_run", "true".to_owned())];
-        let headline = format!("cannot rollback {key}");
-        let preview = session
-            .client
-            .post_query::<ActionResponse>(&path, &query, &request, &headline)
-            .await?
-            .value;
-        if terminal.json && args.dry_run {
-            return Ok(terminal.json_document(&preview)?);
-        }
-        let target = rollback_target(&preview);
-        terminal.note(&format!("{key} would be rolled back{target}"));
-        if let Some(report) = preview.report.as_ref().filter(|_| !terminal.json) {
-            change_report::print(&terminal, report)?;
-        }
-        if args.dry_run {
-            return Ok(());
-        }
-        confirm_if_interactive(
-            &terminal,
-            false,
-            &format!("This will roll back {key}{target}."),
-        )?;
-    }
-    send_action("rollback", &args.args, args.to, global, terminal).await
-}
-
-/// Returns the words " to release N". A rollout that is cancelled returns to the release that it started from.
-fn rollback_target(response: &ActionResponse) -> String {
-    let release = response
-        .deployment
-        .as_ref()
-        .and_then(|deployment| match deployment.phase {
-            DeploymentPhase::RollingBack => deployment.from_release,
-            _ => Some(deployment.release),
-        });
-    release
-        .map(|release| format!(" to release {release}"))
-        .unwrap_or_default()
-}
-
 async fn send_action(
     action: &str,
     args: &Args,
@@ -182,6 +107,7 @@ async fn send_action(
     let request = DeploymentActionRequest {
         reason: args.reason.clone(),
         to,
+        ..Default::default()
     };
     let response = session
         .client
@@ -196,27 +122,32 @@ async fn send_action(
             change_report::warn(&terminal, &format!("{key}: {sentence}"));
         }
     }
-    let target = rollback_target(&response.value);
-    let is_new_rollback = response.value.deployment.as_ref().is_some_and(|d| {
-        d.trigger == "rollback" || (action == "rollback" && d.phase == DeploymentPhase::Held)
-    });
     let message = match action {
         "approve" => format!("approved the deployment of {key}"),
         "promote" => format!("promoted {key}"),
         "pause" => format!("paused the deployment of {key}; continue with `optimus resume {key}`"),
         "resume" => format!("resumed the deployment of {key}"),
         "abort" => format!("aborted the deployment of {key}"),
-        "retry" => format!("retried the deployment of {key}"),
-        _ if args.wait.no_wait || !is_new_rollback => format!("rolling back {key}{target}"),
-        _ => format!("rolled back {key}{target}"),
+        _ => format!("retried the deployment of {key}"),
     };
-    // Do not wait after a pause, which has no end, or for a deployment that is aborted or rolled back, which never
-    // succeeds.
-    let can_succeed =
-        matches!(action, "approve" | "promote" | "resume" | "retry") || is_new_rollback;
-    if action == "pause" || !can_succeed {
+    if matches!(action, "pause" | "abort") {
         if !response.value.changed {
             terminal.note("nothing to do: already in the requested state");
+        }
+        let returning = response
+            .value
+            .deployment
+            .filter(|row| row.phase == DeploymentPhase::RollingBack);
+        if returning.is_some() && !args.wait.no_wait {
+            super::rollback::follow_rollbacks(
+                &session,
+                returning.into_iter().collect(),
+                response.value.index,
+                &args.wait,
+            )
+            .await?;
+            terminal.note(&message);
+            return Ok(());
         }
         terminal.note(&message);
         return session.unfinished();

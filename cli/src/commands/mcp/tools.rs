@@ -292,7 +292,7 @@ pub const TOOLS: &[Tool] = &[
     changing(
         &["restart"],
         &[WORKLOAD, WAIT],
-        "Changes a workload: replace all its replicas in a rolling restart. This ends the automatic rollback of a new release, so use `rollback` if the last deploy caused the problem.",
+        "Changes a workload: replace all its replicas in a rolling restart. It does not repair a broken release, so use `rollback` if the last deploy caused the problem.",
     ),
     changing(
         &["rollback"],

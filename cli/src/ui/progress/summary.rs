@@ -97,7 +97,10 @@ fn describe(deployment: &Deployment) -> String {
         .unwrap_or_default();
     let restored = from_release
         .filter(|_| *phase == DeploymentPhase::RolledBack)
-        .map(|from| format!("; release {from} is running"));
+        .map(|from| match wanted {
+            0 => format!("; release {from} was restored, and a run that took place is not undone"),
+            _ => format!("; release {from} was restored"),
+        });
     format!(
         "{key} release {release}{cause}{}",
         restored.unwrap_or_default()
