@@ -115,6 +115,9 @@ pub struct ChangeReport {
     /// The workload was stopped, and this change starts it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starts_stopped: bool,
+    /// The target of a rollback that keeps current settings, and therefore runs under a new release number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<u64>,
 }
 
 /// A changed field of the project file. The values are TOML, and are unset if the field is absent or has its default.

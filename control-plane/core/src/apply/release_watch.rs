@@ -167,6 +167,7 @@ impl Applier<'_> {
             .releases
             .insert((key.clone(), number), Arc::new(release));
         self.copy_record(&key, old, number);
+        self.record_mut(&key, number)?.restored_from = Some(old);
         if kept == Kept::Settings {
             // This code has never run with these settings.
             let record = self.record_mut(&key, number)?;

@@ -35,6 +35,7 @@ impl Applier<'_> {
                 to,
                 ReleaseRecord {
                     runs_from: None,
+                    restored_from: None,
                     ..record
                 },
             );

@@ -103,6 +103,7 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
         overrides: overrides(after),
         replaced: vec![],
         starts_stopped: false,
+        restored_from: None,
         removals: removed
             .iter()
             .map(|removal| format!("removes {removal}"))
@@ -186,8 +187,13 @@ pub fn action_report(state: &State, before: &Workload) -> Option<ChangeReport> {
     let starts_stopped = before.stopped
         && !workload.stopped
         && records.is_some_and(|row| row.started_by == workload.deployment);
+    let restored_from = state
+        .release_record(key, new.number)
+        .filter(|_| new.number > before.newest)
+        .and_then(|record| record.restored_from);
     (old.number != new.number).then(|| ChangeReport {
         starts_stopped,
+        restored_from,
         ..report(old, new, None)
     })
 }

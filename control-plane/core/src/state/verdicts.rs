@@ -52,6 +52,9 @@ pub struct ReleaseRecord {
     pub unit: Option<u64>,
     /// For a job, the earlier release whose runs count for this one, because only settings have changed since.
     pub runs_from: Option<u64>,
+    /// The release that a rollback made this one from, by adding the settings that it kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
