@@ -209,6 +209,10 @@ fn commit_status(cluster_url: Option<&str>, run: &PipelineRun) -> CommitStatus {
                 format!("deployed the preview to {url}")
             }),
         ),
+        PipelineStatus::Failed if run.has_checkpoint(PipelineRun::ROLLED_BACK) => (
+            CommitState::Failure,
+            format!("was rolled back after stage {name}"),
+        ),
         PipelineStatus::Failed => (CommitState::Failure, format!("failed in stage {name}")),
         PipelineStatus::Cancelled => (CommitState::Cancelled, "was cancelled".to_owned()),
         PipelineStatus::Superseded => (

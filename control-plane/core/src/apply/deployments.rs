@@ -597,6 +597,7 @@ impl Applier<'_> {
             row.weight = row.weight.map(|_| 0);
         }
         self.end_deployment(deployment.id, DeploymentPhase::RollingBack, Some(reason));
+        self.fail_outdated_runs(&key.project);
     }
 }
 

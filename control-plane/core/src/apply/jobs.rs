@@ -364,6 +364,7 @@ impl Applier<'_> {
         };
         let key = run.job.clone();
         let number = run.number;
+        let has_failed_deploy = run.trigger == Trigger::Deploy && phase == RunPhase::Failed;
         self.state.put_run(run);
         self.event(
             EventKind::RunEnded,
@@ -371,6 +372,9 @@ impl Applier<'_> {
             EventDetail::RunEnded { number, phase },
             reason,
         );
+        if has_failed_deploy {
+            self.fail_outdated_runs(&key.project);
+        }
         let keep = self
             .state
             .workload(&key)

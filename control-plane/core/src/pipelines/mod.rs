@@ -3,6 +3,7 @@
 pub mod authority;
 pub mod commits;
 mod history;
+pub mod outcome;
 pub mod poll_cursor;
 pub(crate) mod transitions;
 pub mod triggers;

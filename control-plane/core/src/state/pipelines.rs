@@ -251,6 +251,8 @@ impl PipelineRun {
     pub const UNREACHABLE: &str = "unreachable";
     /// The checkpoint of a run that [`super::StageStep::Withdraw`] ended.
     pub const WITHDRAWN: &str = "withdrawn";
+    /// The checkpoint of a stage that had succeeded when one of its releases was rolled back.
+    pub const ROLLED_BACK: &str = "rolled back";
 
     /// Returns whether any stage has a checkpoint of this name.
     pub fn has_checkpoint(&self, name: &str) -> bool {

@@ -1,5 +1,6 @@
 //! Applies changes to pipelines. This file handles the connection, and its submodules runs, stages and previews.
 
+mod late_failures;
 mod previews;
 mod runs;
 mod stages;

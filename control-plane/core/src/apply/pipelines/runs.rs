@@ -257,6 +257,9 @@ impl Applier<'_> {
             return self.supersede_run(run, newer);
         }
         let before = self.state.pipeline_run(&run.project, run.number).cloned();
+        if before.as_ref().is_some_and(|old| old.status != run.status) {
+            run = self.failed_late(&run).unwrap_or(run);
+        }
         if before.as_deref() == Some(&run) {
             return self.unchanged();
         }

@@ -5,6 +5,7 @@ mod catch_up;
 mod commits;
 mod convergence;
 mod failures;
+mod late_failures;
 mod ordering;
 mod previews;
 mod runs;
