@@ -157,7 +157,9 @@ fn schedule_waiting_build(
         let reason = Reason::Missing {
             what: "the build uses secrets, so it waits while its deployment is held".into(),
         };
-        if build.reason.as_ref() != Some(&reason) {
+        let mut awaiting = state.deployments_awaiting(build);
+        let is_held = awaiting.any(|held| held.reason.is_some());
+        if is_held && build.reason.as_ref() != Some(&reason) {
             steps(BuildStep::Wait { reason });
         }
         return;

@@ -379,10 +379,18 @@ impl Applier<'_> {
                     Reason::BuildFailed { .. } => DeploymentPhase::Failed,
                     _ => DeploymentPhase::Cancelled,
                 };
+                // After a failed build the workload keeps its old release, as after a rollback.
+                let release = self.state.release(&held.key, held.release);
+                let splits_unit = phase == DeploymentPhase::Failed
+                    && workload.stable.is_some()
+                    && release.is_some_and(|release| release.spec.update.auto_rollback);
                 self.drop_held(&mut workload, phase, reason);
                 workload.updated_at = self.at;
                 workload.revision = self.index;
                 self.put_workload(workload);
+                if splits_unit {
+                    self.roll_back_units(&held.key, &[held.release]);
+                }
             }
             DeploymentStep::Build { .. } if held.phase == DeploymentPhase::Building => {
                 return false;

@@ -588,7 +588,13 @@ fn build_with_secrets_needs_its_own_environment_an_approval_and_a_recent_agent()
         assert!(reason.contains(cause), "{reason}");
     };
     world.deploy("web", private.clone());
+    let is_held = |world: &World| {
+        let row = world.state.workload(&key("web")).unwrap();
+        view::deployment(&world.state, world.state.held_deployment(row).unwrap()).is_held()
+    };
+    assert!(!is_held(&world), "a client must wait for the gate's reason");
     world.run(1);
+    assert!(is_held(&world));
     assert_blocked(&mut world, "deployment is held");
 
     // The wait for the approval does not count towards the build's timeouts.
@@ -620,6 +626,40 @@ fn build_with_secrets_needs_its_own_environment_an_approval_and_a_recent_agent()
     world.apply(elsewhere);
     assert_blocked(&mut world, "optimus secret set shop/staging/TOKEN");
     assert_eq!(world.newest_build().phase, BuildPhase::Failed);
+}
+
+#[test]
+fn failed_build_rolls_back_the_rest_of_its_deploy() {
+    let mut world = world(1);
+    world.deploy("web", spec());
+    world.deploy("api", spec());
+    world.run(5);
+    let uploaded = WorkloadSpec {
+        artifact: Some(SOURCE),
+        ..spec()
+    };
+    let items = [("web", unbuilt_spec(SOURCE)), ("api", uploaded)].map(|(name, spec)| DeployItem {
+        key: key(name),
+        spec: Arc::new(spec),
+        source: None,
+        file: None,
+        deployment: DeploymentId(world.next_id()),
+    });
+    world.apply(Command::Deploy {
+        items: items.into(),
+    });
+    world.run(10);
+    assert_eq!(world.deployment("api").phase, DeploymentPhase::Succeeded);
+    let reason = Reason::BuildFailed {
+        why: "exit 1".into(),
+        last_lines: vec![],
+    };
+    world.apply(Command::Build {
+        id: world.newest_build().id,
+        step: BuildStep::Fail { reason },
+    });
+    world.run(10);
+    assert_eq!(world.state.workload(&key("api")).unwrap().release, 1);
 }
 
 #[test]

@@ -197,10 +197,11 @@ pub(super) fn deployment_reason(state: &State, row: &Deployment) -> Option<Reaso
         .reason
         .clone()
         .filter(|_| is_held || !row.phase.is_forward());
+    // A `Held` deployment has no reason until its gates are evaluated, because clients stop waiting when it gets one.
     own.or_else(|| {
         state
             .awaited_build(row)
-            .filter(|_| is_held)
+            .filter(|_| row.phase == DeploymentPhase::Building)
             .and_then(|build| state.build_reason(build))
     })
     .or_else(|| waiting_for(state, row))
