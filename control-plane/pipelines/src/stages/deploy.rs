@@ -3,14 +3,16 @@
 use optimus_api_types::environments::PromoteRequest;
 use optimus_api_types::pipelines::{StageBuild, StageKind, StageRelease};
 use optimus_api_types::v1::{DeploymentActionRequest, DeploymentPhase};
-use optimus_common::{Name, WorkloadKey};
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::{Name, Reason, WorkloadKey};
+use optimus_core::pipelines::outcome::late_failure;
 use optimus_core::state::{
     ApplyResult, Deployment, Release, SecretKey, StageRecord, StageStep, State,
 };
 use optimus_core::{ingress, problems, settings, view};
 
 use super::context::{Stage, StageError, StageResult};
-use super::{job_spec, source};
+use super::{deploy_jobs, job_spec, rollback, source};
 
 /// The action that starts a stage's deployments.
 const START: &str = "deploy";
@@ -176,6 +178,12 @@ async fn promote(stage: &Stage) -> StageResult<Vec<String>> {
     {
         return Err(StageError::Failed(format!(
             "release {release} of {workload} was rolled back in {from}, so it is not promoted"
+        )));
+    }
+    if let Some(failure) = previous.and_then(|from| late_failure(&stage.state, &stage.run, from)) {
+        return Err(StageError::Failed(format!(
+            "{}, so it is not promoted",
+            failure.reason
         )));
     }
     let releases = deployed
@@ -386,7 +394,7 @@ async fn follow(stage: &Stage) -> StageResult {
     }
     let mut is_over = true;
     let mut hold = None;
-    let mut failure = None;
+    let mut failures = Vec::new();
     for release in &stage.record().releases {
         match rollout(
             &stage.state,
@@ -396,26 +404,50 @@ async fn follow(stage: &Stage) -> StageResult {
             Rollout::Done => {}
             Rollout::InProgress => is_over = false,
             Rollout::Held(reason) => hold = hold.or(Some(reason)),
-            Rollout::Failed(reason) => failure = failure.or(Some(reason)),
+            Rollout::Failed(reason) => failures.push((release, reason)),
         }
     }
+    // The workloads that only followed their unit do not explain the failure.
+    let failure = failures.into_iter().min_by_key(|(release, _)| {
+        let reason = deployment_of(stage, release).and_then(|row| row.reason.as_ref());
+        matches!(reason, Some(Reason::Aborted { .. }))
+    });
     match (is_over, failure) {
-        (true, Some(reason)) => {
+        (true, Some((release, reason))) => {
             // The held part of a failed stage must not be approved later.
             Box::pin(abort(stage)).await?;
-            Err(StageError::Failed(reason))
+            fail(stage, release, reason).await
         }
-        (true, None) if hold.is_none() => {
-            Box::pin(check_health(stage, environment)).await?;
-            stage.propose(StageStep::Succeed).await
-        }
+        (true, None) if hold.is_none() => Box::pin(finish(stage, environment)).await,
         _ => stage.set_hold(hold).await,
     }
 }
 
-/// Fails if a workload does not work, even an unchanged one. Logs the warnings that `optimus deploy` would print.
-async fn check_health(stage: &Stage, environment: &Name) -> StageResult {
+fn deployment_of<'s>(stage: &'s Stage, release: &StageRelease) -> Option<&'s Deployment> {
+    let row = stage.state.deployments.get(&release.deployment?)?;
+    Some(row)
+}
+
+/// Fails the stage because of one workload, and undoes the run, whose check will be skipped. A run is not undone for
+/// a workload that it did not change, which it may be repairing, or that a user has deployed since.
+async fn fail(stage: &Stage, release: &StageRelease, reason: String) -> StageResult {
+    let phase = deployment_of(stage, release).map(|row| row.phase);
+    match phase {
+        None | Some(DeploymentPhase::Superseded) => Err(StageError::Failed(reason)),
+        Some(_) => rollback::begin(stage, reason).await,
+    }
+}
+
+/// Ends the stage once its jobs have been watched. It fails if a workload does not work, even an unchanged one. Logs
+/// the warnings that `optimus deploy` would print.
+async fn finish(stage: &Stage, environment: &Name) -> StageResult {
     let state = &stage.state;
+    let mut notes = match Box::pin(deploy_jobs::follow(stage, environment)).await? {
+        deploy_jobs::Progress::Running => return stage.set_hold(None).await,
+        deploy_jobs::Progress::Failed(reason) => return rollback::begin(stage, reason).await,
+        deploy_jobs::Progress::Done { warnings } => warnings,
+    };
+    let mut unhealthy = Vec::new();
     for release in &stage.record().releases {
         let key = stage.workload_key(environment, &release.workload);
         let Some(row) = state.workload(&key) else {
@@ -430,20 +462,44 @@ async fn check_health(stage: &Stage, environment: &Name) -> StageResult {
             .iter()
             .find(|problem| problem.fails_deploy(is_freshly_proven))
         {
-            return Err(StageError::Failed(format!(
+            let reason = format!(
                 "{key} is not healthy: {}; next step: {}",
                 problem.summary, problem.next_step
-            )));
+            );
+            let is_older = problem.since.is_some() && problem.since < stage.record().started_at;
+            match is_older && release.deployment.is_none() && uses_changed(stage, &workload.spec) {
+                true => notes.push(reason),
+                false => unhealthy.push((release, reason)),
+            }
         }
         let deployment = workload
             .deployment
             .filter(|row| Some(row.id) == release.deployment);
         let analysis_warning = deployment.and_then(|row| row.analysis_warning());
-        for warning in analysis_warning.into_iter().chain(workload.url_warning) {
-            stage.note(format!("Warning: {key}: {warning}")).await?;
-        }
+        let warnings = analysis_warning.into_iter().chain(workload.url_warning);
+        notes.extend(warnings.map(|warning| format!("{key}: {warning}")));
     }
-    Ok(())
+    let changed_first = unhealthy
+        .into_iter()
+        .min_by_key(|(release, _)| release.deployment.is_none());
+    if let Some((release, reason)) = changed_first {
+        return fail(stage, release, reason).await;
+    }
+    for note in notes {
+        stage.note(format!("Warning: {note}")).await?;
+    }
+    stage.propose(StageStep::Succeed).await
+}
+
+/// Returns whether the stage has deployed a dependency of a workload, and so may have repaired it.
+fn uses_changed(stage: &Stage, spec: &WorkloadSpec) -> bool {
+    let releases = stage.record().releases.iter();
+    let mut changed = releases.filter_map(|release| release.deployment.map(|_| &release.workload));
+    changed.any(|name| {
+        spec.update.after.contains(name)
+            || spec.bindings.databases.contains_key(name)
+            || spec.mentions_host(name.as_str())
+    })
 }
 
 /// Aborts the stage's deployments that have not ended. Their workloads keep or return to the previous release.

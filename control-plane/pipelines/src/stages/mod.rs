@@ -5,6 +5,7 @@
 
 mod context;
 mod deploy;
+mod deploy_jobs;
 mod guard;
 mod job_spec;
 mod jobs;
@@ -25,8 +26,6 @@ pub(super) use context::Stage;
 use context::{StageError, StageResult};
 pub(super) use jobs::remove_expired_jobs;
 
-/// The checkpoint that holds the reason why a check failed, while its environment is rolled back.
-const CHECK_FAILURE: &str = "failure";
 /// Maximum time for aborting a stage, during which other runs cannot use its environment.
 const ABORT_MAX: Span = Span::secs(15 * 60);
 
@@ -75,10 +74,10 @@ async fn advance(stage: &Stage, git: &Git, failures: u32) -> StageResult {
     if stage.is_overdue() {
         return stage.propose(StageStep::TimeOut).await;
     }
-    match (stage.record().spec.kind, stage.checkpoint(CHECK_FAILURE)) {
+    match (stage.record().spec.kind, rollback::cause(stage)) {
         (StageKind::Source, _) => Box::pin(source::advance(stage, git, failures)).await,
         (StageKind::Build, _) => Box::pin(jobs::advance_build(stage)).await,
-        (StageKind::Check, Some(reason)) => match Box::pin(rollback::advance(stage)).await? {
+        (_, Some(reason)) => match Box::pin(rollback::advance(stage)).await? {
             Some(outcome) => {
                 stage
                     .propose(StageStep::Fail {
@@ -110,10 +109,8 @@ async fn begin(stage: &Stage) -> StageResult {
 /// Fails the stage. A check first has to roll back, which later steps do.
 async fn fail(stage: &Stage, reason: String) -> StageResult {
     jobs::stop(stage).await?;
-    if stage.record().spec.kind == StageKind::Check && stage.checkpoint(CHECK_FAILURE).is_none() {
-        return stage
-            .set_checkpoint(CHECK_FAILURE, reason.clone(), vec![reason])
-            .await;
+    if stage.record().spec.kind == StageKind::Check && rollback::cause(stage).is_none() {
+        return rollback::begin(stage, reason).await;
     }
     stage.propose(StageStep::Fail { reason }).await
 }
@@ -151,15 +148,15 @@ async fn stop_work(stage: &Stage) -> StageResult<bool> {
         deploy::abort(stage).await?;
     }
     jobs::stop(stage).await?;
-    // A check that timed out has failed. One that was cancelled says nothing about the release.
-    if kind == StageKind::Check
-        && (status == StageStatus::Failed || stage.checkpoint(CHECK_FAILURE).is_some())
-    {
+    // A stage that timed out has failed. One that was cancelled says nothing about the release.
+    let has_timed_out =
+        status == StageStatus::Failed && (kind == StageKind::Check || kind.deploys());
+    if has_timed_out || rollback::cause(stage).is_some() {
         let Some(outcome) = rollback::advance(stage).await? else {
             return Ok(false);
         };
         stage
-            .note(format!("The check did not pass; {outcome}"))
+            .note(format!("The stage did not pass; {outcome}"))
             .await?;
     }
     Ok(true)

@@ -1,14 +1,17 @@
-//! Returns an environment to the releases from before the run, after a failed check.
+//! Returns an environment to the releases from before the run, after a failed check or deployment.
 
 use std::collections::BTreeMap;
 
-use optimus_api_types::pipelines::PipelineStage;
-use optimus_api_types::v1::DeploymentActionRequest;
-use optimus_common::Name;
+use optimus_api_types::pipelines::{PipelineStage, StageKind};
+use optimus_api_types::v1::{DeploymentActionRequest, DeploymentPhase};
+use optimus_common::{Name, WorkloadKey};
+use optimus_core::state::{Feature, State};
 
 use super::context::{Stage, StageError, StageResult};
 
-/// The checkpoint that is set once all rollbacks have been requested.
+/// The checkpoint that holds the reason why the stage failed, while its environment is rolled back.
+const FAILURE: &str = "failure";
+/// The checkpoint that counts the changes that have been handled. Release 0.3.0 stored `true` for all of them.
 const REQUESTED: &str = "rollback requested";
 
 /// The change that a run made to one workload.
@@ -38,41 +41,99 @@ fn changes(stages: &[PipelineStage], environment: &Name) -> BTreeMap<Name, Chang
     changes
 }
 
+/// The state of a workload that the run changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Status {
+    /// It has the run's release.
+    Live,
+    Returning,
+    /// It has left the run's release, never got it, or does not run.
+    Undone,
+    /// Its rollback failed, or a user has changed it since.
+    Stuck,
+}
+
+/// Compares specs and records instead of numbers, because a restart and a rollback can both create a release.
+fn status(state: &State, key: &WorkloadKey, change: Change) -> Status {
+    let Some(workload) = state.workload(key).filter(|row| !row.stopped) else {
+        return Status::Undone;
+    };
+    let newest = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id));
+    let phase = newest.map(|row| row.phase);
+    if phase == Some(DeploymentPhase::RollingBack) || state.pending_rollbacks.contains_key(key) {
+        return Status::Returning;
+    }
+    let runs = |release: u64| state.are_equivalent(key, workload.release, release);
+    let is_back = change.from.is_some_and(runs);
+    if runs(change.to) && !is_back {
+        return Status::Live;
+    }
+    let was_left = state
+        .release_record(key, change.to)
+        .is_some_and(|record| record.left.is_some());
+    let never_started = state.release(key, change.to).is_some_and(|row| row.held);
+    match phase {
+        _ if never_started => Status::Undone,
+        _ if !is_back && !was_left => Status::Stuck,
+        Some(DeploymentPhase::Failed) => Status::Stuck,
+        Some(phase) if !phase.is_final() => Status::Returning,
+        _ => Status::Undone,
+    }
+}
+
+/// Returns the reason why the stage is rolling back.
+pub(super) fn cause(stage: &Stage) -> Option<&str> {
+    stage.checkpoint(FAILURE)
+}
+
+/// Records a failure. Later steps roll back, and then fail the stage.
+pub(super) async fn begin(stage: &Stage, reason: String) -> StageResult {
+    stage
+        .set_checkpoint(FAILURE, reason.clone(), vec![reason])
+        .await
+}
+
 /// Advances the rollback. Returns its outcome once it has ended.
 pub(super) async fn advance(stage: &Stage) -> StageResult<Option<String>> {
     let environment = stage.environment()?;
-    let changes = changes(&stage.run.stages[..stage.position as usize], environment);
+    let state = &stage.state;
+    let changes = ordered_changes(stage, environment);
     if changes.is_empty() {
         return Ok(Some(format!(
             "this run changed nothing in {environment}, so nothing was rolled back"
         )));
     }
-    if stage.checkpoint(REQUESTED).is_none() {
-        let mut notes = Vec::new();
-        for (workload, change) in &changes {
-            notes.push(request(stage, environment, workload, *change).await?);
+    // A first deployment stays in place with its dependencies, so that its failure can be inspected.
+    if !is_check(stage) && changes.iter().all(|(_, change)| change.from.is_none()) {
+        return Ok(Some(format!(
+            "this run replaced no release in {environment}, so nothing was rolled back"
+        )));
+    }
+    let handled = stage
+        .checkpoint(REQUESTED)
+        .map_or(0, |count| count.parse().unwrap_or(usize::MAX));
+    // A step makes one request, because a rollback takes the other members of its unit along, in their own order.
+    for (n, (key, change)) in changes.iter().enumerate().skip(handled) {
+        let rejects = is_check(stage) && change.from.is_some() && state.supports(Feature::Verdicts);
+        match status(state, key, *change) {
+            Status::Returning => return Ok(None),
+            Status::Undone | Status::Stuck if !rejects => continue,
+            Status::Live | Status::Undone | Status::Stuck => {}
         }
+        let note = request(stage, key, *change).await?;
         stage
-            .set_checkpoint(REQUESTED, "true".into(), notes)
+            .set_checkpoint(REQUESTED, (n + 1).to_string(), vec![note])
             .await?;
         return Ok(None);
     }
     let mut remaining = Vec::new();
-    for (name, change) in &changes {
-        let Some(workload) = stage.state.workload(&stage.workload_key(environment, name)) else {
-            continue;
-        };
-        if workload
-            .deployment
-            .and_then(|id| stage.state.deployments.get(&id))
-            .is_some_and(|row| !row.phase.is_final())
-        {
-            return Ok(None);
-        }
-        if !workload.stopped
-            && (change.from != Some(workload.release) || change.from != workload.stable)
-        {
-            remaining.push(name.as_str());
+    for (key, change) in &changes {
+        match status(state, key, *change) {
+            Status::Returning => return Ok(None),
+            Status::Live | Status::Stuck => remaining.push(key.workload.as_str()),
+            Status::Undone => {}
         }
     }
     Ok(Some(match remaining.is_empty() {
@@ -81,52 +142,76 @@ pub(super) async fn advance(stage: &Stage) -> StageResult<Option<String>> {
     }))
 }
 
+fn is_check(stage: &Stage) -> bool {
+    stage.record().spec.kind == StageKind::Check
+}
+
+/// Returns the run's changes with the checked workload first, and those that others list in `after` last.
+fn ordered_changes(stage: &Stage, environment: &Name) -> Vec<(WorkloadKey, Change)> {
+    let mut ordered: Vec<_> = changes(&stage.run.stages[..=stage.position as usize], environment)
+        .into_iter()
+        .map(|(name, change)| (stage.workload_key(environment, &name), change))
+        .collect();
+    let awaited: Vec<&Name> = ordered
+        .iter()
+        .filter_map(|(key, change)| stage.state.release(key, change.to))
+        .flat_map(|release| &release.spec.update.after)
+        .collect();
+    let checked = stage.record().spec.workload.as_ref();
+    ordered.sort_by_key(|(key, _)| {
+        (
+            checked != Some(&key.workload),
+            awaited.contains(&&key.workload),
+        )
+    });
+    ordered
+}
+
 /// Requests the rollback of one workload, and returns a note about it. A workload that the run started is stopped.
-async fn request(
-    stage: &Stage,
-    environment: &Name,
-    workload: &Name,
-    change: Change,
-) -> StageResult<String> {
-    let key = stage.workload_key(environment, workload);
-    let caller = stage.idempotent_caller(&format!("roll back {workload}"));
-    let current = stage.state.workload(&key).map(|row| row.release);
-    if current.is_none() || current != Some(change.to) && current != change.from {
-        return Ok(format!(
-            "Not rolling back {workload}, because it was changed outside this run"
-        ));
-    }
-    let (note, result) = match change.from {
-        Some(to) if current == Some(to) => (format!("{workload} is back at release {to}"), Ok(())),
-        Some(to) => {
-            let reason = Some(format!(
-                "the check of pipeline run {} failed",
-                stage.run.number
-            ));
-            let result = stage
-                .deps
-                .api
-                .roll_back(
-                    caller,
-                    &key,
-                    &DeploymentActionRequest {
-                        reason,
-                        to: Some(to),
-                        ..Default::default()
-                    },
-                )
-                .await;
-            (format!("Rolling {workload} back to release {to}"), result)
+async fn request(stage: &Stage, key: &WorkloadKey, change: Change) -> StageResult<String> {
+    let workload = &key.workload;
+    let api = &stage.deps.api;
+    let spec = stage.state.release(key, change.to).map(|row| &row.spec);
+    if let Some(spec) = spec.filter(|_| !is_check(stage)) {
+        if spec.database.is_some() {
+            return Ok(format!("Not rolling back the database {workload}"));
         }
-        None => {
-            let result = stage.deps.api.stop_workload(caller, &key).await;
+        if !spec.update.auto_rollback {
+            return Ok(format!(
+                "Not rolling back {workload}, because it has `auto_rollback = false`"
+            ));
+        }
+    }
+    let caller = stage.idempotent_caller(&format!("roll back {workload}"));
+    let mut request = DeploymentActionRequest {
+        reason: Some(format!(
+            "stage {} of pipeline run {} failed",
+            stage.record().spec.name,
+            stage.run.number
+        )),
+        ..Default::default()
+    };
+    let (note, call) = match change.from {
+        Some(_) if stage.state.supports(Feature::Verdicts) => {
+            request.reject = Some(change.to);
             (
-                format!("Stopping {workload}, which did not run before"),
-                result,
+                format!("Rejecting release {} of {workload}", change.to),
+                api.roll_back(caller, key, &request),
             )
         }
+        Some(to) => {
+            request.to = Some(to);
+            (
+                format!("Rolling {workload} back to release {to}"),
+                api.roll_back(caller, key, &request),
+            )
+        }
+        None => (
+            format!("Stopping {workload}, which did not run before"),
+            api.stop_workload(caller, key),
+        ),
     };
-    match result.map_err(StageError::from) {
+    match call.await.map_err(StageError::from) {
         Ok(()) => Ok(note),
         Err(StageError::Failed(error)) => Ok(format!("Failed to roll back {workload}: {error}")),
         Err(error) => Err(error),

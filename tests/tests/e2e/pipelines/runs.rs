@@ -158,6 +158,65 @@ fn failing_test_stops_the_run_and_failing_check_rolls_back() {
     );
     fixture.wait_for_version("staging", "one");
     assert_eq!(fixture.deployments("prod").len(), 1);
+    let promote = [
+        "promote",
+        "web",
+        "--from",
+        "staging",
+        "--to",
+        "prod",
+        "--release",
+        "2",
+        "-p",
+        "shop",
+    ];
+    let refused = fixture.ingress.cli(&promote).expect(5).all();
+    assert!(refused.contains("was rejected"), "{refused}");
+    let forced = fixture.cli(&[&promote[..], &["--force"]].concat()).all();
+    assert!(forced.contains("warning: release 2"), "{forced}");
+    fixture.wait_for_version("prod", "unhealthy");
+}
+
+#[test]
+fn failed_job_undoes_its_run_and_a_late_rollback_fails_the_run() {
+    // The job is no dependency of the service, so only the pipeline can undo the deploy.
+    const JOB: &str =
+        "[job.import]\nrun = \"test $(cat version) != bad-job\"\ncpu = 0.05\nruns.retries = 0\n";
+    let fixture = Fixture::start(1, 1);
+    fixture.connect_with_webhook(&[]);
+    let first = fixture.push(&fixture.commit_app("one", &[SERVICE, JOB, STAGING]));
+    fixture.wait_for_status(first, PipelineStatus::Succeeded);
+
+    let number = fixture.push(&fixture.commit_version("bad-job"));
+    let run = fixture.wait_for_status(number, PipelineStatus::Failed);
+    assert!(
+        reason(&run).starts_with("run 2 of job shop/staging/import failed")
+            && reason(&run).ends_with("staging was rolled back"),
+        "{}",
+        reason(&run)
+    );
+    fixture.wait_for_version("staging", "one");
+
+    let commit = fixture.commit_version("three");
+    let number = fixture.push(&commit);
+    fixture.wait_for_status(number, PipelineStatus::Succeeded);
+    fixture.host.wait_for_status(&commit, "success");
+    let reject = json!({ "reject": current_release(&fixture, "staging")["number"] });
+    fixture.post(
+        "/v1/projects/shop/envs/staging/workloads/web:rollback",
+        &reject,
+    );
+    let statuses = fixture.host.wait_for_status(&commit, "failure");
+    assert_eq!(
+        statuses[0]["description"],
+        format!(
+            "Run {number} was rolled back after stage {}",
+            stage(&run, "deploy").spec.name
+        )
+    );
+    assert_eq!(fixture.run(number).status, PipelineStatus::Failed);
+    assert_eq!(fixture.run(first).status, PipelineStatus::Succeeded);
+    fixture.wait_for_version("staging", "one");
 }
 
 #[test]

@@ -310,6 +310,14 @@ impl<H: GitHost> Fixture<H> {
         })
     }
 
+    /// Sends a request to the first server, which must accept it. The path is also its idempotency key.
+    pub fn post(&self, path: &str, body: &Value) {
+        let api = &self.ingress.cluster.api;
+        let request = api.post(0, path, path, body, REQUEST_TIMEOUT);
+        let response = self.ingress.runtime.block_on(request).unwrap();
+        assert!(response.is_success(), "{}", response.body);
+    }
+
     pub fn list(&self, path: &str) -> Vec<Value> {
         self.get(path)["items"].as_array().unwrap().clone()
     }
