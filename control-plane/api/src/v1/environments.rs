@@ -427,6 +427,19 @@ fn origins_to_api(origins: &BTreeMap<Name, ReleaseOriginRecord>) -> BTreeMap<Nam
         .collect()
 }
 
+/// Describes the evidence against a release. After a restart, the evidence is in the release that runs now.
+fn source_failure(state: &State, row: &Workload, release: &Release) -> Option<String> {
+    let running = state
+        .release(&row.key, row.release)
+        .filter(|running| running.is_equivalent_to(release));
+    let judged = running.map_or(release, |running| &**running);
+    let job_failure = || {
+        let failure = optimus_core::pipelines::outcome::job_failure(state, judged)?;
+        Some(format!("is failing: {failure}"))
+    };
+    optimus_core::problems::release_failure(state, judged).or_else(job_failure)
+}
+
 /// Collects the requested releases from the source environment and adapts them to the target.
 fn prepare_promotion(
     state: &State,
@@ -532,7 +545,7 @@ fn prepare_promotion(
                 release: number,
             })
         })?;
-        if let Some(failure) = optimus_core::problems::release_failure(state, release) {
+        if let Some(failure) = source_failure(state, row, release) {
             let detail = format!("release {number} of {key} {failure}");
             if !force {
                 return Err(ApiError::conflict(detail).hint(format!(

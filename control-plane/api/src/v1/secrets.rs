@@ -5,7 +5,9 @@ use optimus_api_types::v1::{self, Page, RemoveResponse, SecretRequest, SecretRes
 use optimus_common::secret::SecretValue;
 use optimus_common::text::counted;
 use optimus_common::{DeploymentId, Name};
-use optimus_core::state::{ApplyResult, Command, CommandError, SecretKey, SecretScope, State};
+use optimus_core::state::{
+    ApplyResult, Command, CommandError, Deployment, SecretKey, SecretScope, State,
+};
 use optimus_core::view;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -164,7 +166,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let mut secret = to_api(&committed.state, &key)?;
     let mut restarted = Vec::new();
     let mut refreshed = Vec::new();
-    let mut deployments = Vec::new();
+    let mut started = Vec::new();
     let outdated = secret.readers.iter().filter(|reader| {
         restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version)
     });
@@ -210,9 +212,17 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
             ApplyResult::Refused(_) => {}
             _ => updated.push(reader.workload.clone()),
         }
-        let state = ctx.store().state();
-        let row = state.deployments.get(&deployment);
-        deployments.extend(row.map(|row| optimus_core::view::deployment(&state, row)));
+        started.push(deployment);
+    }
+    // A follower may not have applied the restarts yet.
+    let latest = match started.is_empty() {
+        true => committed.state.clone(),
+        false => ctx.store().read().await?,
+    };
+    let mut deployments = Vec::new();
+    if restart && !query.dry_run {
+        let visible = rollouts(&latest, &key, &started).filter(|row| ctx.can_see(&row.key));
+        deployments.extend(visible.map(|row| view::deployment(&latest, row)));
     }
     // The state may include later writes, whose versions the caller must not take for its own.
     if let Some(row) = committed.state.secrets.get(&key)
@@ -240,8 +250,25 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     )
 }
 
+/// Returns the deployments that were `started`, and those of an earlier request that still roll out the newest version.
+fn rollouts<'s>(
+    state: &'s State,
+    key: &'s SecretKey,
+    started: &'s [DeploymentId],
+) -> impl Iterator<Item = &'s Deployment> {
+    let newest = state.secrets.get(key).map(|row| row.newest);
+    let readers = state.workloads_in(&key.scope.project, &key.scope.environment);
+    let deployments = readers.flat_map(|row| state.deployments_of(&row.key));
+    deployments.map(|row| &**row).filter(move |row| {
+        let release = state.release(&row.key, row.release);
+        let version = release.and_then(|release| release.secrets.get(&key.name).copied());
+        let is_rolling_out = row.phase.is_forward() && version.is_some() && version == newest;
+        is_rolling_out || started.contains(&row.id)
+    })
+}
+
 /// Returns whether a workload keeps an older version of a secret, because the newest was rolled back.
-fn is_rolled_back(state: &optimus_core::state::State, key: &SecretKey) -> bool {
+fn is_rolled_back(state: &State, key: &SecretKey) -> bool {
     let workloads = state.workloads_in(&key.scope.project, &key.scope.environment);
     let mut releases = workloads.filter_map(|row| state.release(&row.key, row.release));
     releases.any(|release| {

@@ -221,6 +221,27 @@ async fn restart_flag_restarts_workloads_with_an_older_version() {
         json!([]),
         "a workload with the newest version must not restart"
     );
+    // A repeated request can still follow the rollout.
+    assert_eq!(restarted["deployments"][0]["workload"], "web");
+    assert_eq!(
+        idle["deployments"][0]["id"],
+        restarted["deployments"][0]["id"]
+    );
+
+    let role = json!({ "permissions": ["secrets", "restart"] });
+    assert_eq!(put(&server, "/v1/roles/rotator", role).await.status, 200);
+    server.add_user("sam", &[("rotator", None, None)]).await;
+    let key = server.create_api_key("sam", json!({})).await;
+    let request = server.anonymous("PUT", SECRET).bearer_auth(&key);
+    let sent = request
+        .json(&json!({ "value": "three", "restart": true }))
+        .send();
+    let blind = TestResponse::read(sent.await.unwrap()).await.json();
+    assert_eq!(
+        (&blind["restarted"], &blind["deployments"]),
+        (&json!(["web"]), &Value::Null),
+        "a role without `view` gets no deployments to follow"
+    );
 }
 
 #[tokio::test]
