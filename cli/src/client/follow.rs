@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use optimus_api_types::diagnosis::Diagnosis;
-use optimus_api_types::v1::{Allocation, Build, Deployment, DeploymentPhase, LogRecord, Page};
+use optimus_api_types::v1::{
+    Allocation, Build, BuildPhase, Deployment, DeploymentPhase, LogRecord, Page,
+};
 use optimus_common::reason::{Reason, code};
 use optimus_common::{BuildId, DeploymentId, Name, WorkloadKey};
 use tokio::sync::mpsc;
@@ -86,13 +88,19 @@ pub async fn follow(
         Deployment::is_settled
     };
     for deployment in deployments {
+        let stops_if_held = !session.until_live && deployment.phase == DeploymentPhase::Held;
         if let Some(build) = deployment
             .build
             .filter(|build| !deployment.phase.is_final() && builds.insert(*build))
         {
-            watchers.spawn(watch_build(session.client.clone(), build, sender.clone()));
+            watchers.spawn(watch_build(
+                session.client.clone(),
+                build,
+                stops_if_held,
+                sender.clone(),
+            ));
         }
-        if !has_ended(&deployment) {
+        if !has_ended(&deployment) || awaited_build(&deployment).is_some() {
             watchers.spawn(watch(
                 session.client.clone(),
                 deployment.clone(),
@@ -223,7 +231,7 @@ async fn watch(
         }
     };
     let settled = tokio::select! {
-        settled = watch_deployment(&client, id, index, has_ended, &updates) => settled,
+        settled = watch_with_build(&client, deployment, index, has_ended, &updates) => settled,
         () = poll_replicas => None,
     };
     if let Some(deployment) = settled {
@@ -233,8 +241,62 @@ async fn watch(
     }
 }
 
+/// Returns the build of a held deployment, which runs without waiting for the approval.
+fn awaited_build(deployment: &Deployment) -> Option<BuildId> {
+    deployment.build.filter(|_| deployment.is_held())
+}
+
+/// Returns whether a build cannot start, as one that uses secrets cannot until its deployment is approved.
+fn is_blocked(build: &Build) -> bool {
+    let reason = build.reason.as_ref().map(|reason| &reason.detail);
+    build.phase == BuildPhase::Waiting && matches!(reason, Some(Reason::Missing { .. }))
+}
+
+/// Like [`watch_deployment`], but a held deployment has not settled while its build can still fail it.
+async fn watch_with_build(
+    client: &Client,
+    mut deployment: Deployment,
+    index: u64,
+    has_ended: HasEnded,
+    updates: &mpsc::Sender<Update>,
+) -> Option<Deployment> {
+    let id = deployment.id;
+    if !has_ended(&deployment) {
+        deployment = watch_deployment(client, id, index, has_ended, updates).await?;
+    }
+    let Some(build) = awaited_build(&deployment) else {
+        return Some(deployment);
+    };
+    let path = format!("/v1/builds/{build}");
+    let mut seen = 0;
+    while let Ok(response) = client
+        .long_poll::<Build>(&path, seen, "cannot follow the build")
+        .await
+    {
+        seen = response.index.unwrap_or(seen);
+        match response.value.phase {
+            BuildPhase::Failed | BuildPhase::Cancelled => {
+                let is_final: HasEnded = |deployment| deployment.phase.is_final();
+                return watch_deployment(client, id, index, is_final, updates).await;
+            }
+            // The deployment may have been approved during the build.
+            BuildPhase::Succeeded => {
+                return watch_deployment(client, id, 0, has_ended, updates).await;
+            }
+            _ if is_blocked(&response.value) => break,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+    Some(deployment)
+}
+
 /// Forwards the whole output of a build. The deployment reports whether the build succeeded.
-async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>) {
+async fn watch_build(
+    client: Client,
+    id: BuildId,
+    stops_if_held: bool,
+    updates: mpsc::Sender<Update>,
+) {
     let path = format!("/v1/builds/{id}");
     let mut index = 0;
     let mut shown = 0;
@@ -277,7 +339,7 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
             }
             shown = shown.max(received);
         }
-        if build.phase.is_final() {
+        if build.phase.is_final() || (stops_if_held && is_blocked(&build)) {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

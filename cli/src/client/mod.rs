@@ -3,7 +3,7 @@
 
 pub mod context;
 pub mod deploy_check;
-mod deploy_jobs;
+pub mod deploy_jobs;
 pub mod deploy_request;
 pub mod follow;
 mod http;

@@ -9,10 +9,11 @@ use optimus_common::protocol::Phase;
 use serde_json::Value;
 
 use super::context::{self, Context, ContextStore};
-use super::{Client, MCP_VAR, deploy_check, follow, target};
+use super::{Client, MCP_VAR, deploy_check, deploy_jobs, follow, target};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{self, Scope};
 use crate::ui::error::{Exit, Failure};
+use crate::ui::format::short_id;
 use crate::ui::output::Terminal;
 use crate::ui::progress::{blocking_replica, headline};
 use crate::ui::wait::WaitNotice;
@@ -200,6 +201,20 @@ impl Session {
         ));
     }
 
+    /// Prints the command that follows deployments for which this command does not wait.
+    pub fn print_resume_hint(&self, deployments: &[Deployment]) {
+        let ids: Vec<String> = deployments
+            .iter()
+            .map(|deployment| short_id(deployment.id))
+            .collect();
+        if !ids.is_empty() {
+            self.terminal.note(&format!(
+                "started; follow with `optimus deploy --resume {}`",
+                ids.join(",")
+            ));
+        }
+    }
+
     /// Waits for the deployment that an action started, if any, and reports the outcome.
     pub async fn finish_action(
         &self,
@@ -218,10 +233,13 @@ impl Session {
             self.terminal
                 .note("nothing to do: already in the requested state");
         }
-        let Some((deployment, limit)) = deployment.zip(wait.limit()) else {
+        let Some((deployment, limit)) = deployment.clone().zip(wait.limit()) else {
             self.terminal.note(message);
+            let pending = deployment.filter(|deployment| !deployment.phase.is_final());
+            self.print_resume_hint(pending.as_slice());
             return Ok(());
         };
+        let deadline = tokio::time::Instant::now() + limit;
         let ended = follow::until_finished(self, vec![deployment], index, Some(limit)).await?;
         for mut progress in ended.into_values() {
             deploy_check::check_deployment(self, &mut progress, request_id).await?;
@@ -230,6 +248,11 @@ impl Session {
                 self.terminal.note(&headline(deployment));
                 self.print_next_step(deployment);
                 return self.unfinished();
+            }
+            // A rollback or a scale starts no run, and the earlier runs of its release are not its result.
+            if !matches!(deployment.trigger.as_str(), "rollback" | "scale") {
+                let deadline = deploy_jobs::watch_deadline(self, deadline);
+                deploy_check::check_job(self, &deployment.key, true, deadline).await?;
             }
         }
         self.terminal.note(message);

@@ -17,14 +17,13 @@ use serde_json::Value;
 use crate::client::short_id::IdArg;
 use crate::client::upload::SourceDirs;
 use crate::client::{
-    Session, deploy_check, follow, imported_secrets, site_warnings, target, upload,
+    Session, deploy_check, deploy_jobs, follow, imported_secrets, site_warnings, target, upload,
 };
 use crate::commands::plan::PlanFile;
 use crate::commands::prune;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ComposeArgs, ProjectFile, remote_source};
 use crate::ui::error::{Exit, Failure};
-use crate::ui::format::short_id;
 use crate::ui::output::Terminal;
 use crate::ui::progress::summary::summary_lines;
 use crate::ui::{change_report, endpoints};
@@ -435,23 +434,13 @@ fn print_started(
             .terminal
             .line(&format!("{} {}", deployment.key, deployment.id))?;
     }
-    if !response.deployments.is_empty() {
-        let ids: Vec<String> = response
-            .deployments
-            .iter()
-            .map(|deployment| short_id(deployment.id))
-            .collect();
-        session.terminal.note(&format!(
-            "started; follow with `optimus deploy --resume {}`",
-            ids.join(",")
-        ));
-    }
+    session.print_resume_hint(&response.deployments);
     Ok(())
 }
 
 /// Waits for the deployments to end, prints every error and then a summary of all workloads, and returns the last known
 /// states. The returned failure only carries the exit code.
-async fn wait_for_deployments(
+pub(super) async fn wait_for_deployments(
     session: &Session,
     deployments: Vec<Deployment>,
     unchanged: &[WorkloadKey],
@@ -462,6 +451,7 @@ async fn wait_for_deployments(
     let terminal = &session.terminal;
     let deadline = tokio::time::Instant::now() + limit;
     let (mut states, followed) = follow::follow(session, deployments, index, Some(limit)).await;
+    let deadline = deploy_jobs::watch_deadline(session, deadline);
     let mut failures = Vec::new();
     let mut unhealthy = Vec::new();
     // Fetching the logs of failed replicas would delay the exit after Ctrl-C.
@@ -526,10 +516,11 @@ async fn wait_for_deployments(
         session.print_next_step(deployment);
         outcome = session.unfinished();
     }
-    // A job that is still running must not hide the failure of another workload.
-    let worst = failures
-        .iter()
-        .max_by_key(|failure| failure.exit != Exit::TimedOut || !session.waits_for_jobs());
+    // Neither a job that is still running nor a deployment that was cancelled with its unit may hide a failure.
+    let worst = failures.iter().max_by_key(|failure| {
+        let is_running_job = failure.exit == Exit::TimedOut && session.waits_for_jobs();
+        (!is_running_job, failure.exit != Exit::Conflict)
+    });
     (
         last_seen,
         worst.map_or(outcome, |failure| Err(Failure::quiet(failure.exit))),

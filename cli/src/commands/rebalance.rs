@@ -102,7 +102,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     terminal.table(&["REPLICA", "FROM", "TO", "REASON"], rows)?;
     if !dry_run {
         terminal.note(&format!(
-            "moving {}; the scheduler may choose different target nodes",
+            "moving {}; the scheduler may choose different target nodes\n  hint: `optimus ps` shows the progress",
             pluralize(response.moves.len() as u64, "replica", "replicas")
         ));
     }

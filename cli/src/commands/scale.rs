@@ -58,14 +58,26 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if terminal.json {
         terminal.json_document(&response.value)?;
     }
+    let (scaled, updated) = match args.wait.no_wait {
+        true => ("scaling", "updating"),
+        false => ("scaled", "updated"),
+    };
     let message = match replicas {
         Some(count) if !resizes => format!(
-            "scaled {key} to {}",
+            "{scaled} {key} to {}",
             pluralize(count.into(), "replica", "replicas")
         ),
-        _ => format!("updated the resources of {key}"),
+        _ => format!("{updated} the resources of {key}"),
     };
-    let no_deployment = response.value.deployment.is_none();
+    // Scaling down creates no deployment, so wait for the excess replicas to stop.
+    if let (None, Some(limit), Some(count)) =
+        (&response.value.deployment, args.wait.limit(), replicas)
+    {
+        let resume = format!("optimus ps {key}");
+        session
+            .wait_until_scaled(&target::path(&key), count, limit, &resume)
+            .await?;
+    }
     session
         .finish_action(
             response.value,
@@ -73,21 +85,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             &message,
             response.request_id.as_deref(),
         )
-        .await?;
-    match (args.wait.limit().filter(|_| no_deployment), replicas) {
-        // Scaling down creates no deployment, so wait for the excess replicas to stop.
-        (Some(limit), Some(count)) => {
-            session
-                .wait_until_scaled(
-                    &target::path(&key),
-                    count,
-                    limit,
-                    &format!("optimus ps {key}"),
-                )
-                .await
-        }
-        _ => Ok(()),
-    }
+        .await
 }
 
 /// Parses `128M` or `64M..128M` into a request and a limit. A single value is used for both.

@@ -1,23 +1,26 @@
 //! `optimus secret`: sets, imports, rotates, lists and removes secrets.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Read;
 use std::path::PathBuf;
 
-use optimus_api_types::v1::{Page, RemoveResponse, Secret, SecretRequest, SecretResponse};
+use optimus_api_types::v1::{
+    DeploymentPhase, Page, RemoveResponse, Secret, SecretRequest, SecretResponse,
+};
 use optimus_common::Name;
 use optimus_common::secret::{SECRET_MAX, SecretValue};
 use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
 use crate::client::Session;
-use crate::commands::{secret_import, secret_warning};
+use crate::commands::{deploy, secret_import, secret_warning};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Failure, escape_control};
 use crate::ui::format::{ago, local_time};
 use crate::ui::output::{Terminal, now};
-use crate::ui::password_prompt;
+use crate::ui::{change_report, password_prompt};
 
 pub const EXAMPLES: &str = "Examples:
   optimus secret                                # List secrets, without values
@@ -271,35 +274,30 @@ pub(super) async fn follow_rollouts(
     responses: Vec<SecretResponse>,
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
-    if wait.no_wait {
+    let index = responses.iter().map(|response| response.index).max();
+    // One rollout can carry several secrets.
+    let deployments: BTreeMap<_, _> = responses
+        .into_iter()
+        .flat_map(|response| response.deployments)
+        .map(|deployment| (deployment.id, deployment))
+        .collect();
+    let Some(index) = index.filter(|_| !deployments.is_empty()) else {
         return Ok(());
-    }
-    let mut failure: Option<Failure> = None;
-    for response in responses {
-        for deployment in response.deployments {
-            let message = format!(
-                "{} has the new value of {}",
-                deployment.key, response.secret.name
-            );
-            let action = optimus_api_types::v1::ActionResponse {
-                index: response.index,
-                deployment: Some(deployment),
-                changed: true,
-                report: None,
-                others: vec![],
-            };
-            // A workload that fails must not hide the results of the others.
-            if let Err(next) = session.finish_action(action, wait, &message, None).await {
-                if next.is_quiet() {
-                    return Err(next);
-                }
-                if let Some(earlier) = failure.replace(next) {
-                    earlier.print(&session.terminal);
-                }
-            }
+    };
+    let deployments: Vec<_> = deployments.into_values().collect();
+    let Some(limit) = wait.limit() else {
+        session.print_resume_hint(&deployments);
+        return Ok(());
+    };
+    let waiting = deploy::wait_for_deployments(session, deployments, &[], index, limit, None);
+    let (last_seen, outcome) = Box::pin(waiting).await;
+    for deployment in last_seen {
+        if deployment.phase == DeploymentPhase::RolledBack {
+            let warning = format!("{} still uses the previous value", deployment.key);
+            change_report::warn(&session.terminal, &warning);
         }
     }
-    failure.map_or(Ok(()), Err)
+    outcome
 }
 
 /// Generates 32 random bytes as hex.

@@ -13,6 +13,7 @@ use optimus_import::envfile;
 use zeroize::Zeroizing;
 
 use crate::client::Session;
+use crate::flags::WaitArgs;
 use crate::project::compose;
 use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::pluralize;
@@ -26,7 +27,7 @@ pub async fn run(
     session: &Session,
     file: &Path,
     restart: bool,
-    wait: &crate::flags::WaitArgs,
+    wait: &WaitArgs,
 ) -> Result<(), Failure> {
     let scope = session.scope.or(&session.defaults);
     let Some((project, environment)) = scope.project.zip(scope.environment) else {

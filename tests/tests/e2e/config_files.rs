@@ -157,10 +157,7 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     wait_for("a signal", || (reloads(&sandbox) > 0).then_some(()));
     let reloads_before = reloads(&sandbox);
     let said = secret(&sandbox, "rotate", "TLS_KEY", "zebra-three");
-    assert!(
-        said.contains("updating the config files of web without a restart"),
-        "{said}"
-    );
+    assert!(said.contains("updating web without a restart"), "{said}");
     wait_for("the new key", || {
         (read("key") == "zebra-three").then_some(())
     });

@@ -321,6 +321,51 @@ fn workload_identity_token_verifies_against_the_published_keys() {
 }
 
 #[test]
+fn commands_report_failed_rotations_jobs_and_held_builds() {
+    let mut sandbox = Sandbox::new();
+    sandbox.dev(&[]);
+    let deploy = |file: &str, environment: &str| {
+        let file = format!("project = \"shop\"\n{file}");
+        let dir = sandbox.project("shop", &[("optimus.toml", &file)]);
+        sandbox.run(&["deploy", dir.to_str().unwrap(), "--env", environment])
+    };
+    let service = "[service.web]\nrun = \"test $KEY = value-1 && exec sleep 600\"\ncpu = 0.1\n\
+        secrets = [\"KEY\"]\nrestart = { delay = \"100ms\", delay_max = \"100ms\" }\n";
+    set(&sandbox, "shop/dev/KEY", "value-1", &[]);
+    deploy(service, "dev").expect(0);
+    let rotated = sandbox
+        .run(&["secret", "rotate", "shop/dev/KEY", "--random", "--json"])
+        .expect(6);
+    assert_eq!(rotated.json()["restarted"], json!(["web"]));
+    assert!(
+        rotated
+            .all()
+            .contains("shop/dev/web still uses the previous value"),
+        "{}",
+        rotated.all()
+    );
+
+    // Repeating the deploy or restarting the job does not turn its failure into a success.
+    let job = "[job.import]\nrun = \"exit 3\"\ncpu = 0.1\nruns.retries = 0\n";
+    deploy(job, "jobs").expect(6);
+    deploy(job, "jobs").expect(6);
+    sandbox.run(&["restart", "shop/jobs/import"]).expect(6);
+
+    sandbox
+        .run(&["env", "create", "shop/prod", "--protected"])
+        .expect(0);
+    set(&sandbox, "shop/prod/KEY", "value-1", &[]);
+    let built = "[service.built]\nrun = \"exec sleep 600\"\ncpu = 0.1\n";
+    let private = format!("{built}build = {{ steps = [\"true\"], secrets = [\"KEY\"] }}\n");
+    let held = deploy(&private, "prod").expect(0).all();
+    assert!(
+        held.contains("waiting for approval") && held.contains("optimus approve shop/prod/built"),
+        "{held}"
+    );
+    deploy(&format!("{built}build = \"exit 3\"\n"), "prod").expect(6);
+}
+
+#[test]
 fn database_images_get_warnings_about_memory_and_initial_passwords() {
     let mut sandbox = Sandbox::new();
     // No replica has to run, so the cluster needs no node.
@@ -357,7 +402,13 @@ fn database_images_get_warnings_about_memory_and_initial_passwords() {
 
     let warning = "warning: db will keep its old password, because its image reads POSTGRES_PASSWORD only at the first start";
     let rotated = sandbox
-        .run(&["secret", "rotate", "shop/prod/DB_PASSWORD", "--random"])
+        .run(&[
+            "secret",
+            "rotate",
+            "shop/prod/DB_PASSWORD",
+            "--random",
+            "--no-wait",
+        ])
         .expect(0)
         .all();
     assert!(rotated.starts_with(warning), "{rotated}");
