@@ -13,7 +13,7 @@ pub const DURATION_MAX: Span = Span::secs(24 * 3600);
 /// Maximum length of a rule's `next_step`.
 pub const NEXT_STEP_MAX: usize = 500;
 /// The names of the rules that apply to every workload without configuration.
-pub const DEFAULT_WORKLOAD_RULES: [&str; 16] = [
+pub const DEFAULT_WORKLOAD_RULES: [&str; 18] = [
     "backup-overdue",
     "certificate-expiring",
     "cpu-throttled",
@@ -21,6 +21,7 @@ pub const DEFAULT_WORKLOAD_RULES: [&str; 16] = [
     "database-failover",
     "database-no-redundancy",
     "database-primary-down",
+    "deployment-failed",
     "disk-nearly-full",
     "high-5xx-rate",
     "job-failed",
@@ -28,6 +29,7 @@ pub const DEFAULT_WORKLOAD_RULES: [&str; 16] = [
     "pipeline-failed",
     "replicas-not-ready",
     "repository-failing",
+    "requests-rejected",
     "restore-test-failed",
     "workload-unavailable",
 ];
@@ -78,10 +80,13 @@ pub enum Condition {
     DatabaseFailover,
     NoRedundancy,
     PrimaryDown,
+    DeploymentFailed,
+    RequestsRejected,
+    DeliveryFailing,
 }
 
 impl Condition {
-    pub const ALL: [Condition; 16] = {
+    pub const ALL: [Condition; 19] = {
         use Condition::*;
         [
             NodeDown,
@@ -100,6 +105,9 @@ impl Condition {
             DatabaseFailover,
             NoRedundancy,
             PrimaryDown,
+            DeploymentFailed,
+            RequestsRejected,
+            DeliveryFailing,
         ]
     };
 
@@ -121,13 +129,19 @@ impl Condition {
             Condition::DatabaseFailover => "database_failover",
             Condition::NoRedundancy => "no_redundancy",
             Condition::PrimaryDown => "primary_down",
+            Condition::DeploymentFailed => "deployment_failed",
+            Condition::RequestsRejected => "requests_rejected",
+            Condition::DeliveryFailing => "delivery_failing",
         }
     }
 
     pub fn applies_to_workloads(self) -> bool {
         !matches!(
             self,
-            Condition::NodeDown | Condition::QuorumAtRisk | Condition::TunnelUnreachable
+            Condition::NodeDown
+                | Condition::QuorumAtRisk
+                | Condition::TunnelUnreachable
+                | Condition::DeliveryFailing
         )
     }
 
@@ -222,6 +236,11 @@ impl AlertRuleSpec {
     /// Returns whether servers below cluster version 7 cannot decode the rule.
     pub fn needs_version_7(&self) -> bool {
         self.condition >= Some(Condition::JobFailed)
+    }
+
+    /// Returns whether servers below cluster version 8, and agents of their releases, cannot decode the rule.
+    pub fn needs_version_8(&self) -> bool {
+        self.condition >= Some(Condition::DeploymentFailed)
     }
 
     /// Returns whether the metric or condition exists for workloads.

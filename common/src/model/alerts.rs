@@ -54,7 +54,8 @@ pub struct Alert {
     pub node: Option<String>,
     /// Related alerts share a group: `node/NAME` if a dead node caused the alert, and otherwise the subject.
     pub group: String,
-    /// What is wrong. The API returns current values for an active alert, and otherwise those from when it fired.
+    /// What is wrong. The API returns current values for an active alert. Once the condition has cleared, the text
+    /// says so before it gives the values from when the alert fired.
     pub summary: String,
     /// What to do about the alert.
     pub next_step: String,

@@ -1,6 +1,7 @@
 //! A workload's own metrics endpoint and alert rules.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -236,6 +237,18 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
                 format!("alert rule `{name}`: {error}")
             });
         }
+    }
+}
+
+impl WorkloadSpec {
+    /// Removes the alert rules that an older agent cannot decode. Only the control plane evaluates rules.
+    pub fn for_agent(mut self: Arc<Self>) -> Arc<Self> {
+        let rules = &self.monitoring.alerts;
+        if rules.values().any(AlertRuleSpec::needs_version_8) {
+            let rules = &mut Arc::make_mut(&mut self).monitoring.alerts;
+            rules.retain(|_, rule| !rule.needs_version_8());
+        }
+        self
     }
 }
 

@@ -345,7 +345,7 @@ impl AgentCalls for Gateway {
             let sent = async {
                 to_agent
                     .send(PrefetchRequestFrame {
-                        spec: Blob::encode(&*spec),
+                        spec: Blob::encode(&*spec.for_agent()),
                     })
                     .await?;
                 to_agent.finish()
@@ -366,7 +366,7 @@ impl AgentCalls for Gateway {
     }
 
     fn inspect_image(&self, node: NodeId, spec: &WorkloadSpec) -> ImageCall<'_> {
-        let spec = Blob::encode(spec);
+        let spec = Blob::encode(&*Arc::new(spec.clone()).for_agent());
         Box::pin(async move {
             let (send, receive) = open(&self.shared, node).await?;
             let mut to_agent = FrameWriter::new(send);

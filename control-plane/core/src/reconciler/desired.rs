@@ -135,7 +135,7 @@ pub fn encode_desired<'s>(
         let (spec, blob) = match specs.entry((&a.key, a.release)) {
             Entry::Occupied(cached) => cached.into_mut(),
             Entry::Vacant(fresh) => {
-                let spec = with_secrets(state, release, open)?;
+                let spec = with_secrets(state, release, open)?.for_agent();
                 fresh.insert((with_commit(spec, release), None))
             }
         };

@@ -141,6 +141,8 @@ features! {
 
     /// Releases have verdicts, a deploy is rolled back as a unit, and a change of settings starts nothing.
     Verdicts = 8;
+    /// Alerts report failed deployments, rejected requests and failing receivers, and a resolved alert says that it ended.
+    DeploymentAlerts = 8;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

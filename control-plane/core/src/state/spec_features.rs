@@ -109,6 +109,10 @@ pub(crate) fn required_features(
             .values()
             .any(|rule| rule.needs_version_7())
     });
+    require(Feature::DeploymentAlerts, &|| {
+        let mut rules = monitoring.alerts.values();
+        rules.any(|rule| rule.needs_version_8())
+    });
     require(Feature::SiteSettings, &|| {
         network.ingress.has_site_settings()
     });

@@ -261,7 +261,10 @@ impl Gated for AlertChange {
             | Self::Acknowledge { .. } => Feature::Alerts,
             Self::SetRule { spec, .. } => newest_used(
                 Feature::Alerts,
-                [(Feature::ProblemAlerts, spec.needs_version_7())],
+                [
+                    (Feature::ProblemAlerts, spec.needs_version_7()),
+                    (Feature::DeploymentAlerts, spec.needs_version_8()),
+                ],
             ),
             Self::Evaluated { steps, .. } => {
                 newest(Feature::Alerts, steps.iter().map(Gated::feature))
