@@ -24,6 +24,7 @@ use self::capacity::Capacity;
 use self::demand::Demand;
 use self::warm_up::{WarmUps, kept_replicas};
 use crate::observation::{OBSERVATION_INTERVAL, Observation};
+use crate::problems::crash_loop;
 use crate::state::{AutoscaleChange, AutoscaleStep, State, Workload, is_node_reachable};
 
 /// Maximum number of changes from one pass. The others are decided again in the next.
@@ -159,7 +160,10 @@ impl Watch {
                 Goal::Keep(None)
             };
         }
-        let is_idle = self.is_idle(pass, workload, policy) && minimum == 0;
+        // Without its replica, a service that cannot start would look healthy until the next request fails.
+        let is_idle = self.is_idle(pass, workload, policy)
+            && minimum == 0
+            && has_working_replica(pass.state, workload, pass.now);
         if is_idle && pass.can_wake {
             return Goal::Scale(0, ScaleCause::Idle, None);
         }
@@ -261,6 +265,14 @@ impl Watch {
                 .as_ref()
                 .is_some_and(|row| row.hold != *hold)
     }
+}
+
+fn has_working_replica(state: &State, workload: &Workload, now: Timestamp) -> bool {
+    kept_replicas(state, workload).any(|alloc| {
+        alloc.is_ready()
+            && is_node_reachable(state, alloc)
+            && crash_loop(state, alloc, now).is_none()
+    })
 }
 
 /// Returns whether the first `count` slots have ready replicas. Scaling down keeps those, whatever their health.
