@@ -9,7 +9,7 @@ use optimus_common::gauge::{Finite, Gauge};
 use optimus_common::model::alerts::AlertScope;
 use optimus_common::{Name, Span, WorkloadKey};
 
-use crate::state::{AlertSubject, State};
+use crate::state::{AlertSubject, Feature, State};
 
 /// The rules that apply to a subject, by name. Disabled rules are included.
 pub(crate) type RuleSet<'a> = BTreeMap<&'a Name, &'a AlertRuleSpec>;
@@ -32,6 +32,13 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
             "certificate-expiring",
             when(Condition::CertificateExpiring),
             5,
+            Warning,
+        ),
+        (
+            AlertScope::NODES,
+            "delivery-failing",
+            when(Condition::DeliveryFailing),
+            2,
             Warning,
         ),
         (
@@ -113,6 +120,13 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
         ),
         (
             AlertScope::WORKLOADS,
+            "deployment-failed",
+            when(Condition::DeploymentFailed),
+            0,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
             "disk-nearly-full",
             above(Gauge::DiskPercent, 90.0),
             5,
@@ -162,6 +176,13 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
         ),
         (
             AlertScope::WORKLOADS,
+            "requests-rejected",
+            when(Condition::RequestsRejected),
+            2,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
             "restore-test-failed",
             when(Condition::RestoreTestFailed),
             0,
@@ -194,6 +215,14 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
     rules.into_iter().map(rule).collect()
 });
 
+/// Returns the default rules that every server knows. An older leader would resolve the alerts of any other.
+fn default_rules(state: &State) -> impl Iterator<Item = &AlertRule> {
+    let has_all = state.supports(Feature::DeploymentAlerts);
+    DEFAULT_RULES
+        .iter()
+        .filter(move |rule| has_all || !rule.spec.needs_version_8())
+}
+
 pub(crate) fn has_default(name: &Name) -> bool {
     DEFAULT_RULES.iter().any(|rule| rule.name == *name)
 }
@@ -225,8 +254,7 @@ pub fn all_rules(state: &State) -> impl Iterator<Item = AlertRule> + '_ {
             spec: AlertRuleSpec::clone(spec),
         })
     });
-    DEFAULT_RULES
-        .iter()
+    default_rules(state)
         .cloned()
         .chain(from_files)
         .chain(from_api)
@@ -264,7 +292,7 @@ pub fn rule_error(scope: &AlertScope, spec: &AlertRuleSpec) -> Option<String> {
 
 /// Returns the rules of all nodes, or those of all workloads.
 pub(crate) fn cluster_rules<'a>(state: &'a State, scope: &AlertScope) -> RuleSet<'a> {
-    let defaults = DEFAULT_RULES.iter().filter(|rule| rule.scope == *scope);
+    let defaults = default_rules(state).filter(|rule| rule.scope == *scope);
     let mut rules: RuleSet<'a> = defaults.map(|rule| (&rule.name, &rule.spec)).collect();
     add_stored(state, scope, &mut rules);
     rules

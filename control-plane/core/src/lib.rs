@@ -16,6 +16,7 @@
 
 pub mod access;
 mod alert_rules;
+mod alert_text;
 pub mod alerts;
 pub mod apply;
 pub mod autoscaler;

@@ -25,6 +25,8 @@ pub struct Observation {
     pub rejected_requests: BTreeMap<WorkloadKey, RequestFailures>,
     /// The workloads with a fired alert that have not been seen to serve a request since they last failed one.
     pub unrecovered: BTreeSet<WorkloadKey>,
+    /// The same for 4xx responses.
+    pub still_rejecting: BTreeSet<WorkloadKey>,
     /// The servers that responded, including this one.
     pub servers: BTreeSet<u64>,
 }

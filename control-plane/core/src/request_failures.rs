@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
+use crate::ingress::has_route;
 use crate::state::{AlertSubject, State};
 
 /// A window has the fewest intervals that contain this many requests, which also bounds its length.
@@ -121,8 +122,8 @@ impl Window {
 pub struct RequestWindows(BTreeMap<WorkloadKey, Window>);
 
 impl RequestWindows {
-    /// Returns the workloads with a fired alert, and with neither a good response nor another release to suggest
-    /// recovery.
+    /// Returns the workloads with a fired alert, and without a good response to show a recovery. One whose new
+    /// release has no route is left out, because it can no longer get that response.
     pub fn unrecovered(&self, state: &State) -> BTreeSet<WorkloadKey> {
         let alerts = state.alerts.active.iter().filter_map(|(alert, row)| {
             let AlertSubject::Workload(key) = &alert.subject else {
@@ -132,16 +133,11 @@ impl RequestWindows {
                 .0
                 .get(key)
                 .is_some_and(|window| window.bad_since.is_none());
-            let mut changes = state.deployments_of(key).filter(|row| {
-                let previous = row.replaces.or(row.from_release);
-                let keeps_release = previous
-                    .is_some_and(|previous| state.are_equivalent(key, previous, row.release));
-                !keeps_release && row.trigger != "scale"
-            });
-            let deployed_at = changes
-                .next_back()
-                .map_or(Timestamp(0), |row| row.created_at);
-            (!has_served && deployed_at < row.alert.fired_at?).then(|| key.clone())
+            let fired_at = row.alert.fired_at?;
+            let record = state.release_record(key, state.workload(key)?.release);
+            let has_changed = record.is_none_or(|record| record.ran_at > Some(fired_at));
+            let has_lost_route = has_changed && !has_route(state, key);
+            (!has_served && !has_lost_route).then(|| key.clone())
         });
         alerts.collect()
     }

@@ -1,6 +1,7 @@
 //! Checks rules against a subject's metrics and its detected [problems](crate::problems).
 
 use optimus_api_types::problems::Problem;
+use optimus_common::Timestamp;
 use optimus_common::alert::{AlertRuleSpec, Condition};
 use optimus_common::gauge::{Gauge, Gauges};
 use optimus_common::protocol::Phase;
@@ -9,7 +10,10 @@ use optimus_common::spec::Kind;
 use super::readings::{Finding, Reading, compare, compare_value};
 use crate::alert_rules::rules_of;
 use crate::problems::readiness::failed_runs;
-use crate::problems::{Health, WorkloadFacts, codes, diagnose_command};
+use crate::problems::{
+    Health, WorkloadFacts, codes, diagnose_command, has_collapsed, last_change, needs_alert,
+    next_step_for,
+};
 use crate::state::{AlertKey, AlertSubject, Node, Trigger};
 
 /// A run that a user or a program requested has shown its result to them, so such a job alerts only after this many
@@ -72,6 +76,11 @@ impl<'a> Checker<'a> {
             }
             (_, Some(BackupOverdue | RestoreTestFailed | CertificateExpiring), reading) => reading,
             (_, Some(DatabaseFailover), _) => self.failover(workload),
+            (_, Some(DeploymentFailed), reading) => self.deployment_failed(workload, reading),
+            // Scaling to zero is no evidence that a service works again.
+            _ if workload.is_asleep() && self.awaits_good_response(workload, spec) => {
+                Reading::Borderline
+            }
             _ if workload.is_idle() => Reading::Inapplicable,
             (Some(metric), ..) => self.metric(workload, spec, metric),
             (_, Some(Unavailable), _)
@@ -98,6 +107,18 @@ impl<'a> Checker<'a> {
             {
                 Reading::Borderline
             }
+            // Clients alone can cause 4xx responses.
+            (_, Some(RequestsRejected), Reading::Breach(_))
+                if !has_collapsed(self.health, workload.row) =>
+            {
+                Reading::Borderline
+            }
+            (_, Some(RequestsRejected), _) if self.health.observation.is_none() => Reading::Unknown,
+            (_, Some(RequestsRejected), Reading::Clear)
+                if self.awaits_good_response(workload, spec) =>
+            {
+                Reading::Borderline
+            }
             (_, Some(JobFailed), Reading::Breach(_))
                 if workload_spec.schedule.is_none()
                     && failed_runs(self.health.state, workload.row)
@@ -120,21 +141,62 @@ impl<'a> Checker<'a> {
         else {
             return Reading::Clear;
         };
+        match self.has_alert_before(workload, Condition::DatabaseFailover, notice.since) {
+            true => Reading::Inapplicable,
+            false => Reading::breach(notice.summary.clone(), notice.next_step.clone()),
+        }
+    }
+
+    /// Each failed deployment gets its own alert, even if it follows another within one evaluation.
+    fn deployment_failed(&self, workload: &WorkloadFacts<'a>, reading: Reading<'a>) -> Reading<'a> {
+        let Health { state, now, .. } = *self.health;
+        if !matches!(reading, Reading::Breach(_)) {
+            return reading;
+        }
+        let is_reported = last_change(state, workload.row).is_some_and(|deployment| {
+            let created_at = Some(deployment.created_at).filter(|at| *at <= now);
+            needs_alert(state, deployment)
+                && !self.has_alert_before(workload, Condition::DeploymentFailed, created_at)
+        });
+        match is_reported {
+            true => reading,
+            false => Reading::Inapplicable,
+        }
+    }
+
+    /// Returns whether a workload has an alert on `condition` that started before `at`, and so reports an earlier event.
+    fn has_alert_before(
+        &self,
+        workload: &WorkloadFacts<'a>,
+        condition: Condition,
+        at: Option<Timestamp>,
+    ) -> bool {
         let state = self.health.state;
         let subject = AlertSubject::Workload(workload.row.key.clone());
-        let is_outdated = rules_of(state, &subject)
+        rules_of(state, &subject)
             .into_iter()
-            .filter(|(_, spec)| spec.condition == Some(Condition::DatabaseFailover))
+            .filter(|(_, spec)| spec.condition == Some(condition))
             .filter_map(|(rule, _)| {
                 state.alerts.active.get(&AlertKey {
                     subject: subject.clone(),
                     rule: rule.clone(),
                 })
             })
-            .any(|row| Some(row.alert.started_at) < notice.since);
-        match is_outdated {
-            true => Reading::Inapplicable,
-            false => Reading::breach(notice.summary.clone(), notice.next_step.clone()),
+            .any(|row| Some(row.alert.started_at) < at)
+    }
+
+    /// Returns whether a rule is about failed requests, and none has succeeded since the last failure.
+    fn awaits_good_response(&self, workload: &WorkloadFacts<'a>, spec: &AlertRuleSpec) -> bool {
+        let key = &workload.row.key;
+        let seen = self.health.observation;
+        match (spec.metric, spec.condition) {
+            (Some(Gauge::ErrorPercent), _) => {
+                seen.is_none_or(|seen| seen.unrecovered.contains(key))
+            }
+            (_, Some(Condition::RequestsRejected)) => {
+                seen.is_none_or(|seen| seen.still_rejecting.contains(key))
+            }
+            _ => false,
         }
     }
 
@@ -156,15 +218,9 @@ impl<'a> Checker<'a> {
         let Some(problem) = self.problem(condition.as_str()) else {
             return Reading::Clear;
         };
-        // Nothing else helps a workload until its volume or its primary is available again.
-        let cause = self
-            .problem(codes::VOLUME_NODE_DOWN)
-            .or(self.problem(codes::PRIMARY_DOWN))
-            .filter(|_| condition != Condition::CertificateExpiring)
-            .unwrap_or(problem);
         Reading::Breach(Finding {
             summary: problem.summary.clone(),
-            next_step: cause.next_step.clone(),
+            next_step: next_step_for(problem, &self.problems),
             dead_node: problem.node.as_deref().and_then(dead_node),
         })
     }
@@ -194,21 +250,21 @@ impl<'a> Checker<'a> {
             .observation
             .filter(|_| metric == Gauge::ErrorPercent)
             .and_then(|seen| seen.failing_requests.get(key));
+        let next_step = || match self.problem(codes::REQUESTS_FAILING) {
+            Some(problem) if metric == Gauge::ErrorPercent => {
+                next_step_for(problem, &self.problems)
+            }
+            _ => diagnose_command(key),
+        };
         let reading = match failures {
-            Some(failures) => Some(compare_value(spec, metric, failures.percent(), || {
-                diagnose_command(key)
-            })),
-            None => compare(spec, metric, gauges, || diagnose_command(key)),
+            Some(failures) => Some(compare_value(spec, metric, failures.percent(), next_step)),
+            None => compare(spec, metric, gauges, next_step),
         };
         // An idle service has no errors, which is no evidence that it works again.
         let is_unproven = || {
-            let rate = gauges.and_then(|gauges| gauges.get(Gauge::RequestRate));
-            metric == Gauge::ErrorPercent
-                && rate.is_none_or(|rate| rate <= 0.0)
-                && self
-                    .health
-                    .observation
-                    .is_some_and(|seen| seen.unrecovered.contains(key))
+            let percent = gauges.and_then(|gauges| gauges.get(Gauge::ErrorPercent));
+            percent.is_none_or(|percent| percent >= 100.0)
+                && self.awaits_good_response(workload, spec)
         };
         match reading {
             Some(Reading::Clear) if is_unproven() => Reading::Borderline,

@@ -165,11 +165,14 @@ impl Applier<'_> {
         else {
             return;
         };
-        let alert = Alert {
+        let mut alert = Alert {
             state: AlertState::Resolved,
             ended_at: Some(self.at),
             ..row.alert.clone()
         };
+        if self.state.supports(Feature::DeploymentAlerts) {
+            alert = crate::alert_text::ended(alert, self.at);
+        }
         if row.announced.is_some() {
             self.announce_alert(alert.clone());
         }

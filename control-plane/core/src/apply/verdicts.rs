@@ -150,7 +150,9 @@ impl Applier<'_> {
             }
             ReleaseFinding::Failing | ReleaseFinding::Recovered => {
                 let is_failing = finding == ReleaseFinding::Failing;
-                if known.is_failing == is_failing {
+                // A success also ends the failure of the release that this one has replaced.
+                let verifies = !is_failing && self.state.unverified_since(key, release).is_some();
+                if known.is_failing == is_failing && !verifies {
                     return None;
                 }
                 let record = self.record_mut(key, release)?;

@@ -140,7 +140,11 @@ impl ErrorWatch {
             .iter()
             .filter_map(|((key, release), counted)| {
                 let record = state.release_record(key, *release).unwrap_or(&unknown);
-                Some(judge(key, *release, counted.responses.finding(record)?))
+                let finding = counted.responses.finding(record).or_else(|| {
+                    let failed_at = state.unverified_since(key, *release)?;
+                    counted.responses.recovery_since(failed_at)
+                });
+                Some(judge(key, *release, finding?))
             });
         let ended = state.verdicts.iter().filter_map(|(key, row)| {
             let watch = row.watch.filter(|watch| now >= watch.ends_at())?;

@@ -74,11 +74,9 @@ impl Responses {
 
     /// Returns what these responses add to the record of their release.
     pub fn finding(&self, record: &ReleaseRecord) -> Option<ReleaseFinding> {
-        let (last_at, newest) = *self.recent.back()?;
+        let (last_at, _) = *self.recent.back()?;
         if record.is_failing {
-            let has_succeeded =
-                newest.bad < newest.total && last_at.0 / 1000 >= record.failing_changed_at.0 / 1000;
-            return has_succeeded.then_some(ReleaseFinding::Recovered);
+            return self.recovery_since(record.failing_changed_at);
         }
         let latest = self.tails().find(|tail| tail.total >= FAILING_REQUESTS)?;
         if latest.bad == latest.total {
@@ -95,6 +93,13 @@ impl Responses {
             requests: good.total,
             errors: good.bad,
         }))
+    }
+
+    /// Reports a recovery if one of the newest requests succeeded, and did so after a failure at `failed_at`.
+    pub fn recovery_since(&self, failed_at: Timestamp) -> Option<ReleaseFinding> {
+        let (last_at, newest) = *self.recent.back()?;
+        let has_succeeded = newest.bad < newest.total && last_at.0 / 1000 >= failed_at.0 / 1000;
+        has_succeeded.then_some(ReleaseFinding::Recovered)
     }
 
     /// Returns whether a notable share of the latest requests failed.

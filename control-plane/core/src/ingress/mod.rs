@@ -21,7 +21,9 @@ pub use certificates::{
 pub(crate) use conflicts::{check_deploy, check_settings};
 pub(crate) use ports::check_ports;
 pub(crate) use routes::is_alias;
-pub use routes::{host_routes, hosts, published_ports_of, redirects_of, route_rivals, routes_of};
+pub use routes::{
+    has_route, host_routes, hosts, published_ports_of, redirects_of, route_rivals, routes_of,
+};
 pub use settings::{is_ingress_node, updated_settings};
 pub use tunnels::{BlockedTunnel, blocked_tunnels};
 pub use urls::{public_url, url_of, urls_of};

@@ -13,6 +13,17 @@ use super::gates::gate_of;
 use crate::state::State;
 use crate::state::claims::{Claim, ClaimRole, split_host};
 
+/// Returns whether the ingress can send requests to a workload's target release.
+pub fn has_route(state: &State, key: &WorkloadKey) -> bool {
+    let release = state
+        .workload(key)
+        .and_then(|row| state.release(key, row.release));
+    release.is_some_and(|release| {
+        !release.spec.network.domains.is_empty()
+            || (release.spec.is_web_service() && !routes_of(state, key).is_empty())
+    })
+}
+
 /// Returns a workload's routes: those of its target release, those of the release that it is replacing, and the default
 /// URL. No two workloads get the same route.
 pub fn routes_of(state: &State, key: &WorkloadKey) -> Vec<Route> {

@@ -6,7 +6,7 @@ use optimus_common::Span;
 use optimus_common::model::notifications::ReceiverKind;
 use optimus_common::spec::Driver;
 
-use super::{Health, codes};
+use super::{Health, codes, deliveries};
 use crate::ingress::is_ingress_node;
 use crate::state::{Node, State};
 
@@ -114,6 +114,7 @@ pub(super) fn of_control_plane(health: &Health<'_>) -> Vec<Problem> {
     let state = health.state;
     let mut found = Vec::from_iter(servers_down(health));
     found.extend_from_slice(health.certificate_problems(None));
+    found.extend(deliveries::failing(state, health.now));
     found.extend(
         state
             .servers

@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
-use optimus_common::alert::{AlertRuleSpec, Condition, Severity};
-use optimus_common::gauge::Gauge;
+use optimus_common::alert::Severity;
 use optimus_common::model::alerts::{Alert, AlertState};
 
+use super::live_alerts::{Standing, reported_code};
 use super::{Health, codes};
-use crate::alert_rules::{describe_breach, rules_of};
-use crate::state::{AlertKey, AlertSubject};
+use crate::alert_rules::rules_of;
+use crate::state::AlertSubject;
 
 /// The problems that one failure of a workload causes together. The first that is present stands for the others.
 pub(super) const SYMPTOMS: [&str; 7] = [
@@ -26,109 +26,70 @@ impl Health<'_> {
     /// Returns a subject's problems and notices, the most severe first.
     pub(super) fn merged(&self, subject: &AlertSubject) -> Vec<Problem> {
         let mut problems = self.detect(subject);
+        let mut uncovered = vec![];
         for key in self.firing.get(subject).into_iter().flatten() {
             let stored = &self.state.alerts.active[*key].alert;
             let spec = rules_of(self.state, subject).get(&key.rule).copied();
-            let alert = from_alert(self.refreshed(key, stored, &problems));
+            let standing = self.standing(subject, spec, &problems);
+            let is_recovering =
+                matches!(standing, Standing::Cleared) && stored.state == AlertState::Firing;
+            let current = standing.describe(key, spec, stored);
+            let recovery = format!("alert {} is {}", current.rule, current.summary);
+            let alert = from_alert(current);
             let code = spec.and_then(reported_code);
-            let is_symptom = |code: &str| SYMPTOMS.contains(&code);
-            // A crashing replica alternates between symptoms, while the alerts of all of them keep firing.
-            let position = problems
-                .iter()
-                .position(|problem| Some(problem.code.as_str()) == code)
-                .or_else(|| {
-                    problems.iter().position(|problem| {
-                        code.is_some_and(is_symptom) && is_symptom(&problem.code)
-                    })
-                });
-            match position {
-                // This alert only announces a failover, after which the database may be healthy.
-                _ if code == Some(codes::DATABASE_FAILOVER) => {
-                    if let Some(position) = position {
-                        problems[position].alerts.extend(alert.alerts);
-                    }
+            match covering_problem(&mut problems, code) {
+                // A failover's alert only announces it, and an unverified release is no failure.
+                Some(problem)
+                    if [codes::DATABASE_FAILOVER, codes::UNVERIFIED]
+                        .contains(&problem.code.as_str()) =>
+                {
+                    problem.alerts.extend(alert.alerts);
                 }
-                Some(position) => {
-                    let problem = &mut problems[position];
+                None if code == Some(codes::DATABASE_FAILOVER) => {}
+                Some(problem) => {
                     problem.since = problem.since.or(alert.since);
-                    if spec.is_some_and(|spec| spec.next_step.is_some()) {
-                        problem.next_step = alert.next_step;
+                    if let Some(next_step) = spec.and_then(|spec| spec.next_step.clone()) {
+                        problem.next_step = next_step;
                     }
                     problem.severity = problem.severity.max(alert.severity);
                     problem.alerts.extend(alert.alerts);
                 }
+                None if is_recovering => uncovered.push(Problem {
+                    code: codes::RECOVERING.to_owned(),
+                    severity: ProblemSeverity::Notice,
+                    summary: recovery,
+                    ..alert
+                }),
                 // A silence cannot make a failure healthy, but it does overrule a threshold.
-                None if self.state.alerts.silenced_until(stored, self.now).is_some() => problems
+                None if self.state.alerts.silenced_until(stored, self.now).is_some() => uncovered
                     .push(Problem {
                         severity: ProblemSeverity::Notice,
                         ..alert
                     }),
-                // The stored advice is about a condition that has cleared, and could do harm now.
-                None if spec.is_some_and(|spec| spec.condition.is_some()) => {
-                    problems.push(Problem {
-                        severity: ProblemSeverity::Warning,
-                        summary: alert
-                            .summary
-                            .replacen(" is firing: ", " is recovering: ", 1),
-                        next_step: "none; the alert resolves once its condition has stayed clear"
-                            .to_owned(),
-                        ..alert
-                    })
-                }
-                None => problems.push(alert),
+                None => uncovered.push(alert),
             }
         }
         let mut problems = merge_symptoms(problems);
+        problems.extend(uncovered);
         problems.sort_by_key(|problem| Reverse(problem.severity));
         problems
     }
-
-    /// Returns an active alert with the current values in its summary. Storing them would put metrics into the Raft log.
-    pub fn current_alert(&self, key: &AlertKey, stored: &Alert) -> Alert {
-        self.refreshed(key, stored, &self.detect(&key.subject))
-    }
-
-    fn refreshed(&self, key: &AlertKey, stored: &Alert, detected: &[Problem]) -> Alert {
-        let current = || {
-            let spec = *rules_of(self.state, &key.subject).get(&key.rule)?;
-            match spec.condition {
-                Some(condition) => detected
-                    .iter()
-                    .find(|problem| problem.code == condition.as_str())
-                    .map(|problem| problem.summary.clone()),
-                None => describe_breach(spec, self.measured(&key.subject, spec.metric?)?),
-            }
-        };
-        let summary = match (stored.state, current()) {
-            (AlertState::Pending | AlertState::Firing, Some(summary)) => summary,
-            (AlertState::Firing, None) => format!("{} (when the alert fired)", stored.summary),
-            _ => stored.summary.clone(),
-        };
-        Alert {
-            summary,
-            ..stored.clone()
-        }
-    }
-
-    fn measured(&self, subject: &AlertSubject, metric: Gauge) -> Option<f64> {
-        let seen = self.observation?;
-        match subject {
-            AlertSubject::Node(id) => seen.nodes.get(id)?.get(metric),
-            AlertSubject::Workload(key) => match seen.failing_requests.get(key) {
-                Some(failures) if metric == Gauge::ErrorPercent => Some(failures.percent()),
-                _ => seen.workloads.get(key)?.get(metric),
-            },
-            AlertSubject::Cluster | AlertSubject::Repository(_) => None,
-        }
-    }
 }
 
-/// Returns the code of the problem that a rule reports, if there is one.
-fn reported_code(spec: &AlertRuleSpec) -> Option<&'static str> {
-    match spec.metric {
-        Some(Gauge::ErrorPercent) => Some(codes::REQUESTS_FAILING),
-        _ => spec.condition.map(Condition::as_str),
-    }
+/// Returns the detected problem that stands for an alert on the problem `code`.
+fn covering_problem<'p>(
+    problems: &'p mut [Problem],
+    code: Option<&str>,
+) -> Option<&'p mut Problem> {
+    let code = code?;
+    let stands_in = |problem: &Problem| match code {
+        codes::REQUESTS_FAILING => problem.code == codes::UNVERIFIED,
+        // A crashing replica alternates between symptoms, while the alerts of all of them keep firing.
+        _ => SYMPTOMS.contains(&code) && SYMPTOMS.contains(&problem.code.as_str()),
+    };
+    let exact = problems.iter().position(|problem| problem.code == code);
+    let position = exact.or_else(|| problems.iter().position(stands_in))?;
+    problems.get_mut(position)
 }
 
 fn from_alert(alert: Alert) -> Problem {

@@ -8,7 +8,9 @@ mod certificates;
 mod cluster;
 pub mod codes;
 mod crashes;
+mod deliveries;
 mod failover;
+mod live_alerts;
 mod merge;
 mod private_sites;
 pub(crate) mod readiness;
@@ -19,9 +21,10 @@ mod repositories;
 mod requests;
 mod stalled_jobs;
 mod standbys;
+mod suspects;
 mod volumes;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -33,10 +36,12 @@ use optimus_common::spec::Kind;
 use optimus_common::{Name, Reason, Timestamp, WorkloadKey};
 
 pub(crate) use self::crashes::crash_loop;
+pub(crate) use self::live_alerts::next_step_for;
 pub use self::releases::release_failure;
+pub(crate) use self::releases::{last_change, needs_alert};
 pub(crate) use self::replicas::WorkloadFacts;
-pub(crate) use self::requests::rejections;
 pub use self::requests::release_broke_requests;
+pub(crate) use self::requests::{has_collapsed, rejections};
 use crate::ingress::{BlockedTunnel, blocked_tunnels};
 use crate::observation::Observation;
 use crate::state::{AlertKey, AlertSubject, Alloc, Event, Node, State, Workload};
@@ -57,6 +62,7 @@ pub struct Health<'a> {
     /// The alerts that have fired and not resolved.
     firing: BTreeMap<&'a AlertSubject, Vec<&'a AlertKey>>,
     tunnels: Vec<BlockedTunnel>,
+    suspects: OnceCell<BTreeMap<WorkloadKey, Problem>>,
     node_searches: Cell<u32>,
 }
 
@@ -87,6 +93,7 @@ impl<'a> Health<'a> {
             certificates: certificates::problems(state, now),
             firing,
             tunnels: blocked_tunnels(state),
+            suspects: OnceCell::new(),
             node_searches: Cell::new(0),
         }
     }
@@ -151,9 +158,14 @@ impl<'a> Health<'a> {
             found.extend(replicas::problems(self, facts));
             standbys::add(self, facts, &mut found);
             found.extend(crashes::out_of_memory(self, facts));
+        }
+        if !facts.is_idle() || facts.is_asleep() {
             found.extend(
-                requests::failing(self, facts.row).or_else(|| requests::rejected(self, key)),
+                requests::failing(self, facts.row)
+                    .or_else(|| requests::rejected(self, facts.row))
+                    .or_else(|| requests::unverified(self, facts.row)),
             );
+            found.extend(self.suspected(key).cloned());
         }
         if !facts.row.stopped {
             found.extend(private_sites::problems(self.state, key));
@@ -178,6 +190,7 @@ impl<'a> Health<'a> {
             seen.failing_requests.contains_key(key) || rejections(seen, key).is_some()
         }) || self.logged_oom_kill(key).is_some()
             || self.has_recorded_problem(key)
+            || self.suspected(key).is_some()
             || !private_sites::problems(self.state, key).is_empty()
             || !references::problems(self.state, key, self.now).is_empty()
             || !self.certificate_problems(Some(key)).is_empty()
@@ -191,6 +204,12 @@ impl<'a> Health<'a> {
             !row.rolled_back_secrets.is_empty()
                 || row.releases.values().any(|record| record.is_failing)
         })
+    }
+
+    fn suspected(&self, key: &WorkloadKey) -> Option<&Problem> {
+        self.suspects
+            .get_or_init(|| suspects::problems(self))
+            .get(key)
     }
 
     fn certificate_problems(&self, owner: Option<&WorkloadKey>) -> &[Problem] {
@@ -236,9 +255,7 @@ pub(crate) fn is_steady(state: &State, row: &Workload, live: &[&Arc<Alloc>]) -> 
                     && status.reason.is_none()
                     && status.uncovered_volumes.is_empty()
             })
-        && state
-            .last_deployment(&row.key)
-            .is_some_and(|last| last.phase == DeploymentPhase::Succeeded)
+        && last_change(state, row).is_some_and(|last| last.phase == DeploymentPhase::Succeeded)
 }
 
 /// Returns whether a workload is a job that a pipeline run created.

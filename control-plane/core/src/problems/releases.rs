@@ -3,19 +3,19 @@
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_api_types::v1::ReasonView;
 use optimus_common::model::deployments::DeploymentPhase;
-use optimus_common::{Reason, Span};
+use optimus_common::{Reason, Span, WorkloadKey};
 
 use super::readiness::why_never_started;
 use super::{Health, WorkloadFacts, codes, symptom};
 use crate::deployments::preflight;
-use crate::state::{Deployment, Release, State, Verdict, Workload};
+use crate::state::{Departure, Deployment, Release, State, Verdict, Workload};
 
 /// A failed deployment that left the previous release running becomes a notice after this time.
 const FAILURE_RECENT: Span = Span::secs(1800);
 
 pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let row = facts.row;
-    let last = health.state.last_deployment(&row.key)?;
+    let last = last_change(health.state, row)?;
     let outcome = match last.phase {
         DeploymentPhase::Failed => "failed to deploy",
         DeploymentPhase::RollingBack => "is being rolled back",
@@ -41,6 +41,10 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
         last.reason.as_ref(),
     );
     problem.since = last.ended_at;
+    let others = rolled_back_with(health.state, last);
+    if !others.is_empty() && needs_alert(health.state, last) {
+        problem.summary += &format!("; also rolled back: {}", others.join(", "));
+    }
     if never_started {
         problem.severity = ProblemSeverity::Critical;
     } else if is_past {
@@ -48,6 +52,67 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
         problem.next_step = "fix the cause, then run `optimus deploy`".to_owned();
     }
     Some(problem)
+}
+
+/// Returns a workload's last deployment, or an earlier failed one if only scales and restarts have followed it. These do
+/// not deliver the change that failed.
+pub(crate) fn last_change<'s>(state: &'s State, row: &'s Workload) -> Option<&'s Deployment> {
+    let last = state.last_deployment(&row.key)?;
+    let keeps_program = |deployment: &Deployment| {
+        matches!(deployment.trigger.as_str(), "scale" | "restart")
+            && deployment.phase != DeploymentPhase::Failed
+            && state.are_equivalent(&row.key, deployment.release, row.release)
+    };
+    if !keeps_program(last) {
+        return Some(last);
+    }
+    let earlier = state
+        .deployments_of(&row.key)
+        .rfind(|deployment| !keeps_program(deployment));
+    let undone = earlier.filter(|deployment| {
+        matches!(
+            deployment.phase,
+            DeploymentPhase::Failed | DeploymentPhase::RolledBack
+        ) && !state.are_equivalent(&row.key, deployment.release, row.release)
+    });
+    Some(undone.unwrap_or(last))
+}
+
+/// Returns whether a failed deployment deserves an alert. A rollback on request, or for another member of the unit, is
+/// no failure of its own.
+pub(crate) fn needs_alert(state: &State, deployment: &Deployment) -> bool {
+    let record = state.release_record(&deployment.key, deployment.release);
+    let is_rejected = record.is_some_and(|record| record.is_rejected());
+    match &deployment.reason {
+        // A failed build changes nothing that runs, unless it takes other workloads along.
+        Some(Reason::BuildFailed { .. }) => !rolled_back_with(state, deployment).is_empty(),
+        Some(Reason::Aborted { .. }) => is_rejected,
+        // A failed scale has the alert of its missing replicas, but the watch period can also roll back in its row.
+        _ => deployment.trigger != "scale" || is_rejected,
+    }
+}
+
+/// Returns the names of the workloads that a failed deployment takes along, because they belong to its unit.
+fn rolled_back_with<'s>(state: &'s State, deployment: &'s Deployment) -> Vec<&'s str> {
+    let key = &deployment.key;
+    let record = state.release_record(key, deployment.release);
+    let unit = record.and_then(|record| record.unit);
+    if unit.is_none() {
+        return vec![];
+    }
+    let has_followed = |other: &WorkloadKey| {
+        let records = state.verdicts.get(other).into_iter();
+        let mut records = records.flat_map(|row| row.releases.values());
+        let is_pending = state.pending_rollbacks.contains_key(other);
+        records.any(|record| {
+            record.unit == unit && (is_pending || record.left == Some(Departure::Automatic))
+        })
+    };
+    state
+        .workloads_in(&key.project, &key.environment)
+        .filter(|other| other.key != *key && has_followed(&other.key))
+        .map(|other| other.key.workload.as_str())
+        .collect()
 }
 
 /// Reports the secrets whose newest value was rolled back, because the older value may be one that had to be replaced.

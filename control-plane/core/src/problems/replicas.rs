@@ -14,6 +14,8 @@ use crate::{jobs, reconciler};
 
 /// A node that has been down for longer is not taken for the cause of a new problem.
 const DEAD_NODE_BLAMED_FOR: Span = Span::secs(900);
+/// A rollout that stops the only replica first may leave a service without one for this long after its last progress.
+const ROLLOUT_GAP_MAX: Span = Span::secs(30);
 
 /// A workload with its target release and its allocations that have not ended.
 pub(crate) struct WorkloadFacts<'a> {
@@ -49,6 +51,11 @@ impl<'a> WorkloadFacts<'a> {
         self.row.stopped
             || self.row.deployment.is_none()
             || (self.release.spec.kind == Kind::Service && self.wanted == 0)
+    }
+
+    /// Returns whether the autoscaler has scaled the service to zero, so that the next request will start it.
+    pub fn is_asleep(&self) -> bool {
+        self.wanted == 0 && !self.row.stopped && self.row.autoscaling.is_some()
     }
 
     /// Returns the replicas that should run and whose node is up.
@@ -88,6 +95,18 @@ impl<'a> WorkloadFacts<'a> {
             .deployment
             .and_then(|id| self.state.deployments.get(&id));
         deployment.is_some_and(|d| !d.phase.is_final() && now < d.progress_at + d.deadline)
+    }
+
+    /// Returns whether a service that ran before its rollout has been without a ready replica for too long.
+    fn is_down_in_rollout(&self, now: Timestamp) -> bool {
+        let deployment = self
+            .row
+            .deployment
+            .and_then(|id| self.state.deployments.get(&id));
+        !self.is_serving()
+            && deployment.is_some_and(|d| {
+                d.from_release.is_some() && now.since(d.progress_at) >= ROLLOUT_GAP_MAX
+            })
     }
 
     /// Returns why a replica cannot be placed, unless it may only be waiting for another one to stop.
@@ -131,7 +150,7 @@ fn not_ready(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Option<Problem> 
             .replicas()
             .any(|alloc| alloc.phase() == Phase::Backoff);
     let unplaced = facts.unplaced(health);
-    let is_deploying = facts.is_deploying(health.now);
+    let is_deploying = facts.is_deploying(health.now) && !facts.is_down_in_rollout(health.now);
     // Replicas that start normally also fail their first health checks.
     if is_deploying && !is_failing && unplaced.as_ref().is_none_or(Reason::is_benign) {
         return None;

@@ -3,89 +3,111 @@
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
-use super::{Health, codes, symptom};
-use crate::deployments::may_use;
+use super::{Health, codes, suspects, symptom};
+use crate::ingress::has_route;
 use crate::observation::Observation;
 use crate::request_failures::RequestFailures;
 use crate::state::{State, Workload};
 
 /// The request counts of this time after a deployment may still include responses of the previous release.
-const COUNTS_SETTLE: Span = Span::secs(30);
+pub(super) const COUNTS_SETTLE: Span = Span::secs(30);
 /// Fewer 4xx responses, or those soon after another response, may come from one mistaken client.
 const REJECTED_MIN: u64 = 10;
 const REJECTED_FOR_MIN: Span = Span::secs(30);
+/// Without a new release, 4xx responses are a collapse only if they followed other responses within this time, and
+/// have lasted for [`COLLAPSE_FOR_MIN`]. A scanner that visits an idle site rarely does both.
+const COLLAPSE_GAP_MAX: Span = Span::secs(60);
+const COLLAPSE_FOR_MIN: Span = Span::secs(180);
 
-pub(super) fn failing(health: &Health<'_>, row: &Workload) -> Option<Problem> {
-    let state = health.state;
-    let record = state.release_record(&row.key, row.release);
-    let took_over_at = record
-        .filter(|record| !record.is_failing)
-        .and_then(|record| record.ran_at);
-    let observed = health
-        .observation
-        .and_then(|seen| seen.failing_requests.get(&row.key));
-    // Errors from before the release took over belong to its predecessor.
-    let (summary, since) =
-        match observed.filter(|failures| Some(failures.last_error_at) >= took_over_at) {
-            Some(failures) => (
-                format!(
-                    "{} of the last {} requests got a 5xx response",
-                    failures.errors, failures.requests
-                ),
-                failures.since,
-            ),
-            None => {
-                let since = record
-                    .filter(|record| record.is_failing)?
-                    .failing_changed_at;
-                (
-                    "the last requests got a 5xx response, and none has succeeded since".to_owned(),
-                    Some(since),
-                )
-            }
-        };
+/// The failure of a workload's requests, as this server has observed it or as the release's record has it.
+pub(super) struct Failure {
+    observed: Option<RequestFailures>,
+    pub since: Option<Timestamp>,
+}
+
+impl Failure {
+    pub fn of(health: &Health<'_>, row: &Workload) -> Option<Self> {
+        let record = health.state.release_record(&row.key, row.release);
+        let recorded_at = record
+            .filter(|record| record.is_failing)
+            .map(|record| record.failing_changed_at);
+        let took_over_at = record
+            .filter(|record| !record.is_failing)
+            .and_then(|record| record.ran_at);
+        // Errors from before the release took over belong to its predecessor.
+        let observed = health
+            .observation
+            .and_then(|seen| seen.failing_requests.get(&row.key).copied())
+            .filter(|failures| Some(failures.last_error_at) >= took_over_at);
+        let observed_at = observed.and_then(|failures| failures.since);
+        (observed.is_some() || recorded_at.is_some()).then(|| Failure {
+            observed,
+            since: observed_at.into_iter().chain(recorded_at).min(),
+        })
+    }
+
+    /// Returns whether the errors may have begun in a period. With few requests, the first one can come much later.
+    pub fn began_within(&self, start: Timestamp, end: Timestamp) -> bool {
+        let last_good_at = self.observed.and_then(|failures| failures.last_good_at);
+        self.since
+            .is_some_and(|since| since >= start && last_good_at.unwrap_or(since).min(since) < end)
+    }
+}
+
+pub(super) fn failing<'a>(health: &Health<'a>, row: &'a Workload) -> Option<Problem> {
+    let failure = Failure::of(health, row)?;
+    let summary = match failure.observed {
+        Some(seen) => format!(
+            "{} of the last {} requests got a 5xx response",
+            seen.errors, seen.requests
+        ),
+        None => "the last requests got a 5xx response, and none has succeeded since".to_owned(),
+    };
     let mut problem = symptom(codes::REQUESTS_FAILING, &row.key, summary, None);
     problem.severity = ProblemSeverity::Critical;
-    problem.since = since;
-    if release_broke_requests(state, health.observation, row) {
+    problem.since = failure.since;
+    if release_broke_requests(health.state, health.observation, row) {
         problem
             .evidence
             .push(format!("the errors began with release {}", row.release));
-    } else if let Some(dependency) = since.and_then(|since| changed_dependency(state, row, since)) {
+    }
+    for suspect in suspects::of_client(health, row, &failure) {
         problem.evidence.push(format!(
             "the errors began with release {} of {}, which it uses",
-            dependency.release, dependency.key
+            suspect.service.release, suspect.service.key
         ));
-        problem.next_step = format!("optimus rollback {}", dependency.key);
+        problem.next_step = suspect.next_step();
     }
     Some(problem)
 }
 
-/// Returns a service that `row` may call, and whose new release took over just before the errors began at `since`.
-fn changed_dependency<'s>(
-    state: &'s State,
-    row: &'s Workload,
-    since: Timestamp,
-) -> Option<&'s Workload> {
-    let client = state.release(&row.key, row.release)?;
-    let mut others = state
-        .workloads_in(&row.key.project, &row.key.environment)
-        .filter(|other| other.key != row.key && !other.stopped);
-    let changed = others.find(|other| {
-        let record = state.release_record(&other.key, other.release);
-        let took_over_at = record
-            .filter(|record| record.served.is_none())
-            .and_then(|record| record.ran_at);
-        state
-            .release(&other.key, other.release)
-            .is_some_and(|server| {
-                took_over_at
-                    .is_some_and(|at| (server.created_at..at + COUNTS_SETTLE).contains(&since))
-                    && may_use(client, server)
-                    && state.baseline_for(&other.key, other.release).is_some()
-            })
-    });
-    changed.map(|other| &**other)
+/// Reports a service that was failing its requests, and whose next release has not served one yet.
+pub(super) fn unverified(health: &Health<'_>, row: &Workload) -> Option<Problem> {
+    let state = health.state;
+    // A release that failed only a share of its requests has no record of that, but has an alert.
+    let alerted_at = || {
+        let ran_at = state.release_record(&row.key, row.release)?.ran_at?;
+        let fired_at = health.error_alert_fired_at(&row.key)?;
+        (fired_at < ran_at && health.observation?.unrecovered.contains(&row.key))
+            .then_some(fired_at)
+    };
+    let since = state
+        .unverified_since(&row.key, row.release)
+        .or_else(alerted_at)
+        .filter(|_| has_route(state, &row.key))?;
+    let summary = format!(
+        "release {} is unverified: requests were failing before it, and none has succeeded since",
+        row.release
+    );
+    Some(Problem {
+        since: Some(since),
+        ..Problem::new(
+            codes::UNVERIFIED,
+            ProblemSeverity::Notice,
+            summary,
+            "send a request to the service's URL".to_owned(),
+        )
+    })
 }
 
 /// Returns whether the previous release served its requests until the last deployment, and the current release has
@@ -137,11 +159,49 @@ pub(crate) fn rejections<'a>(
     })
 }
 
-pub(super) fn rejected(health: &Health<'_>, key: &WorkloadKey) -> Option<Problem> {
-    let seen = rejections(health.observation?, key)?;
+pub(super) fn rejected(health: &Health<'_>, row: &Workload) -> Option<Problem> {
+    let seen = rejections(health.observation?, &row.key)?;
     let summary = format!(
         "all of the last {} requests got a 4xx response",
         seen.requests
     );
-    Some(symptom(codes::REQUESTS_REJECTED, key, summary, None))
+    let mut problem = symptom(codes::REQUESTS_REJECTED, &row.key, summary, None);
+    problem.since = seen.since;
+    if began_with_release(health.state, row, seen) {
+        problem.evidence.push(format!(
+            "the previous release served its requests, and release {} has served none",
+            row.release
+        ));
+    }
+    Some(problem)
+}
+
+/// Returns whether a service has gone from serving its requests to rejecting all of them, so that its clients are
+/// unlikely to be the cause.
+pub(crate) fn has_collapsed(health: &Health<'_>, row: &Workload) -> bool {
+    let seen = health
+        .observation
+        .and_then(|seen| rejections(seen, &row.key));
+    seen.is_some_and(|seen| {
+        let is_sudden = seen
+            .last_good_at
+            .zip(seen.since)
+            .is_some_and(|(good_at, since)| {
+                since.since(good_at) <= COLLAPSE_GAP_MAX
+                    && seen.last_error_at.since(since) >= COLLAPSE_FOR_MIN
+            });
+        is_sudden || began_with_release(health.state, row, seen)
+    })
+}
+
+fn began_with_release(state: &State, row: &Workload, seen: &RequestFailures) -> bool {
+    let check = || {
+        let record = state.release_record(&row.key, row.release)?;
+        let rollout = state
+            .deployments_of(&row.key)
+            .rfind(|deployment| deployment.ended_at == record.ran_at)?;
+        let settled_at = record.ran_at? + COUNTS_SETTLE;
+        Some(seen.last_good_at? < settled_at && seen.since? >= rollout.created_at)
+    };
+    check() == Some(true)
 }

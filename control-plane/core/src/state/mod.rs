@@ -41,6 +41,7 @@ mod pipeline_changes;
 mod pipelines;
 mod pools;
 mod quotas;
+mod recovery;
 mod removed_volumes;
 mod resources;
 mod secrets;

@@ -24,6 +24,9 @@ pub(super) struct Monitor {
     pub request_interval: Span,
     requested_at: Timestamp,
     windows: RequestWindows,
+    /// The number of 4xx responses among `responses`.
+    pub rejected: u64,
+    rejections: RequestWindows,
     pub latest: Observation,
     cursor: u64,
 }
@@ -44,6 +47,8 @@ impl Monitor {
             request_interval: OBSERVATION_INTERVAL,
             requested_at: Timestamp(0),
             windows: RequestWindows::default(),
+            rejected: 0,
+            rejections: RequestWindows::default(),
             latest: Observation::default(),
             cursor: 0,
         }
@@ -58,12 +63,21 @@ impl Monitor {
             if is_due {
                 self.requested_at = world.now;
             }
-            let responses = state
-                .workloads
-                .keys()
-                .filter(|_| is_due)
-                .map(|key| (key, self.responses));
+            let due = || state.workloads.keys().filter(move |_| is_due);
+            let responses = due().map(|key| (key, self.responses));
+            let rejections = due().map(|key| {
+                let errors = self.rejected;
+                (
+                    key,
+                    Responses {
+                        errors,
+                        ..self.responses
+                    },
+                )
+            });
             self.latest = Observation {
+                rejected_requests: self.rejections.advance(state, rejections, world.now),
+                still_rejecting: self.rejections.unrecovered(state),
                 failing_requests: self.windows.advance(state, responses, world.now),
                 unrecovered: self.windows.unrecovered(state),
                 at: world.now,
@@ -129,6 +143,22 @@ pub(super) fn running(nodes: usize) -> (World, Monitor) {
             ..spec()
         },
     );
+    world.run(20);
+    (world, Monitor::new())
+}
+
+/// Returns a version of a service with one replica and a domain.
+pub(super) fn site(version: u32) -> WorkloadSpec {
+    let mut spec = spec_version(version);
+    spec.replicas = Some(1);
+    spec.network.domains = vec!["shop.test".parse().unwrap()];
+    spec
+}
+
+/// Returns a cluster in which `web` is version 1 of [`site`].
+pub(super) fn running_site() -> (World, Monitor) {
+    let mut world = World::new(1);
+    world.deploy("web", site(1));
     world.run(20);
     (world, Monitor::new())
 }

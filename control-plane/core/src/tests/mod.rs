@@ -20,6 +20,7 @@ use optimus_common::{
 };
 
 mod alert_defaults;
+mod alert_recovery;
 mod alerts;
 mod artifacts;
 mod backup_destinations;
@@ -32,6 +33,7 @@ mod crash_loops;
 mod crons;
 mod daemons_and_jobs;
 mod databases;
+mod deployment_alerts;
 mod deployments;
 mod diagnosis;
 mod domains;

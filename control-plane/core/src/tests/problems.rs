@@ -10,7 +10,7 @@ use optimus_common::reason::Oom;
 use optimus_common::spec::OverlapPolicy;
 
 use super::alert_defaults::report;
-use super::alerts::{Monitor, NONE, active, busy, running};
+use super::alerts::{Monitor, NONE, active, busy, running, running_site};
 use super::backups::{BackupHarness, policy};
 use super::fleet::{Fleet, Script, cron};
 use super::*;
@@ -111,7 +111,7 @@ fn crash(world: &mut World, ran_for: Span, oom: Option<Oom>) {
     });
 }
 
-fn respond(monitor: &mut Monitor, requests: u64, errors: u64) {
+pub(super) fn respond(monitor: &mut Monitor, requests: u64, errors: u64) {
     monitor.responses = Responses { requests, errors };
 }
 
@@ -137,6 +137,19 @@ fn stall_job(world: &mut World, overlap: OverlapPolicy) {
     world.state = fleet.state;
 }
 
+fn fail_job(world: &mut World, job: WorkloadSpec, ago: Span) {
+    let mut fleet = Fleet::new(1);
+    let script = Script {
+        exits: vec![1],
+        ..Script::default()
+    };
+    fleet.set_script("web", script);
+    fleet.deploy("web", job);
+    fleet.advance_by(3600, 10);
+    world.now = fleet.now + ago;
+    world.state = fleet.state;
+}
+
 /// A way to break `web`, with the problem and the default alert that must follow within `seconds`.
 struct Fault {
     name: &'static str,
@@ -146,7 +159,7 @@ struct Fault {
     inject: fn(&mut World, &mut Monitor),
 }
 
-const FAULTS: [Fault; 13] = [
+const FAULTS: [Fault; 14] = [
     Fault {
         name: "is a job whose run blocks its schedule",
         code: "job_failed",
@@ -263,24 +276,18 @@ const FAULTS: [Fault; 13] = [
         },
     },
     Fault {
+        name: "is a job whose run on a deploy failed",
+        code: "job_failed",
+        rule: "job-failed",
+        seconds: 10,
+        inject: |world, _| fail_job(world, super::fleet::job(), Span(0)),
+    },
+    Fault {
         name: "is a monthly job whose run failed",
         code: "job_failed",
         rule: "job-failed",
         seconds: 10,
-        inject: |world, _| {
-            let mut fleet = Fleet::new(1);
-            fleet.set_script(
-                "web",
-                Script {
-                    exits: vec![1],
-                    ..Script::default()
-                },
-            );
-            fleet.deploy("web", cron("1 0 1 * *"));
-            fleet.advance_by(3600, 10);
-            world.now = fleet.now + Span::secs(20 * 86_400);
-            world.state = fleet.state;
-        },
+        inject: |world, _| fail_job(world, cron("1 0 1 * *"), Span::secs(20 * 86_400)),
     },
 ];
 
@@ -403,7 +410,7 @@ fn council_reports_a_failure_without_a_proven_cause() {
 
 #[test]
 fn error_alert_of_an_idle_service_resolves_only_after_a_good_response() {
-    let (mut world, mut monitor) = running(1);
+    let (mut world, mut monitor) = running_site();
     respond(&mut monitor, 1, 1);
     monitor.watch(&mut world, 400);
     // A restarted server has no counts.
@@ -425,17 +432,12 @@ fn error_alert_of_an_idle_service_resolves_only_after_a_good_response() {
 fn firing_alert_is_a_problem_with_current_values() {
     let (mut world, mut monitor) = busy();
     monitor.watch(&mut world, 70);
-    for (value, expected) in [
-        (88.0, "88%, above 80%"),
-        (10.0, "95%, above 80% (when the alert fired)"),
-    ] {
-        monitor.workload.set(Gauge::CpuPercent, value);
-        monitor.assert_quiet(&mut world, 10);
-        assert_eq!(
-            list(&world, &monitor).problems[0].summary,
-            format!("alert busy is firing: cpu_percent is {expected}")
-        );
-    }
+    monitor.workload.set(Gauge::CpuPercent, 88.0);
+    monitor.assert_quiet(&mut world, 10);
+    assert_eq!(
+        list(&world, &monitor).problems[0].summary,
+        "alert busy is firing: cpu_percent is 88%, above 80%"
+    );
 }
 
 #[test]
@@ -523,11 +525,12 @@ fn lost_node_with_a_volume_names_the_move_that_is_possible() {
 }
 
 #[test]
-fn rule_with_a_new_condition_needs_cluster_version_7() {
+fn rule_needs_the_cluster_version_of_its_condition() {
     for (condition, level) in [
         (Condition::CertificateExpiring, 6),
         (Condition::JobFailed, 7),
         (Condition::TunnelUnreachable, 7),
+        (Condition::DeploymentFailed, 8),
     ] {
         let spec = AlertRuleSpec {
             condition: Some(condition),

@@ -297,7 +297,7 @@ fn restart_does_not_use_a_secret_that_was_rolled_back() {
 }
 
 /// Deploys workloads from one upload.
-fn deploy_upload(world: &mut World, upload: u8, specs: Vec<(&str, WorkloadSpec)>) {
+pub(super) fn deploy_upload(world: &mut World, upload: u8, specs: Vec<(&str, WorkloadSpec)>) {
     let digest = Digest([upload; 32]);
     let server = *world.state.servers.keys().next().unwrap();
     world.apply(Command::Artifact(ArtifactChange::Stored {

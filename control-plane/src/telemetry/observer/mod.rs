@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use optimus_common::gauge::{Gauge, Gauges};
 use optimus_common::spec::{Kind, Resources, WorkloadSpec};
-use optimus_common::{AllocId, NodeId, Timestamp, WorkloadKey};
+use optimus_common::{AllocId, NodeId, Timestamp};
 use optimus_core::observation::Observation;
 use optimus_core::request_failures::RequestWindows;
 use optimus_core::state::{Alloc, Node, State, Workload};
@@ -84,6 +84,7 @@ impl Observer {
             failing_requests,
             unrecovered: self.windows.unrecovered(state),
             rejected_requests: self.rejections.advance(state, requests.rejections(), at),
+            still_rejecting: self.rejections.unrecovered(state),
             servers,
         }
     }
@@ -154,7 +155,7 @@ impl Observer {
         }
         requests.set_gauges(
             &workload.key,
-            || should_run && has_route(state, &workload.key, spec),
+            || should_run && ingress::has_route(state, &workload.key),
             &mut total,
         );
         total
@@ -188,11 +189,6 @@ fn limits(state: &State, alloc: &Alloc, workload: &Workload, spec: &WorkloadSpec
     reported
         .or_else(|| of_older_release().map(|release| release.spec.resources))
         .unwrap_or(spec.resources)
-}
-
-fn has_route(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> bool {
-    !spec.network.domains.is_empty()
-        || (spec.is_web_service() && !ingress::routes_of(state, key).is_empty())
 }
 
 /// Returns NaN if the replica has no volume with a size.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase, VolumeUsage};
 use optimus_common::routing::RequestCounts;
-use optimus_common::{Bytes, Millicores, Name, ResourceStats};
+use optimus_common::{Bytes, Millicores, Name, ResourceStats, WorkloadKey};
 use serde_json::{Value, json};
 use uuid::Uuid;
 

@@ -39,6 +39,11 @@ pub(super) fn add(case: &Case<'_>, proofs: &mut Vec<Proof>) {
             }
             codes::OUT_OF_MEMORY | codes::DEPLOYMENT_WAITING if is_explained => {}
             codes::OUT_OF_MEMORY => proofs.push(restate(case, problem, Cause::OutOfMemory)),
+            code @ codes::CLIENT_FAILING => {
+                let mut proof = restate(case, problem, Cause::Unknown).subcause(code);
+                proof.finding.confidence = Confidence::Medium;
+                proofs.push(proof);
+            }
             code if SYMPTOMS.contains(&code) => {
                 // The reason after the colon may quote the workload's output.
                 let symptom = problem.summary.split(": ").next().unwrap_or_default();
