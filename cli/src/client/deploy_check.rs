@@ -224,7 +224,12 @@ async fn check_problems(
         notice.code.starts_with("auth_")
             || matches!(
                 notice.code.as_str(),
-                "no_redundancy" | "secret_rolled_back" | "too_few_servers" | "volume_not_kept"
+                "no_redundancy"
+                    | "recovering"
+                    | "secret_rolled_back"
+                    | "too_few_servers"
+                    | "unverified"
+                    | "volume_not_kept"
             )
     });
     for problem in others.into_iter().chain(notices) {

@@ -81,3 +81,27 @@ fn nothing_is_healthy_without_the_list() {
     assert_eq!(status_of(&out, "shop/prod/web"), "unknown");
     assert!(cli.run(&["status", "--json"]).expect(0).json()["problems"].is_null());
 }
+
+#[test]
+fn unverified_service_is_not_shown_as_ready() {
+    let fake = FakeApi::start(|request| match request.path() {
+        "/v1/problems" => {
+            let notice = Problem::new(
+                "unverified",
+                ProblemSeverity::Notice,
+                "no request".into(),
+                "send one".into(),
+            );
+            Reply::json(ProblemList {
+                notices: vec![notice.of_workload(&key("shop/prod/api"))],
+                ..ProblemList::default()
+            })
+        }
+        _ => shop(request),
+    });
+    let cli = TestEnv::with(&fake);
+    let out = cli.run(&["status"]).expect(0).out;
+    assert_eq!(status_of(&out, "shop/prod/api"), "unverified");
+    let json = cli.run(&["status", "--json"]).expect(0).json();
+    assert_eq!(json["unverified"], serde_json::json!(["shop/prod/api"]));
+}

@@ -77,6 +77,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             "problems": list.map(|list| &list.problems),
             "problems_more": list.map(|list| list.problems_more),
             "notices": list.map(|list| &list.notices),
+            "unverified": list.map(problems::unverified),
         }))?;
         return Ok(());
     }
@@ -150,12 +151,7 @@ async fn print_workloads(
         .iter()
         .filter(|workload| all || !is_pipeline_job(&workload.spec))
         .map(|workload| {
-            let subject = workload.key.to_string();
-            let worst = list.and_then(|list| {
-                list.problems
-                    .iter()
-                    .find(|problem| problem.subject == subject)
-            });
+            let worst = list.and_then(|list| problems::worst(list, workload));
             (workload, worst)
         })
         .collect();
@@ -262,7 +258,7 @@ fn row(
         .filter(|deployment| deployment.phase.is_forward())
         .and_then(|d| d.reason.as_ref());
     let reason = match problem {
-        Some(_) => None, // The problem is described above the table.
+        Some(_) => None, // The entry is printed outside the table.
         None => workload.reason.as_ref().or(waiting).map(format_reason),
     };
     vec![

@@ -1,7 +1,7 @@
 //! Fetches and prints the server's list of problems and notices.
 
 use optimus_api_types::problems::{Problem, ProblemList, ProblemSeverity};
-use optimus_api_types::v1::{ReasonView, Workload};
+use optimus_api_types::v1::{ReasonView, Workload, WorkloadPhase};
 
 use crate::client::Session;
 use crate::ui::error::{Exit, Failure, escape_control};
@@ -90,6 +90,26 @@ pub fn print(
         terminal.line(&paint.dim("use --all to see the details of each"))?;
     }
     Ok(())
+}
+
+/// Returns the subjects that were failing their requests, and have served none since their release changed.
+pub fn unverified(list: &ProblemList) -> Vec<&str> {
+    let notices = list.notices.iter();
+    notices
+        .filter(|notice| notice.code == "unverified")
+        .map(|notice| notice.subject.as_str())
+        .collect()
+}
+
+/// Returns the entry that decides a workload's status: its worst problem, or else a notice that its failure may not be over.
+pub fn worst<'l>(list: &'l ProblemList, workload: &Workload) -> Option<&'l Problem> {
+    let subject = workload.key.to_string();
+    let doubts = list.notices.iter().filter(|notice| {
+        workload.phase == WorkloadPhase::Ready
+            && matches!(notice.code.as_str(), "unverified" | "recovering")
+    });
+    let mut entries = list.problems.iter().chain(doubts);
+    entries.find(|entry| entry.subject == subject)
 }
 
 /// Returns the text for the STATUS column of a workload that has this problem.

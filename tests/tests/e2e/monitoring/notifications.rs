@@ -202,6 +202,10 @@ fn dead_node_fires_and_resolves_in_alertmanager_and_by_mail() {
     wait_for_mails(&mut sandbox, "[RESOLVED] node-down");
     let listed = sandbox.run(&["notifications", "--wide"]).expect(0).all();
     assert!(listed.contains("failing for"), "{listed}");
+    for command in ["status", "doctor"] {
+        let output = sandbox.run(&[command]).all();
+        assert!(output.contains("receiver broken"), "{command}: {output}");
+    }
     let status = sandbox
         .run(&["notifications", "show", "plain", "--json"])
         .expect(0)

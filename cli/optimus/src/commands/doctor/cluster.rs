@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use optimus_api_types::problems::{Problem, ProblemList};
 use optimus_api_types::v1::{Certificate, ClusterStatus, ClusterView, Version};
 use optimus_cli::client::Client;
 use optimus_cli::ui::error::{Exit, Failure, unreachable};
@@ -13,6 +14,8 @@ use super::report::{Check, Verdict};
 
 /// Time limit of each API request, including its retries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest number of problems that the server returns.
+const PROBLEMS_MAX: u32 = 1000;
 
 pub struct ClusterFacts {
     pub url: String,
@@ -23,6 +26,8 @@ pub struct ClusterFacts {
     /// Zero if the status cannot be read.
     pub nodes_down: u32,
     pub certificates: Result<Vec<Certificate>, Failure>,
+    /// Empty if the list cannot be read.
+    pub problems: Vec<Problem>,
 }
 
 pub async fn gather(client: &Client) -> ClusterFacts {
@@ -35,7 +40,8 @@ pub async fn gather(client: &Client) -> ClusterFacts {
             probe::get(&format!("{url}/healthz")).await.ok()
         }
     };
-    let (response, version, view, status, certificates) = tokio::join!(
+    let all = [("limit", PROBLEMS_MAX.to_string())];
+    let (response, version, view, status, certificates, problems) = tokio::join!(
         Box::pin(anonymous),
         limited(
             url,
@@ -61,6 +67,10 @@ pub async fn gather(client: &Client) -> ClusterFacts {
                 "cannot list the certificates"
             ))
         ),
+        limited(
+            url,
+            Box::pin(client.get::<ProblemList>("/v1/problems", &all, "cannot list the problems"))
+        ),
     );
     ClusterFacts {
         url: if client.is_root() {
@@ -74,6 +84,9 @@ pub async fn gather(client: &Client) -> ClusterFacts {
         view: view.map(|response| response.value),
         nodes_down: status.map_or(0, |response| response.value.nodes_down),
         certificates: certificates.map(|page| page.items),
+        problems: problems
+            .map(|response| response.value.problems)
+            .unwrap_or_default(),
     }
 }
 
@@ -135,6 +148,14 @@ pub fn judge(facts: &ClusterFacts, essential: bool) -> Vec<Check> {
         Err(failure) => checks.push(Verdict::skipped(reason(failure)).of("cluster")),
     }
     checks.extend(judge_nodes(facts.nodes_down).map(|verdict| verdict.of("nodes")));
+    let deliveries = facts
+        .problems
+        .iter()
+        .filter(|problem| problem.code == "delivery_failing");
+    checks.extend(deliveries.map(|problem| {
+        let fix = format!("see the error with `{}`", problem.next_step);
+        Verdict::warning(&problem.summary, fix).of("notifications")
+    }));
     checks
 }
 
@@ -197,6 +218,7 @@ mod tests {
             view,
             nodes_down: 0,
             certificates: Ok(vec![]),
+            problems: vec![],
         };
         judge(&facts, essential)
             .iter()
