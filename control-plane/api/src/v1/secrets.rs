@@ -179,31 +179,12 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
             workload: reader.workload.clone(),
         };
         let deployment = DeploymentId(ctx.store().env.new_id());
-        // A workload that reads the secret from an updatable file needs no restart.
         let state = &committed.state;
-        // Unlike a restart, a refresh neither starts a stopped workload nor repeats a job.
-        let release = state
-            .workload(&workload)
-            .filter(|row| !row.stopped)
-            .and_then(|row| state.release(&workload, row.release))
-            .filter(|release| release.spec.kind != optimus_common::spec::Kind::Job);
-        let (command, updated) =
-            match release.is_some_and(|release| release.spec.restarts_for_secret(&key.name)) {
-                true => (
-                    Command::Restart {
-                        key: workload,
-                        deployment,
-                    },
-                    &mut restarted,
-                ),
-                false => (
-                    Command::RefreshSecrets {
-                        key: workload,
-                        deployment,
-                    },
-                    &mut refreshed,
-                ),
-            };
+        let command = state.secret_rollout(workload, &key.name, deployment);
+        let updated = match command {
+            Command::Restart { .. } => &mut restarted,
+            _ => &mut refreshed,
+        };
         let Ok(command) = host_access::authorize(&ctx, state, command) else {
             continue;
         };

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::database::password_owner;
-use optimus_common::spec::{SecretGenerator, WorkloadSpec};
-use optimus_common::{Name, Timestamp, WorkloadKey};
+use optimus_common::spec::{Kind, SecretGenerator, WorkloadSpec};
+use optimus_common::{DeploymentId, Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Release, State, Workload};
@@ -222,6 +222,28 @@ impl State {
         let workloads = self.workloads_in(&key.scope.project, &key.scope.environment);
         workloads
             .filter(move |row| !row.removing && self.release_uses_secret(key, row, row.release))
+    }
+
+    /// Returns the command that gives a workload the newest value of a secret. A refresh suffices for a secret in an
+    /// updatable file. Unlike a restart, it also neither starts a stopped workload nor repeats a job.
+    pub fn secret_rollout(
+        &self,
+        key: WorkloadKey,
+        secret: &str,
+        deployment: DeploymentId,
+    ) -> Command {
+        let needs_restart = self
+            .workload(&key)
+            .filter(|row| !row.stopped)
+            .and_then(|row| self.release(&key, row.release))
+            .is_some_and(|release| {
+                release.spec.kind != Kind::Job && release.spec.restarts_for_secret(secret)
+            });
+        if needs_restart {
+            Command::Restart { key, deployment }
+        } else {
+            Command::RefreshSecrets { key, deployment }
+        }
     }
 
     fn release_uses_secret(&self, key: &SecretKey, row: &Workload, release: u64) -> bool {
