@@ -562,7 +562,10 @@ fn deployments() -> Samples {
                 DeploymentStep::Judge {
                     key: key(),
                     release: 2,
-                    finding: optimus_core::state::ReleaseFinding::WatchEnded { has_errors: true },
+                    finding: optimus_core::state::ReleaseFinding::WatchEnded {
+                        has_errors: true,
+                        period: None,
+                    },
                 },
             ),
         ],

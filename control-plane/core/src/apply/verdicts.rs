@@ -166,16 +166,15 @@ impl Applier<'_> {
                 let baseline = watch::restorable_release(self.state, &deployment, at)?;
                 self.return_to_baseline(workload, baseline, Reason::AnalysisFailed { what });
             }
-            ReleaseFinding::WatchEnded { has_errors } => {
-                let watch = self
-                    .state
-                    .verdicts
-                    .get(key)?
-                    .watch
-                    .filter(|watch| watch.release == release && at >= watch.ends_at())?;
+            ReleaseFinding::WatchEnded { has_errors, period } => {
+                let period = period.unwrap_or(WATCH_PERIOD);
+                let watch =
+                    self.state.verdicts.get(key)?.watch.filter(|watch| {
+                        watch.release == release && at >= watch.ends_after(period)
+                    })?;
                 let has_run = watch.ran.0
                     + watch.running_since.map_or(0, |since| at.since(since).0)
-                    >= WATCH_PERIOD.0;
+                    >= period.0;
                 let has_passed = has_run && !has_errors && self.failure_of(key, release).is_none();
                 self.verdicts_mut(key)?.watch = None;
                 if has_passed {

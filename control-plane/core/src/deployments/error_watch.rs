@@ -25,6 +25,8 @@ const KEPT_FOR: Span = Span::secs(3600);
 /// The recent responses of each release that has traffic.
 #[derive(Debug, Default)]
 pub struct ErrorWatch {
+    /// A shorter watch period, for tests.
+    pub period: Option<Span>,
     releases: BTreeMap<(WorkloadKey, u64), CountedRelease>,
     suspects: BTreeSet<DeploymentId>,
 }
@@ -147,13 +149,17 @@ impl ErrorWatch {
                 Some(judge(key, *release, finding?))
             });
         let ended = state.verdicts.iter().filter_map(|(key, row)| {
-            let watch = row.watch.filter(|watch| now >= watch.ends_at())?;
+            let period = self.period.unwrap_or(watch::WATCH_PERIOD);
+            let watch = row.watch.filter(|watch| now >= watch.ends_after(period))?;
             let counted = self.releases.get(&(key.clone(), watch.release));
             let has_errors = counted.is_some_and(|counted| counted.responses.is_degraded());
             Some(judge(
                 key,
                 watch.release,
-                ReleaseFinding::WatchEnded { has_errors },
+                ReleaseFinding::WatchEnded {
+                    has_errors,
+                    period: self.period,
+                },
             ))
         });
         counted.chain(ended).take(FINDINGS_MAX).collect()

@@ -112,6 +112,9 @@ pub enum ReleaseFinding {
     },
     WatchEnded {
         has_errors: bool,
+        /// Replaces [`WATCH_PERIOD`] in tests. The proposer states it, so that every server applies the same period.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        period: Option<Span>,
     },
 }
 
@@ -125,8 +128,13 @@ pub struct PendingRollback {
 
 impl Watch {
     pub fn ends_at(&self) -> Timestamp {
+        self.ends_after(WATCH_PERIOD)
+    }
+
+    /// Returns when the release will have run for `period`.
+    pub fn ends_after(&self, period: Span) -> Timestamp {
         let latest = self.began_at + WATCH_AGE_MAX;
-        let remaining = Span(WATCH_PERIOD.0.saturating_sub(self.ran.0));
+        let remaining = Span(period.0.saturating_sub(self.ran.0));
         match self.running_since {
             Some(since) => latest.min(since + remaining),
             None if remaining == Span(0) => self.began_at,

@@ -199,6 +199,16 @@ fn release_works_after_its_watch_period() {
 }
 
 #[test]
+fn proposer_shortens_the_watch_period() {
+    let mut site = Site::new();
+    site.idle(30);
+    assert!(!site.record(1).is_working());
+    site.watch.period = Some(Span::secs(30));
+    site.idle(1);
+    assert!(site.record(1).is_working());
+}
+
+#[test]
 fn rollback_skips_a_release_that_was_failing_when_it_was_replaced() {
     let mut site = Site::new();
     let mut bad = version(500);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use optimus_core::state::{Command, Plan};
+use optimus_common::Span;
+use optimus_core::state::{Command, Plan, WATCH_PERIOD};
+use optimus_host::speedup::shorten;
 
 use crate::gateway::Shared;
 
@@ -11,6 +13,8 @@ const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until it is dropped.
 pub(super) async fn run(shared: &Shared) {
     let clock = &shared.store.env.clock;
+    let period = Span::from(shorten(WATCH_PERIOD.as_duration()));
+    shared.proxies.error_watch.lock().period = (period != WATCH_PERIOD).then_some(period);
     loop {
         clock.sleep(EVALUATION_INTERVAL).await;
         let state = shared.store.state();
