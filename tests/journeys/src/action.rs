@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::model::{App, Flaw};
+use crate::model::{App, Flaw, project_file};
 
 /// One upload, from which the listed workloads are deployed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,12 +24,31 @@ impl Deploy {
         }
     }
 
+    pub fn project_file(&self) -> String {
+        project_file(
+            self.parts.iter().map(|part| part.0),
+            self.login,
+            self.canary,
+        )
+    }
+
     pub fn flaw(&self, app: App) -> Option<Flaw> {
         self.parts
             .iter()
             .find(|part| part.0 == app)
             .map(|part| part.1)
     }
+}
+
+/// The extent of a rollback.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rollback {
+    /// To the given release, or else the previous one.
+    Release(Option<u64>),
+    /// The variables and secrets stay.
+    Code(Option<u64>),
+    /// The other workloads of the same deploy return too.
+    Deploy,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +63,7 @@ pub enum Action {
     Restart(App),
     Scale(App, u32),
     Stop(App),
-    RollBack(App, Option<u64>),
+    RollBack(App, Rollback),
     Promote(App),
     Abort(App),
     RestartServer,
@@ -59,7 +78,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Returns whether the action is a command that may change the workload.
+    /// Returns whether the action is a command that names the workload, or rolls out its secret.
     pub fn touches(&self, app: App) -> bool {
         use Action::*;
         match self {
@@ -106,8 +125,12 @@ impl fmt::Display for Action {
             Action::Restart(app) => write!(f, "restart {app}"),
             Action::Scale(app, replicas) => write!(f, "scale {app} to {replicas}"),
             Action::Stop(app) => write!(f, "stop {app}"),
-            Action::RollBack(app, None) => write!(f, "roll back {app}"),
-            Action::RollBack(app, Some(to)) => write!(f, "roll back {app} to {to}"),
+            Action::RollBack(app, Rollback::Deploy) => write!(f, "roll back the deploy of {app}"),
+            Action::RollBack(app, extent @ (Rollback::Release(to) | Rollback::Code(to))) => {
+                let code = when(matches!(extent, Rollback::Code(_)), "the code of ");
+                let to = to.map(|to| format!(" to {to}")).unwrap_or_default();
+                write!(f, "roll back {code}{app}{to}")
+            }
             Action::Promote(app) => write!(f, "promote {app}"),
             Action::Abort(app) => write!(f, "abort {app}"),
             Action::RestartServer => write!(f, "restart the server"),

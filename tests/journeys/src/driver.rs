@@ -1,15 +1,32 @@
 //! The boundary between a journey and a cluster. Everything here is visible to a user.
 
+use std::collections::BTreeSet;
+
+use optimus_api_types::problems::{self, ProblemSeverity};
+use optimus_common::model::deployments::DeploymentPhase;
+
 use crate::action::Action;
 use crate::model::{App, Program};
+use crate::pace::Pace;
 
 /// A cluster that starts without workloads or traffic, and with a secret that the application accepts.
 pub trait Driver {
+    fn pace(&self) -> Pace;
+
     /// Performs an action other than [`Action::Recover`], and waits as its command would. `serial` identifies the upload
     /// or value that the action introduces.
     fn perform(&mut self, action: &Action, serial: u32) -> Outcome;
 
+    /// Returns the text that the last action printed, if it ran the CLI.
+    fn output(&self) -> Option<&str>;
+
     fn view(&self) -> View;
+
+    /// Appends a row through `store`. Returns its data if it acknowledged the row.
+    fn append_row(&mut self, row: u32) -> Option<Stored>;
+
+    /// Returns the text that a user with the role `viewer` can read.
+    fn viewer_text(&self) -> Vec<Excerpt>;
 
     /// Returns the sentences that `status` and `diagnose` print about a workload, including their next steps.
     fn advice(&self, app: App) -> Vec<String>;
@@ -29,12 +46,39 @@ pub enum Outcome {
     Cancelled,
 }
 
+impl From<DeploymentPhase> for Outcome {
+    fn from(phase: DeploymentPhase) -> Self {
+        match phase {
+            DeploymentPhase::Succeeded => Outcome::Done,
+            DeploymentPhase::Failed => Outcome::Failed,
+            DeploymentPhase::RolledBack => Outcome::RolledBack,
+            phase if phase.is_final() => Outcome::Cancelled,
+            _ => Outcome::Pending,
+        }
+    }
+}
+
+/// The data of a service, as the service itself reports it.
+#[derive(Debug, Clone, Default)]
+pub struct Stored {
+    pub rows: BTreeSet<u32>,
+    pub has_had_two_writers: bool,
+}
+
+/// A string from an API response.
+#[derive(Debug, Clone)]
+pub struct Excerpt {
+    /// The request's path, followed by `.NAME` for each enclosing field.
+    pub source: String,
+    pub text: String,
+}
+
 #[derive(Debug, Clone, Default)]
 pub struct View {
     /// Seconds since the journey began.
     pub now: u64,
     /// In the order of [`App::ALL`]. A workload that does not exist has the default view.
-    pub workloads: [WorkloadView; 4],
+    pub workloads: [WorkloadView; App::ALL.len()],
 }
 
 impl View {
@@ -89,4 +133,17 @@ pub struct Problem {
     pub code: String,
     pub next_step: String,
     pub has_alert: bool,
+}
+
+impl Problem {
+    /// Leaves out notices. The cluster has no API domain, and the warning about that must not pass for a failure either.
+    pub fn from_api(problem: problems::Problem) -> Option<Self> {
+        let is_listed =
+            problem.severity != ProblemSeverity::Notice && problem.code != "login_unavailable";
+        is_listed.then_some(Problem {
+            has_alert: !problem.alerts.is_empty(),
+            code: problem.code,
+            next_step: problem.next_step,
+        })
+    }
 }

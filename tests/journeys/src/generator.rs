@@ -1,8 +1,8 @@
 //! Turns a seed into a script.
 
-use crate::action::{Action, Deploy};
-use crate::checks::SETTLE;
+use crate::action::{Action, Deploy, Rollback};
 use crate::model::{App, Flaw};
+use crate::pace::Pace;
 
 /// A SplitMix64 generator. It is defined here so that no dependency update changes the script of a seed.
 struct Random(u64);
@@ -25,7 +25,7 @@ impl Random {
 }
 
 /// Returns a script of `steps` actions. It is a series of episodes: a few actions in quick succession, and then a wait.
-pub fn script(seed: u64, steps: usize) -> Vec<Action> {
+pub fn script(seed: u64, steps: usize, pace: Pace) -> Vec<Action> {
     let mut random = Random(seed);
     let mut script = Vec::new();
     // Most promises need a release that has served well, so most journeys begin with one.
@@ -33,11 +33,11 @@ pub fn script(seed: u64, steps: usize) -> Vec<Action> {
         script.extend([
             Action::Deploy(Deploy::sound()),
             Action::Traffic(true),
-            Action::Wait(SETTLE),
+            Action::Wait(pace.settle),
         ]);
     }
     while script.len() < steps {
-        script.extend(episode(&mut random));
+        script.extend(episode(&mut random, pace));
     }
     script.truncate(steps.saturating_sub(1));
     script.push(Action::Recover);
@@ -45,14 +45,20 @@ pub fn script(seed: u64, steps: usize) -> Vec<Action> {
 }
 
 /// An outage or a pause in traffic ends with its episode, because it would suspend most checks of later ones.
-fn episode(random: &mut Random) -> Vec<Action> {
+fn episode(random: &mut Random, pace: Pace) -> Vec<Action> {
+    let Pace {
+        settle,
+        short_wait,
+        long_wait,
+        ..
+    } = pace;
     let mut actions = Vec::new();
     let has_outage = random.percent(14);
     let is_quiet = random.percent(50);
     if has_outage {
         actions.extend([
             Action::Outage(true),
-            Action::Wait(random.pick(&[5, SETTLE, SETTLE])),
+            Action::Wait(random.pick(&[5, settle, settle])),
         ]);
     }
     if is_quiet {
@@ -70,7 +76,7 @@ fn episode(random: &mut Random) -> Vec<Action> {
         actions.push(Action::Restart(App::Web));
     }
     if has_outage || (is_quiet && random.percent(20)) {
-        actions.push(Action::Wait(random.pick(&[150, SETTLE])));
+        actions.push(Action::Wait(random.pick(&[long_wait, settle])));
     }
     if has_outage {
         actions.push(Action::Outage(false));
@@ -79,10 +85,10 @@ fn episode(random: &mut Random) -> Vec<Action> {
         actions.push(Action::Traffic(true));
     }
     actions.push(Action::Wait(random.pick(&[
-        30,
-        150,
-        SETTLE + 60,
-        SETTLE + 60,
+        short_wait,
+        long_wait,
+        settle + 2 * short_wait,
+        settle + 2 * short_wait,
     ])));
     if random.percent(20) {
         actions.push(Action::Recover);
@@ -98,6 +104,7 @@ fn deploy(random: &mut Random) -> Action {
         &[App::Web],
         &[App::Web],
         &[App::Api],
+        &[App::Web, App::Store],
     ]);
     let mut parts = Vec::new();
     for &app in apps {
@@ -105,10 +112,13 @@ fn deploy(random: &mut Random) -> Action {
             App::Web if random.percent(55) => random.pick(&[
                 Flaw::Errors,
                 Flaw::Errors,
+                Flaw::BreaksOff,
+                Flaw::Hangs,
                 Flaw::CrashesAtOnce,
                 Flaw::CrashesLater,
             ]),
             App::Api if random.percent(35) => random.pick(&Flaw::ALL[1..]),
+            App::Store if random.percent(10) => Flaw::CrashesAtOnce,
             App::Import | App::Billing if random.percent(20) => Flaw::CrashesAtOnce,
             _ => Flaw::None,
         };
@@ -125,8 +135,15 @@ fn deploy(random: &mut Random) -> Action {
 
 fn action(random: &mut Random) -> Action {
     let service = random.pick(&[App::Web, App::Web, App::Web, App::Api]);
-    let any = random.pick(&[App::Web, App::Web, App::Api, App::Import, App::Billing]);
-    match random.below(22) {
+    let any = random.pick(&[
+        App::Web,
+        App::Web,
+        App::Api,
+        App::Store,
+        App::Import,
+        App::Billing,
+    ]);
+    match random.below(25) {
         0..=3 => Action::SetVariable(any),
         4..=6 => Action::SetSecret {
             rejected: random.percent(50),
@@ -142,11 +159,13 @@ fn action(random: &mut Random) -> Action {
             App::Web,
             App::Api,
         ])),
-        14 | 15 => Action::RollBack(service, None),
+        14 | 15 => Action::RollBack(service, Rollback::Release(None)),
         16 => Action::Promote(App::Web),
         17 => Action::Abort(App::Web),
         18 | 19 => Action::RestartServer,
         20 => Action::RestartAgent,
+        21 => Action::RollBack(service, Rollback::Code(None)),
+        22 | 23 => Action::RollBack(service, Rollback::Deploy),
         _ => deploy(random),
     }
 }

@@ -1,34 +1,41 @@
 //! Runs a script against a driver, and shows every step to the checks. It also plays the user of J6.
 
-use crate::action::{Action, Deploy};
+use crate::action::{Action, Deploy, Rollback};
 use crate::checks::{Checks, Violation};
 use crate::condition::{Condition, condition, own_condition};
-use crate::driver::{Driver, Outcome, View};
-use crate::model::App;
+use crate::driver::{Driver, View};
+use crate::model::{App, Flaw};
+use crate::trace::Trace;
 
-/// The checks see the cluster this often during a wait, in seconds.
-const SAMPLE_INTERVAL: u64 = 20;
-/// The time that a user gives the cluster to react before reading its advice, in seconds.
-const PATIENCE: u64 = 100;
 /// Advice that has not helped after this many rollbacks is a dead end.
 const ADVICE_ROUNDS_MAX: usize = 4;
 
-struct Journey<D> {
-    driver: D,
+/// The result of a journey.
+#[derive(Debug)]
+pub struct Record {
+    /// The first violation of each kind.
+    pub violations: Vec<Violation>,
+    pub trace: Trace,
+}
+
+struct Journey<'a, D> {
+    driver: &'a mut D,
+    trace: Trace,
     checks: Checks,
     view: View,
     serial: u32,
 }
 
-/// Returns the first violation of each kind. The journey ends after a step with a violation for which `is_fatal` holds.
+/// Runs a script. The journey ends after a step with a violation for which `is_fatal` holds.
 pub fn run(
-    driver: impl Driver,
+    driver: &mut impl Driver,
     script: &[Action],
     is_fatal: impl Fn(&Violation) -> bool,
-) -> Vec<Violation> {
+) -> Record {
     let mut journey = Journey {
         view: driver.view(),
         driver,
+        trace: Trace::default(),
         checks: Checks::default(),
         serial: 0,
     };
@@ -39,16 +46,20 @@ pub fn run(
             break;
         }
     }
-    journey.checks.report.violations
+    Record {
+        violations: journey.checks.report.violations,
+        trace: journey.trace,
+    }
 }
 
-impl<D: Driver> Journey<D> {
+impl<D: Driver> Journey<'_, D> {
     fn perform(&mut self, action: Action) {
         match action {
             Action::Recover => self.recover(),
             Action::Wait(seconds) => {
-                for waited in (0..seconds).step_by(SAMPLE_INTERVAL as usize) {
-                    self.step(&Action::Wait(SAMPLE_INTERVAL.min(seconds - waited)));
+                let interval = self.driver.pace().sample_interval;
+                for waited in (0..seconds).step_by(interval as usize) {
+                    self.step(&Action::Wait(interval.min(seconds - waited)));
                 }
             }
             _ => self.step(&action),
@@ -59,8 +70,10 @@ impl<D: Driver> Journey<D> {
         self.serial += 1;
         let outcome = self.driver.perform(action, self.serial);
         let after = self.driver.view();
+        self.trace
+            .record(action, self.serial, outcome, self.driver.output(), &after);
         self.checks.observe(
-            &self.driver,
+            &mut *self.driver,
             action,
             self.serial,
             outcome,
@@ -72,12 +85,11 @@ impl<D: Driver> Journey<D> {
 
     /// J6: the printed next steps lead to a working service, and so does a deploy of sound code with a good secret.
     fn recover(&mut self) {
+        let pace = self.driver.pace();
         self.perform(Action::Outage(false));
         self.perform(Action::Traffic(true));
-        self.perform(Action::Wait(PATIENCE));
-        for app in App::SERVICES {
-            self.follow_advice(app);
-        }
+        self.perform(Action::Wait(pace.patience));
+        self.follow_advice();
         if condition(&self.view, App::Web, false) == Condition::Working {
             return;
         }
@@ -86,16 +98,12 @@ impl<D: Driver> Journey<D> {
             rotate: false,
         });
         // The dependency is repaired first, so that its failure cannot be held against the new release of its client.
-        for part in Deploy::sound()
-            .parts
-            .into_iter()
-            .filter(|part| !part.0.is_job())
-        {
+        for app in App::SERVICES {
             self.perform(Action::Deploy(Deploy {
-                parts: vec![part],
+                parts: vec![(app, Flaw::None)],
                 ..Deploy::default()
             }));
-            self.perform(Action::Wait(SAMPLE_INTERVAL * 2));
+            self.perform(Action::Wait(pace.short_wait));
         }
         if condition(&self.view, App::Web, false) != Condition::Working {
             self.checks.report.add(
@@ -106,53 +114,61 @@ impl<D: Driver> Journey<D> {
         }
     }
 
-    fn follow_advice(&mut self, app: App) {
-        let has_served_well = self.checks.has_served_well(app);
-        let changed_at = |app| {
-            self.view
-                .of(app)
-                .rollouts
-                .iter()
-                .rfind(|rollout| rollout.outcome == Outcome::Done)
-                .map(|rollout| rollout.began)
-        };
-        let is_innocent = app == App::Web
-            && own_condition(&self.view, app) == Condition::Working
-            && self.checks.has_served_well(App::Api)
-            && changed_at(App::Api) >= changed_at(app);
-        let mut was_rolled_back = false;
+    fn follow_advice(&mut self) {
+        let has_sound_release = App::SERVICES.map(|app| self.checks.has_served_well(app));
+        let mut rolled_back = Vec::new();
         for _ in 0..ADVICE_ROUNDS_MAX {
-            if condition(&self.view, app, false) != Condition::Failing {
-                break;
-            }
-            let advice = self.driver.advice(app);
-            let Some(rollback) = advice.iter().find_map(|text| advised_rollback(text)) else {
+            let Some((app, extent)) = App::SERVICES
+                .into_iter()
+                .find_map(|app| self.read_advice(app))
+            else {
                 break;
             };
-            was_rolled_back |= rollback.touches(app);
-            self.perform(rollback);
-            self.perform(Action::Wait(PATIENCE));
+            rolled_back.push(app);
+            self.perform(Action::RollBack(app, extent));
+            self.perform(Action::Wait(self.driver.pace().patience));
         }
-        let is_broken =
-            |app| was_rolled_back && own_condition(&self.view, app) == Condition::Failing;
-        if has_served_well && is_broken(app) {
+        let own = |app| own_condition(&self.view, app);
+        for app in App::SERVICES {
+            // The errors of a backend show only in a client that works otherwise.
+            let is_visible = app == App::Web || own(App::Web) == Condition::Working;
+            if !has_sound_release[app as usize] || !is_visible || own(app) != Condition::Failing {
+                continue;
+            }
+            let (kind, what) = if rolled_back.contains(&app) {
+                (
+                    "j6-advice-leads-to-broken-release",
+                    "fails after the advised rollback",
+                )
+            } else if app == App::Api && !rolled_back.is_empty() {
+                (
+                    "j6-advice-blames-sound-client",
+                    "stays broken after the advised rollback of its client",
+                )
+            } else {
+                ("j6-no-way-back", "fails, and no rollback is advised")
+            };
             self.checks.report.add(
-                "j6-advice-leads-to-broken-release",
+                kind,
                 app,
-                "fails after the advised rollback, although a sound release exists",
-            );
-        } else if is_innocent && is_broken(App::Api) {
-            self.checks.report.add(
-                "j6-advice-blames-sound-client",
-                app,
-                "was rolled back as advised, but the broken api stays",
+                &format!("{what}, although a sound release exists"),
             );
         }
+    }
+
+    /// Returns the rollback that is advised for a failing service.
+    fn read_advice(&mut self, app: App) -> Option<(App, Rollback)> {
+        if condition(&self.view, app, false) != Condition::Failing {
+            return None;
+        }
+        let advice = self.driver.advice(app);
+        self.trace.record_advice(app, &advice);
+        advice.iter().find_map(|text| advised_rollback(text))
     }
 }
 
 /// Finds a command such as `optimus rollback shop/dev/web --to 2` in a sentence.
-fn advised_rollback(text: &str) -> Option<Action> {
+fn advised_rollback(text: &str) -> Option<(App, Rollback)> {
     let (_, rest) = text.split_once("optimus rollback ")?;
     let words: Vec<&str> = rest.split('`').next()?.split_whitespace().collect();
     let name = words.first()?.rsplit('/').next()?;
@@ -161,5 +177,12 @@ fn advised_rollback(text: &str) -> Option<Action> {
         .windows(2)
         .find(|pair| pair[0] == "--to")
         .and_then(|pair| pair[1].parse().ok());
-    Some(Action::RollBack(app, to))
+    let extent = if words.contains(&"--all") {
+        Rollback::Deploy
+    } else if words.contains(&"--code-only") {
+        Rollback::Code(to)
+    } else {
+        Rollback::Release(to)
+    };
+    Some((app, extent))
 }

@@ -2,6 +2,13 @@
 
 use std::fmt;
 
+pub const DOMAIN: &str = "shop.example.test";
+pub const SECRET: &str = "TOKEN";
+pub const VARIABLE: &str = "SETTING";
+/// Every value of the secret, and every log line, contains its mark.
+pub const SECRET_MARK: &str = "s3cr3t";
+pub const LOG_MARK: &str = "l0g-text";
+
 /// A workload of the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum App {
@@ -9,6 +16,8 @@ pub enum App {
     Api,
     /// The public service. Each of its requests calls `api` by name, and a system outside the cluster.
     Web,
+    /// A service that keeps rows in a volume.
+    Store,
     /// A job that runs on deploy.
     Import,
     /// A scheduled job.
@@ -16,15 +25,16 @@ pub enum App {
 }
 
 impl App {
-    pub const ALL: [App; 4] = [App::Api, App::Web, App::Import, App::Billing];
+    pub const ALL: [App; 5] = [App::Api, App::Web, App::Store, App::Import, App::Billing];
+    /// The services that answer the site's requests.
     pub const SERVICES: [App; 2] = [App::Api, App::Web];
 
     pub fn name(self) -> &'static str {
-        ["api", "web", "import", "billing"][self as usize]
+        ["api", "web", "store", "import", "billing"][self as usize]
     }
 
     pub fn is_job(self) -> bool {
-        !Self::SERVICES.contains(&self)
+        matches!(self, App::Import | App::Billing)
     }
 
     pub fn reads_secret(self) -> bool {
@@ -45,24 +55,39 @@ pub enum Flaw {
     None,
     /// Passes its health check, and answers every request with 500.
     Errors,
+    /// Passes its health check, and closes the connection in the middle of every response.
+    BreaksOff,
+    /// Passes its health check, and answers no request.
+    Hangs,
     CrashesAtOnce,
-    /// Serves well, but crashes [`CRASH_AFTER`] seconds after each start.
+    /// Serves well, but crashes after each start. It outlasts the startup check, so only the watch period catches it.
     CrashesLater,
 }
 
-/// This is longer than the startup check, so only the watch period can catch the crash.
-pub const CRASH_AFTER: u64 = 20;
-
 impl Flaw {
-    pub const ALL: [Flaw; 4] = [
+    pub const ALL: [Flaw; 6] = [
         Flaw::None,
         Flaw::Errors,
+        Flaw::BreaksOff,
+        Flaw::Hangs,
         Flaw::CrashesAtOnce,
         Flaw::CrashesLater,
     ];
 
     pub fn label(self) -> &'static str {
-        ["", "(500)", "(crashes at once)", "(crashes later)"][self as usize]
+        [
+            "",
+            "(500)",
+            "(breaks off)",
+            "(hangs)",
+            "(crashes at once)",
+            "(crashes later)",
+        ][self as usize]
+    }
+
+    /// Returns whether a replica is ready, and yet fails every request.
+    pub fn fails_requests(self) -> bool {
+        matches!(self, Flaw::Errors | Flaw::BreaksOff | Flaw::Hangs)
     }
 }
 
@@ -81,41 +106,58 @@ impl Program {
     pub fn is_sound(&self) -> bool {
         self.flaw == Flaw::None && !self.rejects_secret
     }
+
+    pub fn exits_at_once(&self) -> bool {
+        self.flaw == Flaw::CrashesAtOnce || self.rejects_secret
+    }
 }
 
-/// Returns the project file. The code's version and flaws are in the upload, not in this file.
-pub fn project_file(login: bool, canary: bool) -> String {
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "#{}{}", self.upload, self.flaw.label())?;
+        if let Some(variable) = self.variable {
+            write!(f, " variable #{variable}")?;
+        }
+        match self.secret {
+            Some(secret) if self.rejects_secret => write!(f, " secret #{secret}(rejected)"),
+            Some(secret) => write!(f, " secret #{secret}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns a project file with the given workloads. The code's version and flaws are in the upload, not in this file.
+pub fn project_file(apps: impl Iterator<Item = App>, login: bool, canary: bool) -> String {
     let auth = if login { "login" } else { "none" };
     let update = if canary {
         r#"update = { strategy = "canary", canary = 1, steps = [{ weight = 50, bake = "10s" }], auto_promote = false }"#
     } else {
         ""
     };
-    format!(
-        r#"project = "shop"
-
-[service.api]
-run = "./app api"
-port = "auto"
-health = "/health"
-
-[service.web]
-run = "./app web"
-port = "auto"
-health = "/health"
-domain = "shop.example.com"
-secrets = ["TOKEN"]
-env.UPSTREAM = "{{{{ services.api }}}}"
-ingress.auth = "{auth}"
-{update}
-
-[job.import]
-run = "./app import"
-secrets = ["TOKEN"]
-
-[job.billing]
-run = "./app billing"
-schedule = "*/10 * * * *"
-"#
-    )
+    let mut text = "project = \"shop\"\n".to_owned();
+    for app in apps {
+        let settings = match app {
+            App::Api => String::new(),
+            App::Web => format!(
+                r#"domain = "{DOMAIN}"
+secrets = ["{SECRET}"]
+env.UPSTREAM = "http://api"
+ingress = {{ auth = "{auth}", timeout = "5s" }}
+{update}"#
+            ),
+            App::Store => r#"volumes = ["data"]"#.to_owned(),
+            App::Import => format!(r#"secrets = ["{SECRET}"]"#),
+            App::Billing => r#"schedule = "*/10 * * * *""#.to_owned(),
+        };
+        let (kind, port) = if app.is_job() {
+            ("job", "")
+        } else {
+            (
+                "service",
+                "port = \"auto\"\nhealth = { http = \"/health\", timeout = \"10s\" }\n",
+            )
+        };
+        text += &format!("\n[{kind}.{app}]\nrun = \"python3 app.py {app}\"\n{port}{settings}\n");
+    }
+    text
 }

@@ -2,15 +2,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use optimus_journeys::action::Action;
 use optimus_journeys::checks::Violation;
-use optimus_journeys::fast::FastDriver;
+use optimus_journeys::fast::{Bug, FastDriver};
+use optimus_journeys::pace::Pace;
 use optimus_journeys::{generator, journey, shrink};
 
 const STEPS: usize = 30;
 const SEEDS: u64 = 20;
-/// The last cluster version without verdicts and units. Its faults show that the checks can fail.
+/// A fault must be found within this many seeds.
+const SEARCH_SEEDS_MAX: u64 = 100;
+/// The last cluster version without verdicts and units.
 const FAULTY_VERSION: u32 = 7;
 const FAULTY_KINDS_MIN: usize = 6;
+
+/// Planted bugs, and the kind of violation that each must cause. J5 needs the API, so its bug is with the real driver.
+const PLANTED: [(&[Bug], &str); 7] = [
+    (&[Bug::VariableIgnored], "j1-wrong-variable"),
+    (&[Bug::NoAlerts], "j2-failure-without-alert"),
+    (&[Bug::WatchSeesNoRequests], "j2-broken-release-stays"),
+    (&[Bug::DirectoryPerUpload], "j3-row-lost"),
+    (&[Bug::VolumeShared], "j3-two-writers"),
+    (&[Bug::RotationRestartsReaders], "j4-finished-job-repeated"),
+    (
+        &[Bug::WatchSeesNoRequests, Bug::RollbackIgnored],
+        "j6-advice-leads-to-broken-release",
+    ),
+];
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| {
@@ -20,72 +38,75 @@ fn setting(name: &str, default: u64) -> u64 {
     })
 }
 
-fn seeds(count_min: u64) -> std::ops::Range<u64> {
-    let first = setting("JOURNEY_FIRST_SEED", 1);
-    first..first + setting("JOURNEY_SEEDS", SEEDS).max(count_min)
+fn script(seed: u64) -> Vec<Action> {
+    generator::script(seed, STEPS, Pace::DEFAULT)
 }
 
-fn known_failures() -> BTreeSet<&'static str> {
-    let lines = include_str!("../known-failures.txt").lines();
-    lines
-        .filter_map(|line| line.split('#').next()?.split_whitespace().next())
-        .collect()
-}
-
-/// Shrinks the script of a failing seed, and returns it with the command that replays the seed.
+/// Shrinks the script of a failing seed, and returns its course with the command that replays the seed.
 fn explain(seed: u64, violation: &Violation) -> String {
     let is_same = |other: &Violation| other.kind == violation.kind;
-    let find = |script: &[_]| {
-        journey::run(FastDriver::newest(), script, is_same)
-            .into_iter()
-            .find(is_same)
-    };
-    let mut script = generator::script(seed, STEPS);
+    let run = |script: &[_]| journey::run(&mut FastDriver::newest(), script, is_same);
+    let mut script = script(seed);
     script.truncate(violation.step + 1);
-    let script = shrink::shrink(script, |script| find(script).is_some());
-    let shrunk = find(&script).expect("a journey is deterministic");
-    let lines: String = script
-        .iter()
-        .map(|action| format!("    {action}\n"))
-        .collect();
+    let script = shrink::shrink(script, |script| run(script).violations.iter().any(is_same));
+    let record = run(&script);
+    let shrunk = record.violations.iter().find(|other| is_same(other));
+    let lines: Vec<_> = script.iter().map(Action::to_string).collect();
     format!(
-        "{}: {}\n{lines}replay: JOURNEY_FIRST_SEED={seed} JOURNEY_SEEDS=1 scripts/test journeys",
-        shrunk.kind, shrunk.message
+        "{}\n    {}\n{}\nreplay: JOURNEY_FIRST_SEED={seed} JOURNEY_SEEDS=1 scripts/test journeys",
+        shrunk.expect("a journey is deterministic").message,
+        lines.join("\n    "),
+        record.trace
     )
 }
 
 #[test]
 fn journeys_keep_the_promises() {
-    let known = known_failures();
-    let is_new = |violation: &Violation| !known.contains(violation.kind);
-    let mut tolerated = BTreeMap::<_, Vec<u64>>::new();
-    for seed in seeds(1) {
-        for violation in journey::run(
-            FastDriver::newest(),
-            &generator::script(seed, STEPS),
-            is_new,
-        ) {
-            assert!(!is_new(&violation), "{}", explain(seed, &violation));
-            tolerated.entry(violation.kind).or_default().push(seed);
+    let first = setting("JOURNEY_FIRST_SEED", 1);
+    let is_new = |violation: &Violation| !violation.is_known();
+    let mut found = BTreeMap::<_, (Violation, Vec<u64>)>::new();
+    for seed in first..first + setting("JOURNEY_SEEDS", SEEDS) {
+        for violation in journey::run(&mut FastDriver::newest(), &script(seed), is_new).violations {
+            found
+                .entry(violation.kind)
+                .or_insert((violation, Vec::new()))
+                .1
+                .push(seed);
         }
     }
-    for (kind, seeds) in tolerated {
-        println!(
-            "known failure {kind}: {} journeys, first with seed {}",
-            seeds.len(),
-            seeds[0]
-        );
+    for (kind, (violation, seeds)) in &found {
+        println!("\n{kind}, with the seeds {seeds:?}");
+        if is_new(violation) {
+            println!("{}", explain(seeds[0], violation));
+        }
     }
+    found.retain(|_, (violation, _)| is_new(violation));
+    assert!(found.is_empty(), "broken promises: {:?}", found.keys());
+}
+
+#[test]
+fn checks_find_each_planted_bug() {
+    let is_found = |bugs: &'static [Bug], kind: &str| {
+        let is_expected = |violation: &Violation| violation.kind == kind;
+        (1..=SEARCH_SEEDS_MAX).any(|seed| {
+            let record = journey::run(&mut FastDriver::with_bugs(bugs), &script(seed), is_expected);
+            record.violations.iter().any(is_expected)
+        })
+    };
+    let missed: Vec<_> = PLANTED
+        .into_iter()
+        .filter(|&(bugs, kind)| !is_found(bugs, kind))
+        .collect();
+    assert!(missed.is_empty(), "no journey found {missed:?}");
 }
 
 #[test]
 fn checks_find_the_faults_of_an_older_cluster_version() {
     let mut kinds = BTreeSet::new();
-    // The replay of a single seed must not fail this test.
-    for seed in seeds(SEEDS) {
-        let driver = FastDriver::at_version(FAULTY_VERSION);
-        let violations = journey::run(driver, &generator::script(seed, STEPS), |_| false);
-        kinds.extend(violations.iter().map(|violation| violation.kind));
+    for seed in 1..=SEARCH_SEEDS_MAX {
+        let mut driver = FastDriver::at_version(FAULTY_VERSION);
+        let record = journey::run(&mut driver, &script(seed), |_| false);
+        kinds.extend(record.violations.iter().map(|violation| violation.kind));
         if kinds.len() >= FAULTY_KINDS_MIN {
             return;
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Report, Step};
-use crate::action::Action;
+use crate::action::{Action, Rollback};
 use crate::driver::Outcome;
 use crate::model::{App, Program};
 
@@ -24,7 +24,9 @@ impl Effects {
     pub fn check(&mut self, step: &Step<'_>, report: &mut Report) {
         for app in App::ALL {
             check_request(app, step, report);
+            check_code_rollback(app, step, report);
             check_stopped(app, step, report);
+            check_stop_is_named(app, step, report);
         }
         self.check_secret(step, report);
         self.check_runs(step, report);
@@ -66,7 +68,8 @@ impl Effects {
 
     fn check_runs(&mut self, step: &Step<'_>, report: &mut Report) {
         if step.touches(App::Import) {
-            self.may_repeat = matches!(step.action, Action::Restart(_) | Action::RollBack(..));
+            self.may_repeat = step.names(App::Import)
+                && matches!(step.action, Action::Restart(_) | Action::RollBack(..));
         }
         let newest = step
             .before
@@ -90,11 +93,10 @@ impl Effects {
     }
 
     fn check_login(&mut self, step: &Step<'_>, report: &mut Report) {
-        match step.action {
-            Action::Deploy(deploy) if step.touches(App::Web) => self.wants_login = deploy.login,
-            // These commands name the settings that they undo.
-            Action::RollBack(..) | Action::Abort(_) => self.wants_login = false,
-            _ => {}
+        if let Action::Deploy(deploy) = step.action
+            && step.names(App::Web)
+        {
+            self.wants_login = deploy.login;
         }
         let logins = (
             step.before.of(App::Web).login,
@@ -104,7 +106,7 @@ impl Effects {
             report.add(
                 "j4-login-removed",
                 App::Web,
-                "became public although nobody requested that",
+                "became public although no command requested that",
             );
         }
     }
@@ -127,12 +129,20 @@ fn check_request(app: App, step: &Step<'_>, report: &mut Report) {
             Action::SetSecret { .. } if !app.is_job() && program.secret != serial => {
                 "j1-wrong-secret"
             }
+            Action::Deploy(_)
+            | Action::SetVariable(_)
+            | Action::SetSecret { .. }
+            | Action::Restart(_)
+                if !app.is_job() && program.exits_at_once() =>
+            {
+                "j1-nothing-runs"
+            }
             _ => continue,
         };
         report.add(
             kind,
             app,
-            &format!("runs {program:?} after a successful command"),
+            &format!("runs {program} after a successful command"),
         );
     }
     if !app.is_job() && seen.replicas.is_empty() {
@@ -144,12 +154,58 @@ fn check_request(app: App, step: &Step<'_>, report: &mut Report) {
     }
 }
 
+fn check_code_rollback(app: App, step: &Step<'_>, report: &mut Report) {
+    let is_done = matches!(step.action, Action::RollBack(_, Rollback::Code(_)))
+        && step.names(app)
+        && step.outcome == Outcome::Done;
+    let (Some(old), Some(new)) = (step.before.of(app).target, step.after.of(app).target) else {
+        return;
+    };
+    // A rollback that is already in progress makes the command do nothing.
+    if is_done
+        && step.before.of(app).release != step.after.of(app).release
+        && (old.upload == new.upload || old.variable != new.variable || old.secret != new.secret)
+    {
+        report.add(
+            "j1-code-rollback-changes-settings",
+            app,
+            &format!("went from {old} to {new}"),
+        );
+    }
+}
+
+/// A change to a stopped workload must say so: either it does not take effect yet, or it starts the workload.
+fn check_stop_is_named(app: App, step: &Step<'_>, report: &mut Report) {
+    let is_change = matches!(
+        step.action,
+        Action::Deploy(_) | Action::SetVariable(_) | Action::SetSecret { .. }
+    );
+    let is_silent = step.output.is_some_and(|output| {
+        !output
+            .lines()
+            .any(|line| line.contains(app.name()) && line.contains("stopped"))
+    });
+    if is_change
+        && is_silent
+        && step.names(app)
+        && step.outcome == Outcome::Done
+        && step.before.of(app).stopped
+    {
+        let kind = if step.after.of(app).stopped {
+            "j1-pending-change-not-named"
+        } else {
+            "j4-start-not-announced"
+        };
+        report.add(kind, app, "was stopped, and the output does not say so");
+    }
+}
+
 fn check_stopped(app: App, step: &Step<'_>, report: &mut Report) {
     if !step.before.of(app).stopped || step.after.of(app).stopped {
         return;
     }
     let kind = match step.action {
-        _ if !step.touches(app) => "j4-stopped-workload-started",
+        _ if !step.names(app) => "j4-stopped-workload-started",
         Action::Deploy(_) if app.is_job() => "j4-deploy-starts-stopped-job",
         Action::SetVariable(_) => "j4-variable-starts-stopped-workload",
         Action::SetSecret { .. } => "j4-secret-starts-stopped-workload",

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{Report, SETTLE, Step};
+use super::{Report, Step};
 use crate::action::Action;
 use crate::condition::Condition;
 use crate::driver::{Problem, WorkloadView};
-use crate::model::{App, Flaw, Program};
+use crate::model::{App, Program};
 
 /// The problems and alerts that claim a present failure. Others may report a past event, such as a rollback.
 const FAILURE_CODES: [&str; 4] = [
@@ -51,20 +51,27 @@ impl Health {
             0
         };
         self.condition = condition;
+        let is_settled = self.steady_for >= step.pace.settle;
         match condition {
-            Condition::Failing => self.check_failing(app, seen, report),
-            Condition::Working => self.check_working(app, seen, report),
+            Condition::Failing => self.check_failing(app, seen, is_settled, report),
+            Condition::Working => self.check_working(app, seen, is_settled, report),
             Condition::Unclear => {}
         }
         self.check_resolution(app, step, report);
     }
 
-    fn check_failing(&mut self, app: App, seen: &WorkloadView, report: &mut Report) {
+    fn check_failing(
+        &mut self,
+        app: App,
+        seen: &WorkloadView,
+        is_settled: bool,
+        report: &mut Report,
+    ) {
         let symptoms = seen.problems.iter().filter(|problem| is_failure(problem));
         self.old_advice
             .extend(symptoms.map(|problem| problem.next_step.clone()));
         // The errors of a backend show only in its client, so the check of the watch period covers them.
-        if self.steady_for < SETTLE || (app == App::Api && answers_errors(seen)) {
+        if !is_settled || (app == App::Api && answers_errors(seen)) {
             return;
         }
         if seen.problems.is_empty() {
@@ -79,12 +86,12 @@ impl Health {
         }
     }
 
-    fn check_working(&self, app: App, seen: &WorkloadView, report: &mut Report) {
+    fn check_working(&self, app: App, seen: &WorkloadView, is_settled: bool, report: &mut Report) {
         let has_alert = seen
             .alerts
             .iter()
             .any(|rule| FAILURE_RULES.contains(&rule.as_str()));
-        if self.steady_for >= SETTLE && (has_alert || seen.problems.iter().any(is_failure)) {
+        if is_settled && (has_alert || seen.problems.iter().any(is_failure)) {
             report.add(
                 "j2-working-service-reported-failing",
                 app,
@@ -139,5 +146,5 @@ fn is_failure(problem: &Problem) -> bool {
 pub(super) fn answers_errors(seen: &WorkloadView) -> bool {
     seen.replicas
         .iter()
-        .any(|program| program.flaw == Flaw::Errors && !program.rejects_secret)
+        .any(|program| program.flaw.fails_requests() && !program.rejects_secret)
 }

@@ -1,17 +1,20 @@
 //! The promises that a journey checks after each action and during waits. J6 needs actions, and is in [`crate::journey`].
 
+mod data;
 mod effects;
 mod health;
+mod privacy;
 mod rollbacks;
 mod watch;
 
-use crate::action::Action;
+use std::fmt::Display;
+
+pub use self::data::Ledger;
+use crate::action::{Action, Rollback};
 use crate::condition::{Condition, condition};
 use crate::driver::{Driver, Outcome, Rollout, View};
 use crate::model::App;
-
-/// The settling time of J2, in seconds. It covers the watch period, and the five minutes of the default 5xx alert.
-pub const SETTLE: u64 = 420;
+use crate::pace::Pace;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
@@ -22,6 +25,14 @@ pub struct Violation {
     pub message: String,
 }
 
+impl Violation {
+    /// Returns whether `known-failures.txt` lists this kind.
+    pub fn is_known(&self) -> bool {
+        let mut lines = include_str!("../../known-failures.txt").lines();
+        lines.any(|line| line.split_whitespace().next() == Some(self.kind))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub step: usize,
@@ -29,12 +40,12 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub fn add(&mut self, kind: &'static str, app: App, what: &str) {
+    pub fn add(&mut self, kind: &'static str, subject: impl Display, what: &str) {
         if self.violations.iter().all(|known| known.kind != kind) {
             self.violations.push(Violation {
                 kind,
                 step: self.step,
-                message: format!("{app} {what}"),
+                message: format!("{subject} {what}"),
             });
         }
     }
@@ -45,6 +56,8 @@ struct Step<'a> {
     action: &'a Action,
     serial: u32,
     outcome: Outcome,
+    output: Option<&'a str>,
+    pace: Pace,
     before: &'a View,
     after: &'a View,
     traffic: bool,
@@ -52,8 +65,15 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
-    fn touches(&self, app: App) -> bool {
+    fn names(&self, app: App) -> bool {
         self.outcome != Outcome::Refused && self.action.touches(app)
+    }
+
+    /// Returns whether the command named the workload, or rolled it back with its deploy.
+    fn touches(&self, app: App) -> bool {
+        let follows = matches!(self.action, Action::RollBack(_, Rollback::Deploy))
+            && self.before.of(app).release != self.after.of(app).release;
+        self.names(app) || follows
     }
 
     fn condition(&self, app: App) -> Condition {
@@ -81,12 +101,13 @@ pub(crate) struct Checks {
     rollbacks: rollbacks::Rollbacks,
     health: [health::Health; 2],
     watches: [watch::Watch; 2],
+    ledger: Ledger,
 }
 
 impl Checks {
     pub fn observe(
         &mut self,
-        driver: &impl Driver,
+        driver: &mut impl Driver,
         action: &Action,
         serial: u32,
         outcome: Outcome,
@@ -98,10 +119,19 @@ impl Checks {
             Action::Outage(on) => self.outage = *on,
             _ => {}
         }
+        if let Some(stored) = driver.append_row(serial) {
+            for (kind, what) in self.ledger.check(serial, &stored) {
+                self.report.add(kind, App::Store, &what);
+            }
+        }
+        let driver = &*driver;
+        privacy::check(&driver.viewer_text(), &mut self.report);
         let step = Step {
             action,
             serial,
             outcome,
+            output: driver.output(),
+            pace: driver.pace(),
             before,
             after,
             traffic: self.traffic,

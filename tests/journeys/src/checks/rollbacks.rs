@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 
 use super::health::FAILURE_RULES;
 use super::{Report, Step};
-use crate::action::Action;
+use crate::action::{Action, Rollback};
 use crate::condition::{Condition, own_condition};
-use crate::driver::{Outcome, Rollout, Run};
+use crate::driver::{Outcome, Rollout, Run, WorkloadView};
 use crate::model::App;
 
-/// The seconds within which the rest of a unit returns, or an alert fires.
-const REACTION_MAX: u64 = 120;
 /// An outage that ended fewer seconds before a rollout may still be in its request counts.
 const OUTAGE_MARGIN: u64 = 30;
 
@@ -45,7 +43,7 @@ impl Rollbacks {
             self.outage_at = Some(step.after.now);
         }
         self.track_units(step);
-        for app in App::SERVICES {
+        for app in App::ALL.into_iter().filter(|app| !app.is_job()) {
             for rollout in step.rolled_back(app) {
                 self.check_rollback(app, rollout, step, report);
             }
@@ -55,8 +53,19 @@ impl Rollbacks {
     }
 
     fn track_units(&mut self, step: &Step<'_>) {
-        for unit in self.units.values_mut() {
-            unit.members.retain(|app| !step.touches(*app));
+        for (upload, unit) in &mut self.units {
+            if let Action::RollBack(app, Rollback::Deploy) = step.action
+                && step.names(*app)
+                && unit.members.contains(app)
+                && runs_upload(step.before.of(*app), *upload)
+            {
+                unit.rolled_back_at.get_or_insert(step.after.now);
+            }
+            // A job whose run has failed stays, so that the failure remains visible.
+            let has_failed = |run: &Run| run.upload == *upload && run.outcome == Outcome::Failed;
+            unit.members.retain(|app| {
+                !step.names(*app) && !step.after.of(*app).runs.iter().any(has_failed)
+            });
         }
         if let Action::Deploy(deploy) = step.action {
             let can_return = |app: &App| {
@@ -130,13 +139,8 @@ impl Rollbacks {
         for (upload, unit) in &self.units {
             let is_due = unit
                 .rolled_back_at
-                .is_some_and(|at| step.after.now >= at + REACTION_MAX);
-            let stays = |app: &&App| {
-                step.after
-                    .of(**app)
-                    .target
-                    .is_some_and(|program| program.upload == *upload)
-            };
+                .is_some_and(|at| step.after.now >= at + step.pace.reaction_max);
+            let stays = |app: &&App| runs_upload(step.after.of(**app), *upload);
             if is_due && let Some(app) = unit.members.iter().find(stays) {
                 report.add(
                     "j2-unit-partly-rolled-back",
@@ -160,7 +164,7 @@ impl Rollbacks {
                 .insert(App::Import, ("j2-failed-job-without-alert", now));
         }
         // One alert may report the rollback of a whole unit.
-        let mut rules = App::SERVICES
+        let mut rules = [App::Api, App::Web, App::Store]
             .iter()
             .flat_map(|app| &step.after.of(*app).alerts);
         let has_unit_alert = rules.any(|rule| !FAILURE_RULES.contains(&rule.as_str()));
@@ -171,7 +175,7 @@ impl Rollbacks {
             seen.alerts.is_empty() && !seen.stopped && !has_unit_alert && !is_handled
         });
         for (app, (kind, at)) in &self.awaited_alerts {
-            if now >= at + REACTION_MAX {
+            if now >= at + step.pace.reaction_max {
                 report.add(
                     kind,
                     *app,
@@ -180,4 +184,8 @@ impl Rollbacks {
             }
         }
     }
+}
+
+fn runs_upload(seen: &WorkloadView, upload: u32) -> bool {
+    seen.target.is_some_and(|program| program.upload == upload)
 }

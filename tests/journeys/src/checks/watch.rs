@@ -3,18 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::health::{Health, answers_errors};
-use super::{Report, SETTLE, Step};
-use crate::action::Action;
+use super::{Report, Step};
+use crate::action::{Action, Rollback};
 use crate::condition::{Condition, own_condition};
 use crate::driver::{Driver, Outcome};
 use crate::model::{App, Flaw};
 
-/// A release has served well after this many seconds, which is a little more than the watch period.
-const PROVEN_AFTER: u64 = 340;
 /// Older request counts need not be kept for a comparison.
 const PROOF_VALID_FOR: u64 = 1800;
-/// A release that gets no traffic for longer may pass its watch period.
-const QUIET_MAX: u64 = 180;
 /// A release that fails its requests for this long has given enough evidence to be rejected.
 const REJECTED_AFTER: u64 = 60;
 
@@ -47,7 +43,9 @@ impl Watch {
         self.check_manual_rollback(app, step, health, report);
         self.track(app, step, health);
         let Some(broken) = &self.broken else { return };
-        if health.steady_for < SETTLE || own_condition(step.after, app) != Condition::Failing {
+        if health.steady_for < step.pace.settle
+            || own_condition(step.after, app) != Condition::Failing
+        {
             return;
         }
         let seen = step.after.of(app);
@@ -74,7 +72,7 @@ impl Watch {
         let now = step.after.now;
         let own = own_condition(step.after, app);
         let is_client_working = step.condition(App::Web) == Condition::Working;
-        if is_client_working && health.steady_for >= PROVEN_AFTER {
+        if is_client_working && health.steady_for >= step.pace.proven_after {
             self.has_served_well = true;
             self.proven_at = Some(now);
         }
@@ -116,7 +114,7 @@ impl Watch {
         let is_unseen = self
             .broken
             .as_ref()
-            .is_some_and(|broken| broken.quiet_for > QUIET_MAX);
+            .is_some_and(|broken| broken.quiet_for > step.pace.quiet_max);
         self.has_served_well &= !loses_baseline;
         if loses_baseline || is_obscured || is_unseen {
             self.proven_at = None;
@@ -138,7 +136,11 @@ impl Watch {
             let was_rejected = self.rejected.remove(&after.release);
             if was_rejected
                 && self.has_served_well
-                && *step.action == Action::RollBack(app, None)
+                && step.touches(app)
+                && matches!(
+                    step.action,
+                    Action::RollBack(_, Rollback::Release(None) | Rollback::Deploy)
+                )
                 && step.outcome == Outcome::Done
             {
                 report.add(

@@ -1,6 +1,6 @@
 //! The simulated node: the statuses of its replicas, and the request counts of its ingress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use optimus_common::protocol::{AllocStatus, Phase};
@@ -13,9 +13,12 @@ use optimus_core::{endpoints, reconciler};
 
 use super::commands::program;
 use super::{NODE, key};
-use crate::model::{App, CRASH_AFTER, Flaw, Program};
+use crate::driver::Stored;
+use crate::model::{App, Flaw, Program};
 
 const REQUESTS_PER_SECOND: u64 = 3;
+/// This is longer than the startup check.
+const CRASH_AFTER: Span = Span::secs(20);
 const JOB_DURATION: Span = Span::secs(2);
 
 #[derive(Default)]
@@ -23,6 +26,9 @@ pub(super) struct Agent {
     pub is_away: bool,
     /// When each replica next exits or starts again.
     pub timers: BTreeMap<AllocId, Timestamp>,
+    /// The rows in each directory of `store`.
+    directories: BTreeMap<String, BTreeSet<u32>>,
+    has_had_two_writers: bool,
     seq: u64,
     requests: u64,
 }
@@ -65,11 +71,15 @@ impl Agent {
         let program = program(state, release);
         let is_job = release.spec.kind == Kind::Job;
         if status.phase != Phase::Running {
-            let crashes_at_once = program.flaw == Flaw::CrashesAtOnce || program.rejects_secret;
+            // A replica that has been told to stop still writes until its end is reported.
+            let mut others = state.allocs_of(&alloc.key);
+            self.has_had_two_writers |=
+                alloc.key == key(App::Store) && others.any(|other| other.phase() == Phase::Running);
+            let crashes_at_once = program.exits_at_once();
             let lifetime = match program.flaw {
                 _ if is_job => Some(JOB_DURATION),
                 _ if crashes_at_once => Some(Span::secs(1)),
-                Flaw::CrashesLater => Some(Span::secs(CRASH_AFTER)),
+                Flaw::CrashesLater => Some(CRASH_AFTER),
                 _ => None,
             };
             self.timers
@@ -107,6 +117,22 @@ impl Agent {
         })
     }
 
+    /// Appends a row to the volume of the replica that serves `store`.
+    pub fn append_row(&mut self, state: &State, row: u32, is_per_upload: bool) -> Option<Stored> {
+        let (alloc, _) = endpoints::serving(state, &key(App::Store)).pop()?;
+        let release = state.release(&alloc.key, alloc.release)?;
+        let mut directory = release.spec.placement.volumes.first()?.to_string();
+        if is_per_upload {
+            directory += &program(state, release).upload.to_string();
+        }
+        let rows = self.directories.entry(directory).or_default();
+        rows.insert(row);
+        Some(Stored {
+            rows: rows.clone(),
+            has_had_two_writers: self.has_had_two_writers,
+        })
+    }
+
     /// Sends requests to `web` for some seconds. As in a real cluster, its calls to `api` by name are not counted.
     pub fn serve(&mut self, state: &State, seconds: u64, outage: bool) -> Vec<Traffic> {
         let service = key(App::Web);
@@ -120,11 +146,13 @@ impl Agent {
             let pick = |all: &[(AllocId, Program)]| {
                 all.get(self.requests as usize % all.len().max(1)).copied()
             };
-            let answers = |all| pick(all).is_some_and(|(_, program)| program.flaw != Flaw::Errors);
-            let status = if answers(&web) && answers(&api) && !outage {
-                200
-            } else {
-                500
+            let has_api = pick(&api).is_some_and(|(_, program)| !program.flaw.fails_requests());
+            let status = match pick(&web).map(|(_, program)| program.flaw) {
+                None => 503,
+                Some(Flaw::BreaksOff) => 502,
+                Some(Flaw::Hangs) => 504,
+                Some(flaw) if flaw == Flaw::Errors || !has_api || outage => 500,
+                Some(_) => 200,
             };
             let alloc = pick(&web).map(|(id, _)| id);
             counts

@@ -11,24 +11,31 @@ use optimus_core::state::{
     WrappedDataKey,
 };
 
-use super::{FastDriver, key, view};
-use crate::action::{Action, Deploy};
+use super::{Bug, FastDriver, key, view};
+use crate::action::{Action, Deploy, Rollback};
 use crate::driver::Outcome;
-use crate::model::{App, Flaw, Program, project_file};
+use crate::model::{App, Flaw, Program, SECRET, VARIABLE};
 
-const SECRET: &str = "TOKEN";
-const VARIABLE: &str = "SETTING";
 /// A command stops waiting after this many seconds, and its work counts as pending.
 const WAIT_MAX: u64 = 300;
 
 impl FastDriver {
     pub(super) fn run_command(&mut self, action: &Action, serial: u32) -> Outcome {
-        let first_id = self.ids;
+        let before = self.state.deployments.clone();
         let mut is_accepted = false;
         for command in self.commands(action, serial) {
-            is_accepted |= !matches!(self.apply(command), ApplyResult::Refused(_));
+            if self.state.supports_command(&command) {
+                is_accepted |= !matches!(self.apply(command), ApplyResult::Refused(_));
+            }
         }
-        let ids = first_id + 1..=self.ids;
+        // A command follows the deployments that it started, promoted or reversed.
+        let rows = self.state.deployments.values();
+        let followed = rows.filter(|row| {
+            before.get(&row.id).is_none_or(|old| {
+                !row.phase.is_final() && (old.phase, old.promoted) != (row.phase, row.promoted)
+            })
+        });
+        let ids: Vec<_> = followed.map(|row| row.id).collect();
         self.settle();
         if !is_accepted {
             return Outcome::Refused;
@@ -36,27 +43,20 @@ impl FastDriver {
         if matches!(action, Action::Deploy(deploy) if deploy.no_wait) {
             return Outcome::Pending;
         }
-        // These commands may continue the newest deployment instead of starting one.
-        let continued = match action {
-            Action::Promote(app) | Action::Abort(app) | Action::RollBack(app, _) => self
-                .state
-                .workload(&key(*app))
-                .and_then(|row| row.deployment),
-            _ => None,
-        };
-        let started = ids.map(|id| DeploymentId(uuid::Uuid::from_u128(id)));
-        self.follow(&started.chain(continued).collect::<Vec<_>>())
+        self.follow(&ids)
     }
 
     fn follow(&mut self, ids: &[DeploymentId]) -> Outcome {
         for _ in 0..WAIT_MAX {
-            let mut rows = ids.iter().filter_map(|id| self.state.deployments.get(id));
+            let rows = ids.iter().filter_map(|id| self.state.deployments.get(id));
             if rows
                 .clone()
                 .all(|row| row.phase.is_final() || view::awaits_promotion(row))
             {
-                let other = rows.find(|row| view::outcome(row) != Outcome::Done);
-                return other.map_or(Outcome::Done, |row| view::outcome(row));
+                let other = rows
+                    .map(|row| Outcome::from(row.phase))
+                    .find(|outcome| *outcome != Outcome::Done);
+                return other.unwrap_or(Outcome::Done);
             }
             self.advance(1);
         }
@@ -71,7 +71,13 @@ impl FastDriver {
             reason: None,
             deployment,
         };
+        let restart = |app: &App| Command::Restart {
+            key: key(*app),
+            deployment,
+        };
         vec![match action {
+            Action::SetVariable(app) if self.bugs.contains(&Bug::VariableIgnored) => restart(app),
+            Action::RollBack(app, _) if self.bugs.contains(&Bug::RollbackIgnored) => restart(app),
             Action::Deploy(deploy) => self.deploy(deploy, serial),
             Action::SetVariable(app) => {
                 return Vec::from_iter(self.set_variable(*app, serial, deployment));
@@ -81,17 +87,21 @@ impl FastDriver {
                 rotate: false,
             } => set_secret(serial, *rejected),
             Action::SetSecret { rejected, .. } => return self.rotate_secret(serial, *rejected),
-            Action::Restart(app) => Command::Restart {
-                key: key(*app),
-                deployment,
-            },
+            Action::Restart(app) => restart(app),
             Action::Scale(app, replicas) => Command::Scale {
                 key: key(*app),
                 replicas: *replicas,
                 deployment,
             },
             Action::Stop(app) => Command::StopWorkload { key: key(*app) },
-            Action::RollBack(app, to) => control(app, DeploymentAction::RollBack { to: *to }),
+            Action::RollBack(app, extent) => control(
+                app,
+                match *extent {
+                    Rollback::Release(to) => DeploymentAction::RollBack { to },
+                    Rollback::Code(to) => DeploymentAction::RollBackCode { to },
+                    Rollback::Deploy => DeploymentAction::RollBackDeploy { code_only: false },
+                },
+            ),
             Action::Promote(app) => control(app, DeploymentAction::Promote),
             Action::Abort(app) => control(app, DeploymentAction::Abort),
             other => panic!("`{other}` is not a command"),
@@ -99,7 +109,10 @@ impl FastDriver {
     }
 
     fn deploy(&mut self, deploy: &Deploy, serial: u32) -> Command {
-        let text = project_file(deploy.login, deploy.canary);
+        let mut text = deploy.project_file();
+        if self.bugs.contains(&Bug::VolumeShared) {
+            text = text.replace("\"data\"", "\"shared data\"");
+        }
         let context = ParseContext {
             default_project: None,
             base_dir: "/shop".into(),
@@ -162,7 +175,6 @@ impl FastDriver {
         })
     }
 
-    /// Mirrors the API's handler, which restarts each reader of the secret.
     fn rotate_secret(&mut self, serial: u32, rejected: bool) -> Vec<Command> {
         let readers: Vec<_> = self
             .state
@@ -171,9 +183,11 @@ impl FastDriver {
             .collect();
         let mut commands = vec![set_secret(serial, rejected)];
         for key in readers {
-            commands.push(Command::Restart {
-                key,
-                deployment: DeploymentId(self.next_id()),
+            let deployment = DeploymentId(self.next_id());
+            commands.push(if self.bugs.contains(&Bug::RotationRestartsReaders) {
+                Command::Restart { key, deployment }
+            } else {
+                self.state.secret_rollout(key, SECRET, deployment)
             });
         }
         commands

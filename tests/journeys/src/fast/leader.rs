@@ -12,9 +12,8 @@ use optimus_core::observation::{OBSERVATION_INTERVAL, Observation};
 use optimus_core::reconciler::{self, WorkloadTracker};
 use optimus_core::request_failures::{RequestWindows, Responses};
 use optimus_core::state::{Command, Plan};
-use uuid::Uuid;
 
-use super::{FastDriver, NODE, key};
+use super::{Bug, FastDriver, NODE, key, next_id};
 use crate::model::App;
 
 /// A leader and an agent that need more rounds at one instant do not converge.
@@ -108,10 +107,7 @@ impl FastDriver {
             &state,
             &leader.observations,
             self.now,
-            &mut || {
-                self.ids += 1;
-                AllocId(Uuid::from_u128(self.ids))
-            },
+            &mut || AllocId(next_id(&mut self.ids)),
         );
         leader.wake_at = outcome.wake_at;
         if !outcome.plan.deployments.is_empty() {
@@ -132,7 +128,9 @@ impl FastDriver {
             traffic
                 .iter()
                 .for_each(|row| leader.counts.add(&row.counts));
-            leader.error_watch.count(&traffic, &self.state, self.now);
+            if !self.bugs.contains(&Bug::WatchSeesNoRequests) {
+                leader.error_watch.count(&traffic, &self.state, self.now);
+            }
         }
         let deployments = leader.error_watch.evaluate(&self.state, self.now);
         let suspects = leader.error_watch.suspects();
@@ -163,7 +161,7 @@ impl FastDriver {
             servers: state.servers.keys().copied().collect(),
             ..Observation::default()
         };
-        for key in App::SERVICES.map(key) {
+        for key in [App::Api, App::Web, App::Store].map(key) {
             if state.workload(&key).is_none_or(|row| row.stopped) {
                 continue;
             }
@@ -191,7 +189,7 @@ impl FastDriver {
         let change = leader.alerts.evaluate(state, Some(&observation), now);
         leader.observation = Some(observation);
         leader.observe_at = now + OBSERVATION_INTERVAL;
-        if let Some(change) = change {
+        if let Some(change) = change.filter(|_| !self.bugs.contains(&Bug::NoAlerts)) {
             self.apply(Command::Alerts(change));
         }
     }

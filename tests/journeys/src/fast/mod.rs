@@ -1,6 +1,7 @@
 //! The fast driver: `optimus-core` and the leader's tasks, in process and under virtual time.
 
 mod agent;
+mod bug;
 mod commands;
 mod leader;
 mod view;
@@ -14,9 +15,11 @@ use optimus_common::{
 use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, ServerFacts, State};
 use uuid::Uuid;
 
+pub use self::bug::Bug;
 use crate::action::Action;
-use crate::driver::{Driver, Outcome, View};
+use crate::driver::{Driver, Excerpt, Outcome, Stored, View};
 use crate::model::App;
+use crate::pace::Pace;
 
 const START: Timestamp = Timestamp(1_800_000_000_000);
 const NODE: NodeId = NodeId(Uuid::from_u128(1));
@@ -30,12 +33,21 @@ pub struct FastDriver {
     traffic: bool,
     outage: bool,
     ids: u128,
+    bugs: &'static [Bug],
 }
 
 impl FastDriver {
     /// Creates a cluster at the newest cluster version.
     pub fn newest() -> Self {
         Self::at_version(LEVEL)
+    }
+
+    /// Creates a cluster with planted bugs.
+    pub fn with_bugs(bugs: &'static [Bug]) -> Self {
+        FastDriver {
+            bugs,
+            ..Self::newest()
+        }
     }
 
     /// Creates a cluster that is held at a cluster version, as during an upgrade.
@@ -47,7 +59,8 @@ impl FastDriver {
             agent: agent::Agent::default(),
             traffic: false,
             outage: false,
-            ids: 1000,
+            ids: 0,
+            bugs: &[],
         };
         let server = ServerFacts {
             name: "server".into(),
@@ -112,12 +125,21 @@ impl FastDriver {
     }
 
     fn next_id(&mut self) -> Uuid {
-        self.ids += 1;
-        Uuid::from_u128(self.ids)
+        next_id(&mut self.ids)
     }
 }
 
+/// IDs are far apart, because `apply` derives further ones by adding to them.
+fn next_id(count: &mut u128) -> Uuid {
+    *count += 1;
+    Uuid::from_u128(*count << 32)
+}
+
 impl Driver for FastDriver {
+    fn pace(&self) -> Pace {
+        Pace::DEFAULT
+    }
+
     fn perform(&mut self, action: &Action, serial: u32) -> Outcome {
         match action {
             Action::RestartServer => {
@@ -144,6 +166,20 @@ impl Driver for FastDriver {
             command => return self.run_command(command, serial),
         }
         Outcome::Done
+    }
+
+    fn output(&self) -> Option<&str> {
+        None
+    }
+
+    fn append_row(&mut self, row: u32) -> Option<Stored> {
+        let is_per_upload = self.bugs.contains(&Bug::DirectoryPerUpload);
+        self.agent.append_row(&self.state, row, is_per_upload)
+    }
+
+    /// The API applies the roles, and this driver runs without it.
+    fn viewer_text(&self) -> Vec<Excerpt> {
+        Vec::new()
     }
 
     fn view(&self) -> View {

@@ -1,9 +1,8 @@
 //! Reads from the state what the CLI and the application would show to a user.
 
-use optimus_api_types::problems::ProblemSeverity;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_core::diagnosis::{self, Case};
-use optimus_core::problems::{Health, codes};
+use optimus_core::problems::Health;
 use optimus_core::routing_table;
 use optimus_core::state::{AlertSubject, Deployment, RunPhase};
 
@@ -34,7 +33,7 @@ fn workload(driver: &FastDriver, health: &Health<'_>, app: App) -> Option<Worklo
             id: row.id.to_string(),
             program: program_of(row.release)?,
             began: row.created_at.since(START).0 / 1000,
-            outcome: outcome(row),
+            outcome: row.phase.into(),
         })
     });
     let runs = state.runs_of(&key).filter_map(|run| {
@@ -50,10 +49,7 @@ fn workload(driver: &FastDriver, health: &Health<'_>, app: App) -> Option<Worklo
             outcome,
         })
     });
-    // The cluster has no API domain. The warning about that must not pass for the report of a failure.
-    let problems = health.workload(row).into_iter().filter(|problem| {
-        problem.severity != ProblemSeverity::Notice && problem.code != codes::LOGIN_UNAVAILABLE
-    });
+    let problems = health.workload(row).into_iter();
     let subject = AlertSubject::Workload(key.clone());
     let alerts = state
         .alerts
@@ -70,25 +66,9 @@ fn workload(driver: &FastDriver, health: &Health<'_>, app: App) -> Option<Worklo
             .collect(),
         rollouts: rollouts.collect(),
         runs: runs.collect(),
-        problems: problems
-            .map(|problem| Problem {
-                has_alert: !problem.alerts.is_empty(),
-                code: problem.code,
-                next_step: problem.next_step,
-            })
-            .collect(),
+        problems: problems.filter_map(Problem::from_api).collect(),
         alerts: alerts.map(|(alert, _)| alert.rule.to_string()).collect(),
     })
-}
-
-pub(super) fn outcome(deployment: &Deployment) -> Outcome {
-    match deployment.phase {
-        DeploymentPhase::Succeeded => Outcome::Done,
-        DeploymentPhase::Failed => Outcome::Failed,
-        DeploymentPhase::RolledBack if !deployment.aborted => Outcome::RolledBack,
-        phase if phase.is_final() => Outcome::Cancelled,
-        _ => Outcome::Pending,
-    }
 }
 
 pub(super) fn awaits_promotion(deployment: &Deployment) -> bool {
