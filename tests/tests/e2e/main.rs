@@ -20,6 +20,7 @@ mod hostile;
 mod images;
 mod import;
 mod ingress;
+mod journeys;
 mod logs;
 mod monitoring;
 mod one_off;

@@ -153,7 +153,7 @@ fn exercise_process(section: &str, dialect: &Dialect) {
 }
 
 /// Returns the directory of Debian's PostgreSQL, and its version.
-pub(super) fn debian_postgres() -> (String, String) {
+pub(crate) fn debian_postgres() -> (String, String) {
     let dir = fs::read_dir("/usr/lib/postgresql")
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -194,7 +194,7 @@ fn redis_as_a_process() {
 }
 
 /// Gives the engines an image under the official image's name. `tar` is a path for its files.
-pub(super) fn import_postgres_image(engines: &[&Engine], tar: &std::path::Path) {
+pub(crate) fn import_postgres_image(engines: &[&Engine], tar: &std::path::Path) {
     let (dir, version) = debian_postgres();
     let built = Command::new(repo_root().join("tests/tests/e2e/databases/image"))
         .arg(&dir)

@@ -1,6 +1,6 @@
 //! End-to-end tests of managed databases, with the real servers.
 
-mod engines;
+pub mod engines;
 mod imports;
 mod postgres;
 mod recreation;

@@ -1,0 +1,186 @@
+//! A journey over a Compose stack, with one PostgreSQL server in a shared volume and one in a host path. It checks J3.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use optimus_journeys::checks::Ledger;
+use optimus_tests::harness::{CliOutput, Sandbox, wait_for};
+use optimus_tests::rng::TestRng;
+
+use super::{first_seed, parse_stored};
+use crate::databases::engines::{debian_postgres, import_postgres_image};
+use crate::engine::{Engine, IMAGE};
+use crate::images::{AGENT, cluster, start_agent};
+
+const DATABASES: [&str; 2] = ["named", "hostpath"];
+const DATA: &str = "/var/lib/postgresql/data";
+const PORTS: u16 = 20;
+
+#[derive(Debug, Clone, Copy)]
+enum Action {
+    SetVariable,
+    RollBack,
+    Restart,
+    /// Adds a second volume to each database.
+    AddMount,
+    /// Removes the other service's mounts of the databases' directories.
+    Unshare,
+    RestartAgent,
+}
+
+/// The state of the Compose file.
+#[derive(Default)]
+struct Stack {
+    variable: usize,
+    has_extra_mount: bool,
+    is_unshared: bool,
+}
+
+impl Stack {
+    fn deploy(&self, sandbox: &Sandbox) -> CliOutput {
+        let host = sandbox.path("host").display().to_string();
+        let (_, version) = debian_postgres();
+        let variable = self.variable;
+        let extra = |name| {
+            if self.has_extra_mount {
+                format!(", '{name}:/extra'")
+            } else {
+                String::new()
+            }
+        };
+        let (first, second) = (extra("first"), extra("second"));
+        let shared = if self.is_unshared {
+            String::new()
+        } else {
+            format!("'data:/named:ro', '{host}:/hostpath:ro'")
+        };
+        // PostgreSQL's own lock file does not work across containers. Its processes inherit this lock.
+        let file = format!(
+            r#"
+x-database: &database
+  image: postgres:{version}-trixie
+  user: postgres
+  restart: always
+  stop_signal: SIGINT
+  environment: {{ SETTING: "{variable}" }}
+  healthcheck: {{ test: [CMD, pg_isready, -h, /tmp], interval: 1s, timeout: 30s, retries: 300 }}
+  entrypoint: [sh, -c]
+  command:
+    - |
+      cd {DATA} && exec 9>>lock
+      flock -n 9 || : >second-writer
+      [ -e pg ] || initdb --auth trust --no-sync -D pg
+      exec postgres -D pg -k /tmp
+services:
+  named: {{ <<: *database, volumes: ['data:{DATA}'{first}] }}
+  hostpath: {{ <<: *database, volumes: ['{host}:{DATA}'{second}] }}
+  backup: {{ image: "{IMAGE}", command: sleep 100000, restart: always, stop_grace_period: 1s, volumes: [{shared}] }}
+volumes: {{ data: {{}}, first: {{}}, second: {{}} }}
+"#
+        );
+        let dir = sandbox.project("ledger", &[("compose.yaml", &file)]);
+        sandbox.run(&["deploy", dir.to_str().unwrap()])
+    }
+
+    fn perform(&mut self, action: Action, sandbox: &Sandbox) {
+        let for_each_database = |verb| {
+            for name in DATABASES {
+                sandbox.run(&[verb, name]).expect(0);
+            }
+        };
+        match action {
+            Action::SetVariable => self.variable += 1,
+            Action::AddMount => self.has_extra_mount = true,
+            Action::Unshare => self.is_unshared = true,
+            Action::RollBack => return for_each_database("rollback"),
+            Action::Restart => return for_each_database("restart"),
+            Action::RestartAgent => return,
+        }
+        self.deploy(sandbox).expect(0);
+    }
+}
+
+fn exec(sandbox: &Sandbox, name: &str, script: &str) -> CliOutput {
+    sandbox.run(&["exec", name, "--", "sh", "-c", script])
+}
+
+#[derive(Default)]
+struct Client {
+    ledgers: [Ledger; DATABASES.len()],
+    row: u32,
+}
+
+impl Client {
+    /// Inserts a row into each database, and checks J3. Returns whether all of them acknowledged it.
+    fn insert(&mut self, sandbox: &Sandbox) -> bool {
+        self.row += 1;
+        let row = self.row;
+        let script = format!(
+            "psql -h /tmp -U postgres -Atq -v ON_ERROR_STOP=1 -c 'create table if not exists ledger (n int)' \
+             -c 'insert into ledger values ({row})' -c 'select n from ledger' && ls {DATA}"
+        );
+        let mut is_acknowledged = true;
+        for (name, ledger) in DATABASES.into_iter().zip(&mut self.ledgers) {
+            let output = exec(sandbox, name, &script);
+            is_acknowledged &= output.code == 0;
+            if output.code == 0 {
+                let violations = ledger.check(row, &parse_stored(&output.stdout));
+                assert!(violations.is_empty(), "{name}: {violations:?}");
+            }
+        }
+        is_acknowledged
+    }
+}
+
+/// Returns every action in a seeded order, after a change that a rollback can undo.
+fn script(seed: u64) -> Vec<Action> {
+    use Action::*;
+    let mut rng = TestRng(seed);
+    let mut script = vec![SetVariable];
+    for action in [RollBack, Restart, AddMount, Unshare, RestartAgent] {
+        script.insert(1 + rng.below(script.len() as u64) as usize, action);
+    }
+    script
+}
+
+#[test]
+fn stack_keeps_every_row_and_has_one_writer() {
+    let engine = Engine::new();
+    let mut sandbox = cluster(&engine, PORTS);
+    import_postgres_image(&[&engine], &sandbox.path("image.tar"));
+    let host = sandbox.project("host", &[]);
+    fs::set_permissions(host, fs::Permissions::from_mode(0o777)).unwrap();
+    let mut stack = Stack::default();
+    let mut client = Client::default();
+    stack.deploy(&sandbox).expect(0);
+    assert!(client.insert(&sandbox));
+
+    let seed = first_seed();
+    for action in script(seed) {
+        println!("JOURNEY_FIRST_SEED={seed}: {action:?}");
+        if matches!(action, Action::RestartAgent) {
+            sandbox.process(AGENT).kill();
+            start_agent(&mut sandbox, &engine, PORTS);
+        }
+        // Rows are at risk while a replica is being replaced, so the client keeps writing.
+        std::thread::scope(|scope| {
+            let command = scope.spawn(|| stack.perform(action, &sandbox));
+            while !command.is_finished() {
+                client.insert(&sandbox);
+                std::thread::sleep(std::time::Duration::from_millis(500));
+            }
+        });
+        wait_for("both databases to accept a row", || {
+            client.insert(&sandbox).then_some(())
+        });
+    }
+    // A second server would have noticed the first.
+    for name in DATABASES {
+        exec(
+            &sandbox,
+            name,
+            &format!("flock -n -E 42 {DATA}/lock sh -c :"),
+        )
+        .expect(42);
+    }
+}
