@@ -346,8 +346,11 @@ pub struct Traffic {
 /// Request counts by status class and latency.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestCounts {
-    /// Responses with status 1xx to 5xx.
+    /// Responses with status 1xx to 5xx. A successful response that the replica broke off counts as 5xx.
     pub statuses: [u64; 5],
+    /// The 4xx responses that had status 404. Older proxies do not count them.
+    #[serde(default)]
+    pub not_found: u64,
     /// Time to the response headers: below 1 ms, 2 ms, 4 ms and so on. The last bucket has no upper bound.
     pub latency: [u64; LATENCY_BUCKETS],
     /// The sum of all latencies, in microseconds.
@@ -368,6 +371,7 @@ impl RequestCounts {
 
     pub fn record(&mut self, status: u16, latency: std::time::Duration) {
         self.statuses[usize::from(status / 100).clamp(1, 5) - 1] += 1;
+        self.not_found += u64::from(status == 404);
         let bucket = latency
             .as_millis()
             .checked_ilog2()
@@ -378,8 +382,19 @@ impl RequestCounts {
             .saturating_add(latency.as_micros() as u64);
     }
 
+    /// Counts a 2xx response as failed, because the replica broke off its body. If the response was reported earlier,
+    /// and no other success can take its place, the failure is an additional request.
+    pub fn record_broken(&mut self) {
+        if self.statuses[1] == 0 {
+            return self.record(502, std::time::Duration::ZERO);
+        }
+        self.statuses[1] -= 1;
+        self.statuses[4] += 1;
+    }
+
     /// Adds the counts of `more`, saturating on overflow.
     pub fn add(&mut self, more: &RequestCounts) {
+        self.not_found = self.not_found.saturating_add(more.not_found);
         let pairs = self
             .statuses
             .iter_mut()

@@ -179,6 +179,7 @@ fn range_start(now: Timestamp) -> Timestamp {
 fn subtract(counts: &RequestCounts, before: &RequestCounts) -> RequestCounts {
     RequestCounts {
         statuses: std::array::from_fn(|n| counts.statuses[n].saturating_sub(before.statuses[n])),
+        not_found: counts.not_found.saturating_sub(before.not_found),
         latency: std::array::from_fn(|n| counts.latency[n].saturating_sub(before.latency[n])),
         latency_sum_us: counts.latency_sum_us.saturating_sub(before.latency_sum_us),
     }

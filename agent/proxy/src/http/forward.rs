@@ -110,11 +110,14 @@ pub async fn forward(
                 if let (Sender::Http2(_, last_upload), Some(upload)) = (&mut sender, &upload) {
                     *last_upload = Arc::downgrade(upload);
                 }
+                let is_success = response.status().is_success();
                 return Ok(response.map(|body| ReplicaBody {
                     body,
                     lease,
                     connection: Some(sender),
                     has_ended: false,
+                    is_success,
+                    upload,
                 }));
             }
             Err(error) => error,

@@ -1,6 +1,9 @@
 //! Responses to clients: a replica's streamed body, or the proxy's own text.
 
+use std::mem::take;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -11,6 +14,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use super::compress::GzipBody;
 use crate::table::backend::Lease;
+use crate::table::body::Upload;
 use crate::table::pool::Sender;
 
 pub enum ResponseBody {
@@ -25,6 +29,21 @@ pub struct ReplicaBody {
     pub lease: Lease,
     pub connection: Option<Sender>,
     pub has_ended: bool,
+    /// The response has been counted as a success, which a broken body revokes.
+    pub is_success: bool,
+    pub upload: Option<Arc<Upload>>,
+}
+
+impl ReplicaBody {
+    /// Reports that the body ended early. A client that breaks off its upload causes the same error.
+    #[cold]
+    fn report_broken(&mut self) {
+        let was_success = take(&mut self.is_success);
+        let upload_failure = self.upload.as_ref().and_then(|upload| upload.failure.get());
+        if was_success && upload_failure.is_none() {
+            self.lease.0.health.broken.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 /// Creates a plain text response.
@@ -59,6 +78,9 @@ impl Body for ResponseBody {
                 replica.has_ended = frame
                     .as_ref()
                     .is_none_or(|frame| frame.as_ref().is_ok_and(Frame::is_trailers));
+                if matches!(frame, Some(Err(_))) {
+                    replica.report_broken();
+                }
                 Poll::Ready(frame)
             }
         }

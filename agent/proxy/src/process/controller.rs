@@ -394,6 +394,7 @@ impl Controller {
                 .in_use
                 .extend(backend.take_in_use().then(|| key.clone()));
             let mut records = backend.activity.records.lock();
+            backend.count_broken(&mut records);
             let traffic = take(&mut records.counts)
                 .into_iter()
                 .map(|(alloc, counts)| Traffic {

@@ -73,6 +73,8 @@ pub struct Health {
     in_flight: AtomicUsize,
     /// The number of consecutive requests whose clients left without a response.
     pub abandoned: AtomicU64,
+    /// The number of 2xx responses that the replica has broken off since the last collection.
+    pub broken: AtomicU64,
     breaker: Mutex<Breaker>,
     pub pool: Mutex<Pool>,
     /// Cancelled when the replica is no longer the primary of its database.
@@ -204,6 +206,17 @@ impl Backend {
     pub fn mark_requested(&self) {
         if self.scales_to_zero() {
             self.activity.was_requested.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Adds the responses that were broken off since the previous call. A replica that has left the table is not
+    /// counted, because stopping it ends its streams.
+    pub fn count_broken(&self, records: &mut Records) {
+        for endpoint in &self.endpoints {
+            let alloc = endpoint.replica().map(|replica| replica.alloc);
+            for _ in 0..endpoint.health.broken.swap(0, Ordering::Relaxed) {
+                records.counts.entry(alloc).or_default().record_broken();
+            }
         }
     }
 

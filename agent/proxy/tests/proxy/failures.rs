@@ -1,10 +1,12 @@
-//! Retries, and requests that wait for a replica.
+//! Retries, requests that wait for a replica, and responses that break off.
 
 use http::Response;
+use http_body_util::BodyExt;
 use optimus_common::Span;
 use optimus_common::routing::{Entry, Service};
 use optimus_common::spec::network::IngressPolicy;
-use tokio::net::TcpSocket;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket};
 
 use crate::backend::{echo, full, scripted};
 use crate::client::{get, read, request, send};
@@ -116,4 +118,64 @@ async fn held_request_fails_after_the_hold_time() {
         })])
         .await;
     assert_eq!(get(proxy.http()).await.status(), 503);
+}
+
+#[tokio::test]
+async fn response_that_the_replica_breaks_off_counts_as_an_error() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let mut proxy = Proxy::serving(port, IngressPolicy::default()).await;
+    let address = proxy.http();
+    // Returns the client's response and the replica's socket, after half of the body.
+    let begin = async |status: u16| {
+        let response = tokio::spawn(send(address, request(HOST, "/").body(full("")).unwrap()));
+        let (mut replica, _) = within(listener.accept()).await.unwrap();
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(replica.read_u8().await.unwrap());
+        }
+        let start = format!("HTTP/1.1 {status} X\r\nContent-Length: 8\r\n\r\nhalf");
+        replica.write_all(start.as_bytes()).await.unwrap();
+        (response.await.unwrap().into_body(), replica)
+    };
+    let statuses = async |proxy: &Proxy| {
+        let traffic = proxy.control.collect().await.unwrap().traffic;
+        traffic.first().map(|row| row.counts.statuses)
+    };
+
+    for status in [200, 302, 403, 500] {
+        let (body, replica) = begin(status).await;
+        drop(replica);
+        assert!(within(body.collect()).await.is_err());
+    }
+    assert_eq!(statuses(&proxy).await, Some([0, 0, 1, 1, 2]));
+
+    let (body, mut replica) = begin(200).await;
+    drop(body);
+    let _ = within(replica.read_u8()).await;
+    assert_eq!(
+        statuses(&proxy).await,
+        Some([0, 1, 0, 0, 0]),
+        "the client left"
+    );
+
+    let (body, replica) = begin(200).await;
+    assert_eq!(statuses(&proxy).await, Some([0, 1, 0, 0, 0]));
+    drop(replica);
+    assert!(within(body.collect()).await.is_err());
+    assert_eq!(
+        statuses(&proxy).await,
+        Some([0, 0, 0, 0, 1]),
+        "a late break"
+    );
+
+    let (body, replica) = begin(200).await;
+    proxy.put([Entry::Service(web(vec![]))]).await;
+    drop(replica);
+    assert!(within(body.collect()).await.is_err());
+    assert_eq!(
+        statuses(&proxy).await,
+        Some([0, 1, 0, 0, 0]),
+        "the replica was replaced"
+    );
 }
