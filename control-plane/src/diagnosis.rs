@@ -1,5 +1,7 @@
 //! Collects logs and metrics from the agents, and passes them to the rules in [`optimus_core::diagnosis`].
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -23,6 +25,8 @@ const LINE_MAX: usize = 8192;
 /// The longest time over which memory growth is examined, and the number of steps that it is divided into.
 const MEMORY_SPAN_MAX: Span = Span::secs(6 * 3600);
 const MEMORY_STEPS: u64 = 140;
+/// The end of a run that is read if the output of later attempts has displaced it from the last lines.
+const RUN_END: Span = Span::secs(30);
 const SECOND: Span = Span::secs(1);
 
 const REPLICA_METRICS: &[Metric] = &[
@@ -111,6 +115,10 @@ async fn collect(agents: &dyn AgentCalls, replica: &mut Replica<'_>) -> Option<S
     let node = replica.node.id;
     let alloc = replica.alloc.id;
     let run = replica.run.clone();
+    // The start is derived from the exit, and the last output is stamped when it is read, so both need a margin.
+    let margin = Span::millis(100);
+    let next_run_at = replica.next_run_at().unwrap_or(Timestamp(u64::MAX));
+    let output = run.start - margin..(run.end + margin).min(next_run_at).max(run.end + Span(1));
     // The last second may already hold a sample of the next run.
     let end = run.end - SECOND;
     let recent = run.start.max(end - RECENT);
@@ -123,7 +131,7 @@ async fn collect(agents: &dyn AgentCalls, replica: &mut Replica<'_>) -> Option<S
     );
     let calls = async {
         tokio::join!(
-            logs(agents, node, alloc, run.start, run.end),
+            logs(agents, node, alloc, output),
             history(
                 agents,
                 node,
@@ -176,37 +184,58 @@ async fn collect(agents: &dyn AgentCalls, replica: &mut Replica<'_>) -> Option<S
     ))
 }
 
+/// Returns the last lines that were logged during `period`.
 async fn logs(
     agents: &dyn AgentCalls,
     node: NodeId,
     alloc: AllocId,
-    from: Timestamp,
-    to: Timestamp,
+    period: Range<Timestamp>,
 ) -> Result<Vec<LogLine>, AgentCallError> {
-    // The start is derived from the exit, and the last output is stamped when it is read, so both need a margin.
-    let margin = Span::millis(100);
     let request = LogRequest {
         alloc,
-        since: Some(from - margin),
+        since: Some(period.start),
         tail: Some(LOG_LINES_MAX),
         follow: false,
         grep: None,
     };
+    let (lines, later) = read_until(agents, node, request.clone(), period.end).await?;
+    if later < LOG_LINES_MAX {
+        return Ok(lines);
+    }
+    let request = LogRequest {
+        since: Some(period.start.max(period.end - RUN_END)),
+        tail: None,
+        ..request
+    };
+    Ok(read_until(agents, node, request, period.end).await?.0)
+}
+
+/// Returns the last lines before `end`, and the number of later ones, which are counted up to [`LOG_LINES_MAX`].
+async fn read_until(
+    agents: &dyn AgentCalls,
+    node: NodeId,
+    request: LogRequest,
+    end: Timestamp,
+) -> Result<(Vec<LogLine>, u32), AgentCallError> {
     let mut chunks = agents.logs(node, request).await?;
-    let mut lines = Vec::new();
-    while let Some(chunk) = chunks.recv().await {
-        let free = LOG_LINES_MAX as usize - lines.len();
-        for mut line in chunk
-            .lines
-            .into_iter()
-            .filter(|line| line.at <= to + margin)
-            .take(free)
-        {
+    let mut lines = VecDeque::new();
+    let mut later = 0;
+    while later < LOG_LINES_MAX
+        && let Some(chunk) = chunks.recv().await
+    {
+        for mut line in chunk.lines {
+            if line.at >= end {
+                later += 1;
+                continue;
+            }
+            if lines.len() == LOG_LINES_MAX as usize {
+                lines.pop_front();
+            }
             line.text.truncate(line.text.floor_char_boundary(LINE_MAX));
-            lines.push(line);
+            lines.push_back(line);
         }
     }
-    Ok(lines)
+    Ok((lines.into(), later))
 }
 
 async fn history(

@@ -16,6 +16,8 @@ pub enum Behaviour {
     NotReady,
     /// Runs, but its readiness check times out.
     Overloaded,
+    /// Runs, but its readiness check gets status 404.
+    PathMissing,
     /// The node is still downloading the image or artifact.
     Fetching,
     /// Exits with this status one second after each start.
@@ -49,6 +51,12 @@ pub const BEHAVIOURS: &[(&str, &str, Behaviour, &str)] = &[
         "is-overloaded",
         Behaviour::Overloaded,
         "runs, but its readiness check times out",
+    ),
+    (
+        "lack-the-health-path",
+        "lacks-the-health-path",
+        Behaviour::PathMissing,
+        "runs, but its readiness check gets status 404",
     ),
     (
         "fetch",
@@ -219,9 +227,10 @@ impl Agents {
             (false, Stubborn) => (Phase::Stopping, false, restarts, None),
             (false, _) => (Phase::Stopped, false, restarts, None),
             (true, Ready | Stubborn) => (Phase::Running, true, restarts, None),
-            (true, NotReady | Overloaded) => {
+            (true, NotReady | Overloaded | PathMissing) => {
                 let last = match behaviour {
                     Overloaded => "timed out after 2s",
+                    PathMissing => "HTTP 404",
                     _ => "status 500",
                 };
                 let reason = Reason::NotReady {

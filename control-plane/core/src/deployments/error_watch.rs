@@ -1,4 +1,4 @@
-//! Finds releases to roll back for their 5xx responses, during a rollout of any strategy and its watch period. It also
+//! Finds releases to roll back for their failed requests, during a rollout of any strategy and its watch period. It also
 //! reports when a release serves well, fails or recovers, and when its watch period has ended.
 //!
 //! Each server keeps the counts of its own proxies in memory, and only a decision enters the Raft log.
@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use optimus_common::routing::Traffic;
 use optimus_common::{DeploymentId, Reason, Span, Timestamp, WorkloadKey};
 
+use super::blame::{Blame, Failure, blame};
 use super::dependencies::has_dependency_outage;
+use super::lapses::Lapses;
+use super::not_found::NotFoundWatch;
 use super::proportion::Proportion;
 use super::responses::Responses;
 use super::watch;
@@ -29,6 +32,8 @@ pub struct ErrorWatch {
     pub period: Option<Span>,
     releases: BTreeMap<(WorkloadKey, u64), CountedRelease>,
     suspects: BTreeSet<DeploymentId>,
+    not_found: NotFoundWatch,
+    lapses: Lapses,
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +52,7 @@ impl ErrorWatch {
             let Some(alloc) = row.alloc.and_then(|id| state.allocs.get(&id)) else {
                 continue;
             };
+            self.not_found.count(state, alloc, &row.counts);
             let release = (alloc.key.clone(), alloc.release);
             if self.releases.len() >= RELEASES_MAX && !self.releases.contains_key(&release) {
                 continue;
@@ -83,7 +89,21 @@ impl ErrorWatch {
                 && !(counted.responses.has_errors() && is_excused())
         });
         let mut suspects = BTreeSet::new();
+        let lapsed = self.lapses.evaluate(state, now);
         let mut steps = self.findings(state, now);
+        steps.extend(
+            lapsed
+                .into_iter()
+                .take(FINDINGS_MAX)
+                .map(|(release, what)| {
+                    judge(
+                        &release.key,
+                        release.number,
+                        ReleaseFinding::Regressed { what },
+                    )
+                }),
+        );
+        steps.extend(self.not_found.evaluate(state));
         for (release, counted) in &self.releases {
             let (key, number) = release;
             let compared = counted
@@ -104,6 +124,11 @@ impl ErrorWatch {
             let Some(what) = counted.responses.regression_from(&previous) else {
                 continue;
             };
+            let since = counted.responses.first_at().unwrap_or(now);
+            let blamed = blame(state, key, *number, Failure::Regression { since }, now);
+            if matches!(blamed, Blame::Dependency { .. }) {
+                continue;
+            }
             let is_watched = state
                 .workload(key)
                 .is_some_and(|row| watch::active_watch(state, row, now).is_some());
@@ -152,7 +177,8 @@ impl ErrorWatch {
             let period = self.period.unwrap_or(watch::WATCH_PERIOD);
             let watch = row.watch.filter(|watch| now >= watch.ends_after(period))?;
             let counted = self.releases.get(&(key.clone(), watch.release));
-            let has_errors = counted.is_some_and(|counted| counted.responses.is_degraded());
+            let has_errors = self.lapses.contains(key)
+                || counted.is_some_and(|counted| counted.responses.is_degraded());
             Some(judge(
                 key,
                 watch.release,

@@ -18,11 +18,15 @@
 //! deployment that is done can still be rolled back for a few minutes; see [`watch`].
 
 pub mod analysis;
+pub(crate) mod blame;
 mod dependencies;
 mod error_watch;
 pub(crate) mod gates;
+mod lapses;
+mod not_found;
 mod preflight;
 mod proportion;
+pub(crate) mod readiness;
 mod release_step;
 mod responses;
 pub(crate) mod restore;
@@ -33,7 +37,7 @@ mod step;
 pub mod unit;
 pub mod watch;
 
-pub(crate) use dependencies::{awaited_dependency, may_use};
+pub(crate) use dependencies::awaited_dependency;
 pub use error_watch::ErrorWatch;
 pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
 pub(crate) use preflight::{

@@ -113,6 +113,10 @@ impl Responses {
         self.total.bad > 0
     }
 
+    pub fn first_at(&self) -> Option<Timestamp> {
+        self.first_at
+    }
+
     pub fn last_at(&self) -> Timestamp {
         self.recent.back().map_or(Timestamp(0), |(at, _)| *at)
     }

@@ -9,6 +9,7 @@ use optimus_common::spec::{Check, MIN_READY_UNCHECKED, WorkloadSpec};
 use optimus_common::{Span, Timestamp};
 
 use super::LeaderObservations;
+use super::readiness::wrong_path_fails_at;
 use super::watch::CRASH_LOOP_CRASHES;
 use crate::future_timestamps::wait_ends_at;
 use crate::state::{Alloc, Deployment, State, is_node_reachable};
@@ -29,8 +30,11 @@ const SUSPECT_RECHECK: Span = Span::secs(1);
 pub(crate) struct StartupCheck {
     /// The deployment must not succeed before this time.
     pub pending_until: Option<Timestamp>,
-    /// A new replica crash-loops after old ones were replaced, so waiting longer would prolong an outage.
+    /// A new replica crash-loops or lacks its health path after old ones were replaced, so waiting longer would prolong
+    /// an outage.
     pub has_failed: bool,
+    /// The check fails at this time, unless the replicas' statuses change.
+    pub fails_at: Option<Timestamp>,
 }
 
 impl StartupCheck {
@@ -40,8 +44,14 @@ impl StartupCheck {
         observations: &LeaderObservations,
         now: Timestamp,
     ) -> Self {
+        let fails_at = wrong_path_fails_at(state, deployment);
+        let path_check = StartupCheck {
+            pending_until: None,
+            has_failed: fails_at.is_some_and(|at| at <= now),
+            fails_at: fails_at.filter(|at| *at > now),
+        };
         let Some(leader_since) = observations.checks_startup_since else {
-            return Self::default();
+            return path_check;
         };
         let speedup = observations.startup_check_speedup.max(1);
         let earliest = if observations.suspects.contains(&deployment.id) {
@@ -64,7 +74,9 @@ impl StartupCheck {
             pending_until: shortened_end(state, deployment, speedup, now)
                 .map(|at| at.max(earliest))
                 .filter(|at| *at > now),
-            has_failed: has_replaced && replicas(state, deployment).any(is_looping),
+            has_failed: path_check.has_failed
+                || (has_replaced && replicas(state, deployment).any(is_looping)),
+            fails_at: path_check.fails_at,
         }
     }
 

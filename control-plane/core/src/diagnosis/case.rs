@@ -15,6 +15,7 @@ use optimus_common::{Name, Reason, Span, Timestamp, WorkloadKey};
 use super::logs::{LastError, LogError};
 use super::symptoms::{self, OOM_RECENT};
 use super::traffic::Traffic;
+use crate::deployments::blame::{Blame, Failure, blame};
 use crate::observation::Observation;
 use crate::problems;
 use crate::state::{Alloc, EventKind, Node, RunPhase, State, Workload};
@@ -30,6 +31,16 @@ const LINES_SHOWN: usize = 5;
 /// The time within which an exit is expected to be reported and committed.
 const REPORT_DELAY: Span = Span::secs(5);
 
+/// The condition of a dependency that is down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outage {
+    Stopped,
+    ScaledToZero,
+    FailedRun,
+    NoPrimary,
+    NotReady,
+}
+
 /// The evidence about one workload.
 pub struct Case<'s> {
     pub(super) state: &'s State,
@@ -38,8 +49,6 @@ pub struct Case<'s> {
     /// A problem that no running replica shows, and its release.
     pub(super) problem: Option<(Reason, u64)>,
     pub(super) traffic: Traffic,
-    /// Whether the requests have failed since the last deployment, and not before it.
-    pub(super) release_broke_requests: bool,
     /// The workload's entries in the problem list, without notices.
     pub listed: Vec<Problem>,
     pub replicas: Vec<Replica<'s>>,
@@ -201,8 +210,7 @@ impl<'s> Case<'s> {
             workload,
             now,
             problem,
-            traffic: Traffic::of(observation, workload),
-            release_broke_requests: problems::release_broke_requests(state, observation, workload),
+            traffic: Traffic::of(state, observation, workload),
             listed,
             replicas: replicas.collect(),
         })
@@ -213,9 +221,21 @@ impl<'s> Case<'s> {
         replica.failure.is_some() || self.traffic.is_failing()
     }
 
+    /// Returns the change that a replica's failure began with.
+    pub(super) fn blame(&self, replica: &Replica<'_>) -> Blame {
+        let failure = match replica.failure {
+            Some(_) => Failure::Replicas {
+                since: first_failure_at(self.state, replica.alloc),
+            },
+            None => Failure::Requests(self.traffic.failures),
+        };
+        let key = &self.workload.key;
+        blame(self.state, key, replica.alloc.release, failure, self.now)
+    }
+
     /// Returns a dependency of `spec` that is down, with its condition. Dependencies are the workloads in `after`, and
     /// the services that a variable refers to or names as a host.
-    pub(super) fn down_dependency(&self, spec: &WorkloadSpec) -> Option<(Name, &'static str)> {
+    pub(super) fn down_dependency(&self, spec: &WorkloadSpec) -> Option<(Name, Outage)> {
         let hosts = spec.env.iter().flat_map(|(variable, value)| {
             let is_address = variable.ends_with("HOST") || value.contains(':');
             let words = value.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.');
@@ -230,6 +250,7 @@ impl<'s> Case<'s> {
             .after
             .iter()
             .cloned()
+            .chain(spec.bindings.databases.keys().cloned())
             .chain(spec.env_services())
             .chain(hosts);
         names
@@ -238,28 +259,32 @@ impl<'s> Case<'s> {
     }
 
     /// Describes the outage of a workload in the same environment. A workload that is starting normally has none.
-    pub(super) fn outage(&self, name: Name) -> Option<&'static str> {
+    pub(super) fn outage(&self, name: Name) -> Option<Outage> {
         let state = self.state;
         let key = WorkloadKey {
             workload: name,
             ..self.workload.key.clone()
         };
         let other = state.workload(&key)?;
-        if state.release(&key, other.release)?.spec.kind == Kind::Job {
+        let theirs = &state.release(&key, other.release)?.spec;
+        if theirs.kind == Kind::Job {
             return state
                 .runs_of(&key)
                 .next_back()
                 .filter(|run| run.phase == RunPhase::Failed)
-                .map(|_| "failed in its last run");
+                .map(|_| Outage::FailedRun);
         }
         if other.stopped {
-            return Some("is stopped");
+            return Some(Outage::Stopped);
+        }
+        if theirs.kind == Kind::Service && other.replicas == 0 && theirs.autoscale.is_none() {
+            return Some(Outage::ScaledToZero);
         }
         if state
             .pair(&key)
             .is_some_and(|pair| pair.health.primary_down)
         {
-            return Some("has no working primary");
+            return Some(Outage::NoPrimary);
         }
         let mut is_failing = false;
         for (alloc, spec) in symptoms::running(state, &key) {
@@ -271,7 +296,7 @@ impl<'s> Case<'s> {
             }
         }
         (is_failing || symptoms::workload_problem(state, other, self.now).is_some())
-            .then_some("has no ready replica")
+            .then_some(Outage::NotReady)
     }
 }
 
@@ -349,6 +374,11 @@ impl Replica<'_> {
             .any(|condition| condition.kind == kind)
     }
 
+    /// Returns when the attempt after the examined run began, if there is one.
+    pub fn next_run_at(&self) -> Option<Timestamp> {
+        self.status()?.started_at.filter(|at| *at >= self.run.end)
+    }
+
     /// Returns the run's log lines, newest first. Without logs from the agent, these are the lines in the status.
     pub(super) fn lines(&self) -> impl Iterator<Item = &str> {
         let reported = self
@@ -371,7 +401,7 @@ fn examined_run(alloc: &Alloc, failure: Option<&Reason>, now: Timestamp) -> Rang
     };
     // A rollback stops a later run than the one that failed.
     if let Some(Reason::Exited { exit } | Reason::OutOfMemory { exit, .. }) = failure
-        && crate::deployments::watch::new_crash(None, status).is_none()
+        && (!alloc.run || crate::deployments::watch::new_crash(None, status).is_none())
     {
         return exit.at - exit.ran_for..exit.at;
     }
@@ -409,6 +439,22 @@ fn has_responded(state: &State, alloc: &Alloc, spec: &WorkloadSpec) -> bool {
                 EventKind::ReplicaReady | EventKind::ReplicaNotReady
             ) && event.subject == subject
         })
+}
+
+/// Finds the first exit or failed readiness check of a running allocation in the event log.
+fn first_failure_at(state: &State, alloc: &Alloc) -> Option<Timestamp> {
+    let subject = alloc.subject();
+    let events = state.events.values().rev();
+    events
+        .take_while(|event| alloc.run && event.at >= alloc.created_at)
+        .filter(|event| {
+            matches!(
+                event.kind,
+                EventKind::ReplicaExited | EventKind::ReplicaNotReady
+            ) && event.subject == subject
+        })
+        .map(|event| event.at)
+        .min()
 }
 
 /// Finds the reason why the agent ended an allocation's previous run in the event log.

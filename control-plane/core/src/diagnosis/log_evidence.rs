@@ -20,8 +20,24 @@ impl Case<'_> {
         let find = || {
             let mut lines: Vec<&str> = replica.lines().collect();
             lines.reverse();
-            let mut error = logs::last_error(&lines)?;
+            // Higher statuses stand for a signal, or for a command that the shell could not run.
+            let has_failed = matches!(replica.exit().and_then(|exit| exit.code), Some(1..=125));
+            let mut error = logs::last_error(&lines, has_failed)?;
+            let rest = error.index + 1;
+            if self.is_outdated(replica, &error)
+                && let Some(later) = logs::last_error(&lines[rest..], has_failed)
+            {
+                error = LastError {
+                    index: rest + later.index,
+                    ..later
+                };
+            }
             error.was_survived |= self.is_outdated(replica, &error);
+            let is_on_stderr = replica
+                .logs
+                .get(error.index)
+                .is_some_and(|line| line.stderr);
+            error.is_conclusive |= error.is_unmarked && is_on_stderr;
             Some(error)
         };
         self.is_failing(replica)

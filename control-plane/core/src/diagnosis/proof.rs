@@ -7,6 +7,7 @@ use optimus_common::model::diagnosis::{
 use optimus_common::protocol::TEXT_MAX;
 
 use super::logs::LogError;
+use crate::deployments::readiness::http_status;
 
 /// A finding, with the log lines that must be kept apart from it.
 pub(super) struct Proof {
@@ -83,11 +84,6 @@ impl Proof {
         );
         self
     }
-}
-
-/// Returns the status code in the result of an HTTP check, such as `HTTP 404: Not Found`.
-pub(super) fn http_status(result: &str) -> Option<u16> {
-    result.strip_prefix("HTTP ")?.get(..3)?.parse().ok()
 }
 
 fn describe_check(result: &str) -> String {

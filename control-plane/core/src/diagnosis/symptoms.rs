@@ -6,10 +6,11 @@ use optimus_api_types::v1::WorkloadPhase;
 use optimus_common::gauge::{Gauge, Gauges};
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::{AllocStatus, Phase};
-use optimus_common::spec::{Kind, Probe, WorkloadSpec};
+use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 
 use super::traffic::Traffic;
+use crate::deployments::readiness::time_to_verdict;
 use crate::deployments::watch;
 use crate::observation::Observation;
 use crate::state::{Alloc, Deployment, State, Workload, is_node_reachable};
@@ -20,7 +21,9 @@ pub const RECENT: Span = Span::secs(300);
 /// How long an out-of-memory kill counts as a current problem, unless the limit is raised.
 pub(super) const OOM_RECENT: Span = Span::secs(3600);
 /// How long a deployment is a suspect after it has ended.
-const DEPLOYMENT_RECENT: Span = Span::secs(1800);
+pub(super) const DEPLOYMENT_RECENT: Span = Span::secs(1800);
+/// After several exits, an attempt that has not responded within this time is still expected to end like them.
+const RETRY_MIN: Span = Span::secs(60);
 
 pub(super) const MEMORY_HIGH_PERCENT: u64 = 75;
 pub(super) const THROTTLED_PERCENT: u64 = 25;
@@ -72,7 +75,7 @@ pub fn suspicion(
         strained |= alloc.status.as_ref().is_some_and(was_killed)
             || gauges.is_some_and(|gauges| is_strained(gauges, spec));
     }
-    if Traffic::of(observation, workload).is_failing()
+    if Traffic::of(state, observation, workload).is_failing()
         || workload_problem(state, workload, now).is_some()
     {
         return Some(Suspicion::Failing);
@@ -130,17 +133,6 @@ pub(super) fn node_time(state: &State, alloc: &Alloc, now: Timestamp) -> Timesta
     )
 }
 
-/// Returns the longest time after the start in which a check that never passes reaches its verdict.
-pub(super) fn time_to_verdict(probe: &Probe) -> Span {
-    let attempt = probe.interval.0.saturating_add(probe.timeout.0);
-    Span(
-        probe
-            .grace
-            .0
-            .saturating_add(attempt.saturating_mul(probe.unhealthy_after.into())),
-    )
-}
-
 /// Returns the root cause of an allocation's current or recent failure. `killed_for` is the reason why the agent ended
 /// the previous run, which the status no longer shows after the restart.
 pub(super) fn failure(
@@ -178,10 +170,17 @@ pub(super) fn failure(
             Reason::FilesChanged { .. } => false,
             other => !other.is_benign(),
         });
+    let early_exit = || {
+        let exit = status.last_exit.clone()?;
+        let is_early = exit.code == Some(0) && exit.ran_for < spec.restart.reset_after;
+        let is_restarting = !status.ready && status.restarts > 1 && !may_finish;
+        (is_early && is_restarting).then_some(Reason::Exited { exit })
+    };
     let previous = || {
         let age = now.since(status.last_exit.as_ref()?.at);
         killed_for.filter(|_| age < RECENT).cloned().or_else(|| {
-            watch::new_crash(None, status).filter(|crash| match crash {
+            let crash = watch::new_crash(None, status);
+            crash.or_else(early_exit).filter(|crash| match crash {
                 Reason::OutOfMemory { oom, .. } => {
                     age < OOM_RECENT && spec.resources.memory_limit <= oom.limit
                 }
@@ -209,8 +208,13 @@ pub(super) fn failure(
 /// Returns whether the current run may still end like the previous one.
 fn is_retrying(status: &AllocStatus, now: Timestamp) -> bool {
     let runs = status.last_exit.as_ref().zip(status.started_at);
+    let shortest = if status.restarts > 1 {
+        RETRY_MIN
+    } else {
+        Span(0)
+    };
     runs.is_some_and(|(exit, started_at)| {
-        now.since(started_at) < RECENT.min(Span(exit.ran_for.0.saturating_mul(2)))
+        now.since(started_at) < Span(exit.ran_for.0.saturating_mul(2)).clamp(shortest, RECENT)
     })
 }
 

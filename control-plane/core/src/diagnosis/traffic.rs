@@ -5,7 +5,8 @@ use optimus_common::gauge::Gauge;
 
 use crate::observation::Observation;
 use crate::problems;
-use crate::state::Workload;
+use crate::request_failures::RequestFailures;
+use crate::state::{State, Workload};
 
 const ERRORS_PERCENT: f64 = 20.0;
 /// At a lower rate, a single failed request would exceed [`ERRORS_PERCENT`].
@@ -23,28 +24,43 @@ pub(super) struct Traffic {
     pub rejected: Option<u64>,
     /// When a failed or rejected request was last observed.
     pub last_failure_at: Option<Timestamp>,
+    /// The latest requests, if they fail or are rejected.
+    pub failures: Option<RequestFailures>,
     /// Whether requests are currently completed.
     pub is_served: bool,
     pub is_slow: bool,
 }
 
 impl Traffic {
-    pub fn of(observation: Option<&Observation>, workload: &Workload) -> Self {
-        let Some(observation) = observation else {
-            return Traffic::default();
-        };
+    pub fn of(state: &State, observation: Option<&Observation>, workload: &Workload) -> Self {
         let key = &workload.key;
-        let gauge = |gauge| observation.workloads.get(key)?.get(gauge);
+        let record = state
+            .release_record(key, workload.release)
+            .filter(|_| !workload.stopped);
+        // A failure lasts until a request succeeds, even if this server has seen none of the failed ones.
+        let recorded_at = record
+            .filter(|record| record.is_failing)
+            .map(|record| record.failing_changed_at);
+        // Errors from before the release took over belong to its predecessor.
+        let took_over_at = record
+            .filter(|record| !record.is_failing)
+            .and_then(|record| record.ran_at);
+        let gauge = |gauge| observation?.workloads.get(key)?.get(gauge);
         let is_busy = gauge(Gauge::RequestRate).is_some_and(|rate| rate >= REQUESTS_PER_SECOND_MIN);
         let current = gauge(Gauge::ErrorPercent);
-        let failing = observation.failing_requests.get(key);
-        let rejected = problems::rejections(observation, key);
+        let failing = observation
+            .and_then(|seen| seen.failing_requests.get(key))
+            .filter(|seen| Some(seen.last_error_at) >= took_over_at);
+        let rejected = observation.and_then(|seen| problems::rejections(seen, key));
+        let failures = failing.or(rejected).copied();
         Traffic {
             error_percent: current
                 .filter(|percent| is_busy && *percent >= ERRORS_PERCENT)
-                .or(failing.map(|seen| seen.percent())),
+                .or(failing.map(|seen| seen.percent()))
+                .or(recorded_at.map(|_| 100.0)),
             rejected: rejected.map(|seen| seen.requests),
-            last_failure_at: failing.or(rejected).map(|seen| seen.last_error_at),
+            last_failure_at: failures.map(|seen| seen.last_error_at).or(recorded_at),
+            failures,
             is_served: current.is_some_and(|percent| percent < OUTAGE_PERCENT),
             is_slow: gauge(Gauge::LatencyP95).is_some_and(|ms| ms >= SLOW_MS),
         }

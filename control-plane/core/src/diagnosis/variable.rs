@@ -26,7 +26,7 @@ pub fn name_missing_variable(finding: &mut Finding, error: &str) {
 }
 
 /// Returns the name, if only one word of the message can be a variable.
-fn variable_in(error: &str) -> Option<&str> {
+pub(super) fn variable_in(error: &str) -> Option<&str> {
     let mut names = error.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| {
         (2..=NAME_MAX).contains(&word.len()) && word.starts_with(char::is_uppercase) && !word.contains(char::is_lowercase)
             && !word.starts_with("ERR_") && !LOG_WORDS.contains(word)

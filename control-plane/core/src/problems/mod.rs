@@ -40,7 +40,6 @@ pub(crate) use self::live_alerts::next_step_for;
 pub use self::releases::release_failure;
 pub(crate) use self::releases::{last_change, needs_alert};
 pub(crate) use self::replicas::WorkloadFacts;
-pub use self::requests::release_broke_requests;
 pub(crate) use self::requests::{has_collapsed, rejections};
 use crate::ingress::{BlockedTunnel, blocked_tunnels};
 use crate::observation::Observation;

@@ -4,13 +4,12 @@ use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::{Health, codes, suspects, symptom};
+use crate::deployments::blame::{self, Blame, COUNTS_SETTLE};
 use crate::ingress::has_route;
 use crate::observation::Observation;
 use crate::request_failures::RequestFailures;
 use crate::state::{State, Workload};
 
-/// The request counts of this time after a deployment may still include responses of the previous release.
-pub(super) const COUNTS_SETTLE: Span = Span::secs(30);
 /// Fewer 4xx responses, or those soon after another response, may come from one mistaken client.
 const REJECTED_MIN: u64 = 10;
 const REJECTED_FOR_MIN: Span = Span::secs(30);
@@ -46,11 +45,9 @@ impl Failure {
         })
     }
 
-    /// Returns whether the errors may have begun in a period. With few requests, the first one can come much later.
-    pub fn began_within(&self, start: Timestamp, end: Timestamp) -> bool {
-        let last_good_at = self.observed.and_then(|failures| failures.last_good_at);
-        self.since
-            .is_some_and(|since| since >= start && last_good_at.unwrap_or(since).min(since) < end)
+    pub fn blame(&self, health: &Health<'_>, row: &Workload) -> Blame {
+        let failure = blame::Failure::Requests(self.observed);
+        blame::blame(health.state, &row.key, row.release, failure, health.now)
     }
 }
 
@@ -66,12 +63,13 @@ pub(super) fn failing<'a>(health: &Health<'a>, row: &'a Workload) -> Option<Prob
     let mut problem = symptom(codes::REQUESTS_FAILING, &row.key, summary, None);
     problem.severity = ProblemSeverity::Critical;
     problem.since = failure.since;
-    if release_broke_requests(health.state, health.observation, row) {
+    let blame = failure.blame(health, row);
+    if matches!(blame, Blame::Release { .. }) {
         problem
             .evidence
             .push(format!("the errors began with release {}", row.release));
     }
-    for suspect in suspects::of_client(health, row, &failure) {
+    for suspect in suspects::of_client(health.state, row, &blame) {
         problem.evidence.push(format!(
             "the errors began with release {} of {}, which it uses",
             suspect.service.release, suspect.service.key
@@ -108,40 +106,6 @@ pub(super) fn unverified(health: &Health<'_>, row: &Workload) -> Option<Problem>
             "send a request to the service's URL".to_owned(),
         )
     })
-}
-
-/// Returns whether the previous release served its requests until the last deployment, and the current release has
-/// failed them ever since. Errors that began earlier or later have another cause.
-pub fn release_broke_requests(
-    state: &State,
-    observation: Option<&Observation>,
-    row: &Workload,
-) -> bool {
-    let check = || {
-        let failures = observation?.failing_requests.get(&row.key)?;
-        let deployment = state.deployments.get(&row.deployment?)?;
-        let previous = state.release(&row.key, deployment.from_release?)?;
-        let settled_at = deployment.ended_at? + COUNTS_SETTLE;
-        Some(
-            deployment.release == row.release
-                && previous.number != row.release
-                && (previous.created_at..settled_at).contains(&failures.last_good_at?)
-                && failures.since? > deployment.created_at
-                && failures.last_error_at >= settled_at,
-        )
-    };
-    let by_records = || {
-        let record = state.release_record(&row.key, row.release)?;
-        let baseline =
-            state.release_record(&row.key, state.baseline_for(&row.key, row.release)?)?;
-        Some(
-            record.is_failing
-                && !record.is_proven()
-                && baseline.served.is_some()
-                && !baseline.is_failing,
-        )
-    };
-    by_records() == Some(true) || check() == Some(true)
 }
 
 /// Returns a workload's latest requests, if all of them got a 4xx response.

@@ -4,12 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
-use optimus_common::model::deployments::DeploymentPhase;
-use optimus_common::{Timestamp, WorkloadKey};
+use optimus_common::WorkloadKey;
 
-use super::requests::{COUNTS_SETTLE, Failure, release_broke_requests};
+use super::requests::Failure;
 use super::{Health, codes};
-use crate::deployments::may_use;
+use crate::deployments::blame::{Blame, changed_beside};
 use crate::state::{State, Workload};
 
 /// Maximum number of failing clients whose environments one evaluation searches. Further ones get no suspect.
@@ -48,7 +47,7 @@ pub(super) fn problems(health: &Health<'_>) -> BTreeMap<WorkloadKey, Problem> {
     });
     let mut found = BTreeMap::new();
     for (client, failure) in clients.take(CLIENTS_MAX) {
-        for suspect in of_client(health, client, &failure) {
+        for suspect in of_client(state, client, &failure.blame(health, client)) {
             let summary = format!(
                 "release {} is a suspect: its client {} began to fail requests when it was deployed",
                 suspect.service.release, suspect.client.key.workload
@@ -71,48 +70,30 @@ pub(super) fn problems(health: &Health<'_>) -> BTreeMap<WorkloadKey, Problem> {
 /// Returns the services that a failing client may call, and with whose release its errors began. If they also began
 /// with the client's own release, only the services of the same deploy count.
 pub(super) fn of_client<'a>(
-    health: &Health<'a>,
+    state: &'a State,
     client: &'a Workload,
-    failure: &Failure,
+    blame: &Blame,
 ) -> Vec<Suspect<'a>> {
-    let state = health.state;
-    let unit_of = |row: &Workload| state.release_record(&row.key, row.release)?.unit;
-    let is_client_blamed = release_broke_requests(state, health.observation, client);
-    let check = |service: &'a Workload| {
-        let ours = state.release(&client.key, client.release)?;
-        let theirs = state.release(&service.key, service.release)?;
-        let (began_at, ended_at) = rollout_period(state, service, health.now)?;
-        let is_same_unit = unit_of(client).is_some() && unit_of(client) == unit_of(service);
-        let is_same_deploy = is_same_unit || ours.created_at == theirs.created_at;
-        let is_suspect = failure.began_within(began_at, ended_at + COUNTS_SETTLE)
-            && (is_same_deploy || !is_client_blamed)
-            && may_use(ours, theirs)
-            && state.baseline_for(&service.key, service.release).is_some();
-        is_suspect.then_some(Suspect {
+    let record_of = |row: &Workload| state.release_record(&row.key, row.release);
+    let unit_of = |row: &Workload| record_of(row)?.unit;
+    let services = match blame {
+        Blame::Dependency { key, release, .. } => vec![(key, *release)],
+        Blame::Earlier { .. } => vec![],
+        _ if record_of(client).is_some_and(|record| record.is_proven()) => vec![],
+        _ => changed_beside(state, &client.key, client.release)
+            .into_iter()
+            .map(|row| (&row.key, row.release))
+            .collect(),
+    };
+    let suspects = services.into_iter().filter_map(|(key, release)| {
+        let service: &Workload = state
+            .workload(key)
+            .filter(|row| !row.stopped && state.are_equivalent(key, row.release, release))?;
+        Some(Suspect {
             service,
             client,
-            is_same_unit,
+            is_same_unit: unit_of(client).is_some() && unit_of(client) == unit_of(service),
         })
-    };
-    state
-        .workloads_in(&client.key.project, &client.key.environment)
-        .filter(|other| other.key != client.key && !other.stopped)
-        .filter_map(|other| check(other))
-        .collect()
-}
-
-/// Returns when the rollout of a service's program began and ended. A later restart or scale does not count.
-fn rollout_period(state: &State, row: &Workload, now: Timestamp) -> Option<(Timestamp, Timestamp)> {
-    let record = state.release_record(&row.key, row.release);
-    let ran_at = record.and_then(|record| record.ran_at);
-    let rollout = state.deployments_of(&row.key).rev().find(|deployment| {
-        let is_rollout = match ran_at {
-            Some(_) => {
-                deployment.phase == DeploymentPhase::Succeeded && deployment.ended_at == ran_at
-            }
-            None => deployment.prepared && deployment.phase.is_forward(),
-        };
-        is_rollout && state.are_equivalent(&row.key, deployment.release, row.release)
-    })?;
-    Some((rollout.created_at, rollout.ended_at.unwrap_or(now)))
+    });
+    suspects.collect()
 }

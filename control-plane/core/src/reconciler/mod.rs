@@ -429,7 +429,7 @@ impl<'a> ReconcilePass<'a> {
     /// Evaluates a deployment's startup check, and schedules a pass for its end.
     fn check_startup(&mut self, deployment: &Deployment) -> StartupCheck {
         let check = StartupCheck::evaluate(self.state, deployment, self.observations, self.now);
-        if let Some(until) = check.pending_until {
+        for until in check.pending_until.into_iter().chain(check.fails_at) {
             self.wake(until);
         }
         check

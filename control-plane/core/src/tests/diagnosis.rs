@@ -216,7 +216,14 @@ fn memory(mib_at: fn(u64) -> u64) -> impl Fn(&mut Replica<'_>) {
 fn healthy_workload_has_no_finding_whatever_it_logs() {
     let world = healthy();
     assert!(!is_suspect(&world.state, None, &key("web"), world.now));
-    assert_eq!(cause(&world, logs(&["ERROR: connection refused"; 5])), None);
+    for line in [
+        "ERROR: connection refused",
+        "ERROR: upload 7 of a customer failed: no space left on device",
+        "ERROR: remote agent: too many open files",
+        "ERROR: remote agent: can't start new thread",
+    ] {
+        assert_eq!(cause(&world, logs(&[line; 5])), None, "{line}");
+    }
     assert_eq!(
         cause(
             &world,
@@ -374,7 +381,10 @@ fn exhausted_limits_need_an_error_and_not_only_a_high_count() {
         Some(Cause::Unknown)
     );
     assert_eq!(
-        cause(&healthy(), logs(&["accept: too many open files"; 3])),
+        cause(&healthy(), |replica| {
+            logs(&["accept: too many open files"; 3])(replica);
+            usage(&[(Metric::Fds, 1024)])(replica);
+        }),
         Some(Cause::FileDescriptorsExhausted)
     );
     assert_eq!(
@@ -855,4 +865,129 @@ fn memory_limit_below_usage_does_not_blame_the_node() {
     assert_eq!(first(&in_use, nothing), Some((Cause::OutOfMemory, None)));
     let unsupported = refused("this node has no `memory` cgroup controller");
     assert_eq!(cause(&unsupported, nothing), Some(Cause::UnhealthyNode));
+}
+
+fn fix(world: &World, line: &str) -> String {
+    examine(world, None, logs(&[line])).findings.remove(0).fix
+}
+
+#[test]
+fn stopped_dependency_is_named_whatever_the_error() {
+    let mut world = World::new(1);
+    let mut client = web();
+    client.update.after = vec![key("db").workload];
+    world.deploy("db", web());
+    world.deploy("web", client);
+    world.run(5);
+    crash(&mut world, "web", 1);
+    let reset = "ConnectionResetError: [Errno 104] Connection reset by peer";
+    assert_eq!(
+        title(&examine(&world, None, logs(&[reset]))),
+        "connection lost"
+    );
+    world.apply(Command::StopWorkload { key: key("db") });
+    for line in [reset, "StoreError: no backend"] {
+        assert_eq!(fix(&world, line), "start db: `optimus restart shop/dev/db`");
+    }
+}
+
+#[test]
+fn migrations_are_advised_only_if_none_has_run() {
+    let error = "sqlite3.OperationalError: no such table: orders";
+    assert!(fix(&crashed(1), error).starts_with("run the database migrations"));
+    let migrating = || {
+        let mut spec = web();
+        spec.run = spec_version(2).run;
+        spec.update.release = Some(ReleaseStep {
+            run: CommandLine::Argv(vec!["migrate".into()]),
+            timeout: Span::secs(60),
+        });
+        spec
+    };
+    for (exit, behaviour, crashes, expected) in [
+        (1, Behaviour::Ready, false, "correct the migration"),
+        (0, Behaviour::Ready, true, "add the migration"),
+        (
+            0,
+            Behaviour::NeverReady,
+            true,
+            "deploy a release that matches",
+        ),
+    ] {
+        let mut world = healthy();
+        world.release_command_exit = Some(exit);
+        world.behaviour.insert(2, behaviour);
+        world.deploy("web", migrating());
+        world.run(70);
+        if crashes {
+            crash(&mut world, "web", 1);
+        }
+        let fix = fix(&world, error);
+        assert!(fix.starts_with(expected), "{fix}");
+    }
+}
+
+#[test]
+fn standard_fix_is_not_given_if_it_is_already_in_place() {
+    let mut world = World::new(1);
+    let mut spec = web();
+    spec.env.insert("API_KEY".into(), String::new());
+    world.deploy("web", spec);
+    world.run(5);
+    crash(&mut world, "web", 1);
+    for (line, expected) in [
+        ("API_KEY must be set", "check that its value is not empty"),
+        ("SMTP_URL must be set", "set the variable"),
+        (
+            "listen EADDRINUSE: address already in use :::9229",
+            "listen on $PORT",
+        ),
+        (
+            "connect ECONNREFUSED 127.0.0.1:6379",
+            "the address in the error is local",
+        ),
+    ] {
+        assert!(fix(&world, line).starts_with(expected), "{line}");
+    }
+}
+
+#[test]
+fn last_message_explains_an_error_status_but_not_a_signal() {
+    let message = "The licence for this host expired on 2026-01-01";
+    let world = crashed(1);
+    let diagnosis = examine(&world, None, logs(&[message]));
+    assert_eq!(diagnosis.error.as_deref(), Some(message));
+    assert_eq!(diagnosis.findings[0].confidence, Confidence::Medium);
+    assert!(!format!("{:?}", diagnosis.findings).contains("licence"));
+    let after_old_error = examine(&world, None, |replica| {
+        logs(&["ERROR cache: connection refused", message])(replica);
+        replica.logs[0].at = world.now - Span::secs(100);
+    });
+    assert_eq!(after_old_error.error.as_deref(), Some(message));
+    assert_eq!(examine(&crashed(137), None, logs(&[message])).error, None);
+}
+
+#[test]
+fn failed_attempt_is_examined_while_the_next_one_starts_slowly() {
+    for code in [0, 1] {
+        let mut world = crashed(code);
+        let failed_at = world.now;
+        let alloc = world.replicas("web").remove(0);
+        report(&mut world, &alloc, |status| {
+            status.phase = Phase::Running;
+            status.restarts = 2;
+            status.started_at = Some(failed_at);
+            status.reason = Some(Reason::NotReady {
+                probe: "GET /".into(),
+                last: "connection refused".into(),
+                listening: vec![],
+                port: Some(80),
+            });
+        });
+        world.now = world.now + Span::secs(25);
+        examine(&world, None, |replica| {
+            assert_eq!(replica.run.end, failed_at);
+            assert_eq!(replica.next_run_at(), Some(failed_at));
+        });
+    }
 }

@@ -25,6 +25,7 @@ mod alerts;
 mod artifacts;
 mod backup_destinations;
 mod backups;
+mod blame;
 mod builds;
 mod ca_rotation;
 mod clocks;

@@ -16,7 +16,9 @@ const AFTERMATH: &[&str] = &[
     "make: ", "still could not bind", "could not create the java virtual machine", "a fatal exception has occurred",
     "background on this error", "for further information", "for more information", "--help", "rust_backtrace",
     "the above exception", "emitted 'error' event", "[signal sig", "rake aborted", "bundler: failed to load command",
-    "can't connect to ('", "retrying in 1 second.",
+    "can't connect to ('", "retrying in 1 second.", "make[*]: ", "visit https://yarnpkg.com", "command failed with signal", "[nodemon]",
+    "err_pnpm_recursive_run", "sending sigterm to", "booting worker with pid", "handling signal: ", "spawned: '", "exited: * (exit status",
+    "gave up: * entered fatal state", "indicating exit request", "system | *(pid=", "system | *(rc=", "system | sending",
 ];
 /// Messages that are aftermath if they are all that a line says.
 #[rustfmt::skip]
@@ -24,6 +26,16 @@ const FAREWELLS: &[&str] = &[
     "shutting down", "exiting", "aborting", "giving up", "failed to start", "startup failed", "retries per request", "max retries",
 ];
 const FAREWELL_WORDS_MAX: usize = 5;
+/// Words in a farewell that give no reason for it, besides [`FAILURE_WORDS`].
+#[rustfmt::skip]
+const FILLER_WORDS: &[&str] = &[
+    "an", "occurred", "startup", "start", "to", "received", "caught", "got", "signal", "sigterm", "sigint", "info", "warn", "done",
+];
+/// Phrases with which a script reports that another program has failed.
+#[rustfmt::skip]
+const EXIT_REPORTS: &[&str] = &["exit code", "exit status", "exited with", "non-zero exit", "(rc="];
+/// The starts of the lines with which package managers announce a script.
+const BANNERS: &[&str] = &["> ", "$ ", "yarn run v"];
 #[rustfmt::skip]
 const FAILURE_WORDS: &[&str] = &[
     "error", "exception", "fatal", "panic", "panicked", "failed", "failure", "cannot", "can't", "couldn't", "unable", "invalid",
@@ -69,11 +81,31 @@ pub(super) struct Line {
     pub role: Role,
 }
 
+impl Line {
+    /// Returns whether the line says that a program has ended with a failure.
+    pub fn reports_exit(&self) -> bool {
+        let lower = self.text.to_lowercase();
+        matches_any(&lower, EXIT_REPORTS) && !matches_any(&lower, &["code 0", "status 0", "rc=0"])
+    }
+
+    /// Returns whether the line is a farewell with a reason of its own, such as "License expired, exiting".
+    pub fn explains_farewell(&self) -> bool {
+        let lower = self.text.to_lowercase();
+        let Some((reason, farewell)) = lower.rsplit_once([',', ';']) else {
+            return false;
+        };
+        matches_any(farewell, FAREWELLS)
+            && words(reason)
+                .any(|word| !FILLER_WORDS.contains(&word) && !FAILURE_WORDS.contains(&word))
+    }
+}
+
 pub(super) fn parse(output: &[&str]) -> Vec<Line> {
     let mut lines = Vec::<Line>::with_capacity(output.len());
     let mut in_traceback = false;
     for raw in output {
-        let raw = without_colors(raw);
+        let uncolored = without_colors(raw);
+        let raw = without_process_name(&uncolored);
         let is_indented = raw.starts_with([' ', '\t']);
         // Python draws a margin beside the members of an exception group.
         let trimmed = raw.trim().trim_start_matches(['|', ' ']);
@@ -101,9 +133,47 @@ pub(super) fn parse(output: &[&str]) -> Vec<Line> {
             role
         };
         in_traceback = text.starts_with("File \"") || (in_traceback && role == Role::Frame);
-        lines.push(Line { text, role });
+        let mut line = Line { text, role };
+        if repeats_failure(&line, level, &lines) {
+            line.role = Role::Noise;
+        }
+        lines.push(line);
     }
     lines
+}
+
+/// Returns whether a line only reports the exit of a program whose own message precedes it.
+fn repeats_failure(line: &Line, level: Option<Role>, earlier: &[Line]) -> bool {
+    let is_candidate = matches!(line.role, Role::Exception | Role::Error | Role::Plain)
+        && line.reports_exit()
+        && classify(&line.text).is_none();
+    let cause = || {
+        earlier
+            .iter()
+            .rfind(|line| !matches!(line.role, Role::Frame | Role::Noise | Role::Detail))
+    };
+    is_candidate
+        && cause().is_some_and(|cause| match cause.role {
+            Role::Exception | Role::Error => true,
+            Role::Plain => level.is_none() && line.role != Role::Exception,
+            _ => false,
+        })
+}
+
+/// Removes the prefix that Foreman and Honcho (`12:05:12 web.1 | `) or concurrently (`[0] `) add to each line.
+fn without_process_name(text: &str) -> &str {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let numbered = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once("] "))
+        .filter(|(index, _)| is_number(index));
+    let named = text.split_once(" | ").filter(|(prefix, _)| {
+        prefix.split_once(' ').is_some_and(|(time, name)| {
+            let instance = name.trim_end().rsplit_once('.');
+            time.split(':').all(is_number) && instance.is_some_and(|(_, index)| is_number(index))
+        })
+    });
+    numbered.or(named).map_or(text, |(_, rest)| rest)
 }
 
 fn role(text: &str, level: Option<Role>, ends_traceback: bool) -> Role {
@@ -121,7 +191,8 @@ fn role(text: &str, level: Option<Role>, ends_traceback: bool) -> Role {
     let is_known = || classify(text).is_some();
     let is_farewell = matches_any(&lower, FAREWELLS)
         && (words(&lower).count() <= FAREWELL_WORDS_MAX || lower.contains("retries"));
-    if (is_farewell || matches_any(&lower, AFTERMATH)) && !is_known() {
+    let is_banner = !is_negative && BANNERS.iter().any(|start| text.starts_with(start));
+    if (is_farewell || is_banner || matches_any(&lower, AFTERMATH)) && !is_known() {
         return Role::Noise;
     }
     match level {

@@ -33,11 +33,53 @@ pub(super) struct LastError {
     pub was_survived: bool,
     /// Whether it is an exception, or no unrecognized message follows it that could be the real error.
     pub is_conclusive: bool,
+    /// Nothing marks the message as an error, except that a failing program ended with it.
+    pub is_unmarked: bool,
 }
 
-/// Returns the last error of `output`, which is ordered oldest first. Without an error, a known warning is returned.
-pub(super) fn last_error(output: &[&str]) -> Option<LastError> {
+/// Returns the last error of `output`, which is ordered oldest first. `has_failed` says that the program then exited
+/// with an error status, so that its last message counts unless a marked error explains the exit.
+pub(super) fn last_error(output: &[&str], has_failed: bool) -> Option<LastError> {
     let lines = line::parse(output);
+    let marked = marked_error(&lines);
+    let supersedes = |index: &usize| {
+        marked.as_ref().is_none_or(|error| {
+            let mut between = lines.iter().take(*index).skip(error.index);
+            let has_continued = !error.is_conclusive && between.any(|line| line.role == Role::Info);
+            *index > error.index && (error.was_survived || has_continued)
+        })
+    };
+    let unmarked = last_message(&lines, has_failed).filter(supersedes);
+    let unmarked = unmarked.map(|index| LastError {
+        index,
+        message: lines[index].text.clone(),
+        kind: None,
+        was_survived: false,
+        is_conclusive: false,
+        is_unmarked: true,
+    });
+    unmarked.or(marked)
+}
+
+/// Returns the index of the message with which a failing program ended, unless it only announces an activity.
+fn last_message(lines: &[Line], has_failed: bool) -> Option<usize> {
+    let is_message = |line: &Line| match line.role {
+        Role::Frame | Role::Detail => false,
+        Role::Noise => line.explains_farewell(),
+        _ => true,
+    };
+    let index = lines.iter().rposition(is_message)?;
+    let Line { text, role } = &lines[index];
+    let first_word = text.split_whitespace().next().unwrap_or_default();
+    let is_activity = first_word.ends_with("ing") || text.ends_with("...");
+    // A process manager keeps running after the exit of its program.
+    let has_failed = has_failed || lines[index + 1..].iter().any(Line::reports_exit);
+    (has_failed && !is_activity && matches!(role, Role::Plain | Role::Warning | Role::Noise))
+        .then_some(index)
+}
+
+/// Returns the last line that is marked as an error. Without one, a known warning is returned.
+fn marked_error(lines: &[Line]) -> Option<LastError> {
     let last_warning = || {
         lines
             .iter()
@@ -66,13 +108,14 @@ pub(super) fn last_error(output: &[&str]) -> Option<LastError> {
         lines[last].role == Role::Exception || later.iter().all(|line| line.role != Role::Plain);
     let read = |index| {
         let (message, kind) = describe(&lines[index..]);
-        let kind = kind.filter(|_| !is_dictionary_lookup(&lines, index));
+        let kind = kind.filter(|_| !is_dictionary_lookup(lines, index));
         LastError {
             index,
             message,
             kind,
             was_survived,
             is_conclusive,
+            is_unmarked: false,
         }
     };
     let error = read(last);
@@ -80,7 +123,7 @@ pub(super) fn last_error(output: &[&str]) -> Option<LastError> {
         return Some(error);
     }
     let mut chain =
-        std::iter::successors(chained(&lines, last), |index| chained(&lines, *index)).map(read);
+        std::iter::successors(chained(lines, last), |index| chained(lines, *index)).map(read);
     Some(chain.find(|cause| cause.kind.is_some()).unwrap_or(error))
 }
 

@@ -16,6 +16,8 @@ pub enum LogError {
     BadCredentials,
     BadConfigFile,
     CannotConnect,
+    /// An open connection was closed. Servers log the same when a client leaves.
+    ConnectionLost,
     PrivilegedPort,
     ForeignAddress,
     LineEndings,
@@ -129,6 +131,11 @@ const PATTERNS: &[(LogError, &[&str])] = &[
         "dial tcp*timeout", "can't connect to*server", "failed to connect to", "network is unreachable", "enetunreach", "connection to * refused",
         "connection to server * failed: no such file", "communications link failure", "java.net.connectexception",
     ]),
+    (LogError::ConnectionLost, &[
+        "connection reset", "econnreset", "server closed the connection unexpectedly", "remote end closed connection", "socket hang up",
+        "connection terminated unexpectedly", "terminating connection due to administrator", "the database system is shutting down",
+        "server has gone away", "lost connection to*server", "connection closed by server",
+    ]),
     (LogError::BadArguments, &[
         "unrecognized arguments", "unrecognized*option", "no such option", "unknown option", "bad option", "unknown flag",
         "flag provided but not defined", "invalid value for '-", "arguments are required",
@@ -169,6 +176,7 @@ impl LogError {
             LogError::BadCredentials => "another service rejected the credentials",
             LogError::BadConfigFile => "the configuration is missing or invalid",
             LogError::CannotConnect => "the program cannot connect to a service that it needs",
+            LogError::ConnectionLost => "the other side closed a connection of the program",
             LogError::PrivilegedPort => "the program has no permission to listen on its port",
             LogError::ForeignAddress => "the program binds an address that the node does not have",
             LogError::LineEndings => "a script has Windows (CRLF) line endings",

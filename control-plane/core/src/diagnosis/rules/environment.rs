@@ -9,7 +9,7 @@ use optimus_common::model::diagnosis::{Cause, Confidence, Remedy};
 use optimus_common::spec::Kind;
 use optimus_common::{Bytes, Name, Reason, WorkloadKey};
 
-use crate::diagnosis::case::{Case, Replica, Series};
+use crate::diagnosis::case::{Case, Outage, Replica, Series};
 use crate::diagnosis::logs::LogError;
 use crate::diagnosis::proof::Proof;
 use crate::diagnosis::symptoms::{self, PRESSURE_PERCENT, THROTTLED_PERCENT};
@@ -107,28 +107,44 @@ pub(super) fn fails_on_one_node(case: &Case<'_>, replica: &Replica<'_>) -> Optio
 
 pub(super) fn dependency_down(
     case: &Case<'_>,
-    (name, outage): (Name, &str),
+    (name, outage): (Name, Outage),
     confidence: Confidence,
 ) -> Proof {
     let key = WorkloadKey {
         workload: name.clone(),
         ..case.workload.key.clone()
     };
-    let fix = format!(
-        "fix {name} first: `optimus diagnose {key}`; restarting this workload will not help"
-    );
+    let condition = match outage {
+        Outage::Stopped => "is stopped",
+        Outage::ScaledToZero => "is scaled to 0",
+        Outage::FailedRun => "failed in its last run",
+        Outage::NoPrimary => "has no working primary",
+        Outage::NotReady => "has no ready replica",
+    };
+    let fix = match outage {
+        Outage::Stopped => format!("start {name}: `optimus restart {key}`"),
+        Outage::ScaledToZero => format!("start {name}: `optimus scale {key} 1`"),
+        _ => format!(
+            "fix {name} first: `optimus diagnose {key}`; restarting this workload will not help"
+        ),
+    };
     Proof::new(
         Cause::DependencyDown,
         confidence,
-        format!("the workload depends on {name}, which is down"),
+        format!("the workload depends on {name}, which {condition}"),
         fix,
     )
-    .evidence(Status, format!("{name} {outage}"))
+    .evidence(Status, format!("{name} {condition}"))
 }
 
 /// Many healthy programs log connection errors, so these count only with a dependency that is down.
 pub(super) fn cannot_connect(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
-    let logged = case.log_error(replica, &[LogError::CannotConnect, LogError::UnknownHost])?;
+    let errors = [
+        LogError::CannotConnect,
+        LogError::ConnectionLost,
+        LogError::UnknownHost,
+    ];
+    let logged = case.log_error(replica, &errors)?;
     let dependency = case.down_dependency(replica.spec)?;
     let is_named = logged
         .1

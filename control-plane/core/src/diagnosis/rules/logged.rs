@@ -6,6 +6,8 @@ use optimus_common::model::diagnosis::EvidenceSource::Logs;
 use optimus_common::spec::CommandLine;
 use optimus_common::{Reason, Span};
 
+use super::advice::adapt;
+use super::environment::dependency_down;
 use crate::diagnosis::case::{Case, Replica};
 use crate::diagnosis::logs::{LastError, LogError};
 use crate::diagnosis::proof::Proof;
@@ -48,15 +50,17 @@ fn advice(error: LogError) -> Option<(Cause, Option<&'static str>, &'static str)
         WorkerTimeout => (Unknown, Some("not_responding"), "find the slow or blocked call in the worker, or raise the server's worker timeout"),
         TooManyConnections => (DependencyDown, Some("connections_exhausted"), "release connections after use, and keep the pools of all replicas within the server's limit"),
         UnknownHost => (DependencyDown, Some("unknown_host"), "correct the host name, or deploy a service of that name in this environment"),
+        ConnectionLost => (Unknown, Some("connection_lost"), "check whether the service at the other end has stopped or restarted; if it is a client that left, the error is harmless"),
         CannotConnect => (DependencyDown, None, "check that the service in the error is running, and that its address is correct"),
     })
 }
 
-fn explain(error: &LastError) -> Option<Proof> {
+fn explain(case: &Case<'_>, replica: &Replica<'_>, error: &LastError) -> Option<Proof> {
     let kind = error.kind?;
     let (cause, subcause, fix) = advice(kind)?;
     let mut proof = Proof::new(cause, Medium, kind.describe(), fix);
     proof.finding.subcause = subcause.map(str::to_owned);
+    adapt(case, replica, error, &mut proof.finding);
     Some(proof)
 }
 
@@ -66,6 +70,8 @@ fn cite(mut proof: Proof, error: &LastError) -> Proof {
     }
     let text = if error.was_survived {
         "the program continued after this message, so it may be unrelated"
+    } else if error.is_unmarked {
+        "this is the program's last message, and nothing else in the logs explains the failure"
     } else {
         "this is the last error in the logs"
     };
@@ -106,13 +112,20 @@ pub(super) fn unexpanded_variable(case: &Case<'_>, replica: &Replica<'_>) -> Opt
 
 pub(super) fn known_error(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
     let error = case.fatal_error(replica)?;
-    Some(cite(explain(error)?, error))
+    Some(cite(explain(case, replica, error)?, error))
 }
 
 /// An error explains an exit or an error response, but not a timeout.
 pub(super) fn application_error(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
     let error = case.fatal_error(replica).filter(|_| !replica.times_out())?;
+    // Programs report a missing dependency in too many ways to recognize them all.
+    if replica.alloc.release == case.workload.release
+        && let Some(dependency) = case.down_dependency(replica.spec)
+    {
+        return Some(cite(dependency_down(case, dependency, Medium), error));
+    }
     let summary = match &replica.failure {
+        _ if error.is_unmarked => "the program exits with an error status after a last message",
         _ if replica.exit().is_some() => "the program exits after an error",
         None | Some(Reason::AnalysisFailed { .. }) => {
             "the program logs an error while its requests fail"
@@ -173,5 +186,5 @@ pub(super) fn earlier_error(case: &Case<'_>, replica: &Replica<'_>) -> Option<Pr
     let error = case
         .last_error(replica)
         .filter(|_| replica.exit().is_none())?;
-    Some(cite(explain(error)?, error))
+    Some(cite(explain(case, replica, error)?, error))
 }

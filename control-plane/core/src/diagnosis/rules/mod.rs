@@ -1,5 +1,6 @@
 //! The diagnosis rules and their order.
 
+mod advice;
 mod environment;
 mod listed;
 mod logged;
@@ -52,11 +53,20 @@ const RULES: &[Rule] = &[
 pub(super) fn apply(case: &Case<'_>) -> Vec<Proof> {
     let blocked = workload::blocked(case);
     // An ended replica says nothing about what keeps new ones from starting.
-    let replicas = case
+    let mut replicas: Vec<&Replica<'_>> = case
         .replicas
         .iter()
-        .filter(|replica| replica.alloc.run || blocked.is_none());
+        .filter(|replica| replica.alloc.run || blocked.is_none())
+        .collect();
+    // If a rollback has not helped, the present failure matters more than the one that caused the rollback.
+    let record = case
+        .state
+        .release_record(&case.workload.key, case.workload.release);
+    if record.is_some_and(|record| record.is_failing) {
+        replicas.sort_by_key(|replica| !replica.alloc.run);
+    }
     let mut of_replicas: Vec<Proof> = replicas
+        .into_iter()
         .flat_map(|replica| examine(case, replica))
         .collect();
     let is_specific = |proof: &Proof| {
@@ -147,7 +157,7 @@ fn symptoms(case: &Case<'_>, replica: &Replica<'_>) -> Vec<Evidence> {
     let errors = case
         .traffic
         .error_percent
-        .map(|percent| format!("{percent:.0}% of the requests get a 5xx response"))
+        .map(|percent| format!("{percent:.0}% of the requests get a 5xx or broken response"))
         .or(case
             .traffic
             .rejected

@@ -2,24 +2,126 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use optimus_common::WorkloadKey;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::model::diagnosis::{Cause, Confidence, EvidenceSource, Remedy};
+use optimus_common::spec::Kind;
 
+use super::advice::has_migrated;
 use super::logged::APPLICATION_ERROR;
+use crate::deployments::blame::{Blame, changed_beside, last_change};
 use crate::diagnosis::case::{Case, Replica};
 use crate::diagnosis::proof::Proof;
-use crate::diagnosis::symptoms::recent_deployment;
-use crate::state::Release;
+use crate::diagnosis::symptoms::{DEPLOYMENT_RECENT, recent_deployment};
+use crate::state::{Release, State};
 
 /// Maximum number of changes named in a finding.
 const CHANGES_SHOWN: usize = 8;
 
-/// Combines a replica's proof with the finding that its release is to blame, if it is. A specific cause stays first.
+/// Combines a replica's proof with the finding about the change that its failure began with.
 pub(super) fn attribute(case: &Case<'_>, replica: &Replica<'_>, proof: Proof) -> Vec<Proof> {
-    let cause = proof.finding.cause;
-    let Some(mut blame) = bad_release(case, replica) else {
+    if !case.is_failing(replica) {
         return vec![proof];
+    }
+    let is_current = replica.alloc.release == case.workload.release;
+    let blame = match case.blame(replica) {
+        Blame::Release { baseline } => bad_release(case, replica, baseline, true),
+        Blame::Suspected { baseline } => bad_release(case, replica, baseline, false),
+        Blame::Dependency {
+            key,
+            release,
+            baseline,
+        } => {
+            let blame = changed_dependency(case, replica, &key, release, baseline);
+            return with_dependency(proof, blame);
+        }
+        Blame::Earlier { baseline } if is_current => {
+            let fact = format!("release {baseline} was failing too, so a rollback will not help");
+            return vec![proof.evidence(EvidenceSource::Release, fact)];
+        }
+        Blame::NoBaseline if is_current => return vec![without_baseline(case, replica, proof)],
+        Blame::Earlier { .. } | Blame::NoBaseline => None,
     };
+    match blame {
+        Some(blame) => combine(case, replica, proof, blame),
+        None => vec![proof],
+    }
+}
+
+/// An error that has no specific cause in the workload itself is the dependency's, and becomes its evidence.
+fn with_dependency(proof: Proof, mut blame: Proof) -> Vec<Proof> {
+    let is_vague = matches!(
+        proof.finding.subcause.as_deref(),
+        None | Some(APPLICATION_ERROR | "connection_lost")
+    );
+    match proof.finding.cause {
+        Cause::Unknown | Cause::DependencyDown if is_vague => {
+            blame.finding.evidence.extend(proof.finding.evidence);
+            blame.log_lines = proof.log_lines;
+            blame.error = proof.error;
+            vec![blame]
+        }
+        _ => vec![proof, blame],
+    }
+}
+
+/// Says that a rollback is not an option, unless the release is not a suspect anyway.
+fn without_baseline(case: &Case<'_>, replica: &Replica<'_>, mut proof: Proof) -> Proof {
+    let record = case
+        .state
+        .release_record(&case.workload.key, replica.alloc.release);
+    let is_suspect = replica.spec.kind != Kind::Job
+        && !is_external(proof.finding.cause)
+        && record.is_none_or(|record| !record.is_working());
+    if is_suspect {
+        proof
+            .finding
+            .fix
+            .push_str("; there is no working release to roll back to");
+    }
+    proof
+}
+
+fn is_external(cause: Cause) -> bool {
+    matches!(
+        cause,
+        Cause::DependencyDown | Cause::UnhealthyNode | Cause::NoisyNeighbor | Cause::DiskFull
+    )
+}
+
+/// Responses with status 4xx may be the clients' fault, so they never justify more than a suspicion.
+fn only_rejects(case: &Case<'_>, replica: &Replica<'_>) -> bool {
+    replica.failure.is_none() && case.traffic.error_percent.is_none()
+}
+
+fn changed_dependency(
+    case: &Case<'_>,
+    replica: &Replica<'_>,
+    key: &WorkloadKey,
+    release: u64,
+    baseline: u64,
+) -> Proof {
+    let name = &key.workload;
+    let confidence = match only_rejects(case, replica) {
+        true => Confidence::Low,
+        false => Confidence::Medium,
+    };
+    Proof::new(
+        Cause::DependencyDown,
+        confidence,
+        format!("the failure began with release {release} of {name}, which the workload uses"),
+        format!("roll back {name}: `optimus rollback {key} --to {baseline}`"),
+    )
+    .subcause("dependency_changed")
+    .evidence(
+        EvidenceSource::Release,
+        format!("the deployment of {name} was the last change before the failure"),
+    )
+}
+
+/// Merges or orders the two findings. A specific cause stays first.
+fn combine(case: &Case<'_>, replica: &Replica<'_>, proof: Proof, mut blame: Proof) -> Vec<Proof> {
+    let cause = proof.finding.cause;
     // A release that is only suspected must not displace an error that was found.
     if blame.finding.confidence < proof.finding.confidence && cause == Cause::Unknown {
         return vec![proof, blame];
@@ -46,46 +148,40 @@ pub(super) fn attribute(case: &Case<'_>, replica: &Replica<'_>, proof: Proof) ->
         {
             vec![blame, proof]
         }
-        Cause::DependencyDown | Cause::UnhealthyNode | Cause::NoisyNeighbor | Cause::DiskFull => {
-            vec![proof]
-        }
+        _ if is_external(cause) => vec![proof],
         _ => vec![proof, blame],
     }
 }
 
-fn bad_release(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
+/// Describes the blame of a replica's release. `is_clear` says that the failure is known to have begun with it.
+fn bad_release(
+    case: &Case<'_>,
+    replica: &Replica<'_>,
+    baseline: u64,
+    is_clear: bool,
+) -> Option<Proof> {
     let state = case.state;
     let key = &case.workload.key;
     let number = replica.alloc.release;
-    let deployment = recent_deployment(state, case.workload, case.now)
-        .filter(|d| d.release == number && d.trigger != "rollback")?;
-    // The release before an unproven one may be just as broken, so the baseline is the one to compare with.
-    let is_unproven = state
-        .release_record(key, number)
-        .is_some_and(|record| !record.is_proven());
-    let baseline = state
-        .baseline_for(key, number)
-        .filter(|_| is_unproven && deployment.phase == DeploymentPhase::Succeeded);
-    let previous = baseline.or(deployment.from_release)?;
-    let has_succeeded = || {
-        state
-            .deployments_of(key)
-            .any(|d| d.release == previous && d.phase == DeploymentPhase::Succeeded)
-    };
-    let has_failed = state
-        .release_record(key, previous)
-        .is_some_and(|record| record.is_rejected() || (record.is_failing && !record.is_proven()));
-    let previous_worked = (baseline.is_some() || has_succeeded())
-        && !has_failed
-        && !case
-            .replicas
-            .iter()
-            .any(|other| other.alloc.release == previous && other.failure.is_some());
-    if !previous_worked || !case.is_failing(replica) {
+    let deployment = last_change(state, key, number)?;
+    let is_recent = recent_deployment(state, case.workload, case.now)
+        .is_some_and(|row| row.id == deployment.id)
+        || (deployment.phase == DeploymentPhase::Succeeded
+            && deployment
+                .ended_at
+                .is_some_and(|at| case.now.since(at) < DEPLOYMENT_RECENT));
+    // A release that has never worked stays a suspect, however long ago it was deployed.
+    let is_suspect = (is_recent && deployment.trigger != "rollback")
+        || (replica.alloc.run && has_failed(state, key, number));
+    let baseline_fails = case
+        .replicas
+        .iter()
+        .any(|other| other.alloc.release == baseline && other.failure.is_some());
+    if !is_suspect || baseline_fails {
         return None;
     }
-    let old = state.release(key, previous)?;
-    let new = state.release(key, number)?;
+    let old = state.release(key, baseline)?;
+    let new = first_failing(state, old, state.release(key, number)?);
     let configuration = configuration_changes(old, new);
     let program = program_change(old, new);
     let (cause, what) = match program {
@@ -103,42 +199,84 @@ fn bad_release(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
         .take(CHANGES_SHOWN)
         .collect();
     let is_current = case.workload.release == number;
-    let fix = if is_current {
-        format!("roll back: `optimus rollback {key} --to {previous}`")
+    let mut fix = if is_current {
+        format!("roll back: `optimus rollback {key} --to {baseline}`")
     } else {
         format!("release {number} was rolled back; correct it and deploy again")
     };
-    // 5xx responses alone may have begun before the deployment.
-    let confidence = match deployment.phase {
-        _ if replica.failure.is_none() && case.release_broke_requests => Confidence::Medium,
-        _ if replica.failure.is_none() => Confidence::Low,
-        DeploymentPhase::Succeeded => Confidence::Medium,
-        _ => Confidence::High,
+    if has_migrated(case, number) {
+        fix.push_str("; its release command has run, and a rollback does not undo it");
+    }
+    let is_proven = state
+        .release_record(key, baseline)
+        .is_none_or(|record| record.is_proven());
+    let outcome = if is_proven {
+        "worked"
+    } else {
+        "ran without a failure"
     };
-    let proof = Proof::new(
-        cause,
-        confidence,
-        format!("release {number} {what}, and release {previous} worked"),
-        fix,
-    )
-    .evidence(
-        EvidenceSource::Release,
-        format!("release {number} changed {}", changes.join(", ")),
-    )
-    .evidence(
-        EvidenceSource::Release,
-        format!(
-            "its deployment began at {}: {}",
-            deployment.created_at,
-            deployment.phase.as_str()
-        ),
-    );
+    let mut summary = format!("release {number} {what}, and release {baseline} {outcome}");
+    let companion = changed_beside(state, key, new.number).pop();
+    if let Some(other) = companion {
+        let name = &other.key.workload;
+        summary.push_str(&format!(
+            "; {name}, which it uses, changed in the same deploy and may be the cause"
+        ));
+    }
+    let confidence = if !is_clear || only_rejects(case, replica) {
+        Confidence::Low
+    } else if replica.failure.is_none()
+        || companion.is_some()
+        || deployment.phase == DeploymentPhase::Succeeded
+    {
+        Confidence::Medium
+    } else {
+        Confidence::High
+    };
+    let proof = Proof::new(cause, confidence, summary, fix)
+        .evidence(
+            EvidenceSource::Release,
+            format!("release {} changed {}", new.number, changes.join(", ")),
+        )
+        .evidence(
+            EvidenceSource::Release,
+            format!(
+                "the deployment of release {} began at {}: {}",
+                deployment.release,
+                deployment.created_at,
+                deployment.phase.as_str()
+            ),
+        );
     Some(
         proof.remedy(
             (is_current && confidence > Confidence::Low)
-                .then_some(Remedy::RollBack { release: previous }),
+                .then_some(Remedy::RollBack { release: baseline }),
         ),
     )
+}
+
+/// Returns whether a release is known to fail, and has never been seen to work.
+fn has_failed(state: &State, key: &WorkloadKey, release: u64) -> bool {
+    state
+        .release_record(key, release)
+        .is_some_and(|record| record.is_rejected() || (record.is_failing && !record.is_proven()))
+}
+
+/// Returns the earliest failed release whose changes `release` still has. Settings that were changed after the failure
+/// began, such as a log level, did not cause it.
+fn first_failing<'s>(state: &'s State, baseline: &Release, release: &'s Release) -> &'s Release {
+    let is_origin = |earlier: &Release| {
+        let own = configuration_changes(baseline, earlier);
+        let later = configuration_changes(earlier, release);
+        has_failed(state, &earlier.key, earlier.number)
+            && program_change(earlier, release).is_none()
+            && (!own.is_empty() || program_change(baseline, earlier).is_some())
+            && !own.iter().any(|name| later.contains(name))
+    };
+    let mut releases = state.releases_of(&release.key).map(|row| &**row);
+    releases
+        .find(|earlier| earlier.number < release.number && is_origin(earlier))
+        .unwrap_or(release)
 }
 
 fn changed_names<V: PartialEq>(

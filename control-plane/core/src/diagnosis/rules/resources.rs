@@ -26,6 +26,8 @@ const WARM_UP_MAX: Span = Span::secs(1800);
 const LEAK_HORIZON: Span = Span::secs(86_400);
 /// Seconds of metrics needed before a replica that works counts as throttled. Many programs start with a burst.
 const THROTTLED_SAMPLES_MIN: usize = 20;
+/// A working replica with fewer open files has not reached any usual limit.
+const FILES_LIMIT_MIN: u64 = 60;
 const PIDS_LIMIT_MAX: u32 = 4_194_304;
 
 /// Returns the first and last floor of a series whose floor rises in every part. Comparing floors excludes the sawtooth
@@ -221,8 +223,9 @@ pub(super) fn disk_full(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof>
         Some(Reason::StartFailed { error, .. }) => error.to_lowercase().contains("no space left"),
         _ => false,
     };
-    // A full disk alone proves nothing about a workload that does not write to it.
-    if !cannot_write && logged.is_none() {
+    // A full disk alone proves nothing about a workload that does not write to it, and neither does a log line alone.
+    let is_confirmed = case.is_failing(replica) || replica.has_condition("disk_full");
+    if !cannot_write && (logged.is_none() || !is_confirmed) {
         return None;
     }
     let proof = if cannot_write || replica.has_condition("disk_full") {
@@ -261,7 +264,9 @@ pub(super) fn pids_exhausted(case: &Case<'_>, replica: &Replica<'_>) -> Option<P
         .filter(|used| **used * 100 >= u64::from(limit) * PIDS_HIGH_PERCENT);
     let logged = case.log_error(replica, &[LogError::CannotSpawn, LogError::TryAgain])?;
     let was_forking = replica.lines().take(4).any(|line| line.contains("fork"));
-    if logged.0 == LogError::TryAgain && used.is_none() && !was_forking {
+    let is_plausible =
+        case.is_failing(replica) && (logged.0 == LogError::CannotSpawn || was_forking);
+    if used.is_none() && !is_plausible {
         return None;
     }
     let raised = limit.saturating_mul(2).min(PIDS_LIMIT_MAX);
@@ -289,6 +294,10 @@ pub(super) fn pids_exhausted(case: &Case<'_>, replica: &Replica<'_>) -> Option<P
 /// Needs the logs, because the limit is per process and a program may change it. A high count alone proves nothing.
 pub(super) fn files_exhausted(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
     let logged = case.log_error(replica, &[LogError::TooManyFiles])?;
+    let open = replica.usage.samples(Metric::Fds).iter().max();
+    if !case.is_failing(replica) && open.is_none_or(|open| *open < FILES_LIMIT_MIN) {
+        return None;
+    }
     let fix =
         "close files and connections after use, or raise the limit with `ulimit -n` in the command";
     let proof = Proof::new(
@@ -301,7 +310,7 @@ pub(super) fn files_exhausted(case: &Case<'_>, replica: &Replica<'_>) -> Option<
     let proof = proof
         .logged(Some(logged))
         .remedy((!has_exited).then_some(Remedy::Restart));
-    Some(match replica.usage.samples(Metric::Fds).iter().max() {
+    Some(match open {
         Some(open) => proof.evidence(
             Metrics,
             format!("{} had up to {open} open files", replica.alloc.name()),

@@ -4,12 +4,13 @@ use optimus_common::model::diagnosis::Cause;
 use optimus_common::model::diagnosis::Confidence::{High, Low, Medium};
 use optimus_common::model::diagnosis::EvidenceSource::{Logs, Metrics, Status};
 use optimus_common::reason::EXECUTE_STEP;
+use optimus_common::spec::Check;
 use optimus_common::{Reason, Span};
 
+use crate::deployments::readiness::{http_status, time_to_verdict};
 use crate::diagnosis::case::{Case, Replica};
 use crate::diagnosis::logs::LogError;
-use crate::diagnosis::proof::{Proof, http_status};
-use crate::diagnosis::symptoms::time_to_verdict;
+use crate::diagnosis::proof::Proof;
 
 /// A program that has not opened its port after this long is not starting any more.
 const START_MAX: Span = Span::secs(900);
@@ -77,6 +78,20 @@ pub(super) fn wrong_health_check(case: &Case<'_>, replica: &Replica<'_>) -> Opti
     };
     // These statuses have other causes too, and so has a check that used to pass.
     let is_ambiguous = replica.has_responded || matches!(http_status(result), Some(400 | 403));
+    let health = &replica.spec.health;
+    let probe = match replica.failure {
+        Some(Reason::LivenessFailed { .. }) => &health.liveness,
+        _ => &health.readiness,
+    };
+    let summary = match (
+        probe.as_ref().map(|probe| &probe.check),
+        http_status(result),
+    ) {
+        (Some(Check::Http { path } | Check::Https { path }), Some(status)) => {
+            format!("{summary}: {path} gets status {status}")
+        }
+        _ => summary.to_owned(),
+    };
     Some(Proof::new(
         Cause::WrongHealthCheck,
         if is_ambiguous { Medium } else { High },

@@ -1,0 +1,264 @@
+//! Decides whether a release caused a failure. The watch period, the problem list and the diagnosis all use [`blame`],
+//! and the Council acts on the diagnosis.
+
+use optimus_common::spec::Kind;
+use optimus_common::{Span, Timestamp, WorkloadKey};
+
+use super::dependencies::{has_dependency_outage, may_use};
+use crate::request_failures::RequestFailures;
+use crate::state::{Deployment, Release, ReleaseRecord, State, Workload};
+
+/// The request counts of this time after a deployment may still include responses of the previous release.
+pub(crate) const COUNTS_SETTLE: Span = Span::secs(30);
+/// If the last successful request is unknown, a dependency is the suspect for errors within this time of its change.
+const SUSPECTED_FOR: Span = Span::secs(300);
+
+/// The way in which a release fails.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Failure {
+    /// Its replicas crash or fail their checks.
+    Replicas { since: Option<Timestamp> },
+    /// Its own request counts show that it has failed since its first request, and that its baseline did not.
+    Regression { since: Timestamp },
+    /// The workload's latest requests fail. Without an observation, only the release's record is known.
+    Requests(Option<RequestFailures>),
+}
+
+/// The change that a failure began with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Blame {
+    /// The failure began with the release.
+    Release { baseline: u64 },
+    /// The baseline did not fail, but the failure may have begun later than the release.
+    Suspected { baseline: u64 },
+    /// The failure began with a new release of a service that the workload uses.
+    Dependency {
+        key: WorkloadKey,
+        release: u64,
+        baseline: u64,
+    },
+    /// The baseline was failing too, so neither the release nor a rollback makes a difference.
+    Earlier { baseline: u64 },
+    /// There is no release to compare with or to return to.
+    NoBaseline,
+}
+
+/// Attributes the failure of a workload's release.
+pub(crate) fn blame(
+    state: &State,
+    key: &WorkloadKey,
+    release: u64,
+    failure: Failure,
+    now: Timestamp,
+) -> Blame {
+    let inquiry = Inquiry {
+        state,
+        key,
+        release,
+        record: record_of(state, key, release),
+        change: last_change(state, key, release),
+        failure,
+    };
+    if let Some(dependency) = inquiry.changed_dependency() {
+        return dependency;
+    }
+    let Some(baseline) = baseline_of(state, key, release) else {
+        return Blame::NoBaseline;
+    };
+    match failure {
+        Failure::Regression { .. } => Blame::Release { baseline },
+        _ if inquiry.began_under(baseline) => Blame::Earlier { baseline },
+        Failure::Requests(seen) if !inquiry.broke_requests(baseline, seen, now) => {
+            Blame::Suspected { baseline }
+        }
+        _ => Blame::Release { baseline },
+    }
+}
+
+/// Returns the newest deployment that replaced a different release with this one.
+pub(crate) fn last_change<'s>(
+    state: &'s State,
+    key: &'s WorkloadKey,
+    release: u64,
+) -> Option<&'s Deployment> {
+    changes(state, key).rfind(|row| state.are_equivalent(key, row.release, release))
+}
+
+/// Returns the deployments of the services that `release` may use, and that the same command changed. Each is as much a
+/// suspect as the release.
+pub(crate) fn changed_beside<'s>(
+    state: &'s State,
+    key: &'s WorkloadKey,
+    release: u64,
+) -> Vec<&'s Deployment> {
+    let Some((client, own)) = state
+        .release(key, release)
+        .zip(last_change(state, key, release))
+    else {
+        return Vec::new();
+    };
+    let others = state
+        .workloads_in(&key.project, &key.environment)
+        .filter(|other| other.key != *key);
+    others
+        .filter_map(|other| {
+            changes(state, &other.key).rfind(|row| row.created_at == own.created_at)
+        })
+        .filter(|row| {
+            let server = state.release(&row.key, row.release);
+            server.is_some_and(|server| may_use(client, server))
+                && baseline_of(state, &row.key, row.release).is_some()
+        })
+        .collect()
+}
+
+/// Returns a workload's deployments, oldest first, without restarts and scaling.
+fn changes<'s>(
+    state: &'s State,
+    key: &'s WorkloadKey,
+) -> impl DoubleEndedIterator<Item = &'s Deployment> {
+    let rows = state.deployments_of(key).map(|row| &**row);
+    rows.filter(move |row| match row.from_release.or(row.replaces) {
+        Some(from) => !state.are_equivalent(key, from, row.release),
+        None => row.trigger == "deploy",
+    })
+}
+
+fn record_of(state: &State, key: &WorkloadKey, release: u64) -> ReleaseRecord {
+    let row = state.verdicts_of(key);
+    row.releases.get(&release).cloned().unwrap_or_default()
+}
+
+/// Until all servers store verdicts, the previous release stands in for the baseline if its deployment succeeded.
+fn baseline_of(state: &State, key: &WorkloadKey, release: u64) -> Option<u64> {
+    if state.verdicts.contains_key(key) {
+        return state.baseline_for(key, release);
+    }
+    let previous = last_change(state, key, release)?.from_release?;
+    record_of(state, key, previous)
+        .is_working()
+        .then_some(previous)
+}
+
+struct Inquiry<'s> {
+    state: &'s State,
+    key: &'s WorkloadKey,
+    release: u64,
+    record: ReleaseRecord,
+    change: Option<&'s Deployment>,
+    failure: Failure,
+}
+
+impl Inquiry<'_> {
+    fn since(&self) -> Option<Timestamp> {
+        let recorded = self
+            .record
+            .is_failing
+            .then_some(self.record.failing_changed_at);
+        match self.failure {
+            Failure::Replicas { since } => since,
+            Failure::Regression { since } => Some(since),
+            Failure::Requests(seen) => {
+                let observed = seen.and_then(|seen| seen.since);
+                observed.into_iter().chain(recorded).min()
+            }
+        }
+    }
+
+    /// Returns whether the failure began while the baseline was still the workload's release.
+    fn began_under(&self, baseline: u64) -> bool {
+        let record = record_of(self.state, self.key, baseline);
+        let is_baseline = |release| self.state.are_equivalent(self.key, release, baseline);
+        let replacement = self
+            .state
+            .deployments_of(self.key)
+            .rfind(|row| row.from_release.is_some_and(is_baseline) && !is_baseline(row.release));
+        let term = record.ran_at.zip(replacement.map(|row| row.created_at));
+        record.is_failing
+            || term
+                .zip(self.since())
+                .is_some_and(|((from, to), since)| (from..to).contains(&since))
+    }
+
+    /// Returns whether the baseline served its requests, and the release has failed them ever since.
+    fn broke_requests(&self, baseline: u64, seen: Option<RequestFailures>, now: Timestamp) -> bool {
+        let Some(change) = self.change.filter(|_| !self.record.is_proven()) else {
+            return false;
+        };
+        let by_records =
+            self.record.is_failing && record_of(self.state, self.key, baseline).served.is_some();
+        let by_times = || {
+            let seen = seen?;
+            let created_at = self.state.release(self.key, baseline)?.created_at;
+            let settled_at = change.ended_at? + COUNTS_SETTLE;
+            Some(
+                (created_at..settled_at).contains(&seen.last_good_at?)
+                    && seen.last_error_at >= settled_at,
+            )
+        };
+        (by_records || by_times() == Some(true)) && !has_dependency_outage(self.state, change, now)
+    }
+
+    fn changed_dependency(&self) -> Option<Blame> {
+        let client = self.state.release(self.key, self.release)?;
+        let since = self.since()?;
+        self.state
+            .workloads_in(&self.key.project, &self.key.environment)
+            .filter(|other| other.key != *self.key && !other.stopped)
+            .find_map(|other| self.suspect(client, other, since))
+    }
+
+    /// Blames `other` if the client uses it, and its release was the last change before the failure began at `since`.
+    fn suspect(&self, client: &Release, other: &Workload, since: Timestamp) -> Option<Blame> {
+        let state = self.state;
+        let server = state
+            .release(&other.key, other.release)
+            .filter(|server| server.spec.kind == Kind::Service && server.spec.database.is_none())?;
+        let name = &other.key.workload;
+        let is_named =
+            client.spec.update.after.contains(name) || client.spec.mentions_host(name.as_str());
+        // A client that has never worked is a suspect itself, so the case against its dependency must be stronger.
+        let is_candidate = match self.record.is_proven() {
+            true => is_named || may_use(client, server),
+            false => is_named && record_of(state, &other.key, other.release).served.is_none(),
+        };
+        if !is_candidate {
+            return None;
+        }
+        let change = last_change(state, &other.key, other.release)
+            .filter(|change| change.trigger != "rollback" && change.created_at <= since)?;
+        let has_changed_since = changes(state, self.key)
+            .filter(|own| (change.created_at..=since).contains(&own.created_at))
+            .any(|own| self.is_in_effect(own));
+        let took_over_at = change.ended_at.unwrap_or(since);
+        let began_with_it = match self.failure {
+            Failure::Requests(Some(RequestFailures {
+                last_good_at: Some(at),
+                ..
+            })) => at < took_over_at + COUNTS_SETTLE,
+            Failure::Replicas { .. } => since < took_over_at + COUNTS_SETTLE,
+            _ => since < took_over_at + SUSPECTED_FOR,
+        };
+        let baseline = state.release(&other.key, baseline_of(state, &other.key, other.release)?)?;
+        let can_return = !record_of(state, &other.key, baseline.number).is_failing
+            && (baseline.spec.must_restart_for(&server.spec) || baseline.secrets != server.secrets);
+        (began_with_it && !has_changed_since && can_return).then(|| Blame::Dependency {
+            key: other.key.clone(),
+            release: other.release,
+            baseline: baseline.number,
+        })
+    }
+
+    /// Returns whether a change of the workload itself may still cause its failure. A later edit keeps an earlier change.
+    fn is_in_effect(&self, change: &Deployment) -> bool {
+        let is_inherited = || {
+            let record = record_of(self.state, self.key, change.release);
+            !self.record.is_proven() && record.ran_at.is_some() && record.left.is_none()
+        };
+        change.trigger != "rollback"
+            && (self
+                .state
+                .are_equivalent(self.key, change.release, self.release)
+                || is_inherited())
+    }
+}
