@@ -10,6 +10,7 @@ mod environment;
 mod extension;
 mod files;
 mod format;
+mod gpus;
 mod health;
 mod hosts;
 mod image;
@@ -384,6 +385,7 @@ fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) {
                 .push(format!("service `{}`: {cause}", service.node.key()));
         }
     }
+    gpus::convert(project, services);
     lifecycle::order(project, services);
     volumes::convert(project, services);
     hosts::convert(project, services);

@@ -146,6 +146,9 @@ fn privileges(project: &mut Project<'_>, service: &mut Service<'_>) {
         needs_consent(project, &node.get("pid"), "host-pid");
     }
     for device in node.get("devices").items() {
+        if super::gpus::is_cdi_name(&device) {
+            continue;
+        }
         let long = || {
             let source = device.get("source").text()?;
             let target = device
@@ -170,7 +173,7 @@ fn privileges(project: &mut Project<'_>, service: &mut Service<'_>) {
             project.report_as(
                 Severity::Breaks,
                 &device,
-                "only device paths are supported; request a GPU with `x-optimus: {devices: [gpu]}`",
+                "only device paths and NVIDIA GPUs are supported",
             );
         }
     }

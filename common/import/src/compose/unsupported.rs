@@ -16,11 +16,7 @@ const EXPLANATIONS: [(&str, Severity, &str); 21] = [
         Detail,
         "logs are stored on the node and read with `optimus logs`; `logs.size` sets the limit",
     ),
-    (
-        "devices gpus runtime",
-        Breaks,
-        "request a GPU with `x-optimus: {devices: [gpu]}`",
-    ),
+    ("runtime", Breaks, "the engine's default runtime is used"),
     (
         "dns dns_search dns_opt",
         Differs,

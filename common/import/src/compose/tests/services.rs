@@ -252,3 +252,62 @@ fn services_reserve_little_cpu_unless_they_set_a_reservation() {
         assert_eq!(result.service("a")["cpu"], cpu, "{settings}");
     }
 }
+
+#[test]
+fn gpu_requests_become_devices() {
+    let reserve = |request: &str| {
+        format!("deploy: {{resources: {{reservations: {{devices: [{request}]}}}}}}")
+    };
+    for (settings, count, note) in [
+        ("gpus: all".to_owned(), 1, Some("instead of all")),
+        ("gpus: [{count: 2}]".to_owned(), 2, None),
+        ("runtime: nvidia".to_owned(), 1, Some("instead of all")),
+        (
+            "devices: [nvidia.com/gpu=0]".to_owned(),
+            1,
+            Some("scheduler chooses"),
+        ),
+        (
+            reserve("{driver: nvidia, count: 3, capabilities: [gpu]}"),
+            3,
+            None,
+        ),
+        (
+            reserve("{device_ids: ['0', '3'], capabilities: [gpu]}"),
+            2,
+            Some("scheduler chooses"),
+        ),
+        (reserve("{capabilities: [tpu]}"), 0, Some("only NVIDIA")),
+    ] {
+        let result = convert(
+            &format!("services:\n  a:\n    image: base:1\n    restart: always\n    {settings}\n"),
+            &[],
+        );
+        let expected = (count > 0).then(|| vec![format!("{count} nvidia/gpu")]);
+        assert_eq!(
+            result.service("a")["devices"],
+            json!(expected),
+            "{settings}"
+        );
+        let mut notes = result.imported.lost.iter();
+        let found = notes.find(|lost| lost.why.contains("GPU"));
+        assert_eq!(found.is_some(), note.is_some(), "{settings}");
+        assert!(
+            found
+                .zip(note)
+                .is_none_or(|(lost, why)| lost.why.contains(why))
+        );
+    }
+
+    let gpus = "image: base:1, gpus: [{count: 1, capabilities: [gpu, video]}]";
+    let result = convert(
+        &format!("services:\n  a: {{{gpus}}}\n  b: {{{gpus}}}\n"),
+        &[],
+    );
+    assert_eq!(
+        result.workload("a").env["NVIDIA_DRIVER_CAPABILITIES"],
+        "video"
+    );
+    let mut notes = result.imported.lost.iter();
+    assert!(notes.any(|lost| lost.why.contains("needs another one than a")));
+}
