@@ -1,5 +1,6 @@
 //! Verifies and completes the limits in the cgroup that the engine created for a container.
 
+use optimus_common::Millicores;
 use optimus_common::reason::Reason;
 use optimus_common::spec::Resources;
 
@@ -39,8 +40,13 @@ pub(super) async fn verify(id: &str, pid: u32, wanted: Resources) -> Result<(), 
 
 fn missing_limit(found: &Limits, wanted: &Resources) -> Option<&'static str> {
     let cpu_max = wanted.cpu.0.next_multiple_of(MILLICORES_PER_PERCENT);
+    // The engine is asked for no quota if the limit is `max`.
+    let needs_quota = wanted.cpu != Millicores::MAX;
     [
-        ("cpu", found.cpu_millicores.is_none_or(|cpu| cpu > cpu_max)),
+        (
+            "cpu",
+            needs_quota && found.cpu_millicores.is_none_or(|cpu| cpu > cpu_max),
+        ),
         (
             "memory",
             found
@@ -73,10 +79,10 @@ pub(super) async fn update_scope(id: &str, pid: u32, wanted: Resources) -> std::
         "CPUWeight={}",
         weights::of_request(Version::V2, wanted.reserved_cpu().0)
     );
-    let quota = format!(
-        "CPUQuota={}%",
-        wanted.cpu.0.div_ceil(MILLICORES_PER_PERCENT)
-    );
+    let quota = match wanted.cpu {
+        Millicores::MAX => "CPUQuota=".to_owned(),
+        cpu => format!("CPUQuota={}%", cpu.0.div_ceil(MILLICORES_PER_PERCENT)),
+    };
     let memory = format!("MemoryMax={}", wanted.memory_limit.0);
     let tasks = format!("TasksMax={}", wanted.pids);
     systemctl(
@@ -104,7 +110,7 @@ fn system_scope<'p>(path: &'p str, id: &str) -> Option<&'p str> {
 
 #[cfg(test)]
 mod tests {
-    use optimus_common::{Bytes, Millicores};
+    use optimus_common::Bytes;
 
     use super::*;
 
@@ -132,6 +138,12 @@ mod tests {
                 ..Limits::default()
             };
             assert_eq!(missing_limit(&found, &wanted), expected);
+            let unlimited = Resources {
+                cpu: Millicores::MAX,
+                ..wanted
+            };
+            let others = expected.filter(|limit| *limit != "cpu");
+            assert_eq!(missing_limit(&found, &unlimited), others);
         }
     }
 
