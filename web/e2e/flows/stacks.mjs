@@ -49,7 +49,7 @@ export async function newFromComposeAndTemplate(world, page) {
     await noViolations(page, "the Compose form");
     assert.equal(await page.getByText("does not exist").count(), 0);
     // The first answer is that of a node that is still pulling an image.
-    const pending = { code: "OPT-1140", status: 503, retryable: true, title: "image is being pulled", detail: "host-1 is pulling the image" };
+    const pending = { code: "OPT-1150", status: 503, retryable: true, title: "image is being pulled", detail: "host-1 is pulling the image" };
     await page.route("**/v1/deploy", (route) => route.fulfill({ status: 503, json: pending }), { times: 1 });
     await button(page, "Deploy stack").click();
     await page.getByText(pending.detail).waitFor();

@@ -94,8 +94,8 @@ export const send = <T>({ method = "POST", path, body, file, ifMatch }: Call) =>
 const PATIENCE_MS = 120_000;
 
 /** The code of a deploy that must be repeated, because a node is still pulling an image. */
-const IMAGE_PENDING = "OPT-1140";
-const PULL_PATIENCE_MS = 30 * 60_000;
+const IMAGE_PENDING = "OPT-1150";
+const PULL_PATIENCE_MS = 12 * 60 * 60_000;
 const PULL_POLL_MS = 2000;
 
 /** Why a change is being retried. `pull` is the server's message about an image, if that is the cause. */
