@@ -45,6 +45,7 @@ fn record(n: u128) -> AllocRecord {
         volumes: vec![],
         child_oom_kills: None,
         uncovered_volumes: vec![],
+        image: None,
     };
     AllocRecord {
         attempt: 3,

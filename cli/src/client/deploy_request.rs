@@ -1,15 +1,13 @@
 //! Sends a deploy, and repeats it while a node is pulling an image whose volumes the deploy must know.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use optimus_api_types::v1::{DeployRequest, DeployResponse};
 use optimus_common::reason::code;
+use optimus_common::spec::PULL_DURATION_MAX;
 
 use super::{ApiResponse, Session};
 use crate::ui::error::Failure;
-
-/// The longest wait for pulls. Each pull also has its own timeout.
-const PULLS_MAX: Duration = Duration::from_secs(30 * 60);
 
 pub async fn send(
     session: &Session,
@@ -21,7 +19,7 @@ pub async fn send(
         match session.client.post("/v1/deploy", request, headline).await {
             Err(failure)
                 if failure.code.as_deref() == Some(code::IMAGE_PENDING.code)
-                    && started.elapsed() < PULLS_MAX =>
+                    && started.elapsed() < PULL_DURATION_MAX.as_duration() =>
             {
                 failure
                     .causes

@@ -660,6 +660,7 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
             wanted.replicas = wanted.replicas.or(spec.replicas);
             // A preview also declares generators for the secrets that a deploy would store.
             wanted.generated_secrets.clone_from(&spec.generated_secrets);
+            spec.set_recorded_image(None);
             diff_json("", &json(&spec)?, &json(&wanted)?, &mut changes);
         }
         let verdict = match deployed {

@@ -257,6 +257,7 @@ mod tests {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            image: None,
         };
         assert_eq!(
             Blob::encode(&status).decode::<AllocStatus>().unwrap(),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Blob;
 use crate::ids::{AllocId, Name};
 use crate::reason::{Exit, Reason};
-use crate::spec::Resources;
+use crate::spec::{ResolvedImage, Resources};
 use crate::time::Timestamp;
 use crate::units::Bytes;
 
@@ -105,6 +105,9 @@ pub struct AllocStatus {
     /// The paths that the container's image declares as a `VOLUME`, and that the workload does not mount.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncovered_volumes: Vec<String>,
+    /// The image that the container was started from, if the replica's spec has not recorded one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<Box<ResolvedImage>>,
 }
 
 /// The space used by a volume.
@@ -141,6 +144,7 @@ impl AllocStatus {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            image: None,
         }
     }
 

@@ -14,11 +14,12 @@ use super::image_declarations::ImageDeclarations;
 use super::mounts::Mount;
 use super::node::{Node, Value};
 use super::read::{Fields, SpecReader};
+use super::resolved_image::ResolvedImage;
 use super::types::{CommandLine, Port};
 use crate::time::Span;
 
 /// Maximum length of an image reference. Registries allow 255 characters for the name and 128 for the tag.
-const IMAGE_MAX: usize = 512;
+pub(super) const IMAGE_MAX: usize = 512;
 const PULL_TIMEOUT: Span = Span::secs(300);
 const PULL_POLICIES: [(&str, PullPolicy); 3] = [
     ("missing", PullPolicy::Missing),
@@ -34,7 +35,7 @@ pub struct Container {
     /// When to pull the image.
     #[serde(default)]
     pub pull: PullPolicy,
-    /// The timeout for pulling the image.
+    /// The time after which a pull that makes no progress is aborted.
     #[serde(default = "pull_timeout")]
     pub pull_timeout: Span,
     /// The name of registry credentials stored on the node. If unset, none are used.
@@ -73,6 +74,9 @@ pub struct Container {
     /// The image's declarations, if `options` asks for them. The server sets them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared: Option<ImageDeclarations>,
+    /// The image that the release runs, even after its tag has moved. The server sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolved: Option<Box<ResolvedImage>>,
 }
 
 fn pull_timeout() -> Span {
@@ -99,6 +103,7 @@ impl Container {
             explicit_stop_signal: false,
             options: EngineOptions::default(),
             declared: None,
+            resolved: None,
         }
     }
 

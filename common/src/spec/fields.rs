@@ -43,8 +43,10 @@ fields! {
     "container", "a table", "see its fields", "container = { pull = \"always\", mounts = [\"/srv/data:/data:ro\"] }", true,
         "Container settings for a workload with an `image`.";
     "container.pull", "missing, always or never", "missing", "container = { pull = \"always\" }", true,
-        "The image pull policy: pull if the node does not have the image, before every start, or never.";
-    "container.pull_timeout", "a duration, 1s to 1h", "5m", "container = { pull_timeout = \"10m\" }", true, "The timeout for pulling the image.";
+        "The image pull policy: pull if the node does not have the image, also before every restart and job run, or never. A \
+         rollback always returns to the image that its release recorded.";
+    "container.pull_timeout", "a duration, 1s to 1h", "5m", "container = { pull_timeout = \"10m\" }", true,
+        "The time after which a pull that makes no progress is aborted. A pull that advances can take up to 12 hours.";
     "container.auth", "the name of a registry login", "none", "container = { auth = \"company\" }", true,
         "The registry credentials for pulling the image. They are read from registry-auth/NAME.json in the agent's data directory. \
          The file must be readable only by its owner and contain `username` and `password`, or `identity_token`.";

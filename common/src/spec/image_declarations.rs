@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use super::container::Container;
 use super::placement::{RULES_MAX, VolumeMount, mount_path_error};
+use super::resolved_image::ResolvedImage;
 use super::types::{CountOrPercent, Driver, Kind, Probe, WorkloadSpec};
 use crate::ids::Name;
 use crate::time::Span;
@@ -33,6 +34,10 @@ pub struct ImageDeclarations {
     /// The `HEALTHCHECK`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Probe>,
+    /// The identity of the image. Only a node's response to an inspection has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(ignore)]
+    pub resolved: Option<Box<ResolvedImage>>,
 }
 
 /// Where the data at a declared path is kept.
@@ -95,6 +100,7 @@ impl WorkloadSpec {
         {
             declared.volumes.retain(|_| container.options.image_volumes);
             declared.health.take_if(|_| !container.options.image_health);
+            declared.resolved = None;
             container.declared = Some(declared);
         }
     }

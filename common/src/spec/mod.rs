@@ -40,6 +40,7 @@ mod read;
 mod read_build;
 mod read_pipeline;
 mod read_placement;
+mod resolved_image;
 mod resource_warnings;
 mod runtime;
 mod suggest;
@@ -83,6 +84,7 @@ pub use placement::{
 pub use promote::{PromotedSpec, promote_spec};
 pub use read::{DEFAULT_ENVIRONMENT, MIN_READY_UNCHECKED};
 pub use read_build::BuildSource;
+pub use resolved_image::{PULL_DURATION_MAX, ResolvedImage};
 pub use runtime::{RuntimeSpec, SandboxProfile, Sidecar};
 pub use template::template;
 pub use types::*;

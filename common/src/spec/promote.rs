@@ -185,6 +185,7 @@ fn merge_driver(release: &Driver, old: &Driver, new: Driver) -> Driver {
         && container.image == source.image
     {
         container.declared.clone_from(&source.declared);
+        container.resolved.clone_from(&source.resolved);
     }
     driver
 }

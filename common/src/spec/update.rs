@@ -225,7 +225,7 @@ impl WorkloadSpec {
             // The agent checks the user only when a replica starts.
             let mut labels = spec.labels.clone();
             labels.retain(|name, _| name == crate::security_policy::NON_ROOT_LABEL);
-            WorkloadSpec {
+            let mut relevant = WorkloadSpec {
                 replicas: None,
                 labels,
                 update,
@@ -240,12 +240,17 @@ impl WorkloadSpec {
                 network: spec.network.restart_fields(),
                 generated_secrets: Default::default(),
                 ..spec.clone()
-            }
+            };
+            // A release can get its record while its replicas run.
+            relevant.set_recorded_image(None);
+            relevant
         };
         // A database sizes its buffers at startup, from the memory limit.
         let resizes_database =
             new.database.is_some() && self.resources.memory_limit != new.resources.memory_limit;
-        resizes_database || restart_relevant(self) != restart_relevant(new)
+        resizes_database
+            || self.has_other_image_than(new)
+            || restart_relevant(self) != restart_relevant(new)
     }
 
     /// Returns the spec for running the release command, if set. The command runs as one attempt of a job, with a

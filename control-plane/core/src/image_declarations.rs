@@ -59,8 +59,8 @@ impl State {
     }
 }
 
-/// Returns the connected nodes that could run a workload, starting with those that already do. The others have a fixed
-/// order, so that repeated requests meet the same pull.
+/// Returns the connected nodes that could run a workload, starting with those that already do and then the one that
+/// resolved its tag. The others have a fixed order, so that repeated requests meet the same pull.
 pub fn inspecting_nodes(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> Vec<NodeId> {
     let mut nodes: Vec<NodeId> = state
         .nodes
@@ -68,6 +68,10 @@ pub fn inspecting_nodes(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -
         .filter(|(_, node)| node.up && crate::scheduler::check_constraints(node, spec).is_ok())
         .map(|(id, _)| *id)
         .collect();
-    nodes.sort_by_key(|id| !state.allocs_of(key).any(|alloc| alloc.node == *id));
+    let resolver = spec.recorded_image().and_then(|image| image.node);
+    nodes.sort_by_key(|id| {
+        let is_host = state.allocs_of(key).any(|alloc| alloc.node == *id);
+        (!is_host, resolver != Some(*id))
+    });
     nodes
 }

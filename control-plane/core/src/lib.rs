@@ -43,6 +43,7 @@ pub mod pipelines;
 pub mod previews;
 pub mod problems;
 pub mod reconciler;
+pub mod recorded_images;
 pub mod replication;
 pub mod request_failures;
 pub mod routing_table;

@@ -86,6 +86,9 @@ impl ReportQueue {
             status
                 .uncovered_volumes
                 .retain(|_| state.supports(Feature::Compose));
+            status
+                .image
+                .take_if(|image| !state.supports(Feature::RecordedImages) || !image.is_valid());
             match state.allocs.get(&status.id) {
                 Some(alloc) if alloc.node != node => foreign += 1,
                 Some(alloc) if alloc.status.as_ref().is_some_and(|s| s.seq >= status.seq) => {}
@@ -324,6 +327,7 @@ mod tests {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            image: None,
         }
     }
 

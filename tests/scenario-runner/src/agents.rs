@@ -301,6 +301,7 @@ impl Agents {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            image: None,
         })
     }
 }

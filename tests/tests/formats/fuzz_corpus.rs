@@ -89,6 +89,7 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         volumes: vec![],
         child_oom_kills: None,
         uncovered_volumes: vec![],
+        image: None,
     };
     let key = WorkloadKey {
         project: project.project.clone(),

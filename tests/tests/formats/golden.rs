@@ -122,6 +122,7 @@ fn status() -> AllocStatus {
         volumes: vec![],
         child_oom_kills: None,
         uncovered_volumes: vec![],
+        image: None,
     }
 }
 

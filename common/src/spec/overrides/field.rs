@@ -250,6 +250,7 @@ fn with_options_of(from: &Container, to: &Container) -> Container {
         image: to.image.clone(),
         explicit_stop_signal: to.explicit_stop_signal,
         declared: to.declared.clone(),
+        resolved: to.resolved.clone(),
         ..from.clone()
     }
 }

@@ -256,7 +256,8 @@ pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     patch::expand_merge_patch(&mut ctx).await?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
-    let WorkloadSettings { spec } = json::parse(&bytes)?;
+    let WorkloadSettings { mut spec } = json::parse(&bytes)?;
+    spec.set_recorded_image(None);
     let project = key.project.clone();
     let environment = key.environment.clone();
     let changed = ProjectSpec {

@@ -1,4 +1,5 @@
-//! Asks nodes for the `VOLUME` and `HEALTHCHECK` instructions of the images in a deploy, before it is proposed.
+//! Inspects the images of a deploy before it is proposed: the image behind each tag, and its `VOLUME` and `HEALTHCHECK`
+//! instructions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,9 +9,13 @@ use http::StatusCode;
 use optimus_common::WorkloadKey;
 use optimus_common::protocol::ImageInspection;
 use optimus_common::reason::code;
-use optimus_common::spec::{Container, Driver, ProjectSpec, PullPolicy, WorkloadSpec};
+use optimus_common::spec::{
+    Container, Driver, ImageDeclarations, Kind, ProjectSpec, PullPolicy, WorkloadSpec,
+};
+use optimus_core::diagnosis::pull_fix;
 use optimus_core::image_declarations::inspecting_nodes;
-use optimus_core::state::{SecretKey, State};
+use optimus_core::recorded_images::is_leftover;
+use optimus_core::state::{Feature, SecretKey, State};
 
 use crate::problem::ApiError;
 use crate::request::context::{Ctx, Freshness};
@@ -23,8 +28,8 @@ const NODES_MAX: usize = 8;
 const DEADLINE: Duration = Duration::from_secs(12);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Records the declarations in each spec that uses them. Only with `may_pull` are missing images pulled. An image that
-/// no node can get is left to the deployment, which reports why.
+/// Records the image in each spec, and the declarations in those that use them. Only for these, and only with
+/// `may_pull`, are missing images pulled. An image that no node can get is left to the deployment, which reports why.
 ///
 /// # Errors
 /// Fails with a retryable error while an image is being pulled, and if an image that is always pulled cannot be.
@@ -33,33 +38,50 @@ pub(super) async fn record(
     project: &mut ProjectSpec,
     may_pull: bool,
 ) -> Result<(), ApiError> {
-    let wanted = |spec: &WorkloadSpec| {
-        spec.build.is_none() && spec.container().is_some_and(Container::uses_declarations)
-    };
-    if !project.workloads.values().any(wanted) {
+    let is_pulled = |spec: &WorkloadSpec| spec.build.is_none() && spec.container().is_some();
+    for spec in project.workloads.values_mut() {
+        spec.set_recorded_image(None);
+    }
+    if !project.workloads.values().any(is_pulled) {
         return Ok(());
     }
     let state = ctx.read(Freshness::default()).await?;
     let deadline = tokio::time::Instant::now() + DEADLINE;
     let mut requests = Vec::new();
-    for (name, spec) in project.workloads.iter().filter(|(_, spec)| wanted(spec)) {
+    for (name, spec) in project.workloads.iter().filter(|(_, spec)| is_pulled(spec)) {
         let key = WorkloadKey {
             project: project.project.clone(),
             environment: project.environment.clone(),
             workload: name.clone(),
         };
-        let merged = state.merged_spec(&key, spec);
+        let mut merged = state.merged_spec(&key, spec);
+        let current = state.current_image(&key, &merged).cloned();
+        merged.set_recorded_image(current);
+        let records = records_at_deploy(&state, &key, &merged);
+        let declares = spec.container().is_some_and(Container::uses_declarations);
+        // Without a pull, a node's tag says nothing about an image that is always pulled.
+        let trusts_nodes = merged
+            .container()
+            .is_some_and(|found| found.pull != PullPolicy::Always);
+        let is_needed = declares || (records && trusts_nodes);
+        if !is_needed {
+            continue;
+        }
         let state = &state;
         requests.push(async move {
-            let image = merged.container().map(|found| found.image.clone());
-            let inspection =
-                tokio::time::timeout_at(deadline, inspect(ctx, state, &key, merged, may_pull))
-                    .await;
-            (
-                key.workload,
-                image,
-                inspection.unwrap_or(Some(ImageInspection::Pulling)),
-            )
+            // A deploy waits for a pull only if it needs the declarations.
+            let image = merged
+                .container()
+                .filter(|_| declares)
+                .map(|found| found.image.clone());
+            let request = inspect(ctx, state, &key, merged, may_pull && declares);
+            let mut inspection = tokio::time::timeout_at(deadline, request)
+                .await
+                .unwrap_or(Some(ImageInspection::Pulling));
+            if let Some(ImageInspection::Found(declared)) = &mut inspection {
+                declared.resolved.take_if(|_| !records);
+            }
+            (key.workload, image, inspection)
         });
     }
     let results: Vec<_> = stream::iter(requests)
@@ -69,13 +91,16 @@ pub(super) async fn record(
     let mut pending = BTreeSet::new();
     for (name, image, inspection) in results {
         match (inspection, project.workloads.get_mut(&name)) {
-            (Some(ImageInspection::Found(declared)), Some(spec)) => spec.set_declarations(declared),
+            (Some(ImageInspection::Found(mut declared)), Some(spec)) => {
+                spec.set_recorded_image(declared.resolved.take().map(|image| *image));
+                spec.set_declarations(declared);
+            }
             (Some(ImageInspection::Pulling), _) => pending.extend(image),
             (Some(ImageInspection::Unavailable(why)), _) => {
                 let detail = format!("{name} always pulls its image, but that failed: {why}");
                 return Err(
                     ApiError::new(StatusCode::CONFLICT, code::MISSING_DEPENDENCY, detail)
-                        .hint("check the image's name and the registry"),
+                        .hint(pull_fix(&why)),
                 );
             }
             _ => {}
@@ -92,6 +117,19 @@ pub(super) async fn record(
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::IMAGE_PENDING, detail)
             .retry(RETRY_AFTER),
     )
+}
+
+/// Returns whether the deploy records the image. A single replica of a new tag records it when it starts, because only
+/// then is its node known.
+fn records_at_deploy(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> bool {
+    let replicas = spec
+        .replicas
+        .or(state.workload(key).map(|row| row.replicas));
+    let has_several =
+        spec.kind == Kind::Daemon || spec.autoscale.is_some() || replicas.unwrap_or(1) > 1;
+    state.supports(Feature::RecordedImages)
+        && spec.image_tag().is_some()
+        && (has_several || spec.recorded_image().is_some())
 }
 
 /// Returns the first result of a node that has the image or is pulling it.
@@ -124,8 +162,34 @@ async fn inspect(
         match deps.agents.inspect_image(node, &spec).await {
             Ok(ImageInspection::Unavailable(_)) if !must_pull => {}
             Err(_) => {}
+            Ok(ImageInspection::Found(mut declared)) => {
+                if let Some(found) = &mut declared.resolved {
+                    found.node = Some(node);
+                }
+                let images = declared.resolved.as_deref().zip(spec.recorded_image());
+                if must_pull || !images.is_some_and(|(found, known)| is_leftover(found, known)) {
+                    let declared = with_current_ids(state, key, &spec, declared);
+                    return Some(ImageInspection::Found(declared));
+                }
+            }
             Ok(inspection) => return Some(inspection),
         }
     }
     None
+}
+
+/// Keeps the IDs of the current release if a node found its image, because the ID of one image differs between nodes.
+fn with_current_ids(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    mut declared: ImageDeclarations,
+) -> ImageDeclarations {
+    if let (Some(found), Some(known)) = (&mut declared.resolved, spec.recorded_image())
+        && found.is_same_as(known)
+    {
+        **found = known.clone();
+        declared.id = state.current_declared_id(key).cloned();
+    }
+    declared
 }

@@ -288,6 +288,7 @@ async fn wait_until_running(
     let timeout = Span(START_TIMEOUT.0.saturating_add(pull_timeout));
     let alloc = replica.placement.alloc;
     let began = Instant::now();
+    let mut last_progress = began;
     let mut last_heard = began;
     let mut last_ping = began;
     let mut reported = String::new();
@@ -297,7 +298,7 @@ async fn wait_until_running(
         let Some(waiting) = start_progress(&last_state_with(store, alloc), alloc)? else {
             return Ok(());
         };
-        if began.elapsed() >= timeout.as_duration() {
+        if last_progress.elapsed() >= timeout.as_duration() {
             return Err(format!(
                 "the replica did not start within {timeout}; {waiting}"
             ));
@@ -305,6 +306,7 @@ async fn wait_until_running(
         if began.elapsed() >= PROGRESS_AFTER && waiting != reported {
             send(socket, channel::NOTICE, waiting.as_bytes()).await?;
             reported = waiting;
+            last_progress = Instant::now(); // a pull that advances changes the text
         }
         if last_ping.elapsed() >= PING_INTERVAL {
             last_ping = Instant::now();

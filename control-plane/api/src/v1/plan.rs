@@ -303,6 +303,11 @@ pub(crate) fn differences(from: &impl Serialize, to: &impl Serialize) -> Vec<Spe
         &json(serde_json::to_value(to)),
         &mut changes,
     );
+    // Of a recorded image, only a change of the ID means something to a user.
+    changes.retain(|change| {
+        let recorded = change.field.split_once("container.resolved");
+        recorded.is_none_or(|(_, field)| field == ".id")
+    });
     changes.truncate(LISTED_CHANGES_MAX);
     changes
 }

@@ -340,8 +340,11 @@ impl Applier<'_> {
                 return false;
             }
             DeploymentStep::AwaitPrefetch { reason, .. } => {
-                if deployment.prepared || deployment.prefetch_reason.as_ref() == Some(&reason) {
+                if deployment.prepared {
                     return false;
+                }
+                if deployment.prefetch_reason.as_ref() == Some(&reason) {
+                    return self.extend_deadlines_for_pull(&deployment.key, deployment.release);
                 }
                 let Some(row) = self.deployment_mut(id) else {
                     return false;

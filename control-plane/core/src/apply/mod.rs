@@ -25,6 +25,7 @@ mod deployments;
 mod endpoints;
 mod environments;
 mod event_repeats;
+mod images;
 mod ingress;
 mod jobs;
 mod maintenance;

@@ -89,6 +89,8 @@ impl Applier<'_> {
         let was_ready = alloc.is_ready();
         let is_one_off = alloc.is_one_off();
         let routable = alloc.run && crate::endpoints::has_ports(self.state, alloc);
+        self.record_image(&slot.0, release, node, new.image.take());
+        self.watch_pull(&slot.0, release, old.as_deref(), &new);
         let new = Arc::new(new);
         self.state
             .change_alloc(new.id, |alloc| alloc.status = Some(new.clone()));

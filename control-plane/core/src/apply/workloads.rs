@@ -105,6 +105,7 @@ impl Applier<'_> {
             if let Some(spec) = self.state.with_policy_label(&item.key.project, &item.spec) {
                 item.spec = Arc::new(spec);
             }
+            item.spec = self.state.with_recorded_image(&item.key, item.spec);
             let id = item.deployment;
             let uploaded = item.spec.artifact;
             let item = match self.with_cached_build(&item.key, &item.spec) {
@@ -450,9 +451,13 @@ impl Applier<'_> {
         let spec = rebinds
             .then(|| bindings::bind(self.state, &key, &current.spec, &[]).ok())
             .flatten();
+        let mut spec = spec.unwrap_or_else(|| current.spec.clone());
+        if force_restart {
+            spec = crate::recorded_images::for_restart(spec);
+        }
         let release = Release {
             number,
-            spec: spec.unwrap_or_else(|| current.spec.clone()),
+            spec,
             created_at: self.at,
             force_restart: fresh,
             secrets,

@@ -41,7 +41,8 @@ pub(crate) use dependencies::awaited_dependency;
 pub use error_watch::ErrorWatch;
 pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
 pub(crate) use preflight::{
-    NEVER_FITS_GRACE, PrefetchStatus, failed_precondition, never_fits, prefetch_status,
+    NEVER_FITS_GRACE, PrefetchStatus, failed_precondition, never_fits, prefetch_renewal_at,
+    prefetch_status,
 };
 pub use release_step::RELEASE_STEP_MARGIN;
 pub(crate) use release_step::{

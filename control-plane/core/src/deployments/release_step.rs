@@ -68,8 +68,11 @@ pub(crate) fn release_command_gate(
     };
     let timeout = |number: u64| command_of(number).map_or(Span(0), |step| step.timeout);
     let until = |alloc: &Alloc| {
+        // A pull that advances counts as progress of the deployment, and is not part of the command's time.
+        let pulled_at =
+            (deployment.release_step == Some(alloc.id)).then_some(deployment.progress_at);
         wait_ends_at(
-            alloc.created_at,
+            alloc.created_at.max(pulled_at.unwrap_or_default()),
             Span(timeout(alloc.release).0 + RELEASE_STEP_MARGIN.0),
             now,
         )

@@ -14,6 +14,7 @@ mod traffic;
 mod variable;
 
 pub use case::{Case, Replica, Series};
+pub use rules::pull_fix;
 pub use symptoms::{RECENT, Suspicion, is_suspect, suspicion};
 pub use variable::name_missing_variable;
 

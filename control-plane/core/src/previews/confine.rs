@@ -202,6 +202,7 @@ fn confine_container(container: &mut Container, removed: &mut Removed) {
         auth_secret: _,
         explicit_stop_signal: _,
         declared: _,
+        resolved: _,
         options,
     } = container;
     confine_options(options, removed);

@@ -136,6 +136,7 @@ pub fn encode_desired<'s>(
             Entry::Occupied(cached) => cached.into_mut(),
             Entry::Vacant(fresh) => {
                 let spec = with_secrets(state, release, open)?.for_agent();
+                let spec = crate::recorded_images::for_agent(state, release, spec);
                 fresh.insert((with_commit(spec, release), None))
             }
         };

@@ -109,12 +109,23 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
             .map(|removal| format!("removes {removal}"))
             .collect(),
     };
+    report.changes.extend(moved_tag(&before.spec, &after.spec));
     // The versions of different environments are unrelated.
     if before.key == after.key {
         report.changes.extend(secret_changes(before, after));
     }
     add_replaced(&mut report, before, after);
     report
+}
+
+/// Describes a change of the image behind an unchanged tag.
+fn moved_tag(before: &WorkloadSpec, after: &WorkloadSpec) -> Option<SettingChange> {
+    let (old, new) = before.recorded_image().zip(after.recorded_image())?;
+    (old.reference == new.reference && !old.is_same_as(new)).then(|| SettingChange {
+        field: "image.id".to_owned(),
+        from: Some(old.short_id().to_owned()),
+        to: Some(new.short_id().to_owned()),
+    })
 }
 
 /// Adds the overrides of `before` that end with `after` to its report.

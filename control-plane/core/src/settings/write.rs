@@ -183,6 +183,7 @@ fn container(container: &Container) -> Value {
         "protocols": null,
         "explicit_stop_signal": null,
         "declared": null,
+        "resolved": null,
         "options": null,
         "shm_size": text(container.options.shm_size),
         "network": network,

@@ -143,6 +143,8 @@ features! {
     Verdicts = 8;
     /// Alerts report failed deployments, rejected requests and failing receivers, and a resolved alert says that it ended.
     DeploymentAlerts = 8;
+    /// A release records the image of its tag, and a pull that advances extends a deployment's deadline.
+    RecordedImages = 8;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

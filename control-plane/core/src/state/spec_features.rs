@@ -66,6 +66,7 @@ pub(crate) fn required_features(
             for access in container.host_access() {
                 require(host_access_feature(access), &|| true);
             }
+            require(Feature::RecordedImages, &|| container.resolved.is_some());
         }
     }
     require(Feature::Orchestration, &|| {

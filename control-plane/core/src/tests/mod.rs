@@ -50,6 +50,7 @@ mod pipelines;
 mod prefetch;
 mod problems;
 mod properties;
+mod recorded_images;
 mod release_checks;
 mod release_step;
 mod replication;
@@ -380,6 +381,7 @@ impl World {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            image: None,
         })
     }
 

@@ -425,6 +425,7 @@ pub fn status(id: AllocId, seq: u64) -> AllocStatus {
         volumes: vec![],
         child_oom_kills: None,
         uncovered_volumes: vec![],
+        image: None,
     }
 }
 

@@ -12,6 +12,7 @@ mod workload;
 
 use optimus_common::model::diagnosis::{Cause, Confidence, Evidence, EvidenceSource, Remedy};
 
+pub use self::startup::pull_fix;
 use super::case::{Case, Replica};
 use super::proof::{Proof, describe};
 

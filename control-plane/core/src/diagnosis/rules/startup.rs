@@ -28,16 +28,28 @@ pub(super) fn image_pull(_: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
         return None;
     };
     let image = step.strip_prefix("pull image ")?;
-    let fix = "check the image's name and tag, `container.auth_secret`, and that the node can reach the registry";
     Some(
         Proof::new(
             Cause::ImagePullFailed,
             High,
             format!("the node cannot pull {image}"),
-            fix,
+            pull_fix(error),
         )
         .quote([error.as_str()]),
     )
+}
+
+/// Returns the remedy for an agent's error about a pull.
+pub fn pull_fix(error: &str) -> &'static str {
+    if error.contains("without progress") || error.contains("still running after") {
+        "check the network between the node and the registry, or raise `container.pull_timeout`"
+    } else if error.contains("limits pulls") {
+        "log in to the registry with `container.auth_secret`, or with `container.registries` in node.toml"
+    } else if error.contains("the release runs image") {
+        "load that image on the node, or pull the tag there and deploy again"
+    } else {
+        "check the image's name and tag, `container.auth_secret`, and that the node can reach the registry"
+    }
 }
 
 /// A 5xx response or a timeout is the program's own failure, so only a rejection of the request counts.

@@ -75,7 +75,7 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
             return Some(dependency_down(case, case.down_dependency(spec)?, High));
         }
         Reason::Missing { what } if what.contains("pull image") => {
-            let fix = "check the image's name and tag, `container.auth_secret`, and that the nodes can reach the registry";
+            let fix = super::startup::pull_fix(what);
             Proof::new(
                 Cause::ImagePullFailed,
                 High,
