@@ -32,6 +32,20 @@ const FRAGMENT_MAX: usize = (16 << 10) - 64;
 /// timestamp.
 const SKEW_SECS: u64 = 10;
 
+/// Maximum time for which an incomplete line is held while the other stream continues. It is well below [`SKEW_SECS`],
+/// so that the next request after a crash still returns the line.
+const PARTIAL_LINE_AGE_MAX_NS: u64 = 2_000_000_000;
+
+/// The start of a line whose end has not arrived. Podman splits a line wherever one of its reads ends.
+#[derive(Debug)]
+struct PartialLine {
+    /// Engine timestamp of the first fragment.
+    ns: u64,
+    text: Vec<u8>,
+    /// The stream's cursor after the last fragment. It enters the checkpoint only together with the line.
+    cursor: StreamCursor,
+}
+
 /// The last line stored of one stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct StreamCursor {
@@ -67,8 +81,9 @@ pub struct OutputStore {
     position_file: File,
     position: Position,
     catch_up: [CatchUp; 2],
-    /// Per stream, whether the last fragment was an incomplete line.
-    partial_line: [bool; 2],
+    partial: [Option<PartialLine>; 2],
+    /// Per stream, whether the last line was stored before its end arrived.
+    was_cut: [bool; 2],
     /// Position once `pending` is written.
     next: Position,
     pending: Vec<u8>,
@@ -106,7 +121,8 @@ impl OutputStore {
             position_file,
             position,
             catch_up: Default::default(),
-            partial_line: [false; 2],
+            partial: [None, None],
+            was_cut: [false; 2],
             next: position,
             pending: Vec::new(),
         })
@@ -121,7 +137,8 @@ impl OutputStore {
             active: cursor.ns > 0,
             seen: 0,
         });
-        self.partial_line = [false; 2];
+        self.partial = [None, None];
+        self.was_cut = [false; 2];
         let newest = self
             .position
             .streams
@@ -148,31 +165,59 @@ impl OutputStore {
                 .ok()
         });
         let time = time.and_then(|t| u64::try_from(t.as_nanosecond()).ok());
+        let last = self.partial[stream]
+            .as_ref()
+            .map_or(self.next.streams[stream], |line| line.cursor);
         // A message without a timestamp is kept, with the time of the previous line.
         let (ns, text) = match (time, head) {
             (Some(ns), Some(end)) => (ns, &message[end + 1..]),
-            _ => (self.next.streams[stream].ns, &message[..]),
+            _ => (last.ns, &message[..]),
         };
         if self.is_already_stored(stream, ns) {
             return;
         }
-        let cursor = &mut self.next.streams[stream];
-        *cursor = if cursor.ns == ns {
-            StreamCursor {
-                ns,
-                count: cursor.count + 1,
-            }
-        } else {
-            StreamCursor { ns, count: 1 }
-        };
+        let count = if last.ns == ns { last.count + 1 } else { 1 };
+        let cursor = StreamCursor { ns, count };
         let (text, is_complete) = match text.strip_suffix(b"\n") {
             Some(line) => (line, true),
             None => (text, false),
         };
-        // A lone newline after an exactly full fragment is not an additional line.
-        let is_newline_after_split = self.partial_line[stream] && text.is_empty() && is_complete;
-        self.partial_line[stream] = !is_complete;
-        if is_newline_after_split {
+        let line = self.partial[stream].get_or_insert(PartialLine {
+            ns,
+            text: Vec::new(),
+            cursor,
+        });
+        line.text.extend_from_slice(text);
+        line.cursor = cursor;
+        if is_complete || line.text.len() >= FRAGMENT_MAX {
+            self.end_line(stream, is_complete);
+        }
+        let other = 1 - stream;
+        let is_old = |line: &PartialLine| ns.saturating_sub(line.ns) > PARTIAL_LINE_AGE_MAX_NS;
+        if self.partial[other].as_ref().is_some_and(is_old) {
+            self.end_line(other, false);
+        }
+    }
+
+    pub fn has_partial_lines(&self) -> bool {
+        self.partial.iter().any(Option::is_some)
+    }
+
+    /// Buffers the incomplete lines as they are, because their remainder is late or will never come.
+    pub fn end_partial_lines(&mut self) {
+        self.end_line(0, false);
+        self.end_line(1, false);
+    }
+
+    fn end_line(&mut self, stream: usize, is_complete: bool) {
+        let Some(PartialLine { ns, text, cursor }) = self.partial[stream].take() else {
+            return;
+        };
+        self.next.streams[stream] = cursor;
+        // A lone newline after a line that was cut is not an additional line.
+        let is_newline_after_cut = self.was_cut[stream] && text.is_empty();
+        self.was_cut[stream] = !is_complete;
+        if is_newline_after_cut {
             return;
         }
         let letter = if stream == 1 { 'E' } else { 'O' };

@@ -161,3 +161,29 @@ fn unreadable_checkpoint_restarts_from_the_beginning() {
     push_all(&mut OutputStore::open(dir.path(), SIZE).unwrap(), &messages);
     assert_eq!(lines(dir.path()).len(), 2);
 }
+
+#[test]
+fn fragments_are_joined_once_wherever_the_agent_dies() {
+    let at = 1_700_000_000_000_000_000;
+    let messages = [
+        log_message(false, at, "{\"a\""),
+        log_message(true, at, "error\n"),
+        log_message(false, at, ":"),
+        log_message(false, at + 1, "1}\n"),
+        log_message(false, at + 1, "prompt> "),
+    ];
+    for crash_after in 0..=messages.len() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || OutputStore::open(dir.path(), SIZE).unwrap();
+        push_all(&mut open(), &messages[..crash_after]);
+        let mut store = open();
+        push_all(&mut store, &messages);
+        store.end_partial_lines();
+        store.flush().unwrap();
+        push_all(&mut open(), &messages);
+        assert_eq!(
+            lines(dir.path()),
+            ["E error", "O {\"a\":1}", "O prompt> "].map(|line| format!("1700000000000 {line}"))
+        );
+    }
+}
