@@ -25,7 +25,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{ImageDeclarations, Resources, WorkloadSpec};
+use optimus_common::spec::{ImageDeclarations, ResolvedImage, Resources, WorkloadSpec};
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
 use optimus_host::net::namespace::NetworkNamespace;
@@ -180,6 +180,10 @@ pub trait Driver: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<ImageDeclarations, StartError>> {
         Box::pin(async { Ok(ImageDeclarations::default()) })
     }
+    /// Returns the status of a start of the spec that is waiting for a pull. The driver aborts a pull that stalls.
+    fn pull_status(&self, _spec: &WorkloadSpec) -> Option<Reason> {
+        None
+    }
     /// Returns whether a start of the spec is waiting for a toolchain download.
     fn is_fetching_toolchain(&self, _spec: &WorkloadSpec) -> bool {
         false
@@ -226,6 +230,10 @@ pub trait Run: Send + Sync + 'static {
     /// The paths that the image declares as a `VOLUME`, and that the spec does not mount.
     fn uncovered_volumes(&self) -> Vec<String> {
         Vec::new()
+    }
+    /// The image that the run's container was created from.
+    fn image(&self) -> Option<Box<ResolvedImage>> {
+        None
     }
     /// Whether the run ended during an outage of its container engine, which may have stopped it.
     fn was_unsupervised(&self) -> bool {

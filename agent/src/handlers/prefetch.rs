@@ -68,7 +68,7 @@ impl PrefetchHandler for PrefetchRequests {
         Box::pin(async move {
             let image = spec
                 .container()
-                .map(|found| (&found.image, found.pull, &found.auth));
+                .map(|found| (&found.image, found.pull, &found.auth, &found.resolved));
             let logins: Vec<_> = spec
                 .secret_values
                 .values()

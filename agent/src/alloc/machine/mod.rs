@@ -252,6 +252,18 @@ impl Machine {
         }
     }
 
+    /// Restarts the deadline of a start whose pull continues, unless a stop was requested.
+    pub fn renew_start_deadline(&mut self, now: Now) {
+        if let State::Starting {
+            deadline,
+            stop: false,
+            ..
+        } = &mut self.state
+        {
+            *deadline = now.mono + self.policy.start_max;
+        }
+    }
+
     /// Postpones the kill of a run that is being stopped, to make time for a step before its stop signal.
     pub fn extend_stop_deadline(&mut self, extra: Duration) {
         if let State::Ending { deadline, .. } = &mut self.state {

@@ -50,6 +50,18 @@ fn ended(attempt: u32, code: i32) -> Event {
 }
 
 #[test]
+fn pull_renews_the_start_deadline_until_a_stop_is_requested() {
+    let mut m = Machine::new(policy(), 0);
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    m.renew_start_deadline(at(20_000));
+    let renewed = Some(at(20_000).mono + START_DEADLINE);
+    assert_eq!(m.deadline(), renewed);
+    m.handle(Event::StopRequested, at(21_000)).unwrap();
+    m.renew_start_deadline(at(40_000));
+    assert_eq!(m.deadline(), renewed);
+}
+
+#[test]
 fn first_restart_is_immediate_and_later_ones_back_off() {
     let mut m = Machine::new(policy(), 0);
     assert_eq!(

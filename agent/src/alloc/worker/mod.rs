@@ -48,7 +48,7 @@ use crate::logs;
 
 /// Interval for polling a running allocation for conditions that raise no event, such as dropped log lines.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval between progress reports for an artifact download.
+/// Interval between progress reports for a download.
 const FETCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 type StartFuture = BoxFuture<'static, Result<Arc<dyn Run>, StartError>>;
@@ -230,6 +230,9 @@ impl Worker {
                 Wakeup::Poll => self.poll_run().await,
                 Wakeup::Update => self.update().await,
                 Wakeup::Lease => self.renew_lease().await,
+                Wakeup::Fetching if self.driver.pull_status(&self.spec).is_some() => {
+                    self.machine.renew_start_deadline(self.ctx.now());
+                }
                 Wakeup::Fetching => {}
                 Wakeup::Services => self.refresh_files().await,
                 Wakeup::RestartDue => self.restart_for_changed_files().await,
@@ -274,6 +277,7 @@ impl Worker {
             .map(|(at, _)| at.saturating_sub(clock.monotonic()));
         let references_services = !self.spec.referenced_services().is_empty();
         let until_poll = self.polling.next_at.saturating_sub(clock.monotonic());
+        let may_download = self.spec.artifact.is_some() || self.spec.container().is_some();
         let may_stop = !stop_seen && self.final_state.is_none();
         tokio::select! {
             biased;
@@ -291,7 +295,7 @@ impl Worker {
             () = clock.sleep(until_restart.unwrap_or_default()), if running && until_restart.is_some() => Wakeup::RestartDue,
             Ok(()) = async { lease.as_mut().expect("guarded").changed().await }, if lease.is_some() => Wakeup::Lease,
             () = clock.sleep(until_poll), if running => Wakeup::Poll,
-            () = clock.sleep(FETCH_PROGRESS_INTERVAL), if self.starting.is_some() && self.spec.artifact.is_some() => Wakeup::Fetching,
+            () = clock.sleep(FETCH_PROGRESS_INTERVAL), if self.starting.is_some() && may_download => Wakeup::Fetching,
         }
     }
 
@@ -421,10 +425,16 @@ impl Worker {
                 .artifacts()
                 .any(|digest| artifacts.is_fetching(digest))
         }) || self.driver.is_fetching_toolchain(&self.spec)
+            || self.driver.pull_status(&self.spec).is_some()
     }
 
-    /// Returns the progress of the artifact or toolchain download, or the artifact's download error.
+    /// Returns the progress of a pull or a download, or the artifact's download error.
     fn fetch_status(&self, phase: Phase) -> Option<Reason> {
+        if phase == Phase::Starting
+            && let Some(status) = self.driver.pull_status(&self.spec)
+        {
+            return Some(status);
+        }
         let artifacts = self
             .ctx
             .artifacts

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use optimus_common::AllocId;
 use optimus_common::protocol::ONE_OFF_SLOT;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Kind, RestartCondition};
+use optimus_common::spec::{Kind, ResolvedImage, RestartCondition, WorkloadSpec};
 use optimus_common::time::Span;
 use optimus_host::failpoint;
 use tokio_util::sync::CancellationToken;
@@ -139,7 +139,7 @@ impl Worker {
     /// run through the driver.
     fn start(&self, attempt: u32) -> StartFuture {
         let alloc = Arc::clone(&self.alloc);
-        let spec = Arc::clone(&self.spec);
+        let spec = self.spec_with_image();
         let request = StartRequest {
             alloc,
             spec,
@@ -203,6 +203,17 @@ impl Worker {
         })
     }
 
+    /// Returns the spec for a start. A replica that was placed before its release recorded an image keeps its first one.
+    fn spec_with_image(&self) -> Arc<WorkloadSpec> {
+        let mut spec = Arc::clone(&self.spec);
+        if let Some(image) = &self.status.image
+            && spec.recorded_image().is_none()
+        {
+            Arc::make_mut(&mut spec).set_recorded_image(Some(ResolvedImage::clone(image)));
+        }
+        spec
+    }
+
     pub(super) async fn on_started(&mut self, result: Result<Arc<dyn Run>, StartError>) {
         self.starting = None;
         match result {
@@ -248,6 +259,15 @@ impl Worker {
         self.status.started_at = replica_run.map(|run| run.started_at());
         self.status.unenforced = run.unenforced();
         self.status.uncovered_volumes = run.uncovered_volumes();
+        let unrecorded_tag = self
+            .spec
+            .image_tag()
+            .filter(|_| self.spec.recorded_image().is_none());
+        // Podman reports the tag of a recovered container in its long form.
+        self.status.image = unrecorded_tag.zip(run.image()).map(|(tag, mut image)| {
+            tag.clone_into(&mut image.reference);
+            image
+        });
         self.status
             .unenforced
             .extend(self.ctx.networks.unenforced(self.alloc.id, &self.spec));

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use bollard::models::{
-    ContainerCreateBody, ContainerUpdateBody, DeviceMapping, HostConfig, HostConfigLogConfig,
-    ImageConfig, Mount as EngineMount, MountType, MountVolumeOptions, PortMap, RestartPolicy,
-    RestartPolicyNameEnum,
+    ContainerCreateBody, ContainerUpdateBody, DeviceMapping, DeviceRequest, HostConfig,
+    HostConfigLogConfig, ImageConfig, Mount as EngineMount, MountType, MountVolumeOptions, PortMap,
+    RestartPolicy, RestartPolicyNameEnum,
 };
 use optimus_common::preview::PREVIEW_LABEL;
 use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT};
@@ -311,6 +311,17 @@ fn device(path: &str) -> DeviceMapping {
         path_in_container: Some(path.to_owned()),
         cgroup_permissions: Some("rw".to_owned()),
     }
+}
+
+/// Requests the assigned NVIDIA GPUs as `docker run --gpus` does, which adds the driver's libraries to the container.
+pub fn gpu_request(devices: &DeviceAccess) -> Option<DeviceRequest> {
+    let ids = devices.env.get("NVIDIA_VISIBLE_DEVICES")?;
+    Some(DeviceRequest {
+        driver: Some("nvidia".to_owned()),
+        device_ids: Some(ids.split(',').map(str::to_owned).collect()),
+        capabilities: Some(vec![vec!["gpu".to_owned()]]),
+        ..DeviceRequest::default()
+    })
 }
 
 /// Builds the request that changes the limits of a running container.

@@ -19,6 +19,7 @@ pub fn of(image: &ImageConfig) -> ImageDeclarations {
         id: None,
         volumes: ImageDeclarations::lasting_paths(image.volumes.iter().flatten().cloned()),
         health: image.healthcheck.as_ref().and_then(probe),
+        resolved: None,
     }
 }
 

@@ -59,6 +59,45 @@ pub struct EngineInfo {
     pub image_dir: PathBuf,
     /// Limits that the engine cannot set, each with the reason.
     pub unenforced: Vec<String>,
+    pub is_podman: bool,
+    /// Whether the engine keeps its images in containerd.
+    pub uses_containerd_store: bool,
+}
+
+/// A known fault of an engine that otherwise works.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EngineDefect {
+    pub effect: &'static str,
+    pub remedy: &'static str,
+}
+
+impl std::fmt::Display for EngineDefect {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}; {}", self.effect, self.remedy)
+    }
+}
+
+impl EngineInfo {
+    /// Reports Docker from the snap, whose daemon sees only a few paths of the host.
+    pub fn confinement(&self) -> Option<EngineDefect> {
+        self.root_dir
+            .starts_with("/var/snap")
+            .then_some(EngineDefect {
+                effect: "Docker from the snap cannot mount the agent's volumes and config files",
+                remedy: "replace it with the package docker.io or docker-ce",
+            })
+    }
+
+    /// Reports a Docker whose pulls skip the layers that a loaded image has unpacked (moby/moby#49473).
+    pub fn incomplete_pulls(&self) -> Option<EngineDefect> {
+        let mut numbers = self.version.split('.').map(str::parse::<u32>);
+        let version = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+        (self.uses_containerd_store && version < (29, 9)).then_some(EngineDefect {
+            effect: "with the containerd image store, Docker cannot export a pulled image that shares a layer with a built one, so \
+                     builds on such a base image fail",
+            remedy: "upgrade to Docker 29.9 or later, or use the classic image store",
+        })
+    }
 }
 
 /// Connection to a responsive engine.
@@ -217,6 +256,15 @@ impl Engine {
                 status: 0,
                 message: shorten(&error),
             },
+            // The engine has responded, so this is no outage.
+            error @ (Error::JsonDataError { .. } | Error::JsonSerdeError { .. }) => {
+                EngineError::Refused {
+                    status: 0,
+                    message: shorten(&format!(
+                        "cannot read the container engine's response: {error}"
+                    )),
+                }
+            }
             Error::RequestTimeoutError => {
                 self.probe_now.notify_one();
                 EngineError::Late(CALL_TIMEOUT)
@@ -349,6 +397,8 @@ async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
             .unwrap_or_else(|| root_dir.clone()),
         root_dir,
         unenforced: unsupported_limits(&limits, &controllers),
+        is_podman,
+        uses_containerd_store,
     };
     Ok(EngineConnection {
         docker,

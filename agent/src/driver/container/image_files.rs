@@ -41,7 +41,14 @@ impl<'a> ImageFiles<'a> {
             (ALLOC_LABEL, alloc.to_string()),
             (ATTEMPT_LABEL, attempt.to_string()),
         ];
+        // Podman would return its own empty volume for a path that the image declares, unless a tmpfs replaces that.
+        let connection = shared.engine.connection();
+        let is_podman = connection.is_ok_and(|up| up.facts.is_podman);
+        let paths = request.spec.placement.mounts.iter();
+        let tmpfs = is_podman.then(|| paths.map(|at| (at.path.clone(), String::new())).collect());
         let body = ContainerCreateBody {
+            // Podman gives the files to the container's user.
+            user: request.spec.user.clone().filter(|_| is_podman),
             image: Some(image.to_owned()),
             entrypoint: Some(vec!["never-started".to_owned()]), // engines refuse a container without a command
             labels: Some(HashMap::from(
@@ -49,6 +56,7 @@ impl<'a> ImageFiles<'a> {
             )),
             host_config: Some(HostConfig {
                 network_mode: Some("none".to_owned()),
+                tmpfs,
                 ..HostConfig::default()
             }),
             ..ContainerCreateBody::default()

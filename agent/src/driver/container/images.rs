@@ -1,37 +1,38 @@
-//! Image pulls, shared by all allocations that need the image, and garbage collection when the disk fills.
+//! The node's images: pulls that all allocations of an image share, and garbage collection when the disk fills.
 //!
 //! Pulled images are recorded in a ledger (`images.json`). Only images in the ledger are deleted, and only if they are
-//! unchanged. An image that something else pulled, tagged or uses is kept.
+//! unchanged. An image that something else pulled, tagged or uses is kept. The image of a release gets a further tag,
+//! so that it survives when its own tag moves; that tag is in the ledger too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bollard::errors::Error;
 use bollard::models::ImageInspect;
-use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions};
-use futures_util::StreamExt;
+use bollard::query_parameters::{
+    ListContainersOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
+};
 use optimus_common::env::Env;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::{Container, PullPolicy};
 use optimus_common::time::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
 
 use super::engine::{CALL_TIMEOUT, Engine, EngineError, shorten};
 use super::login::{self, NodeLogins};
+use super::pull::Pulls;
 use super::record;
 use crate::driver::StartError;
 use crate::node::container_config::RegistryAuth;
 
 const LEDGER_FILE: &str = "images.json";
-/// Maximum number of concurrent pulls.
-const PULLS_MAX: usize = 3;
+/// Repository for the images of releases, each tagged with its ID.
+const KEPT_REPOSITORY: &str = "optimus-kept";
 /// Maximum number of ledger entries. The least recently used entry is evicted, and its image is then never deleted.
 const IMAGES_MAX: usize = 2000;
-/// Interval between progress logs for a long pull.
-const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between updates of an image's last-used time.
 const USE_UPDATE_INTERVAL_MS: u64 = 60_000;
 
@@ -78,7 +79,7 @@ pub struct Images {
     pub(super) logins: NodeLogins,
     env: Env,
     ledger: Mutex<Ledger>,
-    pulls: Semaphore,
+    pub(super) pulls: Pulls,
     /// Per-image locks that serialize pulls. Waiting allocations then find the image present.
     pull_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -105,9 +106,9 @@ impl Images {
                 dir: data_dir.join("registry-auth"),
                 registries,
             },
+            pulls: Pulls::new(env.clone()),
             env,
             ledger: Mutex::new(ledger),
-            pulls: Semaphore::new(PULLS_MAX),
             pull_locks: Mutex::default(),
         }
     }
@@ -136,7 +137,7 @@ impl Images {
             .map_err(|e| StartError::step(&format!("look up image {image}"), e))?;
         match (container.pull, &before) {
             (PullPolicy::Missing | PullPolicy::Never, Some(id)) => {
-                self.record_use(image, id);
+                self.record_use(|used| used == id);
                 Ok(())
             }
             (PullPolicy::Never, None) => {
@@ -145,7 +146,11 @@ impl Images {
             }
             (PullPolicy::Always, _) | (PullPolicy::Missing, None) => {
                 let step = format!("pull image {image}");
-                Box::pin(self.pull(container, secret))
+                let auth = container.auth.as_deref();
+                let credentials = login::credentials_for(&self.logins, image, auth, secret)
+                    .await
+                    .map_err(|why| StartError::step(&step, why))?;
+                Box::pin(self.pulls.run(&self.engine, container, credentials))
                     .await
                     .map_err(|why| StartError::step(&step, why))?;
                 let id = self
@@ -166,102 +171,89 @@ impl Images {
     }
 
     pub(super) async fn id_of(&self, image: &str) -> Result<Option<String>, EngineError> {
+        Ok(self.try_inspect(image).await?.and_then(|found| found.id))
+    }
+
+    /// Returns `None` if the node does not have the image.
+    pub(super) async fn try_inspect(
+        &self,
+        image: &str,
+    ) -> Result<Option<ImageInspect>, EngineError> {
         match self.inspect(image).await {
-            Ok(found) => Ok(found.id),
+            Ok(found) => Ok(Some(found)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         }
     }
 
+    /// Inspects an image. Its `config` is not reliable without `root_fs`; see [`super::image_config`].
     pub(super) async fn inspect(&self, image: &str) -> Result<ImageInspect, EngineError> {
         let image = image.to_owned();
         self.engine
             .call(CALL_TIMEOUT, |docker| async move {
-                docker.inspect_image(&image).await
+                match docker.inspect_image(&image).await {
+                    Err(Error::JsonDataError { contents, .. }) => parse_without_layers(&contents),
+                    response => response,
+                }
             })
             .await
     }
 
-    async fn pull(
-        &self,
-        container: &Container,
-        secret: Option<&SecretValue>,
-    ) -> Result<(), String> {
-        let Container {
-            image,
-            auth,
-            pull_timeout,
-            ..
-        } = container;
-        let credentials =
-            login::credentials_for(&self.logins, image, auth.as_deref(), secret).await?;
-        let (repository, tag) = login::repository_and_tag(image);
-        let options = CreateImageOptionsBuilder::default()
-            .from_image(repository)
-            .tag(tag)
+    /// Tags the image of a release, so that neither a moved tag nor `docker image prune` removes it.
+    pub(super) async fn keep(&self, image: &ImageInspect) {
+        let Some(id) = image.id.clone() else { return };
+        let name = kept_name(&id);
+        let is_listed = self
+            .ledger
+            .lock()
+            .images
+            .iter()
+            .any(|i| i.reference == name);
+        let mut tags = image.repo_tags.iter().flatten();
+        if is_listed && tags.any(|tag| tag.ends_with(&name)) {
+            return self.record_use(|used| used == id);
+        }
+        let options = TagImageOptionsBuilder::default()
+            .repo(KEPT_REPOSITORY)
+            .tag(hex(&id))
             .build();
-        let up = self.engine.connection().map_err(|e| e.to_string())?;
-        let timeout = pull_timeout.as_duration();
-        let progress = Mutex::new(String::from("no data received yet"));
-        let work = async {
-            let _permit = self.pulls.acquire().await;
-            tracing::info!(image, "pulling image");
-            let mut steps =
-                std::pin::pin!(up.docker.create_image(Some(options), None, credentials));
-            let mut layers: BTreeMap<String, (i64, i64)> = BTreeMap::new();
-            let mut logged_at = self.env.clock.monotonic();
-            while let Some(step) = steps.next().await {
-                let step = step.map_err(|error| self.engine.classify_error(error).to_string())?;
-                if let (Some(id), Some(detail)) = (step.id, step.progress_detail)
-                    && let (Some(current), Some(total)) = (detail.current, detail.total)
-                    && step.status.as_deref() == Some("Downloading")
-                    && layers.len() < 1000
-                {
-                    layers.insert(id, (current, total));
-                }
-                let (downloaded, total_size) = layers
-                    .values()
-                    .fold((0, 0), |sum, layer| (sum.0 + layer.0, sum.1 + layer.1));
-                let now = format!(
-                    "{} of {} MB in {} layers",
-                    downloaded >> 20,
-                    total_size >> 20,
-                    layers.len()
-                );
-                if self.env.clock.monotonic().saturating_sub(logged_at) >= PROGRESS_LOG_INTERVAL {
-                    logged_at = self.env.clock.monotonic();
-                    tracing::info!(image, progress = now, "still pulling image");
-                }
-                *progress.lock() = now;
-            }
-            Ok(())
-        };
-        // Dropping the request makes the engine cancel the pull.
-        match self.engine.with_timeout(timeout, work).await {
-            Some(done) => done,
-            None => {
-                let last_progress = progress.lock().clone();
-                Err(format!(
-                    "timed out after {pull_timeout} (`container.pull_timeout`); {last_progress}"
-                ))
+        let source = id.clone();
+        let tagged = self.engine.call(CALL_TIMEOUT, |docker| async move {
+            docker.tag_image(&source, Some(options)).await
+        });
+        match tagged.await {
+            Ok(()) => self.record_pulled(&name, None, id),
+            Err(error) => {
+                tracing::warn!(image = id, %error, "failed to tag the image of a release")
             }
         }
     }
 
-    fn record_use(&self, reference: &str, id: &str) {
+    /// Updates the time of last use of the images whose ID `is_used` accepts.
+    fn record_use(&self, is_used: impl Fn(&str) -> bool) {
         let now = self.env.clock.now();
         let mut ledger = self.ledger.lock();
-        let found = ledger
-            .images
-            .iter_mut()
-            .find(|i| i.reference == reference && i.id == id);
-        let Some(image) =
-            found.filter(|i| now.0.saturating_sub(i.used_at.0) >= USE_UPDATE_INTERVAL_MS)
-        else {
-            return;
-        };
-        image.used_at = now;
-        self.save(&ledger);
+        let mut has_changed = false;
+        for image in &mut ledger.images {
+            if is_used(&image.id) && now.0.saturating_sub(image.used_at.0) >= USE_UPDATE_INTERVAL_MS
+            {
+                image.used_at = now;
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.save(&ledger);
+        }
+    }
+
+    /// Returns the IDs, without their algorithm, of the images that any container uses.
+    async fn in_use(&self) -> Result<BTreeSet<String>, EngineError> {
+        let options = ListContainersOptionsBuilder::default().all(true).build();
+        let containers = self.engine.call(CALL_TIMEOUT, |docker| async move {
+            docker.list_containers(Some(options)).await
+        });
+        let ids = containers.await?.into_iter().filter_map(|c| c.image_id);
+        Ok(ids.map(|id| hex(&id).to_owned()).collect())
     }
 
     /// Records an image built on this or another node, so that it is deleted after it has been unused for long.
@@ -315,11 +307,21 @@ impl Images {
         let Ok(up) = self.engine.connection() else {
             return 0;
         };
+        // The image of the previous release is then among the most recently used, however long that release ran.
+        let in_use = match self.in_use().await {
+            Ok(ids) => ids,
+            Err(error) => {
+                tracing::warn!(%error, "failed to list the images in use; none is deleted");
+                return 0;
+            }
+        };
+        self.record_use(|id| in_use.contains(hex(id)));
         let root = up.facts.image_dir.clone();
         if used_percent(&root).is_none_or(|used| used < watermarks.high) {
             return 0;
         }
         let mut images = self.ledger.lock().images.clone();
+        images.retain(|i| !in_use.contains(hex(&i.id)));
         images.sort_by_key(|i| i.used_at);
         let now = self.env.clock.now();
         let mut deleted_count = 0;
@@ -350,45 +352,55 @@ impl Images {
         deleted_count
     }
 
-    /// Deletes an image. Returns false if the agent no longer manages it.
+    /// Deletes an image. Returns false if the agent no longer manages it, or if another tag keeps it.
     async fn delete(&self, image: &PulledImage) -> Result<bool, EngineError> {
-        let by_name = self.id_of(&image.reference).await?;
-        let name = if by_name.as_deref() == Some(&image.id) {
-            image.reference.clone()
-        } else {
-            // The name now refers to another image. Delete this one only if it has no tags.
-            let id = image.id.clone();
-            match self
-                .engine
-                .call(CALL_TIMEOUT, |docker| async move {
-                    docker.inspect_image(&id).await
-                })
-                .await
-            {
-                Ok(found) if found.repo_tags.as_ref().is_none_or(Vec::is_empty) => image.id.clone(),
-                Ok(_) => return Ok(false),
-                Err(error) if error.is_not_found() => return Ok(false),
-                Err(error) => return Err(error),
-            }
-        };
-        let deleted = self.engine.call(4 * CALL_TIMEOUT, |docker| async move {
+        let mut is_deleted = self.remove(kept_name(&image.id)).await?;
+        if self.id_of(&image.reference).await?.as_deref() == Some(&image.id) {
+            is_deleted |= self.remove(image.reference.clone()).await?;
+        } else if let Some(found) = self.try_inspect(&image.id).await?
+            && found.repo_tags.as_ref().is_none_or(Vec::is_empty)
+        {
+            // The name refers to another image, and this one has no tags.
+            is_deleted |= self.remove(image.id.clone()).await?;
+        }
+        if is_deleted {
+            tracing::info!(
+                image = image.reference,
+                id = shorten(&image.id),
+                "deleted an image to free disk space"
+            );
+        }
+        Ok(is_deleted)
+    }
+
+    /// Removes one name of an image. Returns whether the image went with it.
+    async fn remove(&self, name: String) -> Result<bool, EngineError> {
+        let removed = self.engine.call(4 * CALL_TIMEOUT, |docker| async move {
             docker
                 .remove_image(&name, None::<RemoveImageOptions>, None)
                 .await
         });
-        match deleted.await {
-            Ok(_) => {
-                tracing::info!(
-                    image = image.reference,
-                    id = shorten(&image.id),
-                    "deleted an image to free disk space"
-                );
-                Ok(true)
-            }
+        match removed.await {
+            Ok(steps) => Ok(steps.iter().any(|step| step.deleted.is_some())),
             Err(error) if error.is_not_found() => Ok(false),
             Err(error) => Err(error),
         }
     }
+}
+
+fn hex(id: &str) -> &str {
+    id.trim_start_matches("sha256:")
+}
+
+fn kept_name(id: &str) -> String {
+    format!("{KEPT_REPOSITORY}:{}", hex(id))
+}
+
+/// Parses the inspection of an image whose `RootFS` is empty.
+fn parse_without_layers(json: &str) -> Result<ImageInspect, Error> {
+    let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
+    fields.remove("RootFS");
+    Ok(serde_json::from_value(fields.into())?)
 }
 
 fn used_percent(dir: &Path) -> Option<u8> {

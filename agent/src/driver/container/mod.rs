@@ -1,6 +1,7 @@
 //! The container driver, which talks to Docker Engine or a compatible API over its socket.
 //!
 //! [`engine`] tracks engine availability, [`create`] builds the create request, [`images`] pulls and deletes images,
+//! [`release_image`] finds the one that a release recorded,
 //! [`run`] supervises a live container, and [`output`] stores its logs. Each attempt has one container,
 //! `optimus-<alloc>-<attempt>`, labelled with this agent's id. Containers without that label are never touched. If the
 //! engine's cgroup driver allows it (cgroupfs), the container runs under the agent's cgroup
@@ -19,6 +20,7 @@ pub mod engine;
 mod engine_options;
 mod exec;
 mod exit_status;
+mod image_config;
 mod image_files;
 mod image_user;
 pub mod images;
@@ -28,7 +30,9 @@ mod mounts;
 mod output;
 mod privileges;
 mod publish;
+mod pull;
 mod record;
+mod release_image;
 mod resize;
 mod run;
 pub mod selinux;
@@ -50,7 +54,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::Env;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{ImageDeclarations, Resources, WorkloadSpec};
+use optimus_common::spec::{ImageDeclarations, PullPolicy, ResolvedImage, Resources, WorkloadSpec};
 use optimus_common::units::Bytes;
 use optimus_host::spawn::restart_on_panic;
 use parking_lot::{Mutex, MutexGuard};
@@ -325,6 +329,7 @@ impl Shared {
             started,
             unenforced: record.unenforced,
             uncovered_volumes: record.uncovered_volumes,
+            image: record.image,
             lost_engine: AtomicBool::new(false),
             ended: watch::Sender::new(None),
             dropped: AtomicU64::new(0),
@@ -398,6 +403,7 @@ impl Shared {
                 let bind = None;
                 ContainerRecord {
                     uncovered_volumes: vec![],
+                    image: None,
                     name,
                     started: true,
                     pid,
@@ -452,16 +458,57 @@ impl Shared {
         let pid = state.pid.and_then(|p| u32::try_from(p).ok()).unwrap_or(0);
         let started_at =
             exit_status::parse_time(state.started_at.as_deref()).unwrap_or(record.started_at);
+        let image = match record.image {
+            Some(image) => Some(image),
+            None => Box::pin(self.image_of(&found)).await,
+        };
         self.assume_alive(
             alloc,
             attempt,
             ContainerRecord {
                 pid: if pid == 0 { record.pid } else { pid },
                 started_at,
+                image,
                 ..record
             },
         )
         .await
+    }
+
+    /// Describes the image of a container whose record has none, so that its release can record it.
+    async fn image_of(&self, found: &ContainerInspectResponse) -> Option<Box<ResolvedImage>> {
+        let reference = found.config.as_ref()?.image.as_ref()?;
+        let image = self.images.inspect(found.image.as_ref()?).await.ok()?;
+        self.images.keep(&image).await;
+        Some(Box::new(release_image::describe(reference, &image)))
+    }
+
+    /// Inspects the image of a spec's tag. A node that lacks the tag answers with the recorded image if it has that.
+    async fn inspect_image(&self, spec: &WorkloadSpec) -> Result<ImageDeclarations, StartError> {
+        let container = spec
+            .container()
+            .ok_or_else(|| StartError::step("read the spec", "not a container spec"))?;
+        let login = container
+            .auth_secret
+            .as_ref()
+            .and_then(|name| spec.secret_values.get(name));
+        let has_tag = self.images.has(&container.image).await;
+        let uses_tag =
+            has_tag.map_err(start::engine_start_error)? || container.pull == PullPolicy::Always;
+        let recorded = match spec.recorded_image().filter(|_| !uses_tag) {
+            Some(image) => self.images.find(image).await,
+            None => Ok(None),
+        };
+        let image = match recorded.map_err(start::engine_start_error)? {
+            Some(image) => image,
+            None => Box::pin(self.images.obtain(container, None, login)).await?,
+        };
+        let config = self.image_config(&image).await?;
+        Ok(ImageDeclarations {
+            resolved: Some(Box::new(release_image::describe(&container.image, &image))),
+            id: image.id,
+            ..declarations::of(&config)
+        })
     }
 
     /// Supervises the container as if it were alive. The supervising task detects an exit, and collects the remaining
@@ -567,7 +614,15 @@ impl Driver for ContainerDriver {
     fn fingerprint(&self) -> DriverFingerprint {
         let shared = &self.shared;
         let (usable, unenforced) = match shared.engine.state() {
-            EngineState::Up(up) => (true, up.facts.unenforced.clone()),
+            EngineState::Up(up) => {
+                let mut problems = up.facts.unenforced.clone();
+                problems.extend(
+                    up.facts
+                        .confinement()
+                        .map(|defect| format!("container: {defect}")),
+                );
+                (true, problems)
+            }
             // Report no problem on a host that was never meant to have an engine.
             EngineState::Down(why) if shared.engine.expected() => {
                 (false, vec![format!("container: {why}")])
@@ -588,22 +643,10 @@ impl Driver for ContainerDriver {
         spec: Arc<WorkloadSpec>,
     ) -> BoxFuture<'static, Result<ImageDeclarations, StartError>> {
         let shared = Arc::clone(&self.shared);
-        Box::pin(async move {
-            let container = spec
-                .container()
-                .ok_or_else(|| StartError::step("read the spec", "not a container spec"))?;
-            let login = container
-                .auth_secret
-                .as_ref()
-                .and_then(|name| spec.secret_values.get(name));
-            Box::pin(shared.images.ensure_with_login(container, login)).await?;
-            let image = shared.images.inspect(&container.image).await;
-            let image = image.map_err(start::engine_start_error)?;
-            Ok(ImageDeclarations {
-                id: image.id,
-                ..declarations::of(&image.config.unwrap_or_default())
-            })
-        })
+        Box::pin(async move { Box::pin(shared.inspect_image(&spec)).await })
+    }
+    fn pull_status(&self, spec: &WorkloadSpec) -> Option<Reason> {
+        self.shared.images.pull_status(spec)
     }
 
     fn fetch(&self, spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
@@ -616,7 +659,9 @@ impl Driver for ContainerDriver {
                     .iter()
                     .all(|name| spec.secret_values.contains_key(name))
             }) {
-                Some(container) => Box::pin(shared.fetch(&spec, container)).await.map(drop),
+                Some(container) => Box::pin(shared.fetch(&spec, container, spec.recorded_image()))
+                    .await
+                    .map(drop),
                 None => Ok(()),
             }
         })

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use optimus_common::AllocId;
 use optimus_common::reason::Reason;
+use optimus_common::spec::ResolvedImage;
 use optimus_common::time::Timestamp;
 use optimus_common::units::Bytes;
 use serde::Serialize;
@@ -47,6 +48,9 @@ pub struct ContainerRecord {
     /// The paths that the image declares as a `VOLUME`, and that the spec does not mount.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncovered_volumes: Vec<String>,
+    /// The image that the container was created from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<Box<ResolvedImage>>,
 }
 
 /// Exit reason of a container.

@@ -17,6 +17,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::Env;
 use optimus_common::reason::Reason;
+use optimus_common::spec::ResolvedImage;
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
 use parking_lot::Mutex;
@@ -41,6 +42,8 @@ const BATCH_MAX: usize = 256;
 /// Time to wait for more messages before writing a batch. The engine sends each line separately and each write costs
 /// two thread switches, which limits unbatched writes to 600 lines per second on a busy host.
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
+/// Time for which an incomplete line waits for its remainder.
+const PARTIAL_LINE_WAIT: Duration = Duration::from_secs(1);
 /// Delay before a broken log stream is reopened.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for collecting the remaining logs after the exit.
@@ -70,6 +73,7 @@ pub(super) struct ContainerRun {
     pub started: Duration,
     pub unenforced: Vec<String>,
     pub uncovered_volumes: Vec<String>,
+    pub image: Option<Box<ResolvedImage>>,
     /// Whether the engine has been unavailable since the container was last seen running.
     pub lost_engine: AtomicBool,
     pub ended: watch::Sender<Option<RunEnd>>,
@@ -261,9 +265,18 @@ impl ContainerRun {
                 biased;
                 () = stop.cancelled() => return Some(store),
                 first = messages.next() => first,
+                () = self.env.clock.sleep(PARTIAL_LINE_WAIT), if store.has_partial_lines() => {
+                    store.end_partial_lines();
+                    store = self.flush(store, stop).await?;
+                    continue;
+                }
             };
             let Some(first) = first else {
-                return Some(store);
+                // A stream that is followed is opened again, and then has the rest of the line.
+                if !follow {
+                    store.end_partial_lines();
+                }
+                return self.flush(store, stop).await;
             };
             let mut batch = vec![first];
             let mut batch_timeout = self.env.clock.sleep(BATCH_WINDOW);
@@ -481,6 +494,9 @@ impl Run for ContainerHandle {
     }
     fn uncovered_volumes(&self) -> Vec<String> {
         self.0.uncovered_volumes.clone()
+    }
+    fn image(&self) -> Option<Box<ResolvedImage>> {
+        self.0.image.clone()
     }
     fn was_unsupervised(&self) -> bool {
         self.0.lost_engine.load(Ordering::Relaxed)

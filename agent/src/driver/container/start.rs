@@ -6,12 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bollard::models::ImageInspect;
 use bollard::query_parameters::CreateContainerOptionsBuilder;
 use optimus_common::artifact::Digest;
 use optimus_common::protocol::{ONE_OFF_PROGRAM, ONE_OFF_SLOT};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{
-    Container, ContinuousDatabase, Driver as SpecDriver, MountSource, WorkloadSpec,
+    Container, ContinuousDatabase, Driver as SpecDriver, MountSource, ResolvedImage, WorkloadSpec,
 };
 use optimus_common::time::Timestamp;
 use optimus_host::bundle;
@@ -23,7 +24,7 @@ use super::record::{self, CONTAINER_FILE, ContainerRecord, container_name};
 use super::run::run_blocking;
 use super::{
     RunParts, Shared, cgroup, declarations, exit_status, lease, mounts, privileges, publish,
-    selinux, sidecars, stop_signal,
+    release_image, selinux, sidecars, stop_signal,
 };
 use crate::data_dir::{alloc_dir, create_wal_inbox, make_dir};
 use crate::driver::environment;
@@ -37,6 +38,12 @@ use crate::storage::volumes;
 
 /// How long a start waits for an unavailable engine, which is usually just restarting.
 const ENGINE_WAIT: Duration = Duration::from_secs(5);
+
+/// The files that a container needs from outside the node.
+pub(super) struct Fetched {
+    image: Box<ImageInspect>,
+    uploads: Vec<(usize, ArtifactTree)>,
+}
 
 impl Shared {
     /// Starts a container. On failure, nothing is left behind.
@@ -60,13 +67,14 @@ impl Shared {
             return Err(StartError::retryable(Reason::EngineDown { error }));
         }
         privileges::check(&container, &self.config.settings)?;
-        let uploads = Box::pin(self.fetch(&request.spec, &container)).await?;
+        let required = release_image::required_for(&request);
+        let fetched = Box::pin(self.fetch(&request.spec, &container, required)).await?;
         let _permit = self.starts.acquire().await;
         let alloc = request.alloc.id;
         let attempt = request.attempt;
         let fresh = !self.run_dir(alloc, attempt).exists();
         let started = tokio::select! {
-            started = Box::pin(self.start_steps(&request, &container, uploads)) => started, // boxed because the engine request makes the future large
+            started = Box::pin(self.start_steps(&request, &container, fetched)) => started, // boxed because the engine request makes the future large
             never = self.forward_renewals_during_start(&request) => never,
         };
         if started.is_err() {
@@ -84,12 +92,13 @@ impl Shared {
         started
     }
 
-    /// Gets the image and the uploads of a container onto the node.
+    /// Gets the image and the uploads of a container onto the node. Without a `required` image, the tag decides.
     pub(super) async fn fetch(
         &self,
         spec: &WorkloadSpec,
         container: &Container,
-    ) -> Result<Vec<(usize, ArtifactTree)>, StartError> {
+        required: Option<&ResolvedImage>,
+    ) -> Result<Fetched, StartError> {
         if let Some(artifact) = spec.artifact {
             self.load_built_image(&container.image, artifact).await?;
         }
@@ -101,10 +110,13 @@ impl Shared {
         let built = spec
             .artifact
             .map(|_| Container::from_image(&container.image));
-        self.images
-            .ensure_with_login(built.as_ref().unwrap_or(container), secret)
-            .await?;
-        self.fetch_uploads(container).await
+        let source = built.as_ref().unwrap_or(container);
+        let image = Box::new(Box::pin(self.images.obtain(source, required, secret)).await?);
+        if spec.image_tag().is_some() {
+            self.images.keep(&image).await;
+        }
+        let uploads = self.fetch_uploads(container).await?;
+        Ok(Fetched { image, uploads })
     }
 
     /// Loads an image that a node built into the engine, unless it is already present.
@@ -152,8 +164,9 @@ impl Shared {
         self: &Arc<Self>,
         request: &StartRequest,
         container: &Container,
-        uploads: Vec<(usize, ArtifactTree)>,
+        fetched: Fetched,
     ) -> Result<Arc<dyn Run>, StartError> {
+        let Fetched { image, uploads } = fetched;
         let alloc = request.alloc.id;
         let attempt = request.attempt;
         let spec = &request.spec;
@@ -171,15 +184,11 @@ impl Shared {
             }));
         }
         let volumes = volumes::for_alloc(&self.config.volumes_dir, &request.alloc, spec);
-        let image = self
-            .images
-            .inspect(&container.image)
-            .await
-            .map_err(engine_start_error)?
-            .config
-            .unwrap_or_default();
+        let resolved = Box::new(release_image::describe(&container.image, &image));
+        let image = Box::pin(self.image_config(&image)).await?;
         let uncovered_volumes = declarations::uncovered(&request.alloc, spec, &image);
         let mut container = container.clone();
+        container.image.clone_from(&resolved.id);
         let kept = declarations::engine_volumes(&request.alloc, &container, &uncovered_volumes)?;
         container.mounts.extend(kept);
         self.locate_engine_socket(&mut container);
@@ -260,6 +269,8 @@ impl Shared {
             .lease
             .as_ref()
             .map(|_| lease::gate(&self.run_dir(alloc, attempt)));
+        // Podman's API ignores a device request, so a container gets only the device files there.
+        let gpus = create::gpu_request(&device_access).filter(|_| !facts.is_podman);
         let devices = device_access;
         let network = &request.network;
         let context = CreateContext {
@@ -280,7 +291,12 @@ impl Shared {
         };
         let mut body = create::body(&request.alloc, spec, container, attempt, &context);
         body.user = user;
+        // `docker ps` and monitoring tools show the name that a container was created from.
+        if self.images.id_of(&resolved.reference).await == Ok(Some(resolved.id.clone())) {
+            body.image = Some(resolved.reference.clone());
+        }
         if let Some(host) = &mut body.host_config {
+            host.device_requests = gpus.map(|request| vec![request]);
             host.cpu_quota = Some(create::quota(&self.enforcer.capped(&spec.resources)));
             if request.alloc.index == ONE_OFF_SLOT {
                 let program = pause::path(&self.run_dir(alloc, attempt));
@@ -297,6 +313,7 @@ impl Shared {
             stop_signal,
             bind,
             uncovered_volumes,
+            image: Some(resolved),
             ..record
         };
         if stop_signal.is_some() || bind.is_some() {
@@ -437,6 +454,7 @@ impl Shared {
             stop_signal: None,
             bind: None,
             uncovered_volumes: vec![],
+            image: None,
         };
         let enforced = if in_our_group {
             // The engine configures device access itself.
@@ -496,7 +514,14 @@ impl Shared {
                     self.remove(name).await.map_err(engine_start_error)?;
                 }
                 Err(error) if error.is_unavailable() => return Err(engine_start_error(error)),
-                Err(error) => return Err(StartError::step("create the container", error)),
+                Err(error) => {
+                    let connection = self.engine.connection().ok();
+                    let why = match connection.and_then(|up| up.facts.confinement()) {
+                        Some(defect) => format!("{error}; {defect}"),
+                        None => error.to_string(),
+                    };
+                    return Err(StartError::step("create the container", why));
+                }
             }
         }
         Err(StartError::step(
@@ -560,8 +585,13 @@ fn classify_start_error(
         first
             .first()
             .cloned()
-            .unwrap_or_else(|| container.image.clone())
+            .or_else(|| Some(request.spec.container()?.image.clone()))
+            .unwrap_or_default()
     };
+    if text.contains("could not select device driver") {
+        let remedy = "install the NVIDIA Container Toolkit on the node, and restart Docker";
+        return StartError::step("give the container its GPUs", format!("{text}; {remedy}"));
+    }
     if text.contains("executable file not found")
         || text.contains("no such file or directory: unknown")
     {

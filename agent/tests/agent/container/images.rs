@@ -1,15 +1,17 @@
-//! Tests of image pulls from a registry with a password and certificate, and of image garbage collection.
+//! Tests of image pulls from a registry with a password and certificate, of image garbage collection, and of GPU requests.
 
 use std::fs;
-use std::net::TcpListener;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use optimus_agent::driver::container::images::ImageGcWatermarks;
 use optimus_common::protocol::{DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::secret::SecretValue;
-use optimus_common::spec::{Driver, PullPolicy};
+use optimus_common::spec::{AssignedDevice, Driver, PullPolicy, ResolvedImage};
 use optimus_common::time::Span;
 use optimus_test_support::wait_for;
 
@@ -212,5 +214,104 @@ fn stalled_pull_times_out_without_blocking_other_starts() {
         started.elapsed() < Duration::from_secs(25),
         "{:?}",
         started.elapsed()
+    );
+}
+
+/// Relays connections to a registry, and limits its responses to about 100 kB per second. Returns the relay's address.
+fn throttle(registry: &Registry, ip: &str) -> String {
+    const CONNECTIONS_MAX: usize = 100;
+    let listener = TcpListener::bind((ip, 0)).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let target = registry.address.clone();
+    let relay = move |mut client: TcpStream| -> io::Result<()> {
+        let mut server = TcpStream::connect(&target)?;
+        let mut from_client = client.try_clone()?;
+        let mut to_server = server.try_clone()?;
+        thread::spawn(move || io::copy(&mut from_client, &mut to_server));
+        thread::spawn(move || -> io::Result<()> {
+            let mut chunk = [0; 10_000];
+            while let length @ 1.. = server.read(&mut chunk)? {
+                client.write_all(&chunk[..length])?;
+                thread::sleep(Duration::from_millis(100));
+            }
+            Ok(())
+        });
+        Ok(())
+    };
+    thread::spawn(move || {
+        let mut clients = listener.incoming().take(CONNECTIONS_MAX);
+        clients.try_for_each(|client| relay(client?))
+    });
+    address
+}
+
+#[test]
+fn slow_pull_completes_and_its_image_is_found_by_digest_after_the_tag_moves() {
+    let (engine, registry) = engine_and_registry();
+    let tag = registry.push(&engine, "shop/app:1", "first");
+    let slow = format!("{}/shop/app:1", throttle(&registry, &engine.bridge_ip));
+    let mut node = node(&engine);
+    login(&node, "good", Registry::PASSWORD);
+    let replica_of = |n, image: &str, recorded: Option<ResolvedImage>| {
+        let spec = container_spec_with("cat /mark; echo; exec sleep 1000", |c| {
+            c.image = image.to_owned();
+            c.auth = Some("good".to_owned());
+            c.pull_timeout = Span::secs(6); // the pull takes about twice as long
+            c.resolved = recorded.map(Box::new);
+        });
+        replica(n, &spec, None)
+    };
+    let first = replica_of(1, &slow, None);
+    node.add_desired([first.clone()]);
+    node.until(
+        first.id,
+        "pulling",
+        |s| matches!(s.reason, Some(Reason::Fetching { total, .. }) if total.0 > 0),
+    );
+    let status = node.ready(first.id);
+    assert_eq!(status.restarts, 0);
+
+    // The node then resembles another one, which has an image of its own under the tag, and other IDs.
+    let recorded = ResolvedImage {
+        reference: tag.clone(),
+        id: format!("sha256:{}", "0".repeat(64)),
+        content: None,
+        ..*status.image.unwrap()
+    };
+    registry.push(&engine, "shop/app:1", "second");
+    engine.import_with(&tag, "local");
+    let second = replica_of(2, &tag, Some(recorded.clone()));
+    node.add_desired([second.clone()]);
+    node.logged(second.id, "first");
+
+    let lost = ResolvedImage {
+        digests: vec![recorded.id.clone()],
+        ..recorded
+    };
+    let text = start_failure(&mut node, &replica_of(3, &tag, Some(lost)));
+    assert!(
+        text.contains("the release runs image 000000000000") && text.contains("the pull failed"),
+        "{text}"
+    );
+}
+
+/// No GPU is needed to see that Docker looks for NVIDIA's toolkit, which the test host must therefore lack.
+#[test]
+fn assigned_gpu_is_requested_from_the_engine() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let groups = r#"[{"vendor": "nvidia", "type": "gpu", "name": "t4", "ids": ["GPU-0"], "paths": {"GPU-0": ["/dev/full"]}}]"#;
+    node.configure(&format!(
+        "nvidia = false\ndevices = [[\"echo\", '{groups}']]"
+    ));
+    let mut spec = super::container_spec("sleep 1000");
+    spec.placement.assigned_devices = vec![AssignedDevice {
+        kind: "nvidia/gpu/t4".into(),
+        id: "GPU-0".into(),
+    }];
+    let text = start_failure(&mut node, &replica(1, &spec, None));
+    assert!(
+        text.contains("[[gpu]]") && text.contains("NVIDIA Container Toolkit"),
+        "{text}"
     );
 }

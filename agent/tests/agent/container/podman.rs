@@ -2,11 +2,12 @@
 
 use optimus_agent::isolation::CgroupRoot;
 use optimus_common::reason::Reason;
+use optimus_common::spec::{ContainerNetwork, VolumeMount};
 use optimus_test_support::wait_for;
 use rustix::process::Signal;
 
-use super::engine::Engine;
-use super::{check_conformance, container_spec, node, replica, web};
+use super::engine::{Engine, IMAGE};
+use super::{check_conformance, container_spec, container_spec_with, node, replica, web};
 
 #[test]
 fn podman_driver_conforms() {
@@ -54,4 +55,41 @@ fn container_stops_gracefully_while_the_engine_does_not_respond() {
     wait_for("the container is removed", || {
         engine.containers().is_empty().then_some(())
     });
+}
+
+#[test]
+fn new_volume_gets_the_files_at_a_path_that_the_image_declares() {
+    let engine = Engine::podman();
+    let root = tempfile::tempdir().unwrap();
+    let tar = root.path().join("image.tar").display().to_string();
+    let setup =
+        "busybox mkdir -p /data/sub; echo seeded > /data/sub/file; busybox chown -R 70:70 /data";
+    engine.docker(&[
+        "run",
+        "--name=base",
+        "--network=none",
+        IMAGE,
+        "sh",
+        "-ec",
+        setup,
+    ]);
+    engine.docker(&["export", "--output", &tar, "base"]);
+    let image = "optimus-test/declares:1";
+    engine.docker(&["import", "-c", "VOLUME /data", "-c", "USER 70", &tar, image]);
+    let mut node = node(&engine);
+    let mut spec = container_spec_with(
+        "touch /data/sub/new && cat /data/sub/file; exec sleep 1000",
+        |c| {
+            c.image = image.to_owned();
+            c.network = ContainerNetwork::None;
+        },
+    );
+    spec.placement.volumes = vec!["data".parse().unwrap()];
+    spec.placement.mounts = vec![VolumeMount {
+        volume: "data".parse().unwrap(),
+        path: "/data".into(),
+    }];
+    let replica = replica(1, &spec, None);
+    node.add_desired([replica.clone()]);
+    node.logged(replica.id, "seeded");
 }

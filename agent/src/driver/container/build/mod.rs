@@ -181,7 +181,13 @@ impl ContainerDriver {
                     .docker
                     .export_image(image)
                     .map(|chunk| chunk.map_err(io::Error::other));
-                let loaded = load(to, chunks).await?;
+                let defect = connection.facts.incomplete_pulls();
+                let loaded = load(to, chunks).await.map_err(|error| match defect {
+                    Some(defect) => BuildError::Failed(format!(
+                        "cannot copy base image {image} to the build: {error}; {defect}"
+                    )),
+                    None => error,
+                })?;
                 tag(to, loaded, &imported).await?;
             }
             Err(error) => return Err(error.into()),

@@ -36,7 +36,10 @@ fn judge(socket: Option<&Path>, info: Result<EngineInfo, String>, is_root: bool)
     };
     match info {
         Ok(info) if info.unenforced.is_empty() => {
-            Verdict::ok(format!("version {} at {}", info.version, socket.display()))
+            match info.confinement().or(info.incomplete_pulls()) {
+                Some(defect) => Verdict::warning(defect.effect, defect.remedy),
+                None => Verdict::ok(format!("version {} at {}", info.version, socket.display())),
+            }
         }
         Ok(info) => Verdict::warning(
             info.unenforced.join("; "),
@@ -70,6 +73,8 @@ mod tests {
                 root_dir: "/".into(),
                 image_dir: "/".into(),
                 unenforced,
+                is_podman: false,
+                uses_containerd_store: false,
             })
         };
         assert_eq!(
@@ -80,6 +85,24 @@ mod tests {
             judge(socket, up(vec!["memory: unsupported".into()]), true).status,
             Status::Warning
         );
+        for (root_dir, version, uses_containerd_store, status) in [
+            (
+                "/var/snap/docker/common/var-lib-docker",
+                "28.0",
+                false,
+                Status::Warning,
+            ),
+            ("/", "29.1.1", true, Status::Warning),
+            ("/", "29.10.0", true, Status::Ok),
+        ] {
+            let info = up(vec![]).map(|info| EngineInfo {
+                root_dir: root_dir.into(),
+                version: version.into(),
+                uses_containerd_store,
+                ..info
+            });
+            assert_eq!(judge(socket, info, true).status, status, "{version}");
+        }
         assert_eq!(
             judge(None, Err("not found".into()), true).status,
             Status::Skipped
