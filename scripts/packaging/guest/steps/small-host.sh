@@ -89,6 +89,32 @@ check_podman_is_idle() {
   check "Podman is mostly idle beside idle containers ($used us of CPU in 4 s)" test "$used" -lt 2000000
 }
 
+in_stack() { optimus exec "stack/dev/$1" -- busybox "${@:2}"; }
+
+# import_stack_image VERSION: moves the tag of the stack's image.
+import_stack_image() { container/image | podman import --change "ENV VERSION=$1" - docker.io/optimus-example/stack:latest; }
+
+step_compose() {
+  local cgroup
+  systemctl enable --now podman.socket
+  expect "Podman uses systemd's cgroup driver" systemd "$(podman info --format '{{.Host.CgroupManager}}')"
+  import_stack_image one
+  eventually "the node finds Podman" sh -c "optimus nodes show $HOSTNAME | grep driver.container"
+  optimus deploy stack --timeout "${WAIT_MAX}s"
+  eventually "a service reaches another by name" prints limited in_stack plain wget -qO- http://limited:8080/
+  cgroup=$(container_cgroup plain)
+  expect "a service without limits has no CPU quota" max "$(cut -d ' ' -f 1 "${cgroup%/container}/cpu.max")"
+  cgroup=$(container_cgroup limited)
+  expect "a service with limits has them" "30000 100000 $((32 << 20))" "$(cat "$cgroup"/{cpu.max,memory.max} | xargs)"
+  import_stack_image two
+  optimus deploy stack --timeout "${WAIT_MAX}s"
+  check "a deploy follows the moved tag" grep -x VERSION=two <<<"$(in_stack plain env)"
+  optimus rollback stack/dev/plain --timeout "${WAIT_MAX}s"
+  check "a rollback returns to the first image" grep -x VERSION=one <<<"$(in_stack plain env)"
+  (cd stack && optimus down --yes)
+  eventually "no container is left" prints '' podman ps --all --quiet
+}
+
 step_containers() {
   systemctl enable --now podman.socket
   container/image | podman import - optimus-example/hello:1

@@ -2,6 +2,7 @@
 
 mod applications;
 mod differential;
+mod moved_tags;
 mod runtime;
 
 use std::path::{Path, PathBuf};
