@@ -131,6 +131,10 @@ fn attributes(
             optimus_common::spec::COMPOSE_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),
+        (
+            optimus_common::spec::SUBPATHS_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
         (SECRETS_ATTRIBUTE.to_owned(), "1".to_owned()),
         (
             optimus_common::spec::database::ATTRIBUTE.to_owned(),

@@ -20,7 +20,7 @@ pub const COMPOSE_ATTRIBUTE: &str = "agent.compose";
 /// The address in `container.extra_hosts` that stands for the node.
 pub const HOST_GATEWAY: &str = "host-gateway";
 /// Maximum number of entries in each list or table.
-const ENTRIES_MAX: usize = 100;
+pub(super) const ENTRIES_MAX: usize = 100;
 /// The kernel's limit.
 const HOSTNAME_MAX: usize = 64;
 /// The kernel parameters that belong to a container's IPC namespace.
@@ -52,6 +52,9 @@ pub struct EngineOptions {
     /// The names of the workload's volumes that are mounted read-only.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub read_only_volumes: Vec<String>,
+    /// The directories of the workload's volumes that are mounted, as `VOLUME[/PATH]:TARGET[:ro]`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub subpaths: Vec<String>,
     /// Whether the engine's init process runs as process 1.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub init: bool,
@@ -181,6 +184,7 @@ impl SpecReader<'_> {
             extra_hosts: list(self, "extra_hosts"),
             read_only: flag(self, "read_only"),
             read_only_volumes: list(self, "read_only_volumes"),
+            subpaths: list(self, "subpaths"),
             init: flag(self, "init"),
             tty: flag(self, "tty"),
             stdin_open: flag(self, "stdin_open"),
@@ -267,6 +271,7 @@ impl Validator {
                     .any(|volume| volume.as_str() == name)
             },
         );
+        self.subpaths(spec, &options.subpaths);
         self.each(
             "container.drop_capabilities",
             &options.drop_capabilities,

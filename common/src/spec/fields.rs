@@ -78,6 +78,9 @@ fields! {
     "container.read_only", "true or false", "false", "container = { read_only = true }", true, "Whether the root file system is read-only.";
     "container.read_only_volumes", "a list of volume names", "none", "volumes = [\"shared html at /srv\"]\ncontainer = { read_only_volumes = [\"html\"] }", true,
         "The entries of `volumes` that are mounted read-only.";
+    "container.subpaths", "a list of VOLUME/PATH:TARGET[:ro]", "none", "volumes = [\"shared media\"]\ncontainer = { subpaths = [\"media/movies:/movies\"] }", true,
+        "Mounts a directory of one of `volumes`, and creates it if it is missing. The path cannot contain `..` or a symlink. The node's \
+         agent must run as root.";
     "container.init", "true or false", "false", "container = { init = true }", true,
         "Runs the engine's init as process 1, which forwards signals and reaps orphaned processes.";
     "container.tty", "true or false", "false", "container = { tty = true }", true,
@@ -220,7 +223,7 @@ fields! {
     "update.deadline", "a duration", "2m", "update = { deadline = \"10m\" }", true, "The progress deadline: the maximum time without another replica becoming ready. Time spent downloading an image or artifact \
      does not count.";
     "update.min_ready", "a duration", "0s; 1s without a health check", "update = { min_ready = \"10s\" }", true, "How long a new replica must stay ready before it counts as available. A value other than the default replaces the startup check.";
-    "update.max_surge", "a replica count or a percentage", "same as `parallel`", "update = { max_surge = \"25%\" }", true, "The maximum number of replicas above the desired count during an update.";
+    "update.max_surge", "a replica count or a percentage", "same as `parallel`", "update = { max_surge = \"25%\" }", true, "The maximum number of replicas above the desired count during an update. With 0, each replica has exited before its replacement starts.";
     "update.max_unavailable", "a replica count or a percentage", "0; same as `parallel` if a new replica cannot run alongside the old one", "update = { max_unavailable = 1 }", true, "The maximum number of unavailable replicas during an update.";
     "update.canary", "a replica count or a percentage", "1", "update = { strategy = \"canary\", canary = \"10%\" }", true, "The number of canary replicas, which run the new release first.";
     "update.steps", "a list of tables with weight and bake", "one step of 10% for 1m", "update = { strategy = \"canary\", steps = [{ weight = 5, bake = \"1m\" }, { weight = 50, bake = \"5m\" }] }", true, "The canary steps. Each sends `weight` percent of the traffic to the canaries for the `bake` time. If a canary fails during a \

@@ -83,13 +83,9 @@ impl WorkloadSpec {
     /// Returns whether the workload mounts something of its own at exactly `path`. The engine puts an anonymous volume
     /// at any other path that the image declares, even inside a mount.
     pub fn mounts_at(&self, path: &str) -> bool {
-        let volumes = self.placement.mounts.iter().map(|mount| &mount.path);
-        let others = self.container().into_iter().flat_map(|container| {
-            let mounts = container.mounts.iter().map(|mount| &mount.target);
-            mounts.chain(container.options.tmpfs.keys())
-        });
-        volumes
-            .chain(others)
+        let targets = self.mount_targets();
+        targets
+            .iter()
             .any(|target| Path::new(target) == Path::new(path))
     }
 

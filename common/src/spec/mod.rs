@@ -43,6 +43,8 @@ mod read_placement;
 mod resolved_image;
 mod resource_warnings;
 mod runtime;
+mod storage;
+mod subpaths;
 mod suggest;
 mod template;
 #[cfg(test)]
@@ -86,6 +88,10 @@ pub use read::{DEFAULT_ENVIRONMENT, MIN_READY_UNCHECKED};
 pub use read_build::BuildSource;
 pub use resolved_image::{PULL_DURATION_MAX, ResolvedImage};
 pub use runtime::{RuntimeSpec, SandboxProfile, Sidecar};
+pub use storage::{
+    MountedVolume, StackStorage, VOLUME_SOURCE_LENGTH_MAX, VOLUME_SOURCES_MAX, VolumeSource,
+};
+pub use subpaths::{SUBPATHS_ATTRIBUTE, SubpathMount};
 pub use template::template;
 pub use types::*;
 pub use update::find_after_cycle;

@@ -39,6 +39,7 @@ pub mod selinux;
 mod sidecars;
 mod start;
 mod stop_signal;
+mod subpaths;
 mod sweep;
 
 use std::collections::BTreeSet;

@@ -86,14 +86,14 @@ impl Shared {
         Ok(trees)
     }
 
-    /// Creates the missing volumes from the image, copies the uploads, and gives both to the container's user.
+    /// Creates the missing volumes from the image, copies the uploads, and gives both to the container's user, whom it returns.
     pub(super) async fn prepare_mounts(
         &self,
         request: &StartRequest,
         container: &Container,
         image: &ImageConfig,
         uploads: Vec<(usize, ArtifactTree)>,
-    ) -> Result<(), StartError> {
+    ) -> Result<Option<Owner>, StartError> {
         let StartRequest {
             alloc,
             spec,
@@ -102,8 +102,17 @@ impl Shared {
         } = request;
         let run_dir = self.run_dir(alloc.id, *attempt);
         let all = volumes::for_alloc(&self.config.volumes_dir, alloc, spec);
-        let (existing, new): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|volume| volume.dir.exists());
+        // The owners of a volume's directories differ, so mounting one of them must not take over the rest.
+        let is_whole = |volume: &AllocVolume| {
+            volume.target.is_some()
+                || spec
+                    .subpaths()
+                    .all(|mount| mount.volume.as_str() != volume.name)
+        };
+        let (existing, new): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .filter(is_whole)
+            .partition(|volume| volume.dir.exists());
         let user = spec
             .user
             .as_deref()
@@ -112,7 +121,10 @@ impl Shared {
         let has_writable_upload = uploads
             .iter()
             .any(|(index, _)| !container.mounts[*index].read_only);
-        let needs_owner = !existing.is_empty() || !new.is_empty() || has_writable_upload;
+        let needs_owner = !existing.is_empty()
+            || !new.is_empty()
+            || has_writable_upload
+            || spec.subpaths().next().is_some();
         let needs_lookup =
             needs_owner && !matches!(user, "" | "root") && image_user::numeric(user).is_none();
 
@@ -159,7 +171,7 @@ impl Shared {
                 StartError::step(&format!("copy the files for {}", mount.target), error)
             })?;
         }
-        Ok(())
+        Ok(owner)
     }
 
     /// Makes a mount of the engine's socket lead to this node's engine, wherever its socket is.

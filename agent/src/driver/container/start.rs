@@ -243,7 +243,9 @@ impl Shared {
             Err(panicked) => return Err(StartError::step("prepare the container", panicked)),
         };
         let user = Box::pin(self.checked_user(request, container, &image)).await?;
-        Box::pin(self.prepare_mounts(request, container, &image, uploads)).await?;
+        let volume_owner =
+            Box::pin(self.prepare_mounts(request, container, &image, uploads)).await?;
+        let subpaths = Box::pin(self.pin_subpaths(request, volume_owner)).await?;
         let stop_signal = image
             .stop_signal
             .as_deref()
@@ -298,6 +300,9 @@ impl Shared {
         if let Some(host) = &mut body.host_config {
             host.device_requests = gpus.map(|request| vec![request]);
             host.cpu_quota = Some(create::quota(&self.enforcer.capped(&spec.resources)));
+            host.mounts
+                .get_or_insert_default()
+                .extend(subpaths.engine_mounts());
             if request.alloc.index == ONE_OFF_SLOT {
                 let program = pause::path(&self.run_dir(alloc, attempt));
                 host.mounts

@@ -76,5 +76,8 @@ fn mounts(spec: &WorkloadSpec) -> BTreeSet<String> {
         }
         MountSource::Upload(_) => None,
     });
-    volumes.chain(of_container).collect()
+    let subpaths = spec
+        .subpaths()
+        .map(|mount| format!("{} at {}", mount.source(), mount.target));
+    volumes.chain(of_container).chain(subpaths).collect()
 }

@@ -242,6 +242,7 @@ fn confine_options(options: &mut EngineOptions, removed: &mut Removed) {
         extra_hosts: _,
         read_only: _,
         read_only_volumes: _,
+        subpaths: _,
         init: _,
         tty: _,
         stdin_open: _,

@@ -26,6 +26,7 @@ fn job(workload: &WorkloadSpec, run: CommandLine) -> WorkloadSpec {
         container.options.image_volumes = false;
         container.options.image_health = false;
         container.options.read_only_volumes.clear();
+        container.options.subpaths.clear();
         container.declared = None;
     }
     let RuntimeSpec {
