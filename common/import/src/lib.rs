@@ -16,7 +16,7 @@ pub mod text;
 use std::path::Path;
 
 pub use model::{
-    ImportWarning, Imported, ImportedSecret, ImportedVariable, ImportedWorkload, Severity,
+    ImportWarning, Imported, ImportedSecret, ImportedVariable, ImportedWorkload, Origins, Severity,
 };
 pub use notes::Notes;
 

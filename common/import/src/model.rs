@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use optimus_common::ids::NAME_MAX;
 use optimus_common::secret::SecretValue;
-use optimus_common::spec::{SecretFormat, SecretGenerator, field_names};
+use optimus_common::spec::{SecretFormat, SecretGenerator, SpecErrors, VolumeSource, field_names};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -26,6 +26,59 @@ pub struct Imported {
     pub generated: BTreeMap<String, SecretGenerator>,
     /// The variables without a value, sorted by name.
     pub variables: Vec<ImportedVariable>,
+    /// The volume that each mount source of a Compose file gets, for the deploy to record.
+    pub volume_sources: Vec<VolumeSource>,
+    pub origins: Origins,
+}
+
+/// The places in a Compose file from which the generated project file came.
+#[derive(Debug, Clone, Default)]
+pub struct Origins {
+    /// The keys that lead to each `x-optimus` setting, by workload and field.
+    pub(crate) settings: BTreeMap<(String, String), Vec<String>>,
+    /// The `FILE:LINE` of each key under an `x-optimus`.
+    pub(crate) lines: BTreeMap<Vec<String>, String>,
+}
+
+impl Origins {
+    /// Describes errors of the generated project file, whose lines the user has never seen, by their places in the
+    /// Compose file.
+    pub fn describe(&self, errors: &SpecErrors) -> Vec<String> {
+        let mut lines = Vec::new();
+        for error in &errors.errors {
+            let place = self
+                .place(&error.path)
+                .map(|place| format!("{place}: "))
+                .unwrap_or_default();
+            let hint = error
+                .hint
+                .as_ref()
+                .map(|hint| format!("; {hint}"))
+                .unwrap_or_default();
+            let line = format!("{place}{}{hint}", error.message);
+            if !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+        lines
+    }
+
+    /// `path` starts with the kind and the name of a workload.
+    fn place(&self, path: &[String]) -> Option<String> {
+        let workload = path.get(1)?;
+        let setting = path
+            .get(2)
+            .and_then(|field| self.settings.get(&(workload.clone(), field.clone())));
+        let Some(setting) = setting else {
+            return Some(format!("service `{workload}`"));
+        };
+        let keys: Vec<String> = setting.iter().chain(&path[3..]).cloned().collect();
+        let line = (1..=keys.len())
+            .rev()
+            .find_map(|length| self.lines.get(&keys[..length]));
+        let keys = keys.join(".");
+        Some(line.map_or_else(|| keys.clone(), |line| format!("{line}: {keys}")))
+    }
 }
 
 /// A secret that the converted project needs.

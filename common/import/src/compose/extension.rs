@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::project::{Project, Service};
+use super::{paths, yaml};
 use crate::source::Node;
 
 pub(super) const KEY: &str = "x-optimus";
@@ -41,6 +42,12 @@ pub(super) fn apply(project: &mut Project<'_>, service: &mut Service<'_>) {
         }
         for entry in table.entries().into_iter().filter(Node::exists) {
             entry.mark_used();
+            let field = (service.name.clone(), entry.key().to_owned());
+            project
+                .imported
+                .origins
+                .settings
+                .insert(field, entry.path().to_vec());
             let mut value = typed(entry.peek(), entry.key());
             match entry.key() {
                 "format" if is_shared => continue,
@@ -63,6 +70,20 @@ pub(super) fn apply(project: &mut Project<'_>, service: &mut Service<'_>) {
                 service.fields.entry(entry.key()).or_insert(Value::Null),
                 value,
             );
+        }
+    }
+}
+
+/// Records the line of each key under `x-optimus`. A later file overrides an earlier one.
+pub(super) fn locate(project: &mut Project<'_>, files: &[String]) {
+    if project.imported.origins.settings.is_empty() {
+        return;
+    }
+    for file in files {
+        let text = project.dir.read_text(file).unwrap_or_default();
+        for (keys, line) in yaml::key_lines(&text, KEY) {
+            let place = format!("{}:{line}", paths::display(file));
+            project.imported.origins.lines.insert(keys, place);
         }
     }
 }

@@ -115,7 +115,6 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
             duration(&update.get("monitor")).map(|span| span.to_string()),
         );
         update.get("failure_action").accept(&["rollback"]);
-        update.get("order").accept(&["start-first"]);
     }
     let signal = |text: &str| {
         SIGNALS

@@ -29,13 +29,16 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod unsupported;
+mod update_order;
 mod variables;
+mod volume_identity;
 mod volumes;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use optimus_common::spec::StackStorage;
 use serde_json::Value;
 
 use crate::model::{
@@ -89,6 +92,8 @@ pub struct Options {
     /// The names of the secrets that the target environment has. A password variable without a value refers to the
     /// secret of its name if that is listed here, and is otherwise empty or omitted, as in Compose.
     pub stored_secrets: BTreeSet<String>,
+    /// The volumes and mounts that the target environment has. Each mount source keeps its volume.
+    pub storage: StackStorage,
 }
 
 /// The dialect of a Compose project.
@@ -227,6 +232,7 @@ fn convert_once(
     let source = Source::new(document);
     let root = source.root();
     root.get("version").mark_used();
+    let default_name = dir_name.clone();
     let has_valid_default = dir_name.contains(|c: char| c.is_ascii_lowercase());
     let name = project_name
         .or(root.get("name").text())
@@ -252,7 +258,14 @@ fn convert_once(
     let mut services = new_services(&mut project, |name| {
         included_scopes.get(name).unwrap_or(&scope)
     });
-    convert(&mut project, &mut services);
+    let stack_name = project
+        .imported
+        .project
+        .clone()
+        .unwrap_or_else(|| sanitize_name(&default_name));
+    let identity = volume_identity::Identity::new(&options.storage, stack_name);
+    convert(&mut project, &mut services, identity);
+    extension::locate(&mut project, &files);
     unsupported::report(&mut project, &source);
     ambiguous.clone_from(&project.interpolator.secrets.ambiguous);
     Ok(finish(project, services))
@@ -360,7 +373,11 @@ fn new_services<'s>(
     services
 }
 
-fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) {
+fn convert<'s>(
+    project: &mut Project<'s>,
+    services: &mut [Service<'s>],
+    identity: volume_identity::Identity<'_>,
+) {
     for name in project.template.routes.keys() {
         match services
             .iter()
@@ -387,7 +404,7 @@ fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) {
     }
     gpus::convert(project, services);
     lifecycle::order(project, services);
-    volumes::convert(project, services);
+    volumes::convert(project, services, identity);
     hosts::convert(project, services);
     project.has_domains = services.iter().any(Service::is_routed);
     for service in services.iter_mut() {
@@ -395,6 +412,7 @@ fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) {
         command::write(project, service);
         environment::write(project, service);
         extension::apply(project, service);
+        update_order::convert(service);
     }
     if !project.has_domains
         && !services.iter().any(|service| {
@@ -475,6 +493,9 @@ fn finish(project: Project<'_>, services: Vec<Service<'_>>) -> (Imported, Vec<St
         first.warn("secrets", "passwords are generated at the first deploy, and then kept; read one with `optimus exec SERVICE -- printenv VARIABLE`");
     }
     imported.lost.splice(..0, first.lost);
+    if services.iter().any(volumes::discards_files) {
+        imported.warn("volumes", "files that a container writes outside its volumes are lost at every restart, also of the engine or the host");
+    }
     let is_secret = |variable: &ImportedVariable| interpolator.secrets.is_secret(&variable.name);
     let variables = interpolator.unset.values();
     imported.variables = variables

@@ -5,7 +5,7 @@ use crate::model::Severity::{self, Breaks, Detail, Differs};
 use crate::source::Source;
 
 /// Keys, separated by spaces, with the explanation to show if they were not converted.
-const EXPLANATIONS: [(&str, Severity, &str); 21] = [
+const EXPLANATIONS: [(&str, Severity, &str); 20] = [
     (
         "restart condition max_attempts delay window",
         Detail,
@@ -42,11 +42,6 @@ const EXPLANATIONS: [(&str, Severity, &str); 21] = [
         "external",
         Breaks,
         "objects of the engine are not used; the project gets its own, which starts empty",
-    ),
-    (
-        "subpath",
-        Breaks,
-        "not supported; the whole volume is mounted",
     ),
     (
         "nocopy",

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use optimus_common::spec::is_engine_socket;
 use optimus_common::spec::placement::RULES_MAX;
+use optimus_common::spec::{SubpathMount, is_engine_socket};
 use serde_json::Value;
 
 use super::project::{Project, Service, flag};
+use super::secrets::has_placeholder;
+use super::volume_identity::{ANONYMOUS, Identity, Location, VolumeUse, path_inside};
 use super::{Format, files, known_images, options, paths};
-use crate::model::{Severity, parse_size, sanitize_name, unused_name};
+use crate::model::{Severity, parse_size};
 use crate::source::Node;
 
 /// A writable directory with one of these words in its last component holds data rather than code or configuration.
@@ -17,27 +19,21 @@ const DATA_WORDS: &str =
     "data pgdata db storage upload uploads media log logs cache backup backups state letsencrypt";
 /// The directories in which Optimus does not mount volumes.
 const SYSTEM_DIRS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
-/// Leaves space for a numeric suffix in a volume name.
-const NAME_LENGTH_MAX: usize = 56;
-/// Starts the source of an anonymous volume. It sorts after all names and paths, so that it never takes their names.
-const ANONYMOUS: &str = "~~";
+/// A writable file with one of these extensions is a database.
+const DATABASE_EXTENSIONS: [&str; 6] = ["db", "sqlite", "sqlite3", "rdb", "duckdb", "bolt"];
+/// Maximum depth to which a directory is searched for files.
+const SEARCH_DEPTH_MAX: usize = 3;
 /// Maximum length of a chain of `volumes_from`.
 const CHAIN_MAX: usize = 8;
 /// Paths that are, or usually contain, the socket of the container engine.
 const SOCKET_DIRS: [&str; 4] = ["/", "/run", "/var", "/var/run"];
 
-/// A mount that becomes a volume.
-struct VolumeUse<'s> {
-    node: Node<'s>,
-    service: usize,
-    /// The name or path in the Compose file.
-    source: String,
-    target: String,
-    read_only: bool,
-}
-
-pub(super) fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) {
-    let mut uses = Vec::new();
+pub(super) fn convert<'s>(
+    project: &mut Project<'s>,
+    services: &mut [Service<'s>],
+    identity: Identity<'_>,
+) {
+    let mut mounts = Vec::new();
     for (index, service) in services.iter_mut().enumerate() {
         service.set_some(
             "container.image_volumes",
@@ -86,23 +82,68 @@ pub(super) fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>
                 .map_or(source.clone(), |rest| {
                     paths::join(".", &rest.to_string_lossy())
                 });
-            let mount = VolumeUse {
+            let is_named = kind == "volume" && !source.starts_with(ANONYMOUS);
+            let name =
+                is_named.then(|| project.root.get("volumes").get(&source).get("name").text());
+            let name = name
+                .flatten()
+                .filter(|name| !name.is_empty() && !has_placeholder(name));
+            let subpath = if kind == "volume" {
+                read_subpath(project, &node)
+            } else {
+                String::new()
+            };
+            mounts.push(VolumeUse {
                 node,
                 service: index,
+                workload: service.name.clone(),
                 source,
+                name,
+                subpath,
                 target,
                 read_only,
-            };
-            if kind == "volume"
-                || mount.source.starts_with(ANONYMOUS)
-                || convert_bind(project, service, &mount)
-            {
-                uses.push(mount);
-            }
+            });
         }
     }
+    let is_volume: Vec<bool> = mounts
+        .iter()
+        .map(|mount| {
+            mount.node.peek()["type"] == "volume"
+                || mount.source.starts_with(ANONYMOUS)
+                || convert_bind(
+                    project,
+                    &mut services[mount.service],
+                    mount,
+                    &mounts,
+                    &identity,
+                )
+        })
+        .collect();
+    let (uses, others): (Vec<_>, Vec<_>) = mounts
+        .into_iter()
+        .zip(is_volume)
+        .partition(|(_, is_volume)| *is_volume);
+    let mut uses: Vec<VolumeUse<'s>> = uses.into_iter().map(|(mount, _)| mount).collect();
     uses.sort_by(|a, b| a.target.cmp(&b.target));
-    add_volumes(project, services, &uses);
+    for (upload, _) in others
+        .iter()
+        .filter(|(mount, _)| mount.source.starts_with("./"))
+    {
+        let is_hidden = |mount: &&VolumeUse<'s>| {
+            mount.service != upload.service
+                && (mount.source == upload.source
+                    || path_inside(&upload.source, &mount.source).is_some())
+        };
+        if let Some(hidden) = uses.iter().find(is_hidden) {
+            let why = format!(
+                "{} is uploaded from the project, so it lacks the data that {} keeps in {}",
+                upload.source, hidden.workload, hidden.source
+            );
+            project.warn(&upload.node, why);
+        }
+    }
+    let locations = identity.assign(project, &uses);
+    add_volumes(project, services, &uses, &locations);
     // Each pass reaches one step further along a chain of `volumes_from`.
     let heirs: Vec<usize> = (0..services.len())
         .filter(|index| services[*index].node.get("volumes_from").exists())
@@ -126,6 +167,80 @@ pub(super) fn lacks_backup(service: &Service<'_>) -> bool {
         .get("backup")
         .is_some();
     service.kind == "service" && has_data && !service.fields.contains_key("backup") && !is_declined
+}
+
+/// Returns whether a service can write files that the next start will not have.
+pub(super) fn discards_files(service: &Service<'_>) -> bool {
+    let container = service.fields.get("container");
+    !service.is_job() && container.is_none_or(|container| container["read_only"] != true)
+}
+
+pub(super) fn has_writable_mount(service: &Service<'_>) -> bool {
+    let read_only = container_list(service, "read_only_volumes");
+    let mounts = [
+        container_list(service, "mounts"),
+        container_list(service, "subpaths"),
+    ]
+    .concat();
+    // A volume in `x-optimus` can be a table, which counts as writable.
+    let has_table = service.fields.contains_key("volume")
+        || service
+            .fields
+            .get("volumes")
+            .and_then(Value::as_array)
+            .is_some_and(|all| all.iter().any(Value::is_object));
+    has_table
+        || mounts.iter().any(|mount| !mount.ends_with(":ro"))
+        || own_volumes(service)
+            .iter()
+            .any(|(name, _)| !read_only.contains(name))
+}
+
+/// Returns the normalised `volume.subpath` of a mount, which is empty for the whole volume.
+fn read_subpath(project: &mut Project<'_>, mount: &Node<'_>) -> String {
+    let node = mount.get("volume").get("subpath");
+    let text = node.text().unwrap_or_default();
+    let parts: Vec<&str> = text
+        .split('/')
+        .filter(|part| !matches!(*part, "" | "."))
+        .collect();
+    if text.starts_with('/') || parts.contains(&"..") {
+        project.refuse(
+            &node,
+            "it must be a path inside the volume, without `..` or a leading `/`",
+        );
+        return String::new();
+    }
+    parts.join("/")
+}
+
+/// Lists a volume of a service once, with the path of its whole mount if it has one.
+fn add_volume(service: &mut Service<'_>, name: &str, target: Option<&str>, is_shared: bool) {
+    let mut entries = texts(service.fields.get("volumes"));
+    let is_same =
+        |entry: &String| entry.trim_start_matches("shared ").split(' ').next() == Some(name);
+    let position = entries.iter().position(is_same);
+    let listed = position.map_or("", |at| entries[at].as_str());
+    let listed_target = listed.split_once(" at ").map(|(_, target)| target);
+    let sharing = if is_shared || listed.starts_with("shared ") {
+        "shared "
+    } else {
+        ""
+    };
+    let mount = target
+        .or(listed_target)
+        .map(|target| format!(" at {target}"))
+        .unwrap_or_default();
+    // A second whole mount is listed too, so that the validation reports it.
+    let is_second = target
+        .zip(listed_target)
+        .is_some_and(|(new, old)| new != old);
+    let entry = format!("{sharing}{name}{mount}");
+    match position.filter(|_| !is_second) {
+        Some(at) => entries[at] = entry,
+        None => entries.push(entry),
+    }
+    service.set("volumes", entries);
 }
 
 fn add_tmpfs(service: &mut Service<'_>, node: &Node<'_>, target: &str, read_only: bool) {
@@ -202,6 +317,7 @@ fn inherit_mounts(
     let target_of = |mount: &str| mount.split(':').nth(1).unwrap_or_default().to_owned();
     let mut taken: Vec<String> = container_list(&services[heir], "mounts")
         .iter()
+        .chain(&container_list(&services[heir], "subpaths"))
         .map(|mount| target_of(mount))
         .collect();
     taken.extend(
@@ -224,19 +340,19 @@ fn inherit_mounts(
         .into_iter()
         .filter(|(_, target)| !taken.contains(target))
     {
-        let exclusive = format!("{volume} at {target}");
-        let entries = services[owner]
-            .fields
-            .get_mut("volumes")
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten();
-        entries
-            .filter(|entry| **entry == *exclusive)
-            .for_each(|entry| *entry = format!("shared {exclusive}").into());
-        services[heir].push("volumes", format!("shared {exclusive}"));
+        add_volume(&mut services[owner], &volume, None, true);
+        add_volume(&mut services[heir], &volume, Some(&target), true);
         if mode == "ro" || container_list(&services[owner], "read_only_volumes").contains(&volume) {
             services[heir].push("container.read_only_volumes", volume);
+        }
+    }
+    let subpaths = container_list(&services[owner], "subpaths");
+    for mut mount in subpaths.iter().filter_map(|text| SubpathMount::parse(text)) {
+        if !taken.contains(&mount.target) {
+            mount.read_only |= mode == "ro";
+            add_volume(&mut services[owner], mount.volume.as_str(), None, true);
+            add_volume(&mut services[heir], mount.volume.as_str(), None, true);
+            services[heir].push("container.subpaths", mount.to_string());
         }
     }
 }
@@ -295,6 +411,8 @@ fn convert_bind(
     project: &mut Project<'_>,
     service: &mut Service<'_>,
     mount: &VolumeUse<'_>,
+    all: &[VolumeUse<'_>],
+    identity: &Identity<'_>,
 ) -> bool {
     let VolumeUse {
         node,
@@ -316,10 +434,20 @@ fn convert_bind(
     let is_file_name = |path: &str| Path::new(path).extension().is_some_and(|end| end != "d");
     let is_file =
         project.dir.is_file(source) || (!exists && (is_file_name(source) || is_file_name(target)));
-    let entries = project.dir.list(source);
-    let is_empty = entries
+    // The directories that the engine created for nested mounts do not make their parent an upload.
+    let mut nested = all
         .iter()
-        .all(|path| path.ends_with("/.gitkeep") || path.ends_with("/.gitignore"));
+        .filter(|other| path_inside(source, &other.source).is_some())
+        .peekable();
+    let is_parent = nested.peek().is_some() && nested.all(|other| !identity.has_volume(other));
+    let is_empty = has_no_files(
+        project,
+        source,
+        if is_parent { SEARCH_DEPTH_MAX } else { 0 },
+    );
+    if mount.is_directory() && !project.dir.is_file(source) && identity.stays_volume(mount) {
+        return true;
+    }
     let note = if source.starts_with('/') {
         match source.as_str() {
             "/etc/localtime" | "/etc/timezone" => None,
@@ -350,11 +478,49 @@ fn convert_bind(
         project.missing_file(node, source);
         None
     } else {
-        (!read_only).then(|| format!("{source} is uploaded with each deploy; changes that the container makes to it are not kept"))
+        if !read_only {
+            report_writable_upload(project, mount, is_file);
+        }
+        None
     };
     note.into_iter().for_each(|note| project.warn(node, note));
     add_mount(service, source, target, *read_only);
     false
+}
+
+/// Returns whether a directory is missing, or has only placeholders and, down to `depth`, directories like itself.
+fn has_no_files(project: &Project<'_>, dir: &str, depth: usize) -> bool {
+    project.dir.list(dir).iter().all(|path| {
+        path.ends_with("/.gitkeep")
+            || path.ends_with("/.gitignore")
+            || (depth > 0 && !project.dir.is_file(path) && has_no_files(project, path, depth - 1))
+    })
+}
+
+fn report_writable_upload(project: &mut Project<'_>, mount: &VolumeUse<'_>, is_file: bool) {
+    let VolumeUse { node, source, .. } = mount;
+    let is_database = |path: &String| {
+        let extension = Path::new(path).extension().and_then(|end| end.to_str());
+        path.ends_with("/acme.json")
+            || extension.is_some_and(|end| DATABASE_EXTENSIONS.contains(&end))
+    };
+    let files = if is_file {
+        vec![source.clone()]
+    } else {
+        project.dir.list(source)
+    };
+    match files.into_iter().find(is_database) {
+        Some(file) => {
+            let why = format!(
+                "{file} is uploaded with each deploy, so the data that the container writes to it is lost at every restart; keep it in a named volume"
+            );
+            project.note(Severity::Breaks, node, why);
+        }
+        None => project.warn(
+            node,
+            "it is uploaded with each deploy, so the container's changes are lost at every restart; add `:ro`, or use a named volume",
+        ),
+    }
 }
 
 fn holds_data(source: &str, target: &str) -> bool {
@@ -369,89 +535,99 @@ fn holds_data(source: &str, target: &str) -> bool {
         && (target.starts_with("/var/lib/") || has_data_word(source) || has_data_word(target))
 }
 
-fn volume_name(source: &str) -> String {
-    sanitize_name(
-        &sanitize_name(source)
-            .chars()
-            .take(NAME_LENGTH_MAX)
-            .collect::<String>(),
-    )
-}
-
-fn add_volumes(project: &mut Project<'_>, services: &mut [Service<'_>], uses: &[VolumeUse<'_>]) {
-    // An Optimus volume is mounted once per workload, and not in a system directory.
-    let mut engine_volumes = BTreeSet::new();
-    for (index, mount) in uses.iter().enumerate() {
-        let earlier: Vec<_> = uses[..index]
-            .iter()
-            .filter(|other| other.service == mount.service)
-            .collect();
-        let is_inside = |dir: &str| Path::new(&mount.target).starts_with(dir);
-        let conflicts = earlier.iter().any(|other| other.source == mount.source);
-        if conflicts || earlier.len() >= RULES_MAX || SYSTEM_DIRS.into_iter().any(is_inside) {
-            engine_volumes.insert(&mount.source);
-        }
-    }
-    // Named volumes choose first, so that a path never takes the name of one.
-    let is_path = |source: &str| source.starts_with(['.', '~']);
-    let mut names: BTreeMap<&str, String> = BTreeMap::new();
-    for (_, source) in uses
-        .iter()
-        .map(|mount| (is_path(&mount.source), mount.source.as_str()))
-        .collect::<BTreeSet<_>>()
-    {
-        names.insert(
-            source,
-            unused_name(&volume_name(source), |name| {
-                names.values().any(|other| other == name)
-            }),
-        );
-    }
-    for VolumeUse {
+/// Reports how a mount's source became a volume.
+fn describe_volume(project: &mut Project<'_>, mount: &VolumeUse<'_>, location: &Location) {
+    let VolumeUse {
         node,
-        service,
         source,
         target,
-        read_only,
-    } in uses
-    {
-        let name = &names[source.as_str()];
-        let service = &mut services[*service];
-        if source.starts_with(ANONYMOUS) {
-            project.note(
-                Severity::Detail,
-                node,
-                format!("the anonymous volume at {target} became volume `{name}`"),
-            );
-        } else if is_path(source) {
-            let has_data = project
-                .dir
-                .list(source)
-                .iter()
-                .any(|path| !path.contains("/.git"));
-            project.note(
-                if has_data {
-                    Severity::Breaks
-                } else {
-                    Severity::Detail
-                },
-                node,
-                format!("{source} became volume `{name}`, which starts empty"),
-            );
+        ..
+    } = mount;
+    let name = &location.volume;
+    if source.starts_with(ANONYMOUS) {
+        project.note(
+            Severity::Detail,
+            node,
+            format!("the anonymous volume at {target} became volume `{name}`"),
+        );
+    } else if mount.is_directory() {
+        let has_files = project
+            .dir
+            .list(source)
+            .iter()
+            .any(|path| !path.contains("/.git"));
+        let has_files = has_files && !has_no_files(project, source, SEARCH_DEPTH_MAX);
+        let part = if location.subpath.is_empty() {
+            ""
         } else {
-            let definition = project.root.get("volumes").get(source);
-            definition.get("driver").accept(&["local"]);
-            let options = definition.get("driver_opts");
-            if options
-                .peek()
-                .as_object()
-                .is_some_and(|table| table.values().all(|value| value == ""))
-            {
-                options.mark_used();
-            }
-            definition.get("name").mark_used(); // Volumes are private to their environment, so the engine's name has no use.
+            "a directory of "
+        };
+        let why = match (location.is_new, has_files) {
+            (true, _) => format!("{source} became {part}volume `{name}`, which starts empty"),
+            (false, false) => format!("{source} is {part}volume `{name}`"),
+            (false, true) => format!(
+                "{source} is {part}volume `{name}` and keeps its data, so the project's files there are not uploaded; add them with `optimus cp`, or add `:ro` to mount them instead"
+            ),
+        };
+        let severity = if has_files {
+            Severity::Breaks
+        } else {
+            Severity::Detail
+        };
+        project.note(severity, node, why);
+    } else {
+        let definition = project.root.get("volumes").get(source);
+        definition.get("driver").accept(&["local"]);
+        let options = definition.get("driver_opts");
+        if options
+            .peek()
+            .as_object()
+            .is_some_and(|table| table.values().all(|value| value == ""))
+        {
+            options.mark_used();
         }
-        if engine_volumes.contains(source) {
+    }
+}
+
+fn add_volumes(
+    project: &mut Project<'_>,
+    services: &mut [Service<'_>],
+    uses: &[VolumeUse<'_>],
+    locations: &[Location],
+) {
+    let all: Vec<(&VolumeUse<'_>, &Location)> = uses.iter().zip(locations).collect();
+    // An entry of `volumes` is mounted once per workload, and not in a system directory. A subpath has no such limits.
+    let mut irregular = BTreeSet::new();
+    let mut has_subpaths = BTreeSet::new();
+    let mut users: BTreeMap<&String, BTreeSet<usize>> = BTreeMap::new();
+    for (index, (mount, location)) in all.iter().enumerate() {
+        let volume = &location.volume;
+        users.entry(volume).or_default().insert(mount.service);
+        if !location.subpath.is_empty() {
+            has_subpaths.insert(volume);
+            continue;
+        }
+        let earlier: Vec<_> = all[..index]
+            .iter()
+            .filter(|(other, _)| other.service == mount.service)
+            .collect();
+        let is_inside = |dir: &str| Path::new(&mount.target).starts_with(dir);
+        let conflicts = earlier.iter().any(|(_, other)| other == location);
+        if conflicts || earlier.len() >= RULES_MAX || SYSTEM_DIRS.into_iter().any(is_inside) {
+            irregular.insert(volume);
+        }
+    }
+    for (mount, location) in all {
+        let VolumeUse {
+            node,
+            target,
+            read_only,
+            ..
+        } = mount;
+        let name = &location.volume;
+        let service = &mut services[mount.service];
+        describe_volume(project, mount, location);
+        if irregular.contains(name) && !has_subpaths.contains(name) {
             let why = format!(
                 "`{name}` is mounted twice or in a system directory, so it is an engine volume: local to a node, and not backed up"
             );
@@ -459,22 +635,25 @@ fn add_volumes(project: &mut Project<'_>, services: &mut [Service<'_>], uses: &[
             add_mount(service, name, target, *read_only);
             continue;
         }
-        if *read_only {
-            service.push("container.read_only_volumes", name.as_str());
-        }
         let has_replicas = service
             .fields
             .get("replicas")
             .is_some_and(|replicas| replicas.as_u64() > Some(1));
-        let is_shared =
-            has_replicas || uses.iter().filter(|other| other.source == *source).count() > 1;
-        service.push(
-            "volumes",
-            format!(
-                "{}{name} at {target}",
-                if is_shared { "shared " } else { "" }
-            ),
-        );
+        let is_shared = has_replicas || users[name].len() > 1;
+        if location.subpath.is_empty() && !irregular.contains(name) {
+            if *read_only {
+                service.push("container.read_only_volumes", name.as_str());
+            }
+            add_volume(service, name, Some(target), is_shared);
+        } else {
+            let source = format!("{name}/{}", location.subpath);
+            let mode = if *read_only { ":ro" } else { "" };
+            service.push(
+                "container.subpaths",
+                format!("{}:{target}{mode}", source.trim_end_matches('/')),
+            );
+            add_volume(service, name, None, is_shared);
+        }
         if project.template.format == Format::Compose {
             project.imported.note(
                 Severity::Detail,

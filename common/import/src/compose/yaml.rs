@@ -48,6 +48,50 @@ pub(super) fn parse(text: &str) -> Result<Vec<Value>, String> {
     Ok(documents)
 }
 
+/// Returns the path and the line of each key that is named `under` or is inside such a key.
+pub(super) fn key_lines(text: &str, under: &str) -> Vec<(Vec<String>, usize)> {
+    enum Open {
+        List,
+        /// A mapping, with the key whose value comes next.
+        Mapping(Option<String>),
+    }
+    let mut found = Vec::new();
+    let mut open: Vec<Open> = Vec::new();
+    let events = Parser::new_from_str(text.trim_start_matches('\u{feff}'));
+    for (event, span) in events.map_while(Result::ok) {
+        match event {
+            Event::Scalar(key, ..) if matches!(open.last(), Some(Open::Mapping(None))) => {
+                open.pop();
+                open.push(Open::Mapping(Some(key.to_string())));
+                let keys = open.iter().filter_map(|level| match level {
+                    Open::Mapping(key) => key.as_ref(),
+                    Open::List => None,
+                });
+                if keys.clone().any(|key| key == under) {
+                    found.push((keys.cloned().collect(), span.start.line()));
+                }
+                continue;
+            }
+            Event::MappingStart(..) => {
+                open.push(Open::Mapping(None));
+                continue;
+            }
+            Event::SequenceStart(..) => {
+                open.push(Open::List);
+                continue;
+            }
+            Event::MappingEnd | Event::SequenceEnd => _ = open.pop(),
+            Event::Scalar(..) | Event::Alias(_) => {}
+            _ => continue,
+        }
+        // A value has ended, so its mapping expects a key.
+        if let Some(Open::Mapping(key)) = open.last_mut() {
+            *key = None;
+        }
+    }
+    found
+}
+
 impl Reader<'_> {
     /// Returns the next value and its tag, or `None` at the end of the enclosing collection.
     fn value(&mut self, depth: usize) -> Result<Option<(Value, String)>, String> {

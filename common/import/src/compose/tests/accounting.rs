@@ -38,7 +38,7 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "services.web.deploy.update_config",
-        "parallelism delay=7s failure_action=pause monitor=7s max_failure_ratio order=stop-first",
+        "parallelism delay=7s failure_action=pause monitor=7s max_failure_ratio order=start-first",
     ),
     (
         "services.web.deploy.resources.limits",
@@ -114,7 +114,7 @@ const KEYS: &[(&str, &str)] = &[
 ];
 
 /// The keys that need no equivalent, because they do not change how the workloads run.
-const NO_EFFECT: [&str; 16] = [
+const NO_EFFECT: [&str; 15] = [
     "version",
     "services.web.attach",
     "services.web.env_file.0.required",
@@ -126,7 +126,6 @@ const NO_EFFECT: [&str; 16] = [
     "services.web.volumes.0.bind.create_host_path",
     "networks.default.name",
     "networks.default.attachable",
-    "volumes.data.name",
     "secrets.s.name",
     "secrets.s.external",
     "configs.c.name",

@@ -5,6 +5,7 @@ mod accounting;
 mod behaviour;
 mod loading;
 mod services;
+mod storage;
 mod templates;
 
 use std::fs;
