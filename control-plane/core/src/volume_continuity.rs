@@ -1,4 +1,4 @@
-//! Keeps each named volume of a Compose stack in one place.
+//! Keeps each named volume of a Compose stack in one place, and each mount on its volume.
 //!
 //! The converter chooses between an Optimus volume and an engine volume from how a file mounts it, and cannot know where
 //! the data already is.
@@ -6,18 +6,114 @@
 use std::collections::BTreeSet;
 
 use optimus_common::Name;
-use optimus_common::spec::{Driver, Mount, MountSource, ProjectSpec, WorkloadSpec};
+use optimus_common::spec::{
+    Driver, Mount, MountSource, MountedVolume, ProjectSpec, VolumeSource, WorkloadSpec,
+};
 
-use crate::state::{State, VolumeKey};
+use crate::state::{EnvironmentKey, State, VolumeKey, is_generated_from_compose, is_project_file};
 
-/// A deploy would mount an empty engine volume in place of the volume that has the data.
+/// A deploy would put other data, or none, behind a mount.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "volume {volume} already has data, but {workload} mounts it twice or in a system directory, which would start it empty"
-)]
-pub struct VolumeConflict {
-    pub workload: Name,
-    pub volume: Name,
+pub enum VolumeConflict {
+    #[error(
+        "volume {volume} already has data, but {workload} mounts it twice or in a system directory, which would start it empty"
+    )]
+    Engine { workload: Name, volume: Name },
+    #[error(
+        "volume {volume} has its data in the container engine, so {workload} cannot mount a directory of it"
+    )]
+    EngineSubpath { workload: Name, volume: Name },
+    #[error("the data of `{}` is in volume {}, but this deploy gives `{}` volume {}", .recorded.source, .recorded.volume, .requested.source, .requested.volume)]
+    Record {
+        recorded: VolumeSource,
+        requested: VolumeSource,
+    },
+    #[error("the data of {} at {} is in volume {}, but this conversion of the Compose file would mount {replacement} there", .current.workload, .current.target, .current.data())]
+    Conversion {
+        current: MountedVolume,
+        replacement: String,
+    },
+}
+
+impl VolumeConflict {
+    pub fn hint(&self) -> String {
+        match self {
+            Self::Engine { .. } => "mount it once per service and outside /run, or use a volume of another name".into(),
+            Self::EngineSubpath { .. } => "mount the whole volume, or use a volume of another name".into(),
+            Self::Record { .. } => "the file was converted for other volumes than the environment has; run `optimus deploy` again".into(),
+            Self::Conversion { current, .. } => format!(
+                "in an imported project file, name volume {} for that path; for a Compose file, upgrade the CLI",
+                current.volume
+            ),
+        }
+    }
+}
+
+/// Checks that a converted Compose project leaves each mount its data. `sources` is unset if the conversion did not know
+/// the environment, as with `optimus import` or an older CLI.
+///
+/// # Errors
+/// Fails if a mount would get another volume.
+pub fn check_mounts(
+    state: &State,
+    project: &ProjectSpec,
+    sources: Option<&[VolumeSource]>,
+    text: Option<&str>,
+    file: Option<&str>,
+) -> Result<(), Box<VolumeConflict>> {
+    let environment = EnvironmentKey {
+        project: project.project.clone(),
+        environment: project.environment.clone(),
+    };
+    let records = state.volume_sources_of(&environment);
+    for requested in sources.into_iter().flatten() {
+        let differs = |old: &&VolumeSource| {
+            (old.source == requested.source) != (old.volume == requested.volume)
+        };
+        if let Some(recorded) = records.iter().find(differs) {
+            return Err(Box::new(VolumeConflict::Record {
+                recorded: recorded.clone(),
+                requested: requested.clone(),
+            }));
+        }
+    }
+    let Some(file) =
+        file.filter(|_| sources.is_none() && text.is_some_and(is_generated_from_compose))
+    else {
+        return Ok(());
+    };
+    for row in state.workloads_in(&project.project, &project.environment) {
+        let name = &row.key.workload;
+        let release = state
+            .release(&row.key, row.release)
+            .filter(|release| state.is_compose_release(row, release));
+        let Some((release, spec)) = release.zip(project.workloads.get(name)) else {
+            continue;
+        };
+        let wanted = spec.mounted_volumes(name);
+        for current in release.file_spec().mounted_volumes(name) {
+            let is_known = is_project_file(file)
+                || records.iter().any(|record| record.volume == current.volume);
+            // An image's volume is not part of the file, which may mount its own there.
+            let is_of_image = optimus_common::spec::image_volume_name(name, &current.target)
+                .as_ref()
+                == Some(&current.volume);
+            let mut others = spec.container().into_iter().flat_map(|found| &found.mounts);
+            let is_upload = others.any(|mount| {
+                mount.target == current.target && matches!(mount.source, MountSource::Upload(_))
+            });
+            let replacement = current.replacement(&wanted).map(MountedVolume::data);
+            let replacement =
+                replacement.or_else(|| is_upload.then(|| "the project's files".to_owned()));
+            if let Some(replacement) = replacement.filter(|_| is_known && !is_of_image) {
+                return Err(Box::new(VolumeConflict::Conversion {
+                    current,
+                    replacement,
+                }));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of the engine volumes that a workload mounts.
@@ -33,7 +129,7 @@ pub fn engine_volumes(spec: &WorkloadSpec) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// Fails if an engine volume would replace an existing volume of the same name.
-pub fn keep_storage(state: &State, project: &mut ProjectSpec) -> Result<(), VolumeConflict> {
+pub fn keep_storage(state: &State, project: &mut ProjectSpec) -> Result<(), Box<VolumeConflict>> {
     let mut containers = project
         .workloads
         .values()
@@ -64,11 +160,14 @@ pub fn keep_storage(state: &State, project: &mut ProjectSpec) -> Result<(), Volu
             });
         if let Some(volume) = existing {
             let workload = workload.clone();
-            return Err(VolumeConflict { workload, volume });
+            return Err(Box::new(VolumeConflict::Engine { workload, volume }));
         }
-        move_to_engine(spec, |name| {
-            in_engine.contains(name.as_str()) && !is_mounted(name)
-        });
+        let is_in_engine = |name: &Name| in_engine.contains(name.as_str()) && !is_mounted(name);
+        if let Some(volume) = spec.subpaths().map(|mount| mount.volume).find(is_in_engine) {
+            let workload = workload.clone();
+            return Err(Box::new(VolumeConflict::EngineSubpath { workload, volume }));
+        }
+        move_to_engine(spec, is_in_engine);
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use optimus_api_types::v1::{
 };
 use optimus_common::Bytes;
 use optimus_common::artifact::Digest;
-use optimus_common::spec::FieldError;
+use optimus_common::spec::{FieldError, StackStorage};
 use tokio::sync::Semaphore;
 
 use super::catalog::CatalogEntry;
@@ -21,23 +21,31 @@ pub const UPLOADED_MAX: Bytes = Bytes::mib(64);
 /// Maximum number of concurrent analyses. The rest wait.
 const MAX_CONCURRENT: usize = 1;
 
+/// The parts of the target environment on which the conversion of a Compose file depends.
+#[derive(Debug, Clone, Default)]
+pub struct EnvironmentContents {
+    /// The names of its secrets.
+    pub secrets: BTreeSet<String>,
+    pub storage: StackStorage,
+}
+
 /// Analyzes a folder as `optimus deploy` does.
 pub trait SourceAnalyzer: Send + Sync + 'static {
     /// `bundle` is the artifact that `request.files` names, and `containers` is whether any node can run containers.
-    /// `secrets` has the names of the environment's secrets. Blocking.
+    /// Blocking.
     fn read(
         &self,
         bundle: File,
         asked: &ReadFileRequest,
         containers: bool,
-        secrets: &BTreeSet<String>,
+        existing: &EnvironmentContents,
     ) -> Result<SourceAnalysis, SourceAnalysisError>;
 
     /// Converts the Compose project in `request.files`. Blocking.
     fn read_compose(
         &self,
         request: &ReadComposeRequest,
-        secrets: &BTreeSet<String>,
+        existing: &EnvironmentContents,
     ) -> Result<SourceAnalysis<ReadComposeResponse>, SourceAnalysisError>;
 
     /// Lists the templates in `bundle`, which holds `directory` of a repository. Blocking.
@@ -91,18 +99,18 @@ impl Sources {
         bundle: File,
         request: ReadFileRequest,
         containers: bool,
-        secrets: BTreeSet<String>,
+        existing: EnvironmentContents,
     ) -> Result<SourceAnalysis, SourceAnalysisError> {
-        self.run(move |analyzer| analyzer.read(bundle, &request, containers, &secrets))
+        self.run(move |analyzer| analyzer.read(bundle, &request, containers, &existing))
             .await
     }
 
     pub async fn read_compose(
         &self,
         request: ReadComposeRequest,
-        secrets: BTreeSet<String>,
+        existing: EnvironmentContents,
     ) -> Result<SourceAnalysis<ReadComposeResponse>, SourceAnalysisError> {
-        self.run(move |analyzer| analyzer.read_compose(&request, &secrets))
+        self.run(move |analyzer| analyzer.read_compose(&request, &existing))
             .await
     }
 

@@ -24,7 +24,8 @@ fn schedule_creates_a_restorable_backup() {
             .run(&["backup", "ls", "db", "--json"])
             .expect(0)
             .json();
-        backups["items"][0]["id"].is_string().then_some(())
+        // The first backup does not wait for the schedule.
+        backups["items"][1]["id"].is_string().then_some(())
     });
     // The schedule may have started the next backup already.
     wait_for("a restore drill to pass", || {

@@ -1194,7 +1194,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 5] {
+fn stack_commands() -> [(&'static str, Command); 6] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,
@@ -1220,6 +1220,17 @@ fn stack_commands() -> [(&'static str, Command); 5] {
         (
             "batch",
             Command::Batch(vec![Command::StopWorkload { key: key() }]),
+        ),
+        (
+            "record_volume_sources",
+            Command::RecordVolumeSources {
+                environment: optimus_core::state::EnvironmentKey::for_workload(&key()),
+                sources: vec![optimus_common::spec::VolumeSource {
+                    source: "./data".into(),
+                    volume: "data2".parse().unwrap(),
+                    written: true,
+                }],
+            },
         ),
         ("template_source_set", source(set)),
         ("template_source_fetched", fetched(Ok(catalog))),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use optimus_common::ids::{Name, WorkloadKey};
-use optimus_common::spec::{InheritedFields, ProjectSpec};
+use optimus_common::spec::{InheritedFields, ProjectSpec, VolumeSource};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -35,6 +35,10 @@ pub struct DeployRequest {
     /// last deployed with the same value and are missing from this request are reported as `dropped`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
+    /// For a converted Compose project, the volume that each mount source gets. The deploy records them, and is refused
+    /// if one differs from the environment's record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_sources: Option<Vec<VolumeSource>>,
 }
 
 /// The body of `POST /v1/project-files:read`: a project file to parse, optionally with its directory.

@@ -1,6 +1,7 @@
 //! API types for a stack: everything that runs in one environment of a project.
 
 use optimus_common::ids::Name;
+use optimus_common::spec::{MountedVolume, StackStorage, VolumeSource};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -20,6 +21,31 @@ pub struct Stack {
     pub engine_volumes: Vec<String>,
     /// The names of the secrets, without the passwords of managed databases.
     pub secrets: Vec<String>,
+    /// The volume that each mount source of a Compose file got.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volume_sources: Vec<VolumeSource>,
+    /// The volumes that the current releases mount.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mounts: Vec<MountedVolume>,
+}
+
+impl Stack {
+    pub fn storage(&self) -> StackStorage {
+        StackStorage {
+            volumes: self.volumes.clone(),
+            sources: self.volume_sources.clone(),
+            mounts: self.mounts.clone(),
+        }
+    }
+}
+
+/// The optional body of `stack:start`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartStackRequest {
+    /// The workloads to start. If empty, all stopped workloads start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workloads: Vec<Name>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -31,6 +57,9 @@ pub struct StackWorkload {
     pub running: u32,
     /// The names of the nodes that are down and may still run some of these replicas.
     pub down_nodes: Vec<String>,
+    /// Identifies the project file that last declared the workload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
 }
 
 /// The result of stopping, starting, restarting or removing a stack.

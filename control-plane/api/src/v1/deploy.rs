@@ -9,13 +9,13 @@ use optimus_api_types::v1::{ChangeReport, DeployRequest, DeployResponse, Workloa
 use optimus_common::reason::{Code, code};
 use optimus_common::spec::{self, FieldError, InheritedFields, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
-use optimus_core::settings;
 use optimus_core::state::command::DeployItem;
 use optimus_core::state::{
     ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, State,
     VolumeKey,
 };
 use optimus_core::view::{self, OperationRow};
+use optimus_core::{settings, volume_continuity};
 use serde::{Deserialize, Serialize};
 
 use super::patch;
@@ -66,6 +66,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         if_plan,
         unsaid: inherited,
         file,
+        volume_sources,
     } = request;
     super::image_declarations::record(&ctx, &mut spec, !query.dry_run).await?;
     let declared = DeclaredWorkloads::new(&spec, file.as_deref());
@@ -73,6 +74,13 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     let env = ctx.store().env.clone();
     let now = env.clock.now();
     let committed = commit(&ctx, fingerprint, &query, |state| {
+        check_mounts(
+            state,
+            &spec,
+            volume_sources.as_deref(),
+            source.as_deref(),
+            file.as_deref(),
+        )?;
         let spec = apply_environment_defaults(state, spec, &inherited)?;
         check_dependencies(state, &with_overrides(state, &spec)?)?;
         // With `if_plan`, the plan must still be the same, and nothing may change between this check and the commit.
@@ -117,8 +125,23 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     else {
         return Err(ApiError::internal("unexpected result for a deploy command"));
     };
-    // For a retry, the deployments may have progressed or been removed. Return each in its current state.
     let state = &committed.state;
+    if let Some(sources) =
+        volume_sources.filter(|_| !query.dry_run && state.supports(Feature::VolumeSources))
+        && state
+            .with_volume_sources(&declared.environment, &sources)
+            .is_some()
+    {
+        let environment = declared.environment.clone();
+        let command = Command::RecordVolumeSources {
+            environment,
+            sources,
+        };
+        if let ApplyResult::Refused(refusal) = ctx.store().propose(command).await? {
+            return Err(refusal.into());
+        }
+    }
+    // For a retry, the deployments may have progressed or been removed. Return each in its current state.
     let rows: Vec<&Arc<Deployment>> = deployments
         .iter()
         .filter_map(|id| state.deployments.get(id))
@@ -158,6 +181,30 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         _ => None,
     };
     Ok(committed.with_operation_location(&ctx, response, operation))
+}
+
+/// Refuses a conversion of a Compose file that would change the data behind a mount.
+pub(super) fn check_mounts(
+    state: &State,
+    spec: &ProjectSpec,
+    sources: Option<&[spec::VolumeSource]>,
+    text: Option<&str>,
+    file: Option<&str>,
+) -> Result<(), ApiError> {
+    let listed = sources.unwrap_or_default();
+    if listed.len() > spec::VOLUME_SOURCES_MAX
+        || listed
+            .iter()
+            .any(|entry| entry.source.len() > spec::VOLUME_SOURCE_LENGTH_MAX)
+    {
+        return Err(ApiError::bad_request(format!(
+            "`volume_sources` can have at most {} entries of {} bytes each",
+            spec::VOLUME_SOURCES_MAX,
+            spec::VOLUME_SOURCE_LENGTH_MAX
+        )));
+    }
+    volume_continuity::check_mounts(state, spec, sources, text, file)
+        .map_err(|conflict| ApiError::conflict(conflict.to_string()).hint(conflict.hint()))
 }
 
 /// Returns the specs that a deploy of `project` would run, with the overrides that it keeps.
@@ -463,10 +510,8 @@ pub(crate) fn apply_environment_defaults(
             inherited.get(name).copied().unwrap_or_default(),
         );
     }
-    optimus_core::volume_continuity::keep_storage(state, &mut spec).map_err(|conflict| {
-        ApiError::conflict(conflict.to_string())
-            .hint("mount it once per service and outside /run, or use a volume of another name")
-    })?;
+    volume_continuity::keep_storage(state, &mut spec)
+        .map_err(|conflict| ApiError::conflict(conflict.to_string()).hint(conflict.hint()))?;
     // Inherited secrets may exceed the limit per workload.
     if inherited.values().any(|fields| fields.secrets) {
         check_spec(&spec)?;

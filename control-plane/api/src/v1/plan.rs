@@ -53,6 +53,14 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
     super::image_declarations::record(&ctx, &mut request.spec, false).await?;
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();
+    let sources = request.volume_sources.as_deref();
+    super::deploy::check_mounts(
+        &state,
+        &request.spec,
+        sources,
+        request.source.as_deref(),
+        request.file.as_deref(),
+    )?;
     let spec = apply_environment_defaults(&state, request.spec, &request.unsaid)?;
     host_access::authorize_plan(&ctx, &state, &spec)?;
     let dropped = DeclaredWorkloads::new(&spec, request.file.as_deref()).dropped(&state);

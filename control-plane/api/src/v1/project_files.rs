@@ -1,7 +1,5 @@
 //! Parses a project file or a Compose file on the server, with or without its source directory, for users who have no CLI.
 
-use std::collections::BTreeSet;
-
 use axum::response::Response;
 use optimus_api_types::v1::{
     DeployRequest, ReadComposeRequest, ReadComposeResponse, ReadFileRequest, ReadFileResponse,
@@ -10,7 +8,7 @@ use optimus_common::artifact::Digest;
 use optimus_common::reason::code;
 use optimus_common::{Name, WorkloadKey, spec};
 use optimus_control_plane::artifacts::sources::{
-    SourceAnalysis, SourceAnalysisError, Sources, UPLOADED_MAX,
+    EnvironmentContents, SourceAnalysis, SourceAnalysisError, Sources, UPLOADED_MAX,
 };
 use optimus_core::builds;
 use optimus_core::state::EnvironmentKey;
@@ -75,6 +73,7 @@ async fn parse_text_only(
         if_revision: None,
         if_plan: None,
         file: None,
+        volume_sources: None,
         unsaid: parsed.inherited,
     };
     Ok(ReadFileResponse {
@@ -91,7 +90,7 @@ async fn parse_with_files(
     request: ReadFileRequest,
     files: Digest,
 ) -> Result<ReadFileResponse, ApiError> {
-    let (sources, secrets) = prepare(ctx, &request.project, &request.environment).await?;
+    let (sources, existing) = prepare(ctx, &request.project, &request.environment).await?;
     let (bundle, row) = ctx
         .shared
         .deps
@@ -106,7 +105,7 @@ async fn parse_with_files(
     let containers = builds::cluster_supports_containers(&ctx.store().state());
     finish(
         ctx,
-        sources.read(bundle, request, containers, secrets).await,
+        sources.read(bundle, request, containers, existing).await,
     )
     .await
 }
@@ -119,7 +118,7 @@ async fn parse_with_files(
     request_body = ReadComposeRequest, responses((status = 200, body = ReadComposeResponse)))]
 pub(crate) async fn read_compose_files(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (_, mut request) = read_body::<ReadComposeRequest>(&mut ctx).await?;
-    let (sources, secrets) = prepare(&ctx, &request.project, &request.environment).await?;
+    let (sources, existing) = prepare(&ctx, &request.project, &request.environment).await?;
     if let Some(id) = &request.template {
         for (name, text) in templates::files_of(&ctx, id).await? {
             request.files.entry(name).or_insert(text);
@@ -128,19 +127,19 @@ pub(crate) async fn read_compose_files(mut ctx: Ctx) -> Result<Response, ApiErro
     if request.files.is_empty() {
         return Err(ApiError::bad_request("specify `files` or `template`"));
     }
-    let response = finish(&ctx, sources.read_compose(request, secrets).await).await?;
+    let response = finish(&ctx, sources.read_compose(request, existing).await).await?;
     if let Some(project) = &response.project {
         check_spec(&project.request.spec)?;
     }
     ctx.json(ctx.store().state().index, &response)
 }
 
-/// Checks the permission before any file is read. Returns the analyzer and the names of the environment's secrets.
+/// Checks the permission before any file is read. Returns the analyzer and the contents of the environment.
 async fn prepare<'c>(
     ctx: &'c Ctx,
     project: &Name,
     environment: &Name,
-) -> Result<(&'c Sources, BTreeSet<String>), ApiError> {
+) -> Result<(&'c Sources, EnvironmentContents), ApiError> {
     ctx.require(
         Permission::Deploy,
         &Scope::Environment(project.clone(), environment.clone()),
@@ -158,7 +157,10 @@ async fn prepare<'c>(
         .secrets_in(&key)
         .map(|(name, _)| name.clone())
         .collect();
-    Ok((sources, secrets))
+    let storage = optimus_core::view::stack(&state, &key)
+        .map(|stack| stack.storage())
+        .unwrap_or_default();
+    Ok((sources, EnvironmentContents { secrets, storage }))
 }
 
 /// Stores the bundles of an analysis, and returns its response.

@@ -1,7 +1,7 @@
 //! Handlers for a stack, which is all workloads of an environment.
 
 use axum::response::Response;
-use optimus_api_types::v1::{Stack, StackActionResponse};
+use optimus_api_types::v1::{Stack, StackActionResponse, StartStackRequest};
 use optimus_common::DeploymentId;
 use optimus_core::stacks::{self, StackAction};
 use optimus_core::state::{Command, EnvironmentKey, State};
@@ -10,6 +10,7 @@ use optimus_core::view;
 use super::environments::{environment_key, environment_scope, not_found_error};
 use super::{ReadQuery, actions};
 use crate::auth::Permission;
+use crate::json;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
 use crate::request::context::Ctx;
@@ -38,7 +39,7 @@ pub(crate) async fn stop_stack(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Start the stopped workloads of an environment in dependency order, with their previous replica counts.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/stack:start", tag = "environments", operation_id = "start_stack",
-    params(ChangeQuery), responses((status = 200, body = StackActionResponse)))]
+    params(ChangeQuery), request_body = Option<StartStackRequest>, responses((status = 200, body = StackActionResponse)))]
 pub(crate) async fn start_stack(ctx: Ctx) -> Result<Response, ApiError> {
     act(ctx, StackAction::Start).await
 }
@@ -60,7 +61,16 @@ pub(crate) async fn remove_stack(ctx: Ctx) -> Result<Response, ApiError> {
 
 async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
     let key = environment_key(&ctx)?;
-    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let bytes = if action == StackAction::Start {
+        let body = ctx.take_body();
+        json::body_bytes(&ctx.parts.headers, body, true).await?
+    } else {
+        actions::read_empty_body(&mut ctx).await?
+    };
+    let StartStackRequest { workloads } = match bytes.is_empty() {
+        true => StartStackRequest::default(),
+        false => json::parse(&bytes)?,
+    };
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let starts = matches!(action, StackAction::Start | StackAction::Restart);
@@ -77,7 +87,14 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
                 )
             })?;
         }
-        let commands = stacks::commands(state, &key, action, || DeploymentId(ctx.store().env.new_id()));
+        if let Some(name) = workloads.iter().find(|name| stack.workloads.iter().all(|workload| workload.name != **name)) {
+            return Err(ApiError::not_found(format!("workload {key}/{name} not found")));
+        }
+        let mut commands = stacks::commands(state, &key, action, || DeploymentId(ctx.store().env.new_id()));
+        commands.retain(|command| match command {
+            Command::Restart { key, .. } | Command::Scale { key, .. } => workloads.is_empty() || workloads.contains(&key.workload),
+            _ => true,
+        });
         Ok((!commands.is_empty()).then_some(Command::Batch(commands)))
     })
     .await?;

@@ -128,6 +128,12 @@ impl Applier<'_> {
                     .run(number)
                     .filter(|run| run.phase == BackupPhase::Starting)
                     .map(|run| restore_start_result(self.state, &key, run, self.at));
+                // A restore may enter this phase only for the other users of its volumes.
+                let was_running = !self.state.supports(Feature::StackBackups)
+                    || self
+                        .state
+                        .workload(&key)
+                        .is_some_and(|workload| !workload.stopped);
                 match started {
                     // The step was decided on an older state.
                     Some(None | Some(Ok(()))) => None,
@@ -135,7 +141,7 @@ impl Applier<'_> {
                         run.phase = phase;
                         run.node = Some(node);
                         run.since = at;
-                        run.stopped |= phase == BackupPhase::Stopping;
+                        run.stopped |= phase == BackupPhase::Stopping && was_running;
                         if let Some(Some(Err(why))) = started {
                             run.undo = Some(why.chars().take(BACKUP_MESSAGE_MAX / 2).collect());
                         }
@@ -201,8 +207,9 @@ impl Applier<'_> {
             self.forget_backups(&key);
         }
         if stops {
-            self.stop_workload(key); // The workload may already be stopped.
+            self.stop_workload(key.clone()); // The workload may already be stopped.
         }
+        self.follow_shared_restore(&key);
         self.done()
     }
 

@@ -54,6 +54,8 @@ mod template_sources;
 mod units;
 mod verdicts;
 mod volume_moves;
+mod volume_sources;
+mod volume_users;
 mod volumes;
 mod webhooks;
 mod workloads;
@@ -378,6 +380,10 @@ impl Applier<'_> {
             Command::Council(change) => self.change_council(change),
             Command::Alerts(change) => self.change_alerts(change),
             Command::Batch(commands) => self.batch(commands),
+            Command::RecordVolumeSources {
+                environment,
+                sources,
+            } => self.record_volume_sources(environment, &sources),
             Command::TemplateSource { name, change } => self.change_template_source(name, change),
         }
     }

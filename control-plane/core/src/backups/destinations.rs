@@ -287,6 +287,7 @@ fn restore_node(
         }
         if let Some(other) = state
             .volume_holders(&volume)
+            .filter(|alloc| !super::shared_volumes::is_stopped_by_restore(state, alloc, name))
             .find(|alloc| alloc.key != *key || (alloc.is_one_off() && alloc.node == node))
         {
             return Err(format!(

@@ -11,6 +11,7 @@ mod replication;
 mod restore_check;
 mod retention;
 mod schedule;
+mod shared_volumes;
 mod verification;
 mod wal;
 mod wal_status;
@@ -38,6 +39,7 @@ pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
 pub use retention::expired_snapshots;
 use schedule::BackupSchedule;
+pub(crate) use shared_volumes::{other_users, replaces_volumes};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
     DEFAULT_RPO, WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config,
@@ -268,6 +270,11 @@ fn schedule(
             Some(due) => decision.wake(due),
             None => {}
         }
+        if schedule::awaits_first_backup(state, key, row, now) {
+            return decision
+                .steps
+                .push((key.clone(), wal::base_backup_step(key, row)));
+        }
         let copy = match replication::due(row, policy, now) {
             replication::ReplicationDue::Now(to) => Some(BackupTask::Copy { to }),
             replication::ReplicationDue::At(at) => {
@@ -449,7 +456,8 @@ fn advance_run(
                 busy.entry(repository).or_default().push(node);
             }
             let runs = state.workload(key).is_some_and(|w| !w.stopped);
-            let phase = if runs && requires_stop(state, key, &run.task) {
+            let is_shared = !other_users(state, key, row, &run.task).is_empty();
+            let phase = if is_shared || (runs && requires_stop(state, key, &run.task)) {
                 BackupPhase::Stopping
             } else {
                 BackupPhase::Working
@@ -464,7 +472,9 @@ fn advance_run(
             ));
         }
         BackupPhase::Stopping => {
-            if let Some(node) = run.node.filter(|_| !may_be_running(state, key, row)) {
+            let is_free = !may_be_running(state, key, row)
+                && other_users(state, key, row, &run.task).is_empty();
+            if let Some(node) = run.node.filter(|_| is_free) {
                 decision.steps.push((
                     key.clone(),
                     BackupStep::EnterPhase {

@@ -1,9 +1,10 @@
 //! Evaluates a backup policy's schedule and backup window.
 
-use optimus_common::spec::{BackupPolicy, CronSchedule, DailyWindow, MissedRunPolicy};
+use optimus_common::spec::{BackupPolicy, Consistency, CronSchedule, DailyWindow, MissedRunPolicy};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
-use crate::state::scheduled_run_id;
+use crate::future_timestamps::zero_if_future;
+use crate::state::{BackupRow, BackupTask, Feature, State, scheduled_run_id};
 
 /// A backup that is later than this counts as missed. The limit is longer than a leader election.
 const MAX_LATENESS: Span = Span::secs(60);
@@ -89,4 +90,48 @@ impl<'a> BackupSchedule<'a> {
             skips && now.since(self.start_time(key, at.max(next))) > MAX_LATENESS,
         )
     }
+}
+
+/// Returns whether a new schedule needs its first backup, which does not wait for the scheduled time. A backup that
+/// would stop the workload does wait, and so does the retry of a failed one.
+pub(super) fn awaits_first_backup(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    now: Timestamp,
+) -> bool {
+    let Some((release, policy)) = super::policy(state, key) else {
+        return false;
+    };
+    let is_running = state
+        .workload(key)
+        .is_some_and(|workload| !workload.stopped && workload.stable == Some(release.number))
+        && state
+            .allocs_of(key)
+            .any(|alloc| alloc.run && alloc.is_ready());
+    if !state.supports(Feature::StackBackups)
+        || policy.consistency == Consistency::Stopped
+        || !is_running
+    {
+        return false;
+    }
+    let scheduled = (1..=release.number)
+        .rev()
+        .map_while(|number| state.release(key, number))
+        .take_while(|older| {
+            older
+                .spec
+                .backup
+                .as_ref()
+                .is_some_and(|policy| policy.schedule.is_some())
+        });
+    let Some(first) = scheduled.last() else {
+        return false;
+    };
+    let since = zero_if_future(first.created_at, now);
+    row.points.iter().all(|point| point.reported_at < since)
+        && row
+            .runs
+            .iter()
+            .all(|run| run.task != BackupTask::Backup || run.created_at < since)
 }

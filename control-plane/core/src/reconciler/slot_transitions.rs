@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use optimus_common::injected_bugs::is_injected;
 use optimus_common::protocol::Phase;
+use optimus_common::spec::Strategy;
 use optimus_common::{AllocId, NodeId, Reason, Span};
 use uuid::Uuid;
 
@@ -638,7 +639,7 @@ impl SlotReconciler<'_, '_> {
             self.pass.uncacheable = true;
             return false;
         }
-        if !self.admit_within_limit(slot, release) {
+        if self.awaits_exit(slot, release) || !self.admit_within_limit(slot, release) {
             return false;
         }
         let alloc = (self.pass.new_id)();
@@ -752,6 +753,19 @@ impl SlotReconciler<'_, '_> {
         );
         self.stops_scanned = stops.len();
         running >= self.goal.max_running + self.stopped.len() as u32
+    }
+
+    /// Returns whether a replica that has not exited yet keeps another out of its slot. Without a surge, a replica that
+    /// is shutting down must not share its data with its replacement.
+    fn awaits_exit(&self, slot: &Slot, release: &Release) -> bool {
+        let state = self.pass.state;
+        self.goal.budget.surge == 0
+            && !self.goal.side_by_side
+            && release.spec.update.strategy == Strategy::Rolling
+            && slot
+                .should_run()
+                .chain(&slot.stopping)
+                .any(|a| is_node_reachable(state, a))
     }
 
     /// Returns whether an allocation of the slot may still be running on any node.

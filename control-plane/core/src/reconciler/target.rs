@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use optimus_common::model::deployments::DeploymentPhase;
-use optimus_common::spec::{Strategy, WorkloadSpec};
+use optimus_common::spec::{CountOrPercent, Strategy};
 
 use crate::state::{Deployment, Release, State, Workload, keeps_previous_release};
 
@@ -19,7 +19,9 @@ pub(super) struct UpdateBudget {
 }
 
 impl UpdateBudget {
-    fn new(spec: &WorkloadSpec, replicas: u32) -> UpdateBudget {
+    fn new(state: &State, workload: &Workload, release: &Release) -> UpdateBudget {
+        let spec = &*release.spec;
+        let replicas = workload.replicas;
         let update = &spec.update;
         let parallel = update.parallel.max(1);
         if spec.placement.exclusive {
@@ -34,9 +36,21 @@ impl UpdateBudget {
                 ),
             };
         }
+        // Converters before cluster version 8 did not write this setting, and a rollback can return to their releases.
+        let stops_first =
+            state.is_compose_release(workload, release) && spec.stops_first_as_compose_service();
+        // A rollback must not bring back an overlap that the newest release rules out.
+        let newest = state.release(&workload.key, workload.newest);
+        let is_ruled_out = newest
+            .is_some_and(|newest| newest.spec.update.max_surge == Some(CountOrPercent::Count(0)));
+        let default_surge = if stops_first || is_ruled_out {
+            0
+        } else {
+            parallel
+        };
         let surge = update
             .max_surge
-            .map_or(parallel, |a| a.resolve_ceil(replicas));
+            .map_or(default_surge, |a| a.resolve_ceil(replicas));
         // A percentage of few replicas may round to zero. If no surge is allowed either, replace one replica at a time.
         let min_unavailable = u32::from(surge == 0);
         let default_unavailable = (surge == 0).then_some(parallel);
@@ -103,8 +117,8 @@ impl<'a> RolloutTarget<'a> {
             drop_unproven: false,
             rolling_back: false,
             updating: false,
-            budget: UpdateBudget::new(&target.spec, replicas),
-            max_running: max_running_replicas(state, &target.spec, workload, newest),
+            budget: UpdateBudget::new(state, workload, target),
+            max_running: max_running_replicas(state, target, workload, newest),
         };
         let Some(deployment) = newest else {
             return Some(rollout);
@@ -147,12 +161,13 @@ impl<'a> RolloutTarget<'a> {
 /// Returns the larger desired count of the two releases, plus the extra replicas that the strategy allows.
 fn max_running_replicas(
     state: &State,
-    spec: &WorkloadSpec,
+    release: &Release,
     workload: &Workload,
     newest: Option<&Deployment>,
 ) -> u32 {
     let copies = workload.replicas;
-    let surge = UpdateBudget::new(spec, copies).surge;
+    let spec = &release.spec;
+    let surge = UpdateBudget::new(state, workload, release).surge;
     // If a failed deployment is left in place, all earlier replicas stay too.
     let Some(deployment) =
         newest.filter(|d| !d.phase.is_final() || keeps_previous_release(workload, d))

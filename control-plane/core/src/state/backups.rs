@@ -1,6 +1,6 @@
 //! Stored backup state: recovery points, backup runs and encrypted repository keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
@@ -90,6 +90,9 @@ pub struct BackupRow {
     /// The node of the primary that an unfinished restore has replaced. An undo returns to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_primary: Option<NodeId>,
+    /// The other workloads that a restore of a shared volume has stopped, and will start again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stopped_users: BTreeSet<Name>,
 }
 
 /// A failover, a switchover, or a restore on another node than the primary's.

@@ -121,8 +121,8 @@ pub enum DatabaseError {
     #[error("`env` of {key} refers to service {name}, which does not exist in that environment")]
     NoSuchService { key: WorkloadKey, name: Name },
     #[error(
-        "`env` of {key} refers to the public URL of {name}, which has none; give {name} a `domain`, or give it a `port` and set a \
-         base domain (see `optimus help domains`)"
+        "`env` of {key} refers to the public URL of {name}, which has none; set a base domain (see `optimus help domains`), \
+         or give {name} a `domain`. Only a service with an HTTP port gets a URL"
     )]
     NoPublicUrl { key: WorkloadKey, name: Name },
     #[error(

@@ -141,6 +141,10 @@ features! {
 
     /// Releases have verdicts, a deploy is rolled back as a unit, and a change of settings starts nothing.
     Verdicts = 8;
+    /// The mount sources of Compose files are recorded with their volumes.
+    VolumeSources = 8;
+    /// A new backup schedule starts with a backup, and a restore stops the other users of a shared volume.
+    StackBackups = 8;
     /// Alerts report failed deployments, rejected requests and failing receivers, and a resolved alert says that it ended.
     DeploymentAlerts = 8;
     /// A release records the image of its tag, and a pull that advances extends a deployment's deadline.
@@ -159,6 +163,11 @@ features! {
     Compose = 7, agent: AgentCapability::Attribute {
         name: COMPOSE_ATTRIBUTE,
         reason: "these container settings require a newer agent",
+    };
+    /// Containers can mount a directory of a volume.
+    Subpaths = 8, agent: AgentCapability::Attribute {
+        name: optimus_common::spec::SUBPATHS_ATTRIBUTE,
+        reason: "mounting a directory of a volume requires a newer agent",
     };
     PrivilegedContainers = 1, agent: AgentCapability::HostAccess(HostAccess::Privileged);
     HostDevices = 1, agent: AgentCapability::HostAccess(HostAccess::Devices);

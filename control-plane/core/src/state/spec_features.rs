@@ -88,6 +88,7 @@ pub(crate) fn required_features(
         build.as_ref().is_some_and(|plan| !plan.secrets.is_empty())
     });
     require(Feature::Compose, &|| spec.uses_compose_features());
+    require(Feature::Subpaths, &|| spec.subpaths().next().is_some());
     require(Feature::CpuRanges, &|| resources.cpu_request.is_some());
     require(Feature::Databases, &|| {
         spec.secret_generators().next().is_some() || !spec.bound_names().is_empty()

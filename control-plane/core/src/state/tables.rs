@@ -142,6 +142,9 @@ pub struct State {
     /// The workloads that have yet to follow the rollback of another one of their deploy.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub pending_rollbacks: OrdMap<WorkloadKey, Arc<super::PendingRollback>>,
+    /// The volume that each mount source of an environment's Compose files got.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub volume_sources: OrdMap<super::EnvironmentKey, Arc<Vec<optimus_common::spec::VolumeSource>>>,
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,
 }

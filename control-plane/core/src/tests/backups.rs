@@ -83,6 +83,13 @@ impl BackupHarness {
         self.settle();
     }
 
+    /// Runs the backup that a new schedule starts with, and leaves it out of the counts.
+    fn take_first_backup(&mut self) {
+        self.world.run(20);
+        self.settle();
+        assert_eq!(std::mem::take(&mut self.done).len(), 1);
+    }
+
     /// Runs all backup work that is due now.
     fn settle(&mut self) {
         for _ in 0..20 {
@@ -297,7 +304,7 @@ fn scheduled_tasks_start_only_in_backup_window() {
     });
     let is_backup = |task: &BackupTask| *task == BackupTask::Backup;
     let hour = |at: Timestamp| at.0 / HOUR.0 % 24;
-    harness.settle();
+    harness.take_first_backup();
     harness.advance_hours(72);
     let hours: BTreeSet<u64> = harness.done.iter().map(|(at, _)| hour(*at)).collect();
     assert_eq!(hours, BTreeSet::from([0, 1, 2, 3, 4, 5, 22, 23]));
@@ -364,7 +371,12 @@ fn jitter_stays_within_backup_window() {
         ..policy()
     });
     harness.settle();
+    assert!(
+        harness.done.is_empty(),
+        "the first backup waits for the window"
+    );
     harness.world.now = Timestamp(23 * HOUR.0);
+    harness.take_first_backup();
     for _ in 0..60 {
         harness.settle();
         harness.world.now = harness.world.now + Span::secs(60);
@@ -386,7 +398,7 @@ fn missed_backup_is_skipped_or_caught_up() {
             schedule: Some(schedule),
             ..policy()
         });
-        harness.settle();
+        harness.take_first_backup();
         harness.world.now = Timestamp(3 * HOUR.0) + Span::secs(600); // There was no leader until now.
         harness.settle();
         assert_eq!(harness.done.len(), expected_runs);
@@ -447,7 +459,7 @@ fn duplicate_decisions_create_one_backup() {
         schedule: Some(Schedule::from_cron("0 * * * *")),
         ..policy()
     });
-    harness.settle();
+    harness.take_first_backup();
     harness.world.now = harness.world.now + HOUR;
     for _ in 0..10 {
         let decision = backups::decide(&harness.world.state, harness.world.now, &mut || {
@@ -477,7 +489,7 @@ fn duplicate_decisions_create_one_backup() {
             harness.row().points.len(),
             harness.row().live().count()
         ),
-        (1, 1, 0)
+        (2, 2, 0)
     );
 }
 
@@ -947,4 +959,56 @@ fn offline_backup_stops_and_restarts_workload() {
         );
     }
     assert_eq!(harness.row().points.len(), 1);
+}
+
+#[test]
+fn first_backup_that_would_stop_the_workload_waits_for_the_schedule() {
+    let mut harness = BackupHarness::new(BackupPolicy {
+        schedule: Some(Schedule::from_cron("0 3 * * *")),
+        consistency: Consistency::Stopped,
+        ..policy()
+    });
+    harness.world.run(20);
+    harness.advance_hours(2);
+    assert_eq!(harness.row().newest, 0);
+}
+
+#[test]
+fn restore_stops_and_restarts_the_running_users_of_a_shared_volume() {
+    let mut harness = BackupHarness::new(policy());
+    let data = Name::new("data").unwrap();
+    let mut sharing = spec();
+    sharing.replicas = Some(1);
+    sharing.placement.volumes = vec![data.clone()];
+    sharing.placement.shared = vec![data.clone()];
+    for name in ["db", "web", "idle"] {
+        harness.world.deploy(name, sharing.clone());
+    }
+    harness.world.run(30);
+    harness.request(BackupTask::Backup);
+    let row = Arc::make_mut(harness.world.state.backups.get_mut(&key("db")).unwrap());
+    Arc::make_mut(&mut row.points[0]).volumes = vec![data];
+    for name in ["db", "idle"] {
+        harness
+            .world
+            .apply(Command::StopWorkload { key: key(name) });
+    }
+    harness.request(BackupTask::Restore {
+        snapshot: harness.row().points[0].snapshot.clone(),
+        paths: vec![],
+        in_place: true,
+        until: None,
+        into: None,
+        on: None,
+    });
+    let stopped = |harness: &BackupHarness| {
+        ["db", "web", "idle"].map(|name| harness.world.state.workloads[&key(name)].stopped)
+    };
+    assert_eq!((stopped(&harness), harness.done.len()), ([true; 3], 1));
+    harness.world.run(10);
+    harness.settle();
+    assert_eq!(
+        (stopped(&harness), harness.done.len()),
+        ([true, false, true], 2)
+    );
 }

@@ -130,6 +130,130 @@ fn refused_batch_changes_nothing() {
     assert!(fleet.state.workloads == before.workloads && fleet.state.events == before.events);
 }
 
+const CONVERTED: &str = "# Generated from compose.yaml by `optimus import`.\n";
+
+fn deploy_converted(fleet: &mut Fleet, spec: WorkloadSpec, file: &str) {
+    let item = crate::state::command::DeployItem {
+        key: key("web"),
+        spec: Arc::new(spec),
+        source: Some(CONVERTED.into()),
+        file: Some(file.into()),
+        deployment: DeploymentId(id(u128::from(fleet.state.index) << 32)),
+    };
+    fleet.apply(Command::Deploy { items: vec![item] });
+}
+
+/// Returns the largest number of replicas that had not exited at once, while a restart was rolled out.
+fn most_replicas_during_restart(fleet: &mut Fleet) -> usize {
+    fleet.advance(30);
+    let deployment = DeploymentId(id(u128::from(fleet.state.index) << 32));
+    let mut replayed = fleet.state.clone();
+    let first = fleet.log.len();
+    fleet.apply(Command::Restart {
+        key: key("web"),
+        deployment,
+    });
+    fleet.advance(60);
+    let mut most = 0;
+    for (index, proposal) in fleet.log[first..].iter().cloned() {
+        replayed.apply(index, proposal);
+        most = most.max(
+            replayed
+                .allocs_of(&key("web"))
+                .filter(|alloc| !alloc.has_ended())
+                .count(),
+        );
+    }
+    assert_eq!(
+        fleet.state.deployments[&deployment].phase,
+        DeploymentPhase::Succeeded
+    );
+    most
+}
+
+#[test]
+fn compose_release_from_before_the_upgrade_stops_first() {
+    let worker = WorkloadSpec {
+        replicas: Some(1),
+        ports: vec![],
+        ..spec()
+    };
+    for (file, most) in [("/srv/shop/compose.yaml", 1), ("/srv/shop/optimus.toml", 2)] {
+        let mut fleet = Fleet::new(1);
+        deploy_converted(&mut fleet, worker.clone(), file);
+        assert_eq!(most_replicas_during_restart(&mut fleet), most, "{file}");
+        // The setting that a new conversion adds replaces no replica.
+        let running = |fleet: &Fleet| {
+            fleet
+                .state
+                .allocs_of(&key("web"))
+                .filter(|alloc| alloc.run)
+                .map(|alloc| alloc.id)
+                .collect::<Vec<_>>()
+        };
+        let before = running(&fleet);
+        let mut converted = worker.clone();
+        converted.update.max_surge = Some(optimus_common::spec::CountOrPercent::Count(0));
+        deploy_converted(&mut fleet, converted, file);
+        fleet.advance(30);
+        assert_eq!(running(&fleet), before);
+        assert_eq!(most_replicas_during_restart(&mut fleet), 1);
+    }
+}
+
+#[test]
+fn conversion_that_swaps_a_recorded_volume_is_refused() {
+    use optimus_common::spec::{ProjectSpec, VolumeMount, VolumeSource};
+    let mounting = |volume: &str| {
+        let mut spec = spec();
+        let volume = Name::new(volume).unwrap();
+        spec.placement.volumes = vec![volume.clone()];
+        spec.placement.mounts = vec![VolumeMount {
+            volume,
+            path: "/wiki".into(),
+        }];
+        spec
+    };
+    let record = |source: &str, volume: &str| VolumeSource {
+        source: source.into(),
+        volume: Name::new(volume).unwrap(),
+        written: true,
+    };
+    let mut fleet = Fleet::new(1);
+    deploy_converted(&mut fleet, mounting("data"), "compose.yaml");
+    fleet.apply(Command::RecordVolumeSources {
+        environment: EnvironmentKey::for_workload(&key("web")),
+        sources: vec![record("./data", "data")],
+    });
+    let accepts = |volume: &str, source: Option<&str>| {
+        let project = ProjectSpec {
+            project: key("web").project,
+            environment: key("web").environment,
+            workloads: [(key("web").workload, mounting(volume))].into(),
+        };
+        let sources = source.map(|source| [record(source, volume)]);
+        let sources = sources.as_ref().map(|list| &list[..]);
+        crate::volume_continuity::check_mounts(
+            &fleet.state,
+            &project,
+            sources,
+            Some(CONVERTED),
+            Some("compose.yaml"),
+        )
+        .is_ok()
+    };
+    assert!(
+        accepts("data", Some("./data"))
+            && accepts("other", Some("./other"))
+            && accepts("data", None)
+    );
+    assert!(
+        !accepts("data2", Some("./data"))
+            && !accepts("data", Some("data"))
+            && !accepts("data2", None)
+    );
+}
+
 #[test]
 fn stack_keeps_the_engine_volume_that_has_its_data() {
     use optimus_common::spec::{ParseContext, parse_toml};

@@ -31,6 +31,8 @@ pub fn stack(state: &State, key: &EnvironmentKey) -> Option<Stack> {
             .filter(|name| password_owner(name).is_none())
             .cloned()
             .collect(),
+        volume_sources: state.volume_sources_of(key),
+        mounts: state.mounted_volumes(key),
     };
     (row.is_some() || !stack.volumes.is_empty() || !stack.secrets.is_empty()).then_some(stack)
 }
@@ -81,5 +83,6 @@ fn workload(state: &State, row: &Workload) -> StackWorkload {
         removing: row.removing,
         running: running().count() as u32,
         down_nodes: down_nodes.into_iter().cloned().collect(),
+        file: row.file.as_deref().map(str::to_owned),
     }
 }

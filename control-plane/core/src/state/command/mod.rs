@@ -442,6 +442,11 @@ pub enum Command {
         name: Name,
         change: super::TemplateSourceChange,
     },
+    /// Records the volumes that the mount sources of a deployed Compose file got.
+    RecordVolumeSources {
+        environment: super::EnvironmentKey,
+        sources: Vec<optimus_common::spec::VolumeSource>,
+    },
 }
 
 impl Command {
@@ -466,6 +471,7 @@ impl Command {
                 | Command::Alerts(super::AlertChange::Evaluated { .. })
                 | Command::CountTraffic { .. }
                 | Command::Autoscale(_)
+                | Command::RecordVolumeSources { .. }
                 | Command::Audit(_)
                 | Command::Council(super::CouncilChange::Record { .. })
                 | Command::Audited { .. }

@@ -117,6 +117,7 @@ impl Gated for Command {
             Self::SetMaintenance { .. } => Feature::SiteSettings,
             Self::StartOneOff { .. } => Feature::OneOffs,
             Self::GenerateSecret { .. } => Feature::Databases,
+            Self::RecordVolumeSources { .. } => Feature::VolumeSources,
             Self::Deploy { items } => newest(Feature::Base, items.iter().map(Gated::feature)),
             Self::DeployIf { items, .. } => {
                 newest(Feature::Orchestration, items.iter().map(Gated::feature))
