@@ -241,6 +241,9 @@ pub struct Service {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fails_over: bool,
     pub replicas: Vec<Replica>,
+    /// The running replicas that the service's name leads to while `replicas` is empty. The ingress never uses them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unready: Vec<Replica>,
     /// The route that each redirected host leads to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub redirects: BTreeMap<String, Route>,
@@ -287,7 +290,7 @@ impl Service {
     }
 }
 
-/// A ready replica.
+/// A replica that can receive connections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     pub alloc: AllocId,

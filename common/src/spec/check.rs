@@ -325,7 +325,11 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.driver(spec);
     rules.dir(dir.as_deref(), artifact.is_some(), in_container);
     rules.user(user.as_deref(), in_container);
-    rules.env(env, in_container, spec.network.all_ports);
+    rules.env(
+        env,
+        in_container,
+        spec.network.all_ports || spec.network_owner().is_some(),
+    );
     if let Some(container) = spec.container() {
         rules.engine_options(spec, container);
     }

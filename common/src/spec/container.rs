@@ -15,7 +15,8 @@ use super::mounts::Mount;
 use super::node::{Node, Value};
 use super::read::{Fields, SpecReader};
 use super::resolved_image::ResolvedImage;
-use super::types::{CommandLine, Port};
+use super::types::{CommandLine, Port, WorkloadSpec};
+use crate::ids::Name;
 use crate::time::Span;
 
 /// Maximum length of an image reference. Registries allow 255 characters for the name and 128 for the tag.
@@ -141,6 +142,18 @@ pub enum ContainerNetwork {
     None,
     /// An existing network on the node with this name. Ports are published.
     Named(String),
+    /// The network of another service of the environment. Both run on one node, and that service publishes the ports.
+    Service(Name),
+}
+
+impl WorkloadSpec {
+    /// Returns the service whose network the workload's containers join.
+    pub fn network_owner(&self) -> Option<&Name> {
+        match &self.container()?.network {
+            ContainerNetwork::Service(owner) => Some(owner),
+            _ => None,
+        }
+    }
 }
 
 impl SpecReader<'_> {
@@ -166,7 +179,13 @@ impl SpecReader<'_> {
                 None | Some("bridge") => ContainerNetwork::Bridge,
                 Some("host") => ContainerNetwork::Host,
                 Some("none") => ContainerNetwork::None,
-                Some(name) => ContainerNetwork::Named(name.to_owned()),
+                Some(name) => name
+                    .strip_prefix("service:")
+                    .and_then(|owner| Name::new(owner).ok())
+                    .map_or_else(
+                        || ContainerNetwork::Named(name.to_owned()),
+                        ContainerNetwork::Service,
+                    ),
             };
             if let Some(node) = get("ports") {
                 r.inner_ports(node, &mut container);
@@ -279,13 +298,16 @@ impl Validator {
         }
         match network {
             ContainerNetwork::Named(name) => self.require(is_file_name(name), "container.network", || {
-                format!("`container.network` must be bridge, host, none or the name of a network, not `{}`", printable(name))
+                format!("`container.network` must be bridge, host, none or the name of a network, or `service:` and the name of a service, not `{}`", printable(name))
             }),
             ContainerNetwork::None => self.require(ports.is_empty(), "container.network", || {
                 "the workload has ports, but they are unreachable because `container.network` is \"none\"".into()
             }),
             ContainerNetwork::Host => self.require(inner.is_empty(), "container.ports", || {
                 "`container.ports` cannot map ports when `container.network` is \"host\"".into()
+            }),
+            ContainerNetwork::Service(owner) => self.require(ports.is_empty(), "container.network", || {
+                format!("a container in the network of another service has no ports of its own; publish them in {owner}")
             }),
             ContainerNetwork::Bridge => {}
         }

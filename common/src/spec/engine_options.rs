@@ -17,6 +17,8 @@ use crate::units::Bytes;
 
 /// The node attribute of agents that support the settings of [`WorkloadSpec::uses_compose_features`].
 pub const COMPOSE_ATTRIBUTE: &str = "agent.compose";
+/// The node attribute of agents that support [`ContainerNetwork::Service`] and `container.engine_dns`.
+pub const SHARED_NETWORK_ATTRIBUTE: &str = "agent.shared_networks";
 /// The address in `container.extra_hosts` that stands for the node.
 pub const HOST_GATEWAY: &str = "host-gateway";
 /// Maximum number of entries in each list or table.
@@ -78,6 +80,15 @@ pub struct EngineOptions {
     /// Whether the container shares the node's process namespace.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_pid: bool,
+    /// Whether read-only mounts may contain the node's data directories, which are then hidden.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub host_root: bool,
+    /// Host paths that have the same content on every node, so that they tie the workload to none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_paths: Vec<String>,
+    /// Whether the container has the engine's DNS settings instead of the proxy's resolver.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub engine_dns: bool,
     /// Whether each `VOLUME` of the image persists.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub image_volumes: bool,
@@ -100,6 +111,7 @@ pub enum HostAccess {
     Devices,
     HostPid,
     EngineSocket,
+    HostRoot,
 }
 
 impl HostAccess {
@@ -110,6 +122,7 @@ impl HostAccess {
             HostAccess::Devices => "devices",
             HostAccess::HostPid => "host-pid",
             HostAccess::EngineSocket => "engine-socket",
+            HostAccess::HostRoot => "host-root",
         }
     }
 
@@ -144,6 +157,7 @@ impl Container {
             (!self.options.host_devices.is_empty(), HostAccess::Devices),
             (self.options.host_pid, HostAccess::HostPid),
             (mounts_socket, HostAccess::EngineSocket),
+            (self.options.host_root, HostAccess::HostRoot),
         ];
         needs
             .into_iter()
@@ -197,6 +211,9 @@ impl SpecReader<'_> {
             privileged: flag(self, "privileged"),
             host_devices: list(self, "host_devices"),
             host_pid: flag(self, "host_pid"),
+            host_root: flag(self, "host_root"),
+            shared_paths: list(self, "shared_paths"),
+            engine_dns: flag(self, "engine_dns"),
             image_volumes: flag(self, "image_volumes"),
             image_health: flag(self, "image_health"),
         }
@@ -277,6 +294,22 @@ impl Validator {
             &options.drop_capabilities,
             "a Linux capability or ALL",
             |name| name == "ALL" || super::container_options::is_capability(name),
+        );
+        self.each(
+            "container.shared_paths",
+            &options.shared_paths,
+            "an absolute path",
+            |path| path.starts_with('/'),
+        );
+        self.require(
+            !options.engine_dns || spec.network.expose.is_empty(),
+            "container.engine_dns",
+            || "`container.engine_dns` cannot be combined with `expose`, because a private network has no other resolver".into(),
+        );
+        self.require(
+            options.hostname.is_none() || spec.network_owner().is_none(),
+            "container.hostname",
+            || "a container in the network of another service has that service's host name; remove `container.hostname`".into(),
         );
         self.each(
             "container.groups",
@@ -382,6 +415,12 @@ mod tests {
             (
                 "container.host_devices = [\"/dev/../etc/shadow\"]",
                 "/dev/SOURCE",
+            ),
+            ("container.shared_paths = ['nfs']", "absolute path"),
+            ("container.network = 'service:A b'", "name of a service"),
+            (
+                "container.network = 'service:vpn'\nport = 81",
+                "publish them in vpn",
             ),
             ("aliases = [\"my_db\"]", "needs a port"),
             (

@@ -53,8 +53,12 @@ fields! {
     "container.auth_secret", "the name of a secret", "none", "container = { auth_secret = \"REGISTRY_LOGIN\" }", true,
         "A secret that holds USER:PASSWORD for the image's registry. The container does not receive it.";
     "container.entrypoint", "a list of strings", "the image's entrypoint", "container = { entrypoint = [\"/bin/app\"] }", true, "Overrides the image's entrypoint.";
-    "container.network", "bridge, host, none or a name", "bridge", "container = { network = \"host\" }", true,
-        "The container's network. With bridge or a named network on the node, ports are published on the node.";
+    "container.network", "bridge, host, none, service:NAME or a name", "bridge", "container = { network = \"host\" }", true,
+        "The container's network. With bridge or a named network on the node, ports are published on the node. With service:NAME, \
+         the container joins the network of that service and runs on its node.";
+    "container.engine_dns", "true or false", "false", "container = { engine_dns = true }", true,
+        "Keeps the engine's DNS settings, for a container that serves or redirects DNS, such as a VPN client. Service names then come \
+         only from /etc/hosts.";
     "container.ports", "a table of ports", "the same as on the node", "container = { ports = { http = 80 } }", true,
         "The container port for each named port. Use it for images that ignore $PORT. For UDP, write \"53/udp\" or \"53/tcp+udp\".";
     "container.bind", "an IP address, or \"node\"", "the node's setting, or all addresses", "container = { bind = \"node\" }", true,
@@ -98,6 +102,11 @@ fields! {
         "Device files of the node. The node must list \"devices\" in `container.allow`. For GPUs, use `devices`.";
     "container.host_pid", "true or false", "false", "container = { host_pid = true }", true,
         "Shares the node's process namespace. The node must list \"host-pid\" in `container.allow`.";
+    "container.host_root", "true or false", "false", "container = { host_root = true, mounts = [\"/:/host:ro\"] }", true,
+        "Allows a read-only mount of /, or of another parent of the agent's data directory. Optimus's own directories and the engine's \
+         socket are hidden in it. The node must list \"host-root\" in `container.allow`.";
+    "container.shared_paths", "a list of host paths", "none", "container = { mounts = [\"/mnt/nfs/media:/media\"], shared_paths = [\"/mnt/nfs\"] }", true,
+        "Host paths that every node shares, such as NFS mounts. Any other writable host path keeps its users on one node.";
     "container.image_volumes", "true or false", "false", "container = { image_volumes = true }", true,
         "Keeps the data at each path that the image declares as a VOLUME and that no mount covers. A service with one replica gets an \
          ordinary volume for it. With several replicas, each gets an engine volume, which stays on its node and is not backed up.";
@@ -115,6 +124,7 @@ fields! {
     "build.language", "go, rust, java, dotnet, python, ruby, php, deno, node, docker, static or shell", "detected", "build = { language = \"node\" }", true, "The language of the source. Set it when detection is ambiguous.";
     "build.steps", "a command line, or a list of them", "detected", "build = { steps = [\"npm ci\", \"npm run build\"] }", true, "The build commands. They run in order in the source directory.";
     "build.dockerfile", "a path inside the source directory", "none", "build = { dockerfile = \"Dockerfile\" }", true, "Builds an image from this Dockerfile and runs it.";
+    "build.dockerfile_inline", "the text of a Dockerfile", "none", "build = { dockerfile_inline = \"FROM nginx\\nCOPY . /srv\" }", true, "Builds an image from this text instead of a file.";
     "build.target", "the name of a stage", "the last stage", "build = { dockerfile = \"Dockerfile\", target = \"runtime\" }", true, "The stage of the Dockerfile to build.";
     "build.args", "a table of values", "none", "build = { dockerfile = \"Dockerfile\", args = { VERSION = \"1.2\" } }", true, "Build arguments for the Dockerfile. They are added to `build.env`.";
     "build.tools", "a list of programs with versions", "detected", "build = { tools = [\"python >= 3.12\"] }", true, "The tools and versions that a node needs for the build. `optimus nodes` shows the tools of each node (toolchain.NAME).";

@@ -24,6 +24,7 @@ mod error;
 pub mod fields;
 mod files;
 mod generated_secrets;
+mod host_paths;
 mod image_declarations;
 mod inherited;
 pub mod job;
@@ -64,13 +65,15 @@ pub use container_options::{BIND_NODE, PortProtocol, Ulimit};
 pub use cron::{CronError, CronOccurrence, CronSchedule};
 pub use edited::parse_edited;
 pub use engine_options::{
-    COMPOSE_ATTRIBUTE, EngineOptions, HOST_GATEWAY, HostAccess, is_engine_socket,
+    COMPOSE_ATTRIBUTE, EngineOptions, HOST_GATEWAY, HostAccess, SHARED_NETWORK_ATTRIBUTE,
+    is_engine_socket,
 };
 pub use env_references::{Bindings, BoundName};
 pub use error::{FieldError, SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
 pub use generated_secrets::{SecretFormat, SecretGenerator};
+pub use host_paths::{is_system_path, normalize_host_path};
 pub use image_declarations::{ImageDeclarations, ImageStorage, image_volume_name};
 pub use inherited::InheritedFields;
 pub use job::{

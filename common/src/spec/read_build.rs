@@ -81,6 +81,12 @@ impl SpecReader<'_> {
             .map(|n| self.commands("steps", n))
             .unwrap_or_default();
         plan.dockerfile = f.get("dockerfile").and_then(|n| self.text("dockerfile", n));
+        plan.dockerfile_inline = f
+            .get("dockerfile_inline")
+            .and_then(|n| self.text("dockerfile_inline", n));
+        if plan.dockerfile_inline.is_some() && plan.dockerfile.is_none() {
+            plan.dockerfile = Some(super::build::INLINE_DOCKERFILE.to_owned());
+        }
         plan.target = f.get("target").and_then(|n| self.text("target", n));
         plan.tools = f.get("tools").map(|n| self.tools(n)).unwrap_or_default();
         plan.env = f

@@ -464,6 +464,22 @@ fn deploys() -> Samples {
                 "deploy_compose",
                 "image = 'nginx'\ncontainer.shm_size = '64M'",
             ),
+            (
+                "deploy_shared_network",
+                "image = 'nginx'\ncontainer.network = 'service:vpn'",
+            ),
+            (
+                "deploy_shared_paths",
+                "image = 'nginx'\ncontainer.shared_paths = ['/mnt/nfs']",
+            ),
+            (
+                "deploy_host_root",
+                "image = 'nginx'\ncontainer.host_root = true",
+            ),
+            (
+                "deploy_inline_dockerfile",
+                "build.dockerfile_inline = 'FROM nginx'",
+            ),
             ("deploy_cpu_range", "cpu = '0.1..2'"),
             (
                 "deploy_generated_secret",

@@ -112,6 +112,9 @@ pub struct ChangeReport {
     pub replaced: Vec<Override>,
     /// A sentence for each backup policy, domain and volume mount that is removed.
     pub removals: Vec<String>,
+    /// A sentence for each host path or engine volume that ties the workload to a node from this deploy on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ties: Vec<String>,
     /// The workload was stopped, and this change starts it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starts_stopped: bool,
@@ -157,7 +160,7 @@ impl ChangeReport {
             .collect()
     }
 
-    /// Returns a sentence for each override that is in force, or whose value the project file now has.
+    /// Returns a sentence for each override that is in force, or whose value the project file now has, and for each new tie.
     pub fn notes(&self) -> Vec<String> {
         let kept = self.overrides.iter().map(|kept| {
             format!(
@@ -173,6 +176,7 @@ impl ChangeReport {
             .iter()
             .filter(|old| old.value == old.file_value);
         kept.chain(adopted.map(|old| format!("{} now comes from the project file", old.field)))
+            .chain(self.ties.iter().cloned())
             .collect()
     }
 }

@@ -66,6 +66,7 @@ pub fn write_tar_with_edit(
 ) -> io::Result<()> {
     let mut reader = zstd::Decoder::new(bundle)?;
     let mut skipped_dirs = BTreeSet::new();
+    let mut missing = replacement;
     while let Some(entry) = tar::read_header(&mut reader)? {
         if !keep(&entry.path) {
             match entry.kind {
@@ -89,6 +90,7 @@ pub fn write_tar_with_edit(
         }
         match (entry.kind, replacement) {
             (Kind::File { size, executable }, Some((path, content))) if path == entry.path => {
+                missing = None;
                 skip_content(&mut reader, size)?;
                 let size = content.len() as u64;
                 tar::write_header(
@@ -109,6 +111,21 @@ pub fn write_tar_with_edit(
             }
             _ => tar::write_header(out, &entry)?,
         }
+    }
+    // A replacement for a file that the bundle lacks is added.
+    if let Some((path, content)) = missing {
+        let size = content.len() as u64;
+        let entry = Entry {
+            path: path.to_owned(),
+            target: String::new(),
+            kind: Kind::File {
+                size,
+                executable: false,
+            },
+        };
+        tar::write_header(out, &entry)?;
+        out.write_all(content)?;
+        tar::pad(out, size)?;
     }
     tar::finish(out)
 }

@@ -37,6 +37,12 @@ pub const ITEMS_MAX: usize = 64;
 pub const PLACEHOLDER_IMAGE: &str = "optimus-build";
 /// The node attribute of an agent that supports `secrets`.
 pub const SECRETS_ATTRIBUTE: &str = "agent.build_secrets";
+/// The node attribute of an agent that supports `dockerfile_inline`.
+pub const INLINE_ATTRIBUTE: &str = "agent.dockerfile_inline";
+/// The name under which `dockerfile_inline` is added to the build context.
+pub const INLINE_DOCKERFILE: &str = "Dockerfile.inline";
+/// Maximum size of `dockerfile_inline`.
+const INLINE_MAX: usize = 64 << 10;
 
 /// The instructions for building an artifact from a source directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -54,6 +60,9 @@ pub struct BuildPlan {
     /// builds from it, and there are no steps. Until then, the spec's image is the placeholder `optimus-build`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dockerfile: Option<String>,
+    /// The text of `dockerfile`, which the source then need not contain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dockerfile_inline: Option<String>,
     /// The stage of the Dockerfile to build. Defaults to the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
@@ -112,6 +121,7 @@ impl Default for BuildPlan {
             tools: vec![],
             steps: vec![],
             dockerfile: None,
+            dockerfile_inline: None,
             target: None,
             path: vec![],
             env: BTreeMap::new(),
@@ -296,6 +306,7 @@ impl BuildPlan {
             tools,
             steps,
             dockerfile,
+            dockerfile_inline,
             target,
             path: dirs,
             env,
@@ -378,6 +389,18 @@ impl BuildPlan {
             "dockerfile",
             &|| "a build has steps or a Dockerfile, not both".into(),
         );
+        if let Some(text) = dockerfile_inline {
+            require(
+                (1..=INLINE_MAX).contains(&text.len()),
+                "dockerfile_inline",
+                &|| format!("`build.dockerfile_inline` must have 1 to {INLINE_MAX} bytes"),
+            );
+            require(
+                dockerfile.as_deref() == Some(INLINE_DOCKERFILE),
+                "dockerfile_inline",
+                &|| "a build has `dockerfile` or `dockerfile_inline`, not both".into(),
+            );
+        }
         if let Some(target) = target {
             let plain = (1..=128).contains(&target.len())
                 && target

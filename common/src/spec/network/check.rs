@@ -54,7 +54,7 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let has_own_network = spec.container().is_some_and(|container| {
         !matches!(
             container.network,
-            ContainerNetwork::Host | ContainerNetwork::None
+            ContainerNetwork::Host | ContainerNetwork::None | ContainerNetwork::Service(_)
         )
     });
     rules.require(!all_ports || has_own_network, "all_ports", || {
