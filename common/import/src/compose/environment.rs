@@ -5,7 +5,7 @@ use serde_json::json;
 use super::project::{Project, Service, flag};
 use super::secrets::is_secret_name;
 use super::variables::{Scope, Variable};
-use super::{Format, coolify, paths};
+use super::{Format, coolify, paths, shared_network};
 use crate::model::{Severity, field_mut};
 use crate::source::Node;
 use crate::text::decode;
@@ -127,6 +127,20 @@ fn is_reserved(name: &str) -> bool {
     name == "PORT" || name.starts_with("PORT_") || name.starts_with("OPTIMUS_")
 }
 
+/// Returns the service that a `udp://` URL in a variable's value leads to.
+fn udp_target<'s>(project: &Project<'s>, value: &str) -> Option<&'s str> {
+    let services = project.root.peek()["services"].as_object()?;
+    value.split("udp://").skip(1).find_map(|rest| {
+        let host = rest
+            .split(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c))
+            .next()?;
+        let found = services.iter().find(|(key, service)| {
+            *key == host || service["container_name"] == host || service["hostname"] == host
+        });
+        found.map(|(key, _)| key.as_str())
+    })
+}
+
 /// Writes `service.env` to the workload.
 pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
     for (name, value) in std::mem::take(&mut service.env) {
@@ -135,6 +149,14 @@ pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
             .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
             && name.starts_with(|c: char| !c.is_ascii_digit());
         let node = service.node.get("environment").get(&name);
+        if let Some(target) =
+            udp_target(project, &value).filter(|target| *target != service.node.key())
+        {
+            let why = format!(
+                "services cannot reach each other over UDP; use TCP, or publish the port of {target} and use the node's address"
+            );
+            project.note(Severity::Breaks, &node, why);
+        }
         if !is_valid {
             project.report(
                 &node,
@@ -142,7 +164,7 @@ pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
             );
         } else if name.starts_with("OPTIMUS_") {
             project.report(&node, "skipped, because Optimus sets OPTIMUS_*");
-        } else if is_reserved(&name) && !service.has_name() {
+        } else if is_reserved(&name) && !service.has_name() && !shared_network::is_member(service) {
             project.report(&node, "skipped, because a job or a container without its own network cannot set PORT and PORT_*");
         } else {
             field_mut(&mut service.fields, "env")[name] = json!(project.render(&value));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use optimus_common::spec::network::is_host_name;
 
 use super::project::{FALSE, Project, Service};
+use super::shared_network;
 use crate::model::Severity;
 use crate::source::Node;
 
@@ -36,13 +37,23 @@ pub(super) fn convert(project: &mut Project<'_>, services: &mut [Service<'_>]) {
             names.extend(target.map(|(alias, index)| (link.clone(), alias, index)));
         }
     }
-    let mut owners: BTreeMap<String, usize> = services
-        .iter()
-        .map(|service| service.name.clone())
-        .zip(0..)
+    // The names of a service that joins another one's network lead to that service.
+    let holders: Vec<usize> = (0..services.len())
+        .map(|index| {
+            let owner = shared_network::owner(&project.root, services[index].node.peek());
+            let found = services
+                .iter()
+                .position(|other| Some(other.node.key()) == owner);
+            found.unwrap_or(index)
+        })
+        .collect();
+    let mut owners: BTreeMap<String, usize> = (0..services.len())
+        .filter(|index| holders[*index] == *index)
+        .map(|index| (services[index].name.clone(), index))
         .collect();
     for (node, name, index) in names {
         let name = name.to_lowercase();
+        let index = holders[index];
         match owners.get(&name) {
             Some(owner) if *owner != index => {
                 let why = format!(
@@ -90,8 +101,17 @@ fn networks(project: &mut Project<'_>, services: &[Service<'_>]) {
     {
         project.imported.warn("networks", "networks do not separate services; all workloads of an environment can reach each other");
     }
+    fixed_addresses(project, services);
     for network in project.root.get("networks").entries() {
-        network.get("driver").accept(&["bridge", "overlay"]);
+        let driver = network.get("driver");
+        if !driver.exists() || driver.accept(&["bridge", "overlay"]) {
+            for setting in ["ipam", "driver_opts"].map(|key| network.get(key)) {
+                if setting.exists() {
+                    let why = "subnets and driver options have no effect, because services connect by name";
+                    project.report_as(Severity::Detail, &setting, why);
+                }
+            }
+        }
         ["name", "attachable"]
             .map(|key| network.get(key))
             .iter()
@@ -108,5 +128,34 @@ fn networks(project: &mut Project<'_>, services: &[Service<'_>]) {
             let why = "the engine's networks are not joined, so only the workloads of this environment can be reached by name";
             project.report_as(Severity::Differs, &network.get("external"), why);
         }
+    }
+}
+
+/// Reports the fixed addresses of services. Only one that the file uses elsewhere is known to break the stack.
+fn fixed_addresses(project: &mut Project<'_>, services: &[Service<'_>]) {
+    let text = project.root.peek()["services"].to_string();
+    let networks = services
+        .iter()
+        .flat_map(|service| service.node.get("networks").entries());
+    for node in
+        networks.flat_map(|network| ["ipv4_address", "ipv6_address"].map(|key| network.get(key)))
+    {
+        let Some(address) = node.text() else { continue };
+        let is_whole = |(at, _): &(usize, &str)| {
+            !text[at + address.len()..].starts_with(|c: char| c.is_ascii_hexdigit())
+        };
+        let severity = match text
+            .match_indices(address.as_str())
+            .filter(is_whole)
+            .count()
+        {
+            0 | 1 => Severity::Differs,
+            _ => Severity::Breaks,
+        };
+        project.note(
+            severity,
+            &node,
+            "replicas have no fixed addresses; use service names",
+        );
     }
 }

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::merge::is_remote;
 use super::paths;
 use super::project::{Project, Service};
+use super::secrets::has_placeholder;
 use crate::model::{Severity, field_mut};
 use crate::source::Node;
 
@@ -90,28 +91,7 @@ fn convert_build(
     if is_remote(&context) {
         return Err("a remote build context is not supported".into());
     }
-    if build.get("dockerfile_inline").exists() {
-        return Err("`dockerfile_inline` is not supported; move it to a Dockerfile".into());
-    }
-    let path = paths::join(
-        &context,
-        &build
-            .get("dockerfile")
-            .text()
-            .unwrap_or_else(|| "Dockerfile".into()),
-    );
-    let dockerfile = path
-        .strip_prefix(&format!("{context}/"))
-        .ok_or("the Dockerfile is outside of the build context")?;
-    let text = project.dir.read_text(&path);
-    if text.is_none() {
-        let cause = format!("{} was not found", paths::display(&path));
-        if has_image {
-            return Err(cause);
-        }
-        project.note(Severity::Breaks, build, cause);
-    }
-    service.set("build.dockerfile", dockerfile);
+    let text = convert_dockerfile(project, service, build, &context, has_image)?;
     service.set_some("dir", (context != ".").then(|| paths::display(&context)));
     service.set_some(
         "build.target",
@@ -148,4 +128,39 @@ fn convert_build(
         .filter_map(|port| port.trim_end_matches("/tcp").parse().ok())
         .collect();
     Ok(())
+}
+
+/// Sets the Dockerfile of a build. Returns its text, unless the file is missing.
+fn convert_dockerfile(
+    project: &mut Project<'_>,
+    service: &mut Service<'_>,
+    build: &Node<'_>,
+    context: &str,
+    has_image: bool,
+) -> Result<Option<String>, String> {
+    let file = build.get("dockerfile").text();
+    if let Some(text) = build.get("dockerfile_inline").text() {
+        if file.is_some() {
+            return Err("a build has `dockerfile` or `dockerfile_inline`, not both".into());
+        }
+        if has_placeholder(&text) {
+            return Err("`dockerfile_inline` contains a secret, which would be stored in the image; write `$$` to leave a variable to the build".into());
+        }
+        service.set("build.dockerfile_inline", text.as_str());
+        return Ok(Some(text));
+    }
+    let path = paths::join(context, file.as_deref().unwrap_or("Dockerfile"));
+    let text = project.dir.read_text(&path);
+    let missing = format!("{} was not found", paths::display(&path));
+    match (path.strip_prefix(&format!("{context}/")), &text) {
+        (Some(_), None) if has_image => return Err(missing),
+        (Some(inside), _) => service.set("build.dockerfile", inside),
+        // Only the context is uploaded.
+        (None, Some(text)) => service.set("build.dockerfile_inline", text.as_str()),
+        (None, None) => return Err(missing),
+    }
+    if text.is_none() {
+        project.note(Severity::Breaks, build, missing);
+    }
+    Ok(text)
 }

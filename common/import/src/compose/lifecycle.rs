@@ -39,6 +39,7 @@ pub(super) fn kind(project: &mut Project<'_>, node: &Node<'_>) -> &'static str {
         && runs_command
         && !serves
         && dependencies.is_empty()
+        && !super::shared_network::is_owner(project, node)
         && node.get("restart").accept(&FALSE)
     {
         project.warn(

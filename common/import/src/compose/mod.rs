@@ -12,6 +12,7 @@ mod files;
 mod format;
 mod gpus;
 mod health;
+mod host_paths;
 mod hosts;
 mod image;
 mod known_images;
@@ -21,10 +22,12 @@ mod load;
 mod merge;
 mod options;
 mod paths;
+mod placement;
 mod ports;
 mod project;
 mod resources;
 mod secrets;
+mod shared_network;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -405,6 +408,7 @@ fn convert<'s>(
     gpus::convert(project, services);
     lifecycle::order(project, services);
     volumes::convert(project, services, identity);
+    shared_network::convert(project, services);
     hosts::convert(project, services);
     project.has_domains = services.iter().any(Service::is_routed);
     for service in services.iter_mut() {
@@ -440,6 +444,7 @@ fn read_service<'s>(project: &mut Project<'s>, service: &mut Service<'s>) -> Res
     extension::read_domains(service);
     health::convert(project, service);
     lifecycle::convert(project, service);
+    placement::convert(project, service);
     resources::convert(service);
     options::convert(project, service);
     Ok(())

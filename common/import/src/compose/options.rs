@@ -90,14 +90,14 @@ pub(super) fn needs_consent(project: &mut Project<'_>, node: &Node<'_>, permissi
 
 fn network(project: &mut Project<'_>, service: &mut Service<'_>) {
     let node = service.node.clone();
-    for key in ["network_mode", "pid", "ipc"] {
+    for key in ["pid", "ipc"] {
         if node
             .get(key)
             .peek()
             .as_str()
             .is_some_and(|mode| mode.starts_with("service:") || mode.starts_with("container:"))
         {
-            let why = "containers cannot share a namespace; let the services connect by name, or run both programs in one service with `sidecars`";
+            let why = "containers cannot share this namespace; run both programs in one service with `sidecars`";
             project.refuse(&node.get(key), why);
         }
     }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use serde_json::{Value, json};
 
 use super::project::{Project, Service};
-use super::{Format, command, extension, known_images};
+use super::{Format, command, extension, known_images, shared_network};
 use crate::model::{Severity, set_ports, unused_name};
 use crate::source::Node;
 
@@ -53,13 +53,13 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
             .any(|other| other.target == *port && other.tcp)
     });
     restrict_addresses(project, service, &mut published, &mut private);
-    if published.iter().any(|port| port.udp) {
+    if published.iter().any(|port| port.udp) || shared_network::is_gateway(project, service) {
         // A private network carries no UDP, so the ingress needs a host port. Other services still connect by name.
         let routed = private.first().filter(|port| {
             service.is_routed() && service.routing.port.is_none_or(|routed| routed == **port)
         });
         if let Some(&target) = routed {
-            project.warn(&node.get("ports"), format!("port {target} is also published on a free host port, because the service has UDP ports"));
+            project.warn(&node.get("ports"), format!("port {target} is also published on a free host port, because the service needs UDP"));
             published.push(Published {
                 target,
                 host: None,
@@ -149,7 +149,8 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
             "it runs in a private network, so it can use TCP and DNS, but not other UDP or ping",
         );
     }
-    if first.is_some() && !has_check && !is_certain {
+    // The port of a shared network may belong to a service that starts only after this one is ready.
+    if first.is_some() && !has_check && (!is_certain || shared_network::is_owner(project, &node)) {
         service.set("health", "none");
     }
 }
@@ -372,7 +373,7 @@ fn write(
         service.set("ingress.default_url", false);
         project.warn(
             &service.node.get("ports"),
-            "ports 80 and 443 are not free on a node whose ingress serves a domain",
+            "ports 80 and 443 are not free on a node whose ingress serves a domain; `optimus plan` shows whether a node is left",
         );
     }
     for (

@@ -77,10 +77,9 @@ impl Service<'_> {
     /// Returns whether other services can reach this one by name.
     pub fn has_name(&self) -> bool {
         !self.is_job()
-            && !matches!(
-                self.node.peek()["network_mode"].as_str(),
-                Some("host" | "none")
-            )
+            && !self.node.peek()["network_mode"]
+                .as_str()
+                .is_some_and(|mode| matches!(mode, "host" | "none") || mode.contains(':'))
     }
 
     pub fn is_routed(&self) -> bool {

@@ -25,7 +25,7 @@ const EXPLANATIONS: [(&str, Severity, &str); 20] = [
     (
         "network_mode",
         Breaks,
-        "only `host`, `none` and `bridge` are supported",
+        "only `host`, `none`, `bridge` and `service:NAME` are supported",
     ),
     (
         "ipc uts userns_mode cgroup",
@@ -59,12 +59,12 @@ const EXPLANATIONS: [(&str, Severity, &str); 20] = [
         "drivers and their options are not supported; volumes are directories on the node, and networks are bridges",
     ),
     (
-        "ipam ipv4_address ipv6_address",
+        "ipam",
         Breaks,
         "replicas have no fixed addresses; use service names",
     ),
     (
-        "placement constraints preferences",
+        "placement preferences spread",
         Differs,
         "set `constraints` and `spread` in `x-optimus`",
     ),

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use optimus_common::spec::SubpathMount;
 use optimus_common::spec::placement::RULES_MAX;
-use optimus_common::spec::{SubpathMount, is_engine_socket};
 use serde_json::Value;
 
 use super::project::{Project, Service, flag};
@@ -25,8 +25,6 @@ const DATABASE_EXTENSIONS: [&str; 6] = ["db", "sqlite", "sqlite3", "rdb", "duckd
 const SEARCH_DEPTH_MAX: usize = 3;
 /// Maximum length of a chain of `volumes_from`.
 const CHAIN_MAX: usize = 8;
-/// Paths that are, or usually contain, the socket of the container engine.
-const SOCKET_DIRS: [&str; 4] = ["/", "/run", "/var", "/var/run"];
 
 pub(super) fn convert<'s>(
     project: &mut Project<'s>,
@@ -448,19 +446,8 @@ fn convert_bind(
     if mount.is_directory() && !project.dir.is_file(source) && identity.stays_volume(mount) {
         return true;
     }
-    let note = if source.starts_with('/') {
-        match source.as_str() {
-            "/etc/localtime" | "/etc/timezone" => None,
-            path if is_engine_socket(path) || SOCKET_DIRS.contains(&path) => {
-                options::needs_consent(project, node, "engine-socket");
-                Some(format!(
-                    "{source} controls the node's engine, where containers have no Compose labels"
-                ))
-            }
-            _ => Some(format!(
-                "{source} must exist on every node that runs a replica, and is not backed up"
-            )),
-        }
+    if source.starts_with('/') {
+        super::host_paths::convert(project, service, node, source, *read_only);
     } else if !is_file
         && (is_empty || !paths::is_inside(source) || (!read_only && holds_data(source, target)))
     {
@@ -476,14 +463,9 @@ fn convert_bind(
         return false;
     } else if !exists {
         project.missing_file(node, source);
-        None
-    } else {
-        if !read_only {
-            report_writable_upload(project, mount, is_file);
-        }
-        None
-    };
-    note.into_iter().for_each(|note| project.warn(node, note));
+    } else if !read_only {
+        report_writable_upload(project, mount, is_file);
+    }
     add_mount(service, source, target, *read_only);
     false
 }

@@ -209,7 +209,7 @@ fn invalid_projects_are_refused_with_the_cause() {
         ),
         (
             "services: { a: { image: x, network_mode: 'service:b' } }",
-            "cannot share a namespace",
+            "must name a service",
         ),
         (
             "services: { a: { image: x, volumes_from: ['container:b'] } }",

@@ -4,6 +4,7 @@
 mod accounting;
 mod behaviour;
 mod loading;
+mod nodes;
 mod services;
 mod storage;
 mod templates;
