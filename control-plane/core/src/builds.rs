@@ -16,7 +16,7 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::{BuildProduct, PROTOCOL_ATTRIBUTE};
 use optimus_common::reason::{InfeasibleNode, InfeasibleReason};
 use optimus_common::spec::build::toolchains::{self, Availability, Requirement};
-use optimus_common::spec::build::{AtRun, BuildPlan, SECRETS_ATTRIBUTE, Tool};
+use optimus_common::spec::build::{AtRun, BuildPlan, INLINE_ATTRIBUTE, SECRETS_ATTRIBUTE, Tool};
 use optimus_common::spec::placement::architecture;
 use optimus_common::{BuildId, NodeId, Reason, Span, Timestamp};
 
@@ -411,6 +411,12 @@ fn check_eligible(state: &State, node: &Node, build: &Build) -> Result<(), Infea
     }
     if !build.plan.secrets.is_empty() && !node.facts.attributes.contains_key(SECRETS_ATTRIBUTE) {
         let rule = format!("{SECRETS_ATTRIBUTE} (`build.secrets` requires a newer agent)");
+        return Err(InfeasibleReason::Constraint { rule, found: None });
+    }
+    if build.plan.dockerfile_inline.is_some()
+        && !node.facts.attributes.contains_key(INLINE_ATTRIBUTE)
+    {
+        let rule = format!("{INLINE_ATTRIBUTE} (`build.dockerfile_inline` requires a newer agent)");
         return Err(InfeasibleReason::Constraint { rule, found: None });
     }
     let missing = requirements(&build.plan)

@@ -5,10 +5,11 @@
 //! router has acknowledged a set without it, or after two seconds. `docs/reference/endpoints.md` describes the protocol.
 
 use optimus_api_types::v1::{Endpoint, EndpointSet};
+use optimus_common::protocol::Phase;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;
-use crate::state::{Alloc, RouterRow, State};
+use crate::state::{Alloc, RouterRow, State, is_node_reachable};
 
 /// A router that is silent for this long is no longer awaited, and is removed.
 pub const ROUTER_TIMEOUT: Span = Span::secs(300);
@@ -48,6 +49,27 @@ pub fn endpoint_set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
 /// exposed ports.
 pub fn serving<'s>(state: &'s State, key: &WorkloadKey) -> Vec<(&'s Alloc, u32)> {
     weighted_replicas(state, key, |a| has_ports(state, a))
+}
+
+/// Returns the running replicas of a service that is reachable on all ports, for when none of them is ready. Members of
+/// a cluster often become ready only after they have reached each other by name.
+pub fn unready<'s>(state: &'s State, key: &'s WorkloadKey) -> Vec<&'s Alloc> {
+    let is_running = |a: &&Alloc| {
+        a.run
+            && a.phase() == Phase::Running
+            && !a.is_command()
+            && !a.is_completed()
+            && a.draining_since.is_none()
+            && is_node_reachable(state, a)
+            && state
+                .release(key, a.release)
+                .is_some_and(|release| release.spec.network.all_ports)
+    };
+    state
+        .allocs_of(key)
+        .map(|a| &**a)
+        .filter(is_running)
+        .collect()
 }
 
 /// Returns whether a replica has a host port or an exposed port, or is reachable on all ports.

@@ -180,6 +180,9 @@ fn engine_volume_node(
     let Some((volume, _)) = engine_volumes(spec).next() else {
         return Ok(None);
     };
+    if let Some(node) = scheduler::colocation::Colocation::of(state, key, spec).node() {
+        return Ok(Some(node));
+    }
     let newest = state
         .allocs_of(key)
         .max_by_key(|alloc| (alloc.run, alloc.id));

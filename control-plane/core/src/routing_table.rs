@@ -58,6 +58,11 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
         .maintenance
         .is_some()
         .then(|| std::mem::take(&mut routes));
+    let serving = endpoints::serving(state, key);
+    let unready = match serving.is_empty() && spec.network.all_ports {
+        true => endpoints::unready(state, key),
+        false => vec![],
+    };
     Some(Service {
         key: key.clone(),
         ports: spec.service_ports(),
@@ -72,9 +77,10 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
             && (workload.replicas > 0 || scales_to_zero || spec.kind == Kind::Daemon),
         scales_to_zero,
         fails_over: state.pair(key).is_some(),
-        replicas: endpoints::serving(state, key)
+        replicas: serving.into_iter().map(to_replica).collect(),
+        unready: unready
             .into_iter()
-            .map(to_replica)
+            .map(|alloc| to_replica((alloc, endpoints::DEFAULT_WEIGHT)))
             .collect(),
         redirects: redirects_of(state, key),
         maintenance,

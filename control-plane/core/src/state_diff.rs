@@ -50,6 +50,12 @@ pub fn between(old: &State, new: &State) -> BTreeSet<ChangedObject> {
         | DiffItem::Update { new: (key, _), .. }) = item;
         changed.insert(ChangedObject::Workload(key.clone()));
     }
+    for item in old.local_data.diff(&new.local_data) {
+        let (DiffItem::Add(key, _)
+        | DiffItem::Remove(key, _)
+        | DiffItem::Update { new: (key, _), .. }) = item;
+        changed.insert(ChangedObject::Workload(key.clone()));
+    }
     for (before, after) in differences(&old.workloads, &new.workloads) {
         let Some(row) = after.or(before) else {
             continue;

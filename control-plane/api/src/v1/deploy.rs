@@ -235,7 +235,7 @@ pub(super) fn reports(state: &State, applied: &ApplyResult) -> BTreeMap<Name, Ch
     let ApplyResult::Deployed {
         deployments,
         unchanged,
-        ..
+        index,
     } = applied
     else {
         return BTreeMap::new();
@@ -249,7 +249,13 @@ pub(super) fn reports(state: &State, applied: &ApplyResult) -> BTreeMap<Name, Ch
                 .iter()
                 .map(|key| (key, settings::unchanged_report(state, key))),
         )
-        .filter_map(|(key, report)| Some((key.workload.clone(), report?)))
+        .filter_map(|(key, report)| {
+            let mut report = report?;
+            if let Some(row) = state.local_data.get(key) {
+                report.ties = settings::new_ties(state, row, *index);
+            }
+            Some((key.workload.clone(), report))
+        })
         .filter(|(_, report)| *report != ChangeReport::default())
         .collect()
 }

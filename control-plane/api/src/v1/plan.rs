@@ -130,6 +130,7 @@ pub(crate) fn build_plan(
         if let Some(pending) = state.edit_base(key).filter(|base| base.held) {
             settings::add_replaced(&mut report, pending, &after);
         }
+        settings::add_planned_ties(&mut report, state, key, &after.spec);
         if matches!(planned.action, PlannedAction::Unchanged) {
             report.changes.clear();
         }

@@ -28,6 +28,7 @@ mod event_repeats;
 mod images;
 mod ingress;
 mod jobs;
+mod local_data;
 mod maintenance;
 mod node_maintenance;
 mod nodes;

@@ -187,7 +187,12 @@ impl Applier<'_> {
                 .allocs
                 .get(&id)
                 .and_then(|a| self.state.release(&a.key, a.release));
-            let is_movable = release.is_some_and(|r| r.spec.placement.volumes.is_empty());
+            let is_movable = release.is_some_and(|r| {
+                r.spec.placement.volumes.is_empty()
+                    && scheduler::colocation::Colocation::of(self.state, &r.key, &r.spec)
+                        .node()
+                        .is_none()
+            });
             moved += u32::from(is_movable && self.migrate(id));
         }
         if moved == 0 && !(starts_interval && row.automatic) {

@@ -173,6 +173,7 @@ impl Applier<'_> {
         let subject = row.subject();
         self.state.insert_alloc(row);
         self.create_missing_volumes(&key, release, node);
+        self.record_local_data(&key, release, node);
         let name = self
             .state
             .nodes

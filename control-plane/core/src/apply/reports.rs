@@ -94,6 +94,7 @@ impl Applier<'_> {
         let new = Arc::new(new);
         self.state
             .change_alloc(new.id, |alloc| alloc.status = Some(new.clone()));
+        self.confirm_pinned_node(new.id);
         if routable && was_ready != (new.ready && new.phase == Phase::Running) {
             self.bump_endpoints(&slot.0);
         }

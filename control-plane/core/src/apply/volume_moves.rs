@@ -59,6 +59,13 @@ impl Applier<'_> {
                         .volumes
                         .insert(key.clone(), Arc::new(Volume { key, node: row.to }));
                 }
+                let moved: Vec<WorkloadKey> = users(self.state, row.keys(key))
+                    .into_iter()
+                    .map(|user| user.key.clone())
+                    .collect();
+                for user in moved {
+                    self.move_local_data_with(&user, row.from, row.to);
+                }
                 self.record_lost_node(key, &row);
                 self.put_move(key, row, VolumeMovePhase::Starting)
             }

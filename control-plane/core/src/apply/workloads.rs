@@ -88,6 +88,7 @@ impl Applier<'_> {
             Ok(bound) => bound,
             Err(refusal) => return ApplyResult::Refused(refusal.into()),
         };
+        self.tie_to_local_data(&items);
         let mut deployments = Vec::new();
         let mut unchanged = Vec::new();
         let mut unit = Vec::new();

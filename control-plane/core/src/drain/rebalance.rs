@@ -12,6 +12,7 @@ use optimus_common::spec::Kind;
 use optimus_common::{AllocId, NodeId, Timestamp, WorkloadKey};
 
 use super::kind_of;
+use crate::scheduler::colocation::Colocation;
 use crate::scheduler::{
     affinity_weight, allocated_resources, attribute_value, check_conditions, fits_with,
 };
@@ -99,12 +100,13 @@ impl<'a> Simulation<'a> {
                     .replica_counts
                     .entry((&workload.key, alloc.node))
                     .or_default() += 1;
-                // Skip workloads that are being deployed or are degraded. Replicas with volumes cannot move, and
+                // Skip workloads that are being deployed or are degraded. Replicas with data cannot move, and
                 // exclusive replicas would be unavailable while they move.
-                let placement = state
-                    .release(&alloc.key, alloc.release)
-                    .map(|r| &r.spec.placement);
-                let bound = placement.is_some_and(|p| p.exclusive || !p.volumes.is_empty());
+                let bound = state.release(&alloc.key, alloc.release).is_some_and(|r| {
+                    r.spec.placement.exclusive
+                        || !r.spec.placement.volumes.is_empty()
+                        || Colocation::of(state, &r.key, &r.spec).node().is_some()
+                });
                 if !is_deploying
                     && is_healthy
                     && !bound

@@ -233,6 +233,7 @@ fn confine_options(options: &mut EngineOptions, removed: &mut Removed) {
         privileged,
         host_devices,
         host_pid,
+        host_root,
         // These stay within the container and its limits.
         hostname: _,
         workdir: _,
@@ -251,10 +252,13 @@ fn confine_options(options: &mut EngineOptions, removed: &mut Removed) {
         new_privileges: _,
         image_volumes: _,
         image_health: _,
+        shared_paths: _,
+        engine_dns: _,
     } = options;
     removed.note("`container.privileged`", take(privileged));
     removed.note("`container.host_devices`", !take(host_devices).is_empty());
     removed.note("`container.host_pid`", take(host_pid));
+    removed.note("`container.host_root`", take(host_root));
 }
 
 fn confine_network(network: &mut NetworkSpec, removed: &mut Removed) {

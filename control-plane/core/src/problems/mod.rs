@@ -11,6 +11,7 @@ mod crashes;
 mod deliveries;
 mod failover;
 mod live_alerts;
+mod local_data;
 mod merge;
 mod private_sites;
 pub(crate) mod readiness;
@@ -152,6 +153,7 @@ impl<'a> Health<'a> {
         }
         if !facts.is_idle() {
             found.extend(volumes::node_down(self, facts));
+            found.extend(local_data::problem(facts));
             found.extend(volumes::not_kept(facts).or_else(|| volumes::not_backed_up(facts)));
             found.extend(crashes::problem(self, facts));
             found.extend(replicas::problems(self, facts));
@@ -240,6 +242,7 @@ pub(crate) fn is_steady(state: &State, row: &Workload, live: &[&Arc<Alloc>]) -> 
         spec.kind == Kind::Service
             && spec.backup.is_none()
             && spec.placement.volumes.is_empty()
+            && crate::state::DataUse::all_of(spec).is_empty()
             && crate::volume_continuity::engine_volumes(spec)
                 .next()
                 .is_none()

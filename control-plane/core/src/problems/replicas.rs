@@ -19,7 +19,7 @@ const ROLLOUT_GAP_MAX: Span = Span::secs(30);
 
 /// A workload with its target release and its allocations that have not ended.
 pub(crate) struct WorkloadFacts<'a> {
-    state: &'a State,
+    pub(super) state: &'a State,
     pub row: &'a Workload,
     pub release: &'a Release,
     pub allocs: Vec<&'a Arc<Alloc>>,

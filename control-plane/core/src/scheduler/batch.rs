@@ -10,10 +10,11 @@ use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 
+use super::colocation::Colocation;
 use super::score::{FAILURE_PENALTY, Score, ScoreInputs, spread_bonus};
 use super::spread::{self, SpreadCounts, SpreadValues};
 use super::view::NodeEntry;
-use super::{conditions, constraint, fit};
+use super::{conditions, constraint, fit, ingress_ports};
 use crate::state::{Alloc, PlacementStrategy, Release, State, can_update_in_place};
 
 /// Results that all nodes of a class share for this release.
@@ -31,6 +32,7 @@ type Ranked = (u64, Reverse<u32>);
 pub(super) struct PlacementBatch {
     pub key: WorkloadKey,
     pub spec: WorkloadSpec,
+    pub colocation: Colocation,
     layout: PlacementStrategy,
     /// Indexed by class, or by node if the spec uses attributes that differ within a class.
     class_results: Vec<Option<ClassResult>>,
@@ -69,6 +71,7 @@ impl PlacementBatch {
         let mut batch = PlacementBatch {
             key: key.clone(),
             spec: spec.clone(),
+            colocation: Colocation::of(state, key, spec),
             layout: pool
                 .and_then(|p| state.pools.get(p))
                 .or_else(|| default_pool(state, spec))
@@ -202,6 +205,8 @@ impl PlacementBatch {
         if !self.spec.placement.volumes.is_empty() {
             fit::check_volumes(state, row.id, &self.key, &self.spec, None)?;
         }
+        self.colocation.check(state, row.node)?;
+        ingress_ports::check(state, row.node, &self.key, &self.spec)?;
         if self.spec.placement.distinct_hosts && self.held[index] > 0 {
             return Err(InfeasibleReason::DistinctHosts);
         }

@@ -7,6 +7,7 @@ use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, Reason, Timestamp, WorkloadKey};
 use uuid::Uuid;
 
+use super::colocation::Colocation;
 use super::decisive_failure;
 use super::view::{NodeEvaluation, PlacementRequest, SchedulerView};
 use crate::state::State;
@@ -46,7 +47,7 @@ pub fn unschedulable_reason(
     spec: &WorkloadSpec,
     now: Timestamp,
 ) -> Option<Reason> {
-    if let Some(reason) = state.volume_wait_reason(key, spec) {
+    if let Some(reason) = data_wait_reason(state, key, spec) {
         return Some(reason);
     }
     if state.nodes.is_empty() {
@@ -110,6 +111,17 @@ pub fn unschedulable_reason(
         nodes: refusals,
         counts,
     })
+}
+
+/// Reports a volume or local data of the spec that no node can provide now.
+pub(super) fn data_wait_reason(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+) -> Option<Reason> {
+    state
+        .volume_wait_reason(key, spec)
+        .or_else(|| Colocation::of(state, key, spec).wait_reason(state, key))
 }
 
 /// Returns the key under which similar reasons are counted together.

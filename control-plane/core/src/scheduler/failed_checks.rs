@@ -5,6 +5,7 @@ use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::build::toolchains::Requirement;
 use optimus_common::{Timestamp, WorkloadKey};
 
+use super::explain::data_wait_reason;
 use super::report::Report;
 use super::{fit, quota};
 use crate::state::{AllocatedResources, Node, ReservedResources, State};
@@ -108,7 +109,7 @@ pub(crate) fn could_ever_fit(
     now: Timestamp,
 ) -> bool {
     let is_permanent = |checks: Vec<FailedCheck>| checks.iter().any(|check| check.permanent);
-    if replicas == 0 || state.nodes.is_empty() || state.volume_wait_reason(key, spec).is_some() {
+    if replicas == 0 || state.nodes.is_empty() || data_wait_reason(state, key, spec).is_some() {
         return true;
     }
     if is_permanent(failed_quota_checks(state, key, spec)) {

@@ -7,8 +7,9 @@ use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, WorkloadKey};
 
+use super::colocation::Colocation;
 use super::report::Report;
-use super::{conditions, constraint, device, quota};
+use super::{conditions, constraint, device, ingress_ports, quota};
 use crate::state::{
     Alloc, AllocatedResources, Node, OneOffVolumes, QuotaKey, ReservedResources, State, VolumeKey,
     VolumeLocation,
@@ -67,6 +68,10 @@ pub(super) fn report_node(
     constraint::report_constraints(node, spec, report)?;
     conditions::report_conditions(state, node, spec, report)?;
     report_volumes(state, node.id, key, spec, None, report)?;
+    Colocation::of(state, key, spec)
+        .check(state, node)
+        .or_else(&mut *report)?;
+    ingress_ports::check(state, node, key, spec).or_else(&mut *report)?;
     if spec.placement.distinct_hosts
         && state
             .replicas_on(node.id)

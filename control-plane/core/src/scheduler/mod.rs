@@ -4,19 +4,21 @@
 //! resource totals and updates them as a batch of placements is made.
 //!
 //! ```text
-//!   fit ── constraints (driver, pool, architecture, rules), devices, quota, volumes ──► yes, or a reason with amounts
+//!   fit ── constraints (driver, pool, architecture, rules), devices, quota, volumes, local data ──► yes, or a reason with amounts
 //!   score ── spread, affinity, anti-affinity, free capacity, load ──► a number
 //!   view ── batch: scores every node once per release, then only the nodes it placed on
 //!        └─ preempt: picks the allocations to stop for a higher-priority workload that does not fit
 //! ```
 
 mod batch;
+pub(crate) mod colocation;
 mod conditions;
 mod constraint;
 mod device;
 mod explain;
 mod failed_checks;
 mod fit;
+mod ingress_ports;
 mod preempt;
 mod quota;
 mod report;

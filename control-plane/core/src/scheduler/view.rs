@@ -8,8 +8,9 @@ use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, Name, NodeId, Timestamp, WorkloadKey};
 
 use super::batch::PlacementBatch;
+use super::colocation::Colocation;
 use super::score::Score;
-use super::{conditions, constraint, device, fit, quota};
+use super::{conditions, constraint, device, fit, ingress_ports, quota};
 use crate::state::{
     Alloc, AllocatedResources, Node, QuotaKey, Release, ReservedResources, State, VolumeKey,
 };
@@ -62,6 +63,8 @@ pub struct SchedulerView<'a> {
     /// The volumes whose node they decide by creating a volume, each with that workload. Other users of these volumes
     /// wait for the next pass, in which the node is known.
     new_volumes: BTreeMap<VolumeKey, WorkloadKey>,
+    /// The workloads that wait for the same reason, each with the workload whose local data or network it shares.
+    followers: BTreeMap<WorkloadKey, WorkloadKey>,
 }
 
 impl<'a> SchedulerView<'a> {
@@ -96,6 +99,7 @@ impl<'a> SchedulerView<'a> {
             reserved,
             volumes,
             new_volumes: BTreeMap::new(),
+            followers: BTreeMap::new(),
         }
     }
 
@@ -154,6 +158,12 @@ impl<'a> SchedulerView<'a> {
                 by: by.to_string(),
             });
         }
+        if let Some(first) = self.followers.get(key) {
+            return Err(InfeasibleReason::VolumeInUse {
+                volume: "of the node".to_owned(),
+                by: first.to_string(),
+            });
+        }
         for (volume, shares) in fit::volumes_held(key, spec) {
             if let Some((by, _)) = self
                 .volumes
@@ -190,6 +200,15 @@ impl<'a> SchedulerView<'a> {
                 .filter(|volume| !state.volumes.contains_key(volume))
                 .map(|volume| (volume, request.key.clone())),
         );
+        if let Some(batch) = self
+            .batch
+            .as_ref()
+            .filter(|batch| batch.key == *request.key)
+        {
+            let waiting = batch.colocation.undecided.iter();
+            self.followers
+                .extend(waiting.map(|key| (key.clone(), request.key.clone())));
+        }
         for (volume, shares) in fit::volumes_held(request.key, request.spec) {
             self.volumes
                 .entry(volume)
@@ -346,6 +365,10 @@ impl<'a> SchedulerView<'a> {
             && !(spec.placement.distinct_hosts
                 && self.state.replicas_on(row.id).any(|a| is_other_replica(&a)))
             && fit::check_schedulable(row.node).is_ok()
+            && Colocation::of(self.state, &old.key, spec)
+                .check(self.state, row.node)
+                .is_ok()
+            && ingress_ports::check(self.state, row.node, &old.key, spec).is_ok()
             && conditions::check_conditions(self.state, row.node, spec).is_ok()
             && constraint::check_constraints(row.node, spec).is_ok()
     }

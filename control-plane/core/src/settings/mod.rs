@@ -1,6 +1,7 @@
 //! A workload's settings in the syntax of the project file: printing them, editing them, and reporting changes.
 
 mod edit;
+mod local_data;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -8,6 +9,7 @@ mod toml;
 mod write;
 
 pub use edit::{EditError, Edited, edit};
+pub use local_data::{add_planned_ties, new_ties};
 pub use report::{
     action_report, add_replaced, deployment_report, overrides, overrides_toml, report,
     unchanged_report,

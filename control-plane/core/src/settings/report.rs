@@ -102,6 +102,7 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
         changes: changes(&old, &after.spec),
         overrides: overrides(after),
         replaced: vec![],
+        ties: vec![],
         starts_stopped: false,
         restored_from: None,
         removals: removed
@@ -169,6 +170,9 @@ pub fn deployment_report(state: &State, deployment: &Deployment) -> Option<Chang
         starts_stopped,
         ..report(before, after, None)
     };
+    if let Some(row) = state.local_data.get(&deployment.key) {
+        super::local_data::add_data_left(&mut report, state, row, &after.spec);
+    }
     // The deployment may also have replaced edits that were still waiting for approval.
     let superseded = state.deployments_of(&deployment.key).filter(|row| {
         row.phase == DeploymentPhase::Superseded && row.release + 1 == deployment.release

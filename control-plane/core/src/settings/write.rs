@@ -149,6 +149,7 @@ pub(super) fn build(plan: &BuildPlan) -> Value {
         "tools": tools.collect::<Value>(),
         "steps": plan.steps.iter().map(|step| command(&step.run)).collect::<Value>(),
         "dockerfile": plan.dockerfile,
+        "dockerfile_inline": plan.dockerfile_inline,
         "target": plan.target,
         "env": plan.env,
         "secrets": plan.secrets,
@@ -172,6 +173,7 @@ fn container(container: &Container) -> Value {
         });
     let network = match &container.network {
         ContainerNetwork::Named(name) => json!(name),
+        ContainerNetwork::Service(owner) => json!(format!("service:{owner}")),
         other => json!(other),
     };
     let ulimits = container

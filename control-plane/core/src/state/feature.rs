@@ -145,6 +145,12 @@ features! {
     VolumeSources = 8;
     /// A new backup schedule starts with a backup, and a restore stops the other users of a shared volume.
     StackBackups = 8;
+    /// Host paths and engine volumes tie their users to a node, unless they are declared as shared.
+    LocalData = 8;
+    /// Containers are kept off the ports that a node's ingress holds.
+    IngressPorts = 8;
+    /// A build can carry the text of its Dockerfile.
+    InlineDockerfiles = 8;
     /// Alerts report failed deployments, rejected requests and failing receivers, and a resolved alert says that it ended.
     DeploymentAlerts = 8;
     /// A release records the image of its tag, and a pull that advances extends a deployment's deadline.
@@ -173,6 +179,12 @@ features! {
     HostDevices = 1, agent: AgentCapability::HostAccess(HostAccess::Devices);
     HostPid = 1, agent: AgentCapability::HostAccess(HostAccess::HostPid);
     EngineSocket = 1, agent: AgentCapability::HostAccess(HostAccess::EngineSocket);
+    HostRoot = 8, agent: AgentCapability::HostAccess(HostAccess::HostRoot);
+    /// A container can join the network of another service, and can keep the engine's DNS settings.
+    SharedNetworks = 8, agent: AgentCapability::Attribute {
+        name: optimus_common::spec::SHARED_NETWORK_ATTRIBUTE,
+        reason: "shared networks require a newer agent",
+    };
     /// The agent refuses to run a replica as root if the security policy forbids it.
     NonRoot = 1, agent: AgentCapability::Attribute {
         name: NON_ROOT_ATTRIBUTE,

@@ -67,6 +67,12 @@ pub(crate) fn required_features(
                 require(host_access_feature(access), &|| true);
             }
             require(Feature::RecordedImages, &|| container.resolved.is_some());
+            require(Feature::LocalData, &|| {
+                !container.options.shared_paths.is_empty()
+            });
+            require(Feature::SharedNetworks, &|| {
+                container.options.engine_dns || spec.network_owner().is_some()
+            });
         }
     }
     require(Feature::Orchestration, &|| {
@@ -86,6 +92,11 @@ pub(crate) fn required_features(
     require(Feature::Monitoring, &|| !monitoring.is_default());
     require(Feature::BuildSecrets, &|| {
         build.as_ref().is_some_and(|plan| !plan.secrets.is_empty())
+    });
+    require(Feature::InlineDockerfiles, &|| {
+        build
+            .as_ref()
+            .is_some_and(|plan| plan.dockerfile_inline.is_some())
     });
     require(Feature::Compose, &|| spec.uses_compose_features());
     require(Feature::Subpaths, &|| spec.subpaths().next().is_some());
@@ -130,5 +141,6 @@ fn host_access_feature(access: HostAccess) -> Feature {
         HostAccess::Devices => Feature::HostDevices,
         HostAccess::HostPid => Feature::HostPid,
         HostAccess::EngineSocket => Feature::EngineSocket,
+        HostAccess::HostRoot => Feature::HostRoot,
     }
 }

@@ -145,6 +145,9 @@ pub struct State {
     /// The volume that each mount source of an environment's Compose files got.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub volume_sources: OrdMap<super::EnvironmentKey, Arc<Vec<optimus_common::spec::VolumeSource>>>,
+    /// The nodes of each workload's host paths and engine volumes, including those of removed workloads.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub local_data: OrdMap<WorkloadKey, Arc<super::LocalData>>,
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,
 }

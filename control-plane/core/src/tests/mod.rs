@@ -44,6 +44,7 @@ mod failed_checks;
 mod failover;
 mod fleet;
 mod host_owners;
+mod local_data;
 mod node_faults;
 mod overrides;
 mod pipelines;

@@ -1,5 +1,7 @@
 //! Converts allocation rows to API types.
 
+use std::net::IpAddr;
+
 use optimus_api_types::v1::{self as api, ReasonView};
 
 use crate::problems::readiness::allocation_reason;
@@ -7,7 +9,14 @@ use crate::state::{Alloc, State, is_node_reachable};
 
 pub(super) fn endpoint(state: &State, alloc: &Alloc) -> Option<String> {
     let (_, port) = alloc.ports.first()?;
-    let address = &state.nodes.get(&alloc.node)?.facts.address;
+    let bind = state
+        .release(&alloc.key, alloc.release)
+        .and_then(|release| release.spec.container()?.bind.as_ref())
+        .filter(|bind| {
+            bind.parse::<IpAddr>()
+                .is_ok_and(|address| !address.is_unspecified())
+        });
+    let address = bind.unwrap_or(&state.nodes.get(&alloc.node)?.facts.address);
     Some(if address.contains(':') {
         format!("http://[{address}]:{port}")
     } else {

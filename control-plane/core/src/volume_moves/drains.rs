@@ -7,7 +7,8 @@ use optimus_common::{NodeId, RunId, Timestamp};
 use uuid::Uuid;
 
 use super::plan::{
-    DEFAULT_DEADLINE, MoveRequest, check_source, check_target, moving_together, plan_move,
+    DEFAULT_DEADLINE, MoveRequest, check_source, check_target, local_data_left, moving_together,
+    plan_move,
 };
 use super::status;
 use crate::backups;
@@ -88,6 +89,11 @@ fn select_target(
     }
     let group = moving_together(state, key, from);
     check_source(state, key, &group, from, VolumeSource::Node).map_err(|refusal| refusal.detail)?;
+    if let Some(left) = local_data_left(state, &group, from) {
+        return Err(format!(
+            "its users would leave {left} behind; copy those files, then run: optimus volume move {key} --to NODE"
+        ));
+    }
     let mut targets: Vec<_> = state
         .nodes
         .values()

@@ -90,6 +90,16 @@ pub fn plan_move(
             )
         }
     };
+    let left_behind = local_data_left(state, &group, from).map(|left| {
+        format!(
+            "This does not copy {left}, so the files that {} has there will be used.",
+            target.facts.name
+        )
+    });
+    let data_loss = data_loss
+        .into_iter()
+        .chain(left_behind)
+        .reduce(|first, second| format!("{first} {second}"));
     Ok(VolumeMove {
         id,
         volumes: group.into_iter().map(|member| member.name).collect(),
@@ -106,6 +116,28 @@ pub fn plan_move(
         result: String::new(),
         failover: None,
     })
+}
+
+/// Lists the host paths and engine volumes on `node` whose writers would leave it together with the volumes.
+pub(super) fn local_data_left(
+    state: &State,
+    volumes: &[VolumeKey],
+    node: NodeId,
+) -> Option<String> {
+    let mut left = std::collections::BTreeSet::new();
+    for user in users(state, volumes.iter().cloned()) {
+        let Some(spec) = state.target_spec_of(&user.key) else {
+            continue;
+        };
+        for member in scheduler::colocation::group(state, &user.key, spec) {
+            let uses = crate::state::DataUse::all_of(member.spec).into_iter();
+            let written = uses
+                .filter(|data| data.is_writable && state.data_node(member.key, data) == Some(node));
+            left.extend(written.map(|data| data.source.to_string()));
+        }
+    }
+    left.into_iter()
+        .reduce(|list, next| format!("{list} and {next}"))
 }
 
 /// Returns `key` and the other volumes of its group that are on `node`.

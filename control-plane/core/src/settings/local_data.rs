@@ -1,0 +1,62 @@
+//! Reports what a deploy does to the node of a workload's host paths and engine volumes.
+
+use optimus_api_types::v1::ChangeReport;
+use optimus_common::WorkloadKey;
+use optimus_common::spec::WorkloadSpec;
+
+use crate::scheduler::attribute_value;
+use crate::state::{DataTie, DataUse, LocalData, State, node_pin};
+
+/// Returns a sentence for each tie that the deploy at `index` has recorded.
+pub fn new_ties(state: &State, row: &LocalData, index: u64) -> Vec<String> {
+    let describe = |tie: &DataTie| {
+        let node = state.volume_node_name(tie.node);
+        format!("is tied to node {node}, which has {}", tie.data.source)
+    };
+    let mut sentences: Vec<String> = row
+        .ties
+        .iter()
+        .filter(|_| row.since == index)
+        .map(describe)
+        .collect();
+    sentences.dedup();
+    sentences
+}
+
+/// Adds the effects of a planned deploy of `spec` to its report.
+pub fn add_planned_ties(
+    report: &mut ChangeReport,
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+) {
+    let index = state.index + 1;
+    if let Some(row) = state.local_data_after_deploy(key, spec, index) {
+        report.ties = new_ties(state, &row, index);
+        add_data_left(report, state, &row, spec);
+    }
+}
+
+/// Warns of the data that a workload leaves behind, because `spec` names another node.
+pub(super) fn add_data_left(
+    report: &mut ChangeReport,
+    state: &State,
+    row: &LocalData,
+    spec: &WorkloadSpec,
+) {
+    let Some(pin) = node_pin(spec) else { return };
+    let uses = DataUse::all_of(spec);
+    for tie in row.ties.iter().filter(|tie| uses.contains(&tie.data)) {
+        let value = state
+            .nodes
+            .get(&tie.node)
+            .and_then(|node| attribute_value(node, &pin.attribute));
+        if !pin.test.evaluate(value.as_deref()) {
+            report.removals.push(format!(
+                "leaves the data of {} on node {}, and uses the files of the node with `{pin}`",
+                tie.data.source,
+                state.volume_node_name(tie.node)
+            ));
+        }
+    }
+}
