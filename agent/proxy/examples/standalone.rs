@@ -153,6 +153,7 @@ fn service(number: u32, backend_port: u16) -> Result<Service> {
         expected: true,
         scales_to_zero: false,
         all_ports: false,
+        unready: vec![],
         aliases: vec![],
         fails_over: false,
         redirects: Default::default(),

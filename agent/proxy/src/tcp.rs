@@ -264,11 +264,19 @@ async fn identify(shared: &Shared, owner: SocketOwner, service: &Service) -> Opt
 
 async fn connect_service(
     shared: &Shared,
-    backend: Arc<Backend>,
+    mut backend: Arc<Backend>,
     port: &Name,
     caller: &Caller,
 ) -> io::Result<Connected> {
-    let mut attempts = Attempts::new(backend, None, Instant::now());
+    let start = Instant::now();
+    if let Some(stream) = upstream::dial_unready(shared, &mut backend, port, caller, start).await {
+        return Ok(Connected {
+            stream,
+            reset: None,
+            _lease: None,
+        });
+    }
+    let mut attempts = Attempts::new(backend, None, start);
     let mut last_error = io::Error::new(
         io::ErrorKind::NotConnected,
         "the service has no ready replica",

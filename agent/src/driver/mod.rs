@@ -66,6 +66,8 @@ pub struct NetworkSetup {
     pub namespace: Option<Arc<NetworkNamespace>>,
     /// Files to mount, as (source, target).
     pub mounts: Vec<(PathBuf, &'static str)>,
+    /// The allocation and attempt of the container whose network the run joins.
+    pub owner: Option<(AllocId, u32)>,
 }
 
 /// Failure to start a run. The driver has cleaned up the attempt.

@@ -75,6 +75,15 @@ impl RunRegistry {
     pub fn replicas_of(&self, key: &WorkloadKey) -> Vec<Arc<dyn Run>> {
         self.matching(|entry| entry.key == *key && !entry.is_one_off)
     }
+    /// Returns the live runs of a workload's own program, each with its allocation, oldest first.
+    pub fn allocs_of(&self, key: &WorkloadKey) -> Vec<(AllocId, Arc<dyn Run>)> {
+        self.0
+            .lock()
+            .iter()
+            .filter(|(_, entry)| entry.key == *key && !entry.is_one_off)
+            .map(|(alloc, entry)| (*alloc, Arc::clone(&entry.run)))
+            .collect()
+    }
     fn matching(&self, matches: impl Fn(&Entry) -> bool) -> Vec<Arc<dyn Run>> {
         self.0
             .lock()

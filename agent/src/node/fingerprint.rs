@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use optimus_common::protocol;
 use optimus_common::protocol::{LOAD_STEP, NodeFingerprint};
-use optimus_common::spec::build::SECRETS_ATTRIBUTE;
+use optimus_common::spec::build::{INLINE_ATTRIBUTE, SECRETS_ATTRIBUTE};
 use optimus_common::spec::placement::architecture;
 use optimus_common::units::{Bytes, Millicores};
 use procfs::Current;
@@ -136,6 +136,11 @@ fn attributes(
             "1".to_owned(),
         ),
         (SECRETS_ATTRIBUTE.to_owned(), "1".to_owned()),
+        (INLINE_ATTRIBUTE.to_owned(), "1".to_owned()),
+        (
+            optimus_common::spec::SHARED_NETWORK_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
         (
             optimus_common::spec::database::ATTRIBUTE.to_owned(),
             "1".to_owned(),

@@ -9,7 +9,7 @@ use optimus_common::WorkloadKey;
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::spec::{ContainerNetwork, Driver, HOST_GATEWAY, WorkloadSpec};
 use optimus_host::net::namespace::NetworkNamespace;
-use optimus_proxy::control::{Run as Attachment, RunNetwork};
+use optimus_proxy::control::{DNS_PORT, Run as Attachment, RunNetwork, RunPort};
 use procfs::process::Process;
 use rustix::thread::LinkNameSpaceType;
 
@@ -22,7 +22,7 @@ pub fn is_alive(pid: u32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
 
-/// Describes a run for the proxy. Returns `None` for a container that has no network. Blocks briefly.
+/// Describes a run for the proxy. Returns `None` for a container that has no network of its own. Blocks briefly.
 pub fn attachment(
     alloc: &DesiredAlloc,
     spec: &WorkloadSpec,
@@ -33,6 +33,7 @@ pub fn attachment(
     let network = match &spec.driver {
         _ if is_private => RunNetwork::Private,
         Driver::Container(container) if container.network == ContainerNetwork::None => return None,
+        Driver::Container(_) if spec.network_owner().is_some() => return None,
         Driver::Container(_) if is_in_host_network(pid) => RunNetwork::Host {
             dedicated_uid: None,
             procs_file: cgroup_of(pid).and_then(|group| group.files().procs),
@@ -74,9 +75,26 @@ pub fn attachment(
         workload: alloc.key.clone(),
         pid,
         network,
-        ports: run_ports(alloc, spec),
+        ports: ports(alloc, spec),
         bind: run.bind_address(),
     })
+}
+
+/// Returns the ports of a run. The DNS port counts for one that wants no resolver, so that the proxy leaves it free.
+pub fn ports(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<RunPort> {
+    let mut ports = run_ports(alloc, spec);
+    if spec
+        .container()
+        .is_some_and(|found| found.options.engine_dns)
+        && let Ok(name) = "engine-dns".parse()
+    {
+        ports.push(RunPort {
+            name,
+            inner: DNS_PORT,
+            host: None,
+        });
+    }
+    ports
 }
 
 /// Describes a container as reachable at its published ports, and as the owner of no connection. Its processes may not
@@ -150,7 +168,18 @@ pub fn container_entries(pid: u32, key: &WorkloadKey, spec: &WorkloadSpec) -> Op
 }
 
 fn address_of(pid: u32) -> Option<Ipv4Addr> {
-    own_address(&fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).ok()?)
+    let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}"));
+    own_address(&read("fib_trie").ok()?, &read("route").unwrap_or_default())
+}
+
+/// Returns whether the text of `/proc/net/route` puts an address in the subnet of the engine's interface.
+fn is_on_bridge(address: Ipv4Addr, routes: &str) -> bool {
+    routes.lines().any(|line| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let number = |at: usize| u32::from_str_radix(columns.get(at)?, 16).ok();
+        let is_direct = columns.first() == Some(&"eth0") && number(2) == Some(0);
+        is_direct && number(7).map(|mask| u32::from_ne_bytes(address.octets()) & mask) == number(1)
+    })
 }
 
 /// Returns an address of the host that a container can reach: its default gateway, or else the host's first address.
@@ -190,17 +219,20 @@ fn host_name(pid: u32) -> Option<String> {
 }
 
 /// Finds an interface's address in the text of `/proc/net/fib_trie`. The address that the proxy gives a private network
-/// does not count, because a server that listens only there could not be reached.
-fn own_address(routes: &str) -> Option<Ipv4Addr> {
-    let pairs = routes
+/// does not count, because a server that listens only there could not be reached. The host cannot reach
+/// the address of a tunnel either, so that of the engine's interface comes first.
+fn own_address(trie: &str, routes: &str) -> Option<Ipv4Addr> {
+    let pairs = trie
         .lines()
-        .zip(routes.lines().skip(1))
+        .zip(trie.lines().skip(1))
         .filter(|(_, route)| route.trim() == "/32 host LOCAL");
-    let mut addresses =
+    let addresses =
         pairs.filter_map(|(leaf, _)| leaf.split_whitespace().last()?.parse::<Ipv4Addr>().ok());
-    addresses.find(|address| {
-        !address.is_loopback() && *address != optimus_host::net::namespace::OWN_ADDRESS
-    })
+    addresses
+        .filter(|address| {
+            !address.is_loopback() && *address != optimus_host::net::namespace::OWN_ADDRESS
+        })
+        .min_by_key(|address| !is_on_bridge(*address, routes))
 }
 
 #[cfg(test)]
@@ -210,10 +242,20 @@ mod tests {
     #[test]
     fn container_address_is_found_among_its_routes() {
         let loopback = "Main:\n  +-- 0.0.0.0/0 3 0 5\n  |-- 127.0.0.1\n     /32 host LOCAL\n  |-- 198.18.0.1\n     /32 host LOCAL\n";
-        assert_eq!(own_address(loopback), None);
+        assert_eq!(own_address(loopback, ""), None);
         let bridged = format!(
             "{loopback}  |-- 172.17.0.0\n     /16 link UNICAST\n  |-- 172.17.0.2\n     /32 host LOCAL\n"
         );
-        assert_eq!(own_address(&bridged), Some(Ipv4Addr::new(172, 17, 0, 2)));
+        assert_eq!(
+            own_address(&bridged, ""),
+            Some(Ipv4Addr::new(172, 17, 0, 2))
+        );
+        let tunnelled = format!("  |-- 10.8.0.2\n     /32 host LOCAL\n{bridged}");
+        let [subnet, mask] = [[172, 17, 0, 0], [255, 255, 0, 0]].map(u32::from_ne_bytes);
+        let routes = format!("eth0 {subnet:08X} 00000000 0001 0 0 0 {mask:08X} 0 0 0\n");
+        assert_eq!(
+            own_address(&tunnelled, &routes),
+            Some(Ipv4Addr::new(172, 17, 0, 2))
+        );
     }
 }

@@ -287,6 +287,7 @@ mod fixtures {
             expected: true,
             scales_to_zero: false,
             all_ports: false,
+            unready: vec![],
             aliases: vec![],
             fails_over: false,
             redirects: Default::default(),

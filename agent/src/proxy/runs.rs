@@ -205,6 +205,7 @@ impl Proxy {
         }
         let mut network = NetworkSetup {
             is_private: exposes_ports && has_names,
+            owner: request.network.owner,
             ..NetworkSetup::default()
         };
         let hosts = self.create_files(&alloc, &spec, has_names, &mut network);
@@ -287,8 +288,9 @@ impl Proxy {
         let dir = alloc_dir(&self.allocs_dir, alloc.id);
         make_dir(&dir)?;
         self.remove_files(alloc.id);
-        let uses_engine_resolver =
-            has_names && spec.network.all_ports && has_engine_resolver(&run_ports(alloc, spec));
+        let uses_engine_resolver = has_names
+            && spec.network.all_ports
+            && has_engine_resolver(&inspect::ports(alloc, spec));
         if network.is_private || uses_engine_resolver {
             let name = if network.is_private {
                 RESOLV_CONF_FILE
@@ -304,6 +306,18 @@ impl Proxy {
             if !variables::mounts_over(spec, RESOLV_CONF_PATH) {
                 network.mounts.push((dir.join(name), RESOLV_CONF_PATH));
             }
+        }
+        // The owner of a shared network may rewrite its resolver settings, and those must apply to all who join.
+        if let Some((owner, _)) = network
+            .owner
+            .filter(|_| !variables::mounts_over(spec, RESOLV_CONF_PATH))
+        {
+            let files = [RESOLV_CONF_FILE, BRIDGED_RESOLV_CONF_FILE]
+                .map(|name| alloc_dir(&self.allocs_dir, owner).join(name));
+            let file = files.into_iter().find(|file| file.exists());
+            network
+                .mounts
+                .extend(file.map(|file| (file, RESOLV_CONF_PATH)));
         }
         if !has_names || !variables::wants_hosts_file(spec) {
             return Ok(None);

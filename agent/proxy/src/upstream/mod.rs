@@ -9,6 +9,7 @@ mod socket;
 mod stream;
 pub mod tunnel;
 mod tunnel_tls;
+mod unready;
 
 use std::io;
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub use socket::Socket;
 pub use stream::{Stream, tune};
 use tokio::net::TcpStream;
 pub use tunnel_tls::identity;
+pub use unready::dial_unready;
 
 use self::drain::Drainable;
 use crate::shared::Shared;

@@ -178,6 +178,7 @@ pub fn service(workload: &str, host: &str, path: &str, replicas: Vec<Replica>) -
         expected: true,
         scales_to_zero: false,
         all_ports: false,
+        unready: vec![],
         aliases: vec![],
         fails_over: false,
         redirects: Default::default(),

@@ -6,7 +6,7 @@
 //!
 //! [`runs`] starts and stops runs, [`checks`] handles health checks, [`changes`] applies in-place updates, [`files`]
 //! refreshes config files, [`lease`] passes on lease renewals, [`poll`] checks conditions that raise no event, [`scrape`]
-//! has the run's metrics scraped, and [`after_stop`] runs the post-stop hook.
+//! has the run's metrics scraped, [`shared_network`] joins another service's network, and [`after_stop`] runs the post-stop hook.
 
 mod after_stop;
 mod changes;
@@ -16,6 +16,7 @@ mod lease;
 mod poll;
 mod runs;
 mod scrape;
+mod shared_network;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

@@ -67,6 +67,9 @@ impl Worker {
             self.refresh_files().await;
         }
         let Some(run) = self.run.clone() else { return };
+        if self.rejoin_network(&*run).await {
+            return;
+        }
         match run.degraded_reason() {
             Some(degraded) => self.health.running_reason = Some(degraded),
             // The next readiness result restores the readiness reason.

@@ -16,7 +16,9 @@ use crate::alloc::lease::{Leases, is_lease_failure};
 use crate::alloc::machine::{Action, Event, Goal, State};
 use crate::attach::one_off;
 use crate::driver::environment::missing_secret;
-use crate::driver::{ExecOutput, Run, RunEnd, StartError, StartRequest, exec_captured};
+use crate::driver::{
+    ExecOutput, NetworkSetup, Run, RunEnd, StartError, StartRequest, exec_captured,
+};
 use crate::logs;
 use crate::storage::config_files;
 
@@ -154,6 +156,7 @@ impl Worker {
         if self.lease.is_none()
             && !config_files::has_any(&self.spec)
             && !self.spec.has_env_references()
+            && self.spec.network_owner().is_none()
         {
             return Box::pin(async move { networks.start(&*driver, request).await });
         }
@@ -165,8 +168,10 @@ impl Worker {
             CancellationToken::new()
         };
         let renewals = self.lease.as_ref().map(|lease| lease.renewals.clone());
+        let owner = self.find_network_owner();
         Box::pin(async move {
             let prerequisites = async {
+                let owner = owner.await?;
                 let spec = networks
                     .resolve_env_for_start(&request.alloc, &request.spec)
                     .await
@@ -182,9 +187,9 @@ impl Worker {
                     }
                     None => None,
                 };
-                Ok((spec, rendered.map(Arc::new), lease))
+                Ok((spec, rendered.map(Arc::new), lease, owner))
             };
-            let (spec, files, lease) = tokio::select! {
+            let (spec, files, lease, owner) = tokio::select! {
                 biased; // a stop request wins: the replica now runs elsewhere
                 () = stop.cancelled() => Err(StartError::retryable(Reason::StopRequested)),
                 prerequisites = prerequisites => prerequisites,
@@ -196,6 +201,10 @@ impl Worker {
                         spec,
                         files,
                         lease,
+                        network: NetworkSetup {
+                            owner,
+                            ..NetworkSetup::default()
+                        },
                         ..request
                     },
                 )

@@ -41,7 +41,15 @@ pub fn write(
             _ => ExecuteError::from(error),
         })
     };
-    let FoundFile { path, content } = find(file)?.ok_or_else(|| {
+    let inline = job.plan.dockerfile_inline.as_ref();
+    let found = match inline {
+        Some(text) => Some(FoundFile {
+            path: file.to_owned(),
+            content: text.clone().into_bytes(),
+        }),
+        None => find(file)?,
+    };
+    let FoundFile { path, content } = found.ok_or_else(|| {
         ExecuteError::failed(format!("{file} is not in the uploaded source; check `build.dockerfile`, .gitignore and .optimusignore"))
     })?;
     let builder = Builder::for_version(version);
@@ -76,7 +84,8 @@ pub fn write(
     let keep = |entry: &str| {
         entry == path || (engine_removes && entry == IGNORE_FILE) || !ignore.excludes(entry)
     };
-    let replacement = (prepared.text != text).then_some((path.as_str(), prepared.text.as_bytes()));
+    let replacement = (inline.is_some() || prepared.text != text)
+        .then_some((path.as_str(), prepared.text.as_bytes()));
     let mut out = BufWriter::new(File::create(to)?);
     bundle::write_tar_with_edit(File::open(source)?, &mut out, replacement, keep)?;
     out.flush()?;

@@ -222,6 +222,16 @@ fn host_config(
             ContainerNetwork::Host => "host".to_owned(),
             ContainerNetwork::None => "none".to_owned(),
             ContainerNetwork::Named(name) => name.clone(),
+            // Without its owner, as in a restore test, the container must not reach the outside directly.
+            ContainerNetwork::Service(_) => context.network.owner.map_or_else(
+                || "none".to_owned(),
+                |(alloc, attempt)| {
+                    format!(
+                        "container:{}",
+                        super::record::container_name(alloc, attempt)
+                    )
+                },
+            ),
         }),
         port_bindings: port_bindings(alloc, spec, container, context),
         mounts: Some({
@@ -692,6 +702,7 @@ mod tests {
         let network = NetworkSetup {
             is_private: true,
             namespace: None,
+            owner: None,
             mounts: vec![("/data/hosts".into(), "/etc/hosts")],
         };
         let private = create_body_in(&network, expose).host_config.unwrap();

@@ -22,8 +22,8 @@ pub fn apply(
     extend(&mut host.tmpfs, options.tmpfs.clone());
     extend(&mut host.sysctls, options.sysctls.clone());
     extend(&mut host.group_add, options.groups.clone());
-    // The agent adds these entries itself if it provides the hosts file.
-    if network.mounts.iter().all(|(_, path)| *path != HOSTS_PATH) {
+    // The agent adds these entries itself if it provides the hosts file. The engine refuses them in a shared network.
+    if network.owner.is_none() && network.mounts.iter().all(|(_, path)| *path != HOSTS_PATH) {
         extend(&mut host.extra_hosts, options.extra_hosts.clone());
     }
     let is_read_only = |name: &str| options.read_only_volumes.iter().any(|other| other == name);

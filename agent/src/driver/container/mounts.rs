@@ -5,9 +5,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
-use bollard::models::ImageConfig;
+use bollard::models::{HostConfig, ImageConfig};
 use optimus_common::spec::{
-    Container, HostAccess, MountSource, Upload, WorkloadSpec, is_engine_socket,
+    Container, HostAccess, Mount, MountSource, Upload, WorkloadSpec, is_engine_socket,
 };
 use optimus_common::units::Bytes;
 use optimus_host::safe_tar::ConfinedDir;
@@ -15,7 +15,7 @@ use rustix::fs::{Mode, fchmod, fstat};
 
 use super::image_files::ImageFiles;
 use super::run::run_blocking;
-use super::{Shared, image_user};
+use super::{Shared, host_root, image_user};
 use crate::driver::{StartError, StartRequest, non_root};
 use crate::storage::artifacts::{ArtifactTree, Owner, copy_tree};
 use crate::storage::volumes::seed::Seed;
@@ -188,12 +188,53 @@ impl Shared {
         }
     }
 
+    /// Hides the node's own directories in the mounts that contain them. It must follow the SELinux labels, which
+    /// would otherwise be applied to the host's file systems.
+    pub(super) async fn hide_data_dirs(
+        &self,
+        request: &StartRequest,
+        container: &Container,
+        host: &mut HostConfig,
+    ) -> Result<(), StartError> {
+        if !container.options.host_root {
+            return Ok(());
+        }
+        let mut config = std::mem::take(host);
+        let container = container.clone();
+        let data_dir = self.config.data_dir.clone();
+        let socket = self.engine.socket();
+        let empty = self
+            .run_dir(request.alloc.id, request.attempt)
+            .join("empty");
+        let hide = move || {
+            host_root::apply(&mut config, &container, &data_dir, socket, &empty).map(|()| config)
+        };
+        *host = run_blocking(hide)
+            .await
+            .map_err(|error| StartError::step("hide the node's data directories", error))?;
+        Ok(())
+    }
+
     /// Rejects host paths that would expose the agent's secrets or the engine's socket. Blocking.
-    pub(super) fn check_mount_allowed(&self, path: &Path) -> Result<(), String> {
+    pub(super) fn check_mount_allowed(
+        &self,
+        container: &Container,
+        mount: &Mount,
+        path: &Path,
+    ) -> Result<(), String> {
+        if host_root::covers(container, mount, &self.config.data_dir) {
+            return Ok(());
+        }
         let real = fs::canonicalize(path).map_err(|e| e.to_string())?;
         let data_dir = fs::canonicalize(&self.config.data_dir).map_err(|e| e.to_string())?;
-        if real.starts_with(&data_dir) || data_dir.starts_with(&real) {
+        if real.starts_with(&data_dir) {
             return Err("the path overlaps the agent's data directory".to_owned());
+        }
+        if data_dir.starts_with(&real) {
+            return Err(
+                "the path overlaps the agent's data directory; to have that hidden, make the mount read-only and set `container.host_root = true`"
+                    .to_owned(),
+            );
         }
         let socket = self.engine.socket().and_then(|s| fs::canonicalize(s).ok());
         let access = HostAccess::EngineSocket;

@@ -26,7 +26,9 @@ impl Shared {
     ) -> Result<Option<IpAddr>, StartError> {
         let network = match &container.network {
             _ if request.alloc.ports.is_empty() => return Ok(None),
-            ContainerNetwork::Host | ContainerNetwork::None => return Ok(None),
+            ContainerNetwork::Host | ContainerNetwork::None | ContainerNetwork::Service(_) => {
+                return Ok(None);
+            }
             ContainerNetwork::Bridge => "bridge".to_owned(),
             ContainerNetwork::Named(name) => name.clone(),
         };

@@ -208,7 +208,7 @@ impl Shared {
             }
             for mount in &settings.mounts {
                 if let MountSource::Path(path) = &mount.source {
-                    this.check_mount_allowed(Path::new(path))
+                    this.check_mount_allowed(&settings, mount, Path::new(path))
                         .map_err(|why| StartError::step(&format!("mount {path}"), why))?;
                 }
             }
@@ -312,6 +312,7 @@ impl Shared {
             if selinux::is_enforcing().is_some() {
                 selinux::label_mounts(host, spec);
             }
+            Box::pin(self.hide_data_dirs(request, container, host)).await?;
         }
         let id = Box::pin(self.create(&record.name, body)).await?;
         let record = ContainerRecord {
