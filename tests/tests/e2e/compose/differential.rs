@@ -14,13 +14,13 @@ use crate::images::cluster;
 const OBSERVERS: [&str; 3] = ["my_store", "private", "confined"];
 
 /// The stack under Docker Compose, which is removed on drop.
-struct Control<'e> {
-    engine: &'e Engine,
-    dir: PathBuf,
+pub(super) struct Control<'e> {
+    pub engine: &'e Engine,
+    pub dir: PathBuf,
 }
 
 impl Control<'_> {
-    fn run(&self, args: &[&str]) -> CliOutput {
+    pub fn run(&self, args: &[&str]) -> CliOutput {
         let output = Command::new("docker-compose")
             .args(args)
             .current_dir(&self.dir)
@@ -34,7 +34,7 @@ impl Control<'_> {
         CliOutput::from_output(output.expect("docker-compose is missing; run scripts/setup test"))
     }
 
-    fn exec(&self, service: &str, script: &str) -> String {
+    pub fn exec(&self, service: &str, script: &str) -> String {
         self.run(&["exec", "-T", service, "sh", "-c", script])
             .expect(0)
             .stdout

@@ -4,6 +4,7 @@ mod applications;
 mod differential;
 mod moved_tags;
 mod runtime;
+mod second_node;
 
 use std::path::{Path, PathBuf};
 
