@@ -10,7 +10,7 @@ use crate::state::{Deployment, Release, ReleaseRecord, State, Workload};
 
 /// The request counts of this time after a deployment may still include responses of the previous release.
 pub(crate) const COUNTS_SETTLE: Span = Span::secs(30);
-/// If the last successful request is unknown, a dependency is the suspect for errors within this time of its change.
+/// A dependency stays the suspect for this long if its client fails its very first requests.
 const SUSPECTED_FOR: Span = Span::secs(300);
 
 /// The way in which a release fails.
@@ -236,8 +236,10 @@ impl Inquiry<'_> {
                 last_good_at: Some(at),
                 ..
             })) => at < took_over_at + COUNTS_SETTLE,
-            Failure::Replicas { .. } => since < took_over_at + COUNTS_SETTLE,
-            _ => since < took_over_at + SUSPECTED_FOR,
+            Failure::Regression { .. } | Failure::Requests(_) if !self.record.is_proven() => {
+                since < took_over_at + SUSPECTED_FOR
+            }
+            _ => since < took_over_at + COUNTS_SETTLE,
         };
         let baseline = state.release(&other.key, baseline_of(state, &other.key, other.release)?)?;
         let can_return = !record_of(state, &other.key, baseline.number).is_failing
