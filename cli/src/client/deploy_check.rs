@@ -153,8 +153,8 @@ async fn fetch_workload(session: &Session, key: &WorkloadKey) -> Result<Option<W
     if_readable(response.map(|response| response.value))
 }
 
-/// Returns whether the workload's release has failed every request since it was deployed.
-async fn has_failed_from_the_start(
+/// Returns whether the workload's release is failing, and has failed requests since its deployment began.
+async fn has_failed_since_deployment(
     session: &Session,
     workload: &Workload,
 ) -> Result<bool, Failure> {
@@ -169,7 +169,7 @@ async fn has_failed_from_the_start(
         .deployment
         .as_ref()
         .map(|deployment| deployment.created_at);
-    Ok(verdict.is_some_and(|verdict| !verdict.served_requests && verdict.failing_since > began_at))
+    Ok(verdict.is_some_and(|verdict| verdict.last_failed_at > began_at))
 }
 
 async fn check_problems(
@@ -212,7 +212,7 @@ async fn check_problems(
     let is_freshly_proven = !is_unchanged && workload.copies_ready >= workload.copies_wanted;
     let is_about_requests = |problem: &Problem| problem.code == "requests_failing";
     let fails_requests = list.problems.iter().any(is_about_requests)
-        && has_failed_from_the_start(session, workload).await?;
+        && has_failed_since_deployment(session, workload).await?;
     let (fatal, others): (Vec<_>, Vec<_>) = list.problems.iter().partition(|problem| {
         // A failure from before the deployment of a dependency may be the one that it repairs.
         let may_be_repaired = matches!(change, Change::Dependency(at) if problem.since.is_some_and(|since| since < at));

@@ -64,6 +64,9 @@ pub struct ReleaseVerdict {
     /// Set while its latest requests have all failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_since: Option<Timestamp>,
+    /// While it is failing: when that was last confirmed, which happens once for each deployment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_failed_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

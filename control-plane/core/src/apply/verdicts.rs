@@ -152,12 +152,22 @@ impl Applier<'_> {
                 let is_failing = finding == ReleaseFinding::Failing;
                 // A success also ends the failure of the release that this one has replaced.
                 let verifies = !is_failing && self.state.unverified_since(key, release).is_some();
-                if known.is_failing == is_failing && !verifies {
+                let is_news = known.is_failing != is_failing || verifies;
+                let newest = self.state.deployments_of(key).next_back();
+                let confirms = is_failing
+                    && newest
+                        .is_some_and(|row| (known.last_failed_at..at).contains(&row.created_at));
+                if !is_news && !confirms {
                     return None;
                 }
                 let record = self.record_mut(key, release)?;
                 record.is_failing = is_failing;
-                record.failing_changed_at = at;
+                if is_news {
+                    record.failing_changed_at = at;
+                }
+                if is_failing {
+                    record.last_failed_at = at;
+                }
             }
             ReleaseFinding::Regressed { what } => {
                 let deployment = watch::watched_deployment(self.state, &workload, at)

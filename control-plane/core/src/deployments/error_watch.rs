@@ -106,6 +106,26 @@ impl ErrorWatch {
         steps.extend(self.not_found.evaluate(state));
         for (release, counted) in &self.releases {
             let (key, number) = release;
+            // Even without a baseline, a deployment ends only once its command can see that every request fails.
+            let record = state.release_record(key, *number);
+            let rollout = state.deployments_of(key).next_back().filter(|row| {
+                state.supports(Feature::Verdicts)
+                    && row.release == *number
+                    && row.phase.is_forward()
+                    && counted
+                        .responses
+                        .has_unrecorded_failure(record, row.created_at)
+            });
+            if let Some(row) = rollout {
+                if counted.responses.is_young(now) {
+                    suspects.insert(row.id);
+                }
+                if counted.responses.is_conclusive()
+                    && record.is_some_and(|record| record.is_failing)
+                {
+                    steps.push(judge(key, *number, ReleaseFinding::Failing));
+                }
+            }
             let compared = counted
                 .deployment
                 .filter(|_| !counted.follows_success)

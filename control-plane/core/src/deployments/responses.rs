@@ -95,6 +95,29 @@ impl Responses {
         }))
     }
 
+    /// Returns whether the release has failed its latest requests after `at`, and its record does not say so yet.
+    pub fn has_unrecorded_failure(&self, record: Option<&ReleaseRecord>, at: Timestamp) -> bool {
+        let latest = self
+            .tails()
+            .find(|tail| tail.total >= FAILING_REQUESTS)
+            .unwrap_or(self.total);
+        latest.total > 0
+            && latest.bad == latest.total
+            && self.last_at() > at
+            && record.is_none_or(|record| record.last_failed_at <= at)
+    }
+
+    /// Returns whether there are enough requests to call the release failing.
+    pub fn is_conclusive(&self) -> bool {
+        self.total.total >= FAILING_REQUESTS
+    }
+
+    /// Returns whether the first request was so recent that a deployment may wait for more.
+    pub fn is_young(&self, now: Timestamp) -> bool {
+        self.first_at
+            .is_some_and(|at| now.since(at) < SUSPECTED_MAX)
+    }
+
     /// Reports a recovery if one of the newest requests succeeded, and did so after a failure at `failed_at`.
     pub fn recovery_since(&self, failed_at: Timestamp) -> Option<ReleaseFinding> {
         let (last_at, newest) = *self.recent.back()?;
@@ -144,8 +167,7 @@ impl Responses {
 
     /// Returns whether a young release fails so much more than the previous one that a rollback may follow.
     pub fn is_suspicious(&self, previous: &Responses, now: Timestamp) -> bool {
-        self.first_at
-            .is_some_and(|at| now.since(at) < SUSPECTED_MAX)
+        self.is_young(now)
             && previous
                 .tails()
                 .last()

@@ -45,6 +45,13 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
     if !others.is_empty() && needs_alert(health.state, last) {
         problem.summary += &format!("; also rolled back: {}", others.join(", "));
     }
+    if last.phase != DeploymentPhase::Failed
+        && let Some(release) = health.state.release(&row.key, last.release)
+    {
+        for stayed in crate::deployments::unit::left_behind(health.state, release) {
+            problem.summary += &format!("; {stayed}");
+        }
+    }
     if never_started {
         problem.severity = ProblemSeverity::Critical;
     } else if is_past {

@@ -45,6 +45,8 @@ pub struct ReleaseRecord {
     pub is_failing: bool,
     /// When `is_failing` last changed.
     pub failing_changed_at: Timestamp,
+    /// When its requests were last seen to fail. While it is failing, this is renewed once for each deployment.
+    pub last_failed_at: Timestamp,
     /// A replica crashed during the watch period.
     pub has_crashed: bool,
     pub left: Option<Departure>,

@@ -541,3 +541,26 @@ fn deploy_reports_that_it_starts_a_stopped_service() {
     site.deploy(version(2));
     assert!(!starts(&site));
 }
+
+#[test]
+fn deployment_waits_until_its_failing_requests_are_recorded() {
+    let mut site = Site {
+        world: World::new(1),
+        watch: ErrorWatch::default(),
+    };
+    let mut slow = version(500);
+    slow.update.min_ready = Span::secs(60);
+    site.deploy(slow);
+    site.serve(2);
+    assert_eq!(site.watch.suspects().len(), 1);
+    site.serve(70);
+    let failing_since = site.record(1).failing_changed_at;
+
+    site.restart();
+    let restarted_at = site.world.deployment("web").created_at;
+    assert!(site.record(2).last_failed_at <= restarted_at);
+    site.serve(10);
+    assert!(site.record(2).last_failed_at > restarted_at);
+    assert_eq!(site.record(2).failing_changed_at, failing_since);
+    assert!(site.watch.suspects().is_empty());
+}

@@ -97,5 +97,6 @@ fn verdict(state: &State, row: &Release) -> Option<api::ReleaseVerdict> {
         reason,
         served_requests: record.served.is_some(),
         failing_since: record.is_failing.then_some(record.failing_changed_at),
+        last_failed_at: record.is_failing.then_some(record.last_failed_at),
     })
 }
