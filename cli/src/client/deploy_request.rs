@@ -5,6 +5,7 @@ use std::time::Instant;
 use optimus_api_types::v1::{DeployRequest, DeployResponse};
 use optimus_common::reason::code;
 use optimus_common::spec::PULL_DURATION_MAX;
+use serde::de::DeserializeOwned;
 
 use super::{ApiResponse, Session};
 use crate::ui::error::Failure;
@@ -16,7 +17,7 @@ pub async fn send(
 ) -> Result<ApiResponse<DeployResponse>, Failure> {
     let started = Instant::now();
     loop {
-        match session.client.post("/v1/deploy", request, headline).await {
+        match post(session, "/v1/deploy", &[], request, headline).await {
             Err(failure)
                 if failure.code.as_deref() == Some(code::IMAGE_PENDING.code)
                     && started.elapsed() < PULL_DURATION_MAX.as_duration() =>
@@ -29,4 +30,31 @@ pub async fn send(
             result => return result,
         }
     }
+}
+
+/// Posts a deploy or a plan. An older server does not record volumes, and gets the request without them.
+pub async fn post<T: DeserializeOwned>(
+    session: &Session,
+    path: &str,
+    query: &[(&str, String)],
+    request: &DeployRequest,
+    headline: &str,
+) -> Result<ApiResponse<T>, Failure> {
+    let is_unknown = |cause: &String| cause.contains("`/volume_sources` is not a known field");
+    match session
+        .client
+        .post_query(path, query, request, headline)
+        .await
+    {
+        Err(failure) if failure.causes.iter().any(is_unknown) => {}
+        result => return result,
+    }
+    let request = DeployRequest {
+        volume_sources: None,
+        ..request.clone()
+    };
+    session
+        .client
+        .post_query(path, query, &request, headline)
+        .await
 }

@@ -5,6 +5,7 @@ pub mod context;
 pub mod deploy_check;
 pub mod deploy_jobs;
 pub mod deploy_request;
+pub mod existing_stack;
 pub mod follow;
 mod http;
 pub mod imported_secrets;

@@ -17,7 +17,8 @@ use serde_json::Value;
 use crate::client::short_id::IdArg;
 use crate::client::upload::SourceDirs;
 use crate::client::{
-    Session, deploy_check, deploy_jobs, follow, imported_secrets, site_warnings, target, upload,
+    Session, deploy_check, deploy_jobs, deploy_request, existing_stack, follow, imported_secrets,
+    site_warnings, target, upload,
 };
 use crate::commands::plan::PlanFile;
 use crate::commands::prune;
@@ -73,8 +74,8 @@ pub struct Args {
     /// After a successful deploy, remove the workloads that were dropped from the project file; volumes are kept
     #[arg(long, conflicts_with_all = ["no_wait", "resume", "image"])]
     prune: bool,
-    /// Do not prompt for confirmation of --prune
-    #[arg(long, short, requires = "prune")]
+    /// Do not prompt for confirmation of --prune, of a replaced volume or of a stack from another directory
+    #[arg(long, short)]
     yes: bool,
 }
 
@@ -136,6 +137,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             .map(|name| format!("--image {name}"));
     }
     let session = session?;
+    let step = match args.dry_run {
+        true => existing_stack::Step::Preview,
+        false => existing_stack::Step::Deploy {
+            // A saved plan has been reviewed.
+            yes: args.yes || args.plan.is_some(),
+            names_project: args.scope.project.is_some(),
+        },
+    };
+    existing_stack::confirm(&session, &request, step).await?;
     if let Some(sources) = sources {
         upload::upload_sources(&session, &mut request.spec, &sources).await?;
         if args.dry_run {
@@ -162,8 +172,12 @@ fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
         .because(cause)
     };
     let text = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
-    let PlanFile { plan, source, file } =
-        serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
+    let PlanFile {
+        plan,
+        source,
+        file,
+        volume_sources,
+    } = serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
     Ok(DeployRequest {
         spec: plan.spec,
         source,
@@ -171,6 +185,7 @@ fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
         if_plan: Some(plan.digest),
         unsaid: BTreeMap::new(),
         file,
+        volume_sources,
     })
 }
 
@@ -235,10 +250,16 @@ pub async fn build_request_from_source(
 ) -> Result<(DeployRequest, SourceDirs), Failure> {
     let read =
         |source: &ProjectFile| source.parse(scope.environment.as_ref(), scope.project.as_ref());
-    let completed = match cluster.filter(|_| source.has_unset_passwords()) {
+    let completed = match cluster.filter(|_| source.volume_sources().is_some()) {
         Some(session) => {
-            let stored = imported_secrets::stored_names(session, &read(source)?.spec).await?;
-            Some(source.with_stored_secrets(stored)?)
+            let spec = read(source)?.spec;
+            let secrets = match source.has_unset_passwords() {
+                true => imported_secrets::stored_names(session, &spec).await?,
+                false => Default::default(),
+            };
+            let stack = existing_stack::read(session, &spec).await?;
+            let storage = stack.map(|stack| stack.storage()).unwrap_or_default();
+            Some(source.for_environment(secrets, storage)?)
         }
         None => None,
     };
@@ -295,6 +316,7 @@ pub async fn build_request_from_source(
             if_plan: None,
             unsaid: parsed.inherited,
             file: Some(source.identity()),
+            volume_sources: source.volume_sources(),
         },
         SourceDirs {
             base: source.base_dir.clone(),
@@ -316,7 +338,7 @@ pub(super) async fn deploy(
         workloads: _,
     } = &request.spec;
     let headline = format!("cannot deploy {project} to {environment}");
-    let response = crate::client::deploy_request::send(session, request, &headline).await?;
+    let response = deploy_request::send(session, request, &headline).await?;
     prune::stop_blockers(session, request, to_prune).await?;
     follow_and_report(
         session,
@@ -589,21 +611,20 @@ async fn resume(session: &Session, ids: &[IdArg], limit: Option<Duration>) -> Re
 async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failure> {
     let headline = "cannot preview the deploy";
     // The server runs the same checks as for a real deploy, on a copy of its state.
-    let response = session
-        .client
-        .post_query::<DeployResponse>(
-            "/v1/deploy",
-            &[("dry_run", "true".into())],
-            request,
-            headline,
-        )
-        .await?
-        .value;
+    let query = [("dry_run", "true".to_owned())];
+    let response =
+        deploy_request::post::<DeployResponse>(session, "/v1/deploy", &query, request, headline)
+            .await?
+            .value;
     // The preview is useful without the plan, so a failed request is ignored.
-    let planned = session
-        .client
-        .post::<PlanResponse>("/v1/plan", request, "cannot plan the deploy")
-        .await;
+    let planned = deploy_request::post::<PlanResponse>(
+        session,
+        "/v1/plan",
+        &[],
+        request,
+        "cannot plan the deploy",
+    )
+    .await;
     let (planned, reports) = planned
         .map(|plan| (plan.value.workloads, plan.value.reports))
         .unwrap_or_else(|_| (vec![], response.reports.clone()));

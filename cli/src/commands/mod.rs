@@ -77,6 +77,7 @@ pub(crate) mod serve;
 pub mod setup_args;
 pub(crate) mod signal;
 pub(crate) mod stack;
+mod stack_backup;
 pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod support_bundle;

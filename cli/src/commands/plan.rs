@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use optimus_api_types::v1::{ChangeReport, PlanResponse, PlannedWorkload};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Session, imported_secrets, upload};
+use crate::client::{Session, deploy_request, existing_stack, imported_secrets, upload};
 use crate::commands::{deploy, env, prune};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::project::{ComposeArgs, ProjectFile};
@@ -33,6 +33,9 @@ pub struct PlanFile {
     /// The identity of the project file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
+    /// The volume of each mount source of a Compose file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_sources: Option<Vec<optimus_common::spec::VolumeSource>>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -62,11 +65,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if args.out.is_none() {
         imported_secrets::assume(&session, &mut request.spec, &sources.secrets).await;
     }
-    let mut plan = session
-        .client
-        .post::<PlanResponse>("/v1/plan", &request, "cannot plan the deploy")
-        .await?
-        .value;
+    existing_stack::confirm(&session, &request, existing_stack::Step::Preview).await?;
+    let mut plan = deploy_request::post::<PlanResponse>(
+        &session,
+        "/v1/plan",
+        &[],
+        &request,
+        "cannot plan the deploy",
+    )
+    .await?
+    .value;
     // Applying the output of --json must not generate the assumed secrets.
     for (name, workload) in &mut plan.spec.workloads {
         let is_declared = |secret: &String| {
@@ -83,6 +91,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         plan,
         source: request.source,
         file: request.file,
+        volume_sources: request.volume_sources,
     };
     if let Some(path) = &args.out {
         let failed = |cause: String| {

@@ -6,7 +6,7 @@ use optimus_api_types::v1::{
 use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
 
-use crate::client::{Session, target};
+use crate::client::{Session, deploy_request, target};
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
@@ -39,11 +39,15 @@ pub async fn confirm(
     yes: bool,
 ) -> Result<Vec<WorkloadKey>, Failure> {
     let query = [("dry_run", "true".to_owned())];
-    let preview = session
-        .client
-        .post_query::<DeployResponse>("/v1/deploy", &query, request, "cannot preview the deploy")
-        .await?
-        .value;
+    let preview = deploy_request::post::<DeployResponse>(
+        session,
+        "/v1/deploy",
+        &query,
+        request,
+        "cannot preview the deploy",
+    )
+    .await?
+    .value;
     if !preview.dropped.is_empty() {
         let warning = format!(
             "After the deploy succeeds, this will remove {}, with all releases and logs. Volumes are kept. A workload whose volume or port is taken over will stop first.",

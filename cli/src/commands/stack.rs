@@ -1,4 +1,4 @@
-//! `optimus stack`: stops, starts, restarts or removes all workloads of an environment.
+//! `optimus stack`: stops, starts, restarts, backs up, restores or removes all workloads of an environment.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,6 +10,7 @@ use optimus_common::text::counted;
 use optimus_common::{Name, WorkloadKey};
 use serde_json::json;
 
+use super::stack_backup;
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ProjectFile, Scope};
@@ -21,6 +22,8 @@ use crate::ui::wait::WaitNotice;
 pub const EXAMPLES: &str = "Examples:
   optimus stack stop               stop the stack of this directory
   optimus stack start shop/prod    start it again, in dependency order
+  optimus stack backup shop/prod   back up all of its data
+  optimus stack restore --at 2h    restore all of its data
   optimus stack rm shop/dev        remove it; keep volumes and secrets";
 
 pub const REMOVE_EXAMPLES: &str = "Examples:
@@ -47,19 +50,27 @@ enum StackCommand {
     /// Restart all workloads in dependency order
     #[command(after_help = "Examples:\n  optimus stack restart\n  optimus stack restart shop/dev")]
     Restart(StackArgs),
+    /// Back up the data of all workloads of an environment
+    #[command(after_help = "Examples:\n  optimus stack backup\n  optimus stack backup shop/prod")]
+    Backup(StackArgs),
+    /// Stop an environment, restore the data of all its workloads, and start it again
+    #[command(
+        after_help = "Examples:\n  optimus stack restore --dry-run\n  optimus stack restore shop/prod --at 2h"
+    )]
+    Restore(stack_backup::RestoreArgs),
     /// Remove all workloads of an environment
     #[command(after_help = REMOVE_EXAMPLES, alias = "down")]
     Rm(RemoveArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct StackArgs {
+pub(super) struct StackArgs {
     /// `project` or `project/env` [default: the project in this directory]
     stack: Option<String>,
     #[command(flatten)]
     scope: ScopeArgs,
     #[command(flatten)]
-    wait: WaitArgs,
+    pub wait: WaitArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -78,10 +89,10 @@ pub struct RemoveArgs {
 }
 
 /// An environment of a project, and the session to reach it.
-struct Target {
-    session: Session,
-    project: Name,
-    environment: Name,
+pub(super) struct Target {
+    pub session: Session,
+    pub project: Name,
+    pub environment: Name,
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -104,6 +115,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 &args.wait,
             )
             .await
+        }
+        StackCommand::Backup(args) => Box::pin(stack_backup::back_up(args, global, terminal)).await,
+        StackCommand::Restore(args) => {
+            Box::pin(stack_backup::restore(args, global, terminal)).await
         }
         StackCommand::Rm(args) => remove(args, global, terminal).await,
     }
@@ -152,7 +167,7 @@ impl std::fmt::Display for Target {
 }
 
 impl Target {
-    async fn resolve(
+    pub async fn resolve(
         args: &StackArgs,
         global: &GlobalArgs,
         terminal: Terminal,
@@ -179,14 +194,14 @@ impl Target {
         })
     }
 
-    fn path(&self, rest: &str) -> String {
+    pub fn path(&self, rest: &str) -> String {
         format!(
             "/v1/projects/{}/envs/{}/{rest}",
             self.project, self.environment
         )
     }
 
-    async fn get(&self) -> Result<Stack, Failure> {
+    pub async fn get(&self) -> Result<Stack, Failure> {
         let response = self
             .session
             .client
@@ -199,7 +214,7 @@ impl Target {
         Ok(response.value)
     }
 
-    async fn post(&self, action: &str) -> Result<StackActionResponse, Failure> {
+    pub async fn post(&self, action: &str) -> Result<StackActionResponse, Failure> {
         let path = self.path(&format!("stack:{action}"));
         let response = self
             .session
@@ -229,7 +244,7 @@ impl Target {
     }
 
     /// Waits until no replica runs and, for a removal, until no workload is left.
-    async fn wait_until_ended(&self, is_removal: bool, limit: Duration) -> Result<(), Failure> {
+    pub async fn wait_until_ended(&self, is_removal: bool, limit: Duration) -> Result<(), Failure> {
         let started = tokio::time::Instant::now();
         let mut notice = WaitNotice::start();
         loop {
@@ -312,7 +327,7 @@ async fn only_environment(session: &Session, project: &Name) -> Result<Name, Fai
     }
 }
 
-fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
+pub(super) fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
     items
         .into_iter()
         .map(|item| item.to_string())

@@ -327,6 +327,8 @@ fn print_notes(terminal: &Terminal, read: &ReadComposeResponse, all: bool) {
         if line.contains(BACKUP) {
             line = "the volumes are not backed up; add --backup".to_owned();
         }
+        // A template has no directory in which a user could put that file.
+        line = line.replace("set it in .env", "set it with --set NAME=VALUE");
         terminal.note(&format!(
             "{} {}",
             terminal.stderr_paint().busy("warning:"),

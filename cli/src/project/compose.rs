@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use optimus_common::spec::{StackStorage, VolumeSource};
 use optimus_import::compose::{self, Options};
-use optimus_import::{Imported, Severity};
+use optimus_import::{Imported, Origins, Severity};
 
 use super::ProjectFile;
 use crate::ui::error::{Failure, escape_control};
@@ -30,6 +31,8 @@ pub(super) struct Conversion {
     unset_passwords: BTreeSet<String>,
     /// The services that are left out because of their profiles.
     pub skipped: Vec<String>,
+    volume_sources: Vec<VolumeSource>,
+    pub origins: Origins,
 }
 
 /// Converts the Compose file at `path`, or the default files in that directory.
@@ -78,6 +81,8 @@ pub(super) fn project_file(
         all_notes: flags.all_notes,
         unset_passwords: BTreeSet::new(),
         skipped: Vec::new(),
+        volume_sources: Vec::new(),
+        origins: Origins::default(),
     };
     convert(display, base_dir, conversion)
 }
@@ -115,6 +120,8 @@ fn convert(
         .iter()
         .filter_map(|note| note.what.strip_suffix(".profiles"));
     conversion.skipped = skipped.map(str::to_owned).collect();
+    conversion.volume_sources = imported.volume_sources;
+    conversion.origins = imported.origins;
     Ok(ProjectFile {
         secrets: imported.secrets,
         warnings,
@@ -131,15 +138,26 @@ impl ProjectFile {
             .is_some_and(|conversion| !conversion.unset_passwords.is_empty())
     }
 
-    /// Converts the Compose files again, so that each unset password refers to the stored secret of its name.
+    /// Returns the volume of each mount source, if the file was converted from Compose files.
+    pub fn volume_sources(&self) -> Option<Vec<VolumeSource>> {
+        Some(self.conversion.as_ref()?.volume_sources.clone())
+    }
+
+    /// Converts the Compose files again for an environment, so that each unset password refers to the stored secret of
+    /// its name, and each mount keeps its volume.
     ///
     /// # Errors
-    /// Fails if the files can no longer be read.
-    pub fn with_stored_secrets(&self, names: BTreeSet<String>) -> Result<Self, Failure> {
+    /// Fails if the files can no longer be read, or would hide the environment's data.
+    pub fn for_environment(
+        &self,
+        secrets: BTreeSet<String>,
+        storage: StackStorage,
+    ) -> Result<Self, Failure> {
         let Some(mut conversion) = self.conversion.clone() else {
             return Ok(self.clone());
         };
-        conversion.options.stored_secrets = names;
+        conversion.options.stored_secrets = secrets;
+        conversion.options.storage = storage;
         convert(self.display_name.clone(), self.base_dir.clone(), conversion)
     }
 }

@@ -350,12 +350,17 @@ impl ProjectFile {
             spec::parse_toml(&self.display_name, &self.text, &context).map_err(|errors| {
                 let mut failure = Failure::usage(format!("{} is not valid", self.display_name))
                     .with_code(&code::INVALID_SPEC);
-                failure.detail = errors
-                    .to_string()
-                    .trim_end()
-                    .lines()
-                    .map(str::to_owned)
-                    .collect();
+                match &self.conversion {
+                    Some(conversion) => failure.causes = conversion.origins.describe(&errors),
+                    None => {
+                        failure.detail = errors
+                            .to_string()
+                            .trim_end()
+                            .lines()
+                            .map(str::to_owned)
+                            .collect()
+                    }
+                }
                 failure.hint("`optimus explain FIELD` documents each field")
             })?;
         if let Some(project) = project {

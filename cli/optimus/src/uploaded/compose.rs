@@ -8,8 +8,10 @@ use std::path::{Component, Path, PathBuf};
 
 use optimus_api_types::v1::{ComposeNote, ComposeVariable, FoundSecret, NoteSeverity};
 use optimus_common::Name;
+use optimus_common::spec::{StackStorage, VolumeSource};
+use optimus_control_plane::artifacts::sources::EnvironmentContents;
 use optimus_import::compose::{self, Options};
-use optimus_import::{Imported, ImportedVariable, Severity};
+use optimus_import::{Imported, ImportedVariable, Origins, Severity};
 use serde_json::Value;
 
 use super::Files;
@@ -58,10 +60,11 @@ impl UploadCopy {
     }
 }
 
-/// An uploaded Compose project, and the names of the secrets in the environment that it is converted for.
+/// An uploaded Compose project, and the secrets and volumes of the environment that it is converted for.
 pub(super) struct ComposeUpload<'s> {
     pub copy: UploadCopy,
     stored_secrets: &'s BTreeSet<String>,
+    storage: &'s StackStorage,
 }
 
 /// The result of a conversion.
@@ -74,6 +77,8 @@ pub(super) struct Converted {
     /// The notes that matter most, as lines.
     pub warnings: Vec<String>,
     pub secrets: Vec<FoundSecret>,
+    pub volume_sources: Vec<VolumeSource>,
+    pub origins: Origins,
 }
 
 /// Stands for the value of a stored secret during the conversion, because the server must never reveal that value.
@@ -85,12 +90,13 @@ impl<'s> ComposeUpload<'s> {
     pub fn new(
         project: &Name,
         files: &Files,
-        stored_secrets: &'s BTreeSet<String>,
+        existing: &'s EnvironmentContents,
     ) -> Result<Self, String> {
         // Compose derives `COMPOSE_PROJECT_NAME` from the name of the directory.
         Ok(ComposeUpload {
             copy: UploadCopy::new(project.as_str(), "", files)?,
-            stored_secrets,
+            stored_secrets: &existing.secrets,
+            storage: &existing.storage,
         })
     }
 
@@ -104,6 +110,7 @@ impl<'s> ComposeUpload<'s> {
             environment,
             confine_to: Some(self.copy.root.clone()),
             stored_secrets: self.stored_secrets.clone(),
+            storage: self.storage.clone(),
             ..Options::default()
         }
     }
@@ -196,6 +203,8 @@ impl<'s> ComposeUpload<'s> {
             notes: notes.collect(),
             warnings,
             secrets: secrets.collect(),
+            volume_sources: imported.volume_sources.clone(),
+            origins: imported.origins.clone(),
         })
     }
 }

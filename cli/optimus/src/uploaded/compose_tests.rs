@@ -23,7 +23,10 @@ fn convert(
         template: None,
         variables: owned(variables),
     };
-    let stored = stored.iter().map(|&name| name.to_owned()).collect();
+    let stored = EnvironmentContents {
+        secrets: stored.iter().map(|&name| name.to_owned()).collect(),
+        ..EnvironmentContents::default()
+    };
     let analysis = UploadedSourceReader.read_compose(&request, &stored);
     analysis
         .map(|analysis| analysis.response)
@@ -149,7 +152,7 @@ fn symlinks_of_a_bundle_are_not_followed() {
         files: Some(digest),
     };
     let response = UploadedSourceReader
-        .read(bundle, &request, true, &BTreeSet::new())
+        .read(bundle, &request, true, &EnvironmentContents::default())
         .unwrap()
         .response;
     assert_eq!(

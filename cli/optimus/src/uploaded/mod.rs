@@ -8,7 +8,7 @@ mod parts;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
@@ -21,10 +21,11 @@ use optimus_common::artifact::Digest;
 use optimus_common::spec::{self, ParseContext, ParsedProject};
 use optimus_control_plane::artifacts::catalog::CatalogEntry;
 use optimus_control_plane::artifacts::sources::{
-    SourceAnalysis, SourceAnalysisError, SourceAnalyzer, UPLOADED_MAX,
+    EnvironmentContents, SourceAnalysis, SourceAnalysisError, SourceAnalyzer, UPLOADED_MAX,
 };
 use optimus_detect::{self as detect, Entry, Listing, Options};
 use optimus_host::bundle::{PackOptions, pack, read_contents};
+use optimus_import::Origins;
 use optimus_import::templates::{self, Template};
 
 use compose::{ComposeUpload, Converted, UploadCopy};
@@ -128,7 +129,7 @@ impl SourceAnalyzer for UploadedSourceReader {
         bundle: File,
         request: &ReadFileRequest,
         containers: bool,
-        secrets: &BTreeSet<String>,
+        existing: &EnvironmentContents,
     ) -> Result<SourceAnalysis, SourceAnalysisError> {
         let digest = request
             .files
@@ -148,7 +149,7 @@ impl SourceAnalyzer for UploadedSourceReader {
             containers,
         };
         if !request.source.trim().is_empty() {
-            return upload.parse(request.source.clone());
+            return upload.parse(request.source.clone(), None);
         }
         let root = UploadedDir {
             files: &files,
@@ -168,7 +169,8 @@ impl SourceAnalyzer for UploadedSourceReader {
             compose_file,
         ) {
             (Ok(found), _) => {
-                let mut analysis = upload.parse(detect::project_file(&request.project, &found))?;
+                let mut analysis =
+                    upload.parse(detect::project_file(&request.project, &found), None)?;
                 let unused = |name| {
                     format!(
                         "{name} is not used, because the directory is built as {}; to deploy its services, run `optimus import {name}` and keep the resulting optimus.toml",
@@ -181,7 +183,7 @@ impl SourceAnalyzer for UploadedSourceReader {
             }
             (Err(_), Some(_)) => {
                 let compose =
-                    ComposeUpload::new(&request.project, &files, secrets).map_err(invalid)?;
+                    ComposeUpload::new(&request.project, &files, existing).map_err(invalid)?;
                 upload.parse_converted(compose.convert(&BTreeMap::new()).map_err(invalid)?)
             }
             (Err(error), None) => Err(unreadable(error.message, error.hint)),
@@ -191,7 +193,7 @@ impl SourceAnalyzer for UploadedSourceReader {
     fn read_compose(
         &self,
         request: &ReadComposeRequest,
-        secrets: &BTreeSet<String>,
+        existing: &EnvironmentContents,
     ) -> Result<SourceAnalysis<ReadComposeResponse>, SourceAnalysisError> {
         if request.files.len() > INLINE_FILES_MAX {
             return Err(unreadable(
@@ -204,7 +206,7 @@ impl SourceAnalyzer for UploadedSourceReader {
             .iter()
             .map(|(path, text)| (path.clone(), Some(text.clone().into_bytes())));
         let compose =
-            ComposeUpload::new(&request.project, &texts.collect(), secrets).map_err(invalid)?;
+            ComposeUpload::new(&request.project, &texts.collect(), existing).map_err(invalid)?;
         // A variable stays listed once it has an answer, and an answer can bring further variables into use.
         let missing = compose.variables(&request.variables).map_err(invalid)?;
         let is_complete = missing.iter().all(|variable| !variable.required);
@@ -289,8 +291,9 @@ impl SourceAnalyzer for UploadedSourceReader {
 
 impl Upload<'_> {
     fn parse_converted(&self, converted: Converted) -> Result<SourceAnalysis, SourceAnalysisError> {
-        let mut analysis = self.parse(converted.text)?;
+        let mut analysis = self.parse(converted.text, Some(&converted.origins))?;
         let response = &mut analysis.response;
+        response.request.volume_sources = Some(converted.volume_sources);
         response.warnings.splice(0..0, converted.warnings);
         response.found = Some(format!("a Compose project in {}", converted.file));
         response.secrets = converted.secrets;
@@ -298,7 +301,11 @@ impl Upload<'_> {
     }
 
     /// Parses the text of a project file, and resolves its paths in the upload.
-    fn parse(&self, text: String) -> Result<SourceAnalysis, SourceAnalysisError> {
+    fn parse(
+        &self,
+        text: String,
+        origins: Option<&Origins>,
+    ) -> Result<SourceAnalysis, SourceAnalysisError> {
         let context = ParseContext {
             default_project: Some(self.project.clone()),
             base_dir: BASE.into(),
@@ -306,7 +313,10 @@ impl Upload<'_> {
         };
         let mut parsed = spec::parse_toml("optimus.toml", &text, &context).map_err(|errors| {
             SourceAnalysisError {
-                detail: errors.to_string().trim_end().to_owned(),
+                detail: match origins {
+                    Some(origins) => origins.describe(&errors).join("\n"),
+                    None => errors.to_string().trim_end().to_owned(),
+                },
                 hint: None,
                 errors: errors.field_errors(),
             }
@@ -332,6 +342,7 @@ impl Upload<'_> {
             if_revision: None,
             if_plan: None,
             file: None,
+            volume_sources: None,
             unsaid: inherited_fields,
         };
         Ok(SourceAnalysis {

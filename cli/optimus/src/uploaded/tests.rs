@@ -24,7 +24,7 @@ fn analyze(files: &[(&str, &str)], source: &str) -> Result<SourceAnalysis, Sourc
         environment: name("dev"),
         files: Some(packed.digest),
     };
-    UploadedSourceReader.read(file, &request, true, &BTreeSet::new())
+    UploadedSourceReader.read(file, &request, true, &EnvironmentContents::default())
 }
 
 #[test]

@@ -241,7 +241,7 @@ pub struct RestoreArgs {
     pub(super) wait: WaitArgs,
 }
 
-fn parse_point_in_time(text: &str) -> Result<Timestamp, String> {
+pub fn parse_point_in_time(text: &str) -> Result<Timestamp, String> {
     if let Ok(ago) = text.parse::<Span>() {
         return Ok(now() - ago);
     }

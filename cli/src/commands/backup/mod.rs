@@ -13,6 +13,7 @@ mod wait;
 
 pub use args::{Args, BackupCommand, EXAMPLES, KeysCommand};
 pub use keys::KEY_PATH;
+pub(super) use {args::parse_point_in_time, wait::wait_for_run};
 
 use optimus_api_types::v1::{
     BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest,
@@ -28,7 +29,6 @@ use self::list::{list, list_files, list_recovery_points};
 use self::restore::restore;
 use self::rm::remove;
 use self::usage::{list_repositories, show_usage};
-use self::wait::wait_for_run;
 use super::scale::resolve_workload;
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};

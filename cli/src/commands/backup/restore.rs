@@ -27,7 +27,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     };
     let skip_prompt = args.yes || args.beside || args.dry_run;
     let warning = format!(
-        "This will stop {key} and replace its data with the backup. The current data is kept until the next restore."
+        "This will stop {key} and replace its data with the backup. Services that share its volumes will stop and restart too. The current data is kept until the next restore."
     );
     // Without a terminal, refuse before the preview. On a terminal, the prompt comes after it.
     if !(terminal.stdin_tty && terminal.stderr_tty) {

@@ -65,7 +65,7 @@ async fn next_change(
 }
 
 /// Waits for a backup run to finish. Ctrl-C stops the wait, not the run.
-pub(super) async fn wait_for_run(
+pub async fn wait_for_run(
     session: &Session,
     key: &WorkloadKey,
     response: BackupRunResponse,

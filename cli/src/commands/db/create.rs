@@ -91,6 +91,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         if_plan: None,
         unsaid: parsed.inherited,
         file: None,
+        volume_sources: None,
     };
     if exists {
         // Only a deploy reports that a workload is being removed.

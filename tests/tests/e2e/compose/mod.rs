@@ -1,6 +1,7 @@
 //! Tests of Compose stacks on a real container engine.
 
 mod applications;
+mod changes;
 mod differential;
 mod moved_tags;
 mod runtime;

@@ -1,0 +1,452 @@
+//! `optimus stack backup` and `optimus stack restore`: run the backups or restores of all workloads of an environment.
+
+use std::time::Duration;
+
+use optimus_api_types::v1::{
+    BackupRunResponse, CreateBackupRequest, RecoveryPoint, RestorePreview, RestoreRequest, Stack,
+    StackActionResponse, StartStackRequest, Workload, WorkloadBackups,
+};
+use optimus_common::spec::{Kind, MountSource, WorkloadSpec};
+use optimus_common::text::counted;
+use optimus_common::{Name, Timestamp, WorkloadKey};
+use serde_json::json;
+
+use super::backup::{parse_point_in_time, wait_for_run};
+use super::stack::{StackArgs, Target, join};
+use crate::client::target::path;
+use crate::flags::{GlobalArgs, WaitArgs};
+use crate::ui::change_report::warn;
+use crate::ui::confirm::confirm_required;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::format::{ago, local_time};
+use crate::ui::output::{Terminal, now};
+
+#[derive(Debug, clap::Args)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    target: StackArgs,
+    /// Point in time to restore, from the newest backups before it: `2h` (ago), `2026-05-04 12:30`, or RFC 3339
+    #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
+    at: Option<Timestamp>,
+    /// Show what would be restored without restoring it
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// A workload of the stack.
+struct Member {
+    key: WorkloadKey,
+    spec: WorkloadSpec,
+}
+
+/// The restore of one workload's backup.
+struct Restore<'m> {
+    member: &'m Member,
+    backup: RecoveryPoint,
+}
+
+impl Member {
+    /// Returns whether the backup is a dump, which a running replica must load.
+    fn uses_dump(&self) -> bool {
+        self.spec
+            .backup
+            .as_ref()
+            .is_some_and(|policy| policy.dump.is_some())
+    }
+
+    /// Returns whether the backup has data that is in no volume.
+    fn has_own_data(&self) -> bool {
+        self.uses_dump()
+            || self
+                .spec
+                .backup
+                .as_ref()
+                .is_some_and(|policy| !policy.directories.is_empty())
+    }
+}
+
+/// Resolves the stack. Its session prints no JSON, because the command prints one document for all workloads.
+async fn open(
+    args: &StackArgs,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(Target, Stack, Vec<Member>), Failure> {
+    let mut target = Target::resolve(args, global, terminal).await?;
+    target.session.terminal.json = false;
+    let stack = target.get().await?;
+    let mut members = Vec::new();
+    for workload in stack.workloads.iter().filter(|workload| !workload.removing) {
+        let key = WorkloadKey {
+            project: target.project.clone(),
+            environment: target.environment.clone(),
+            workload: workload.name.clone(),
+        };
+        let headline = format!("cannot read {key}");
+        let found = target
+            .session
+            .client
+            .get::<Workload>(&path(&key), &[], &headline)
+            .await?;
+        let spec = WorkloadSpec::clone(&found.value.spec);
+        members.push(Member { key, spec });
+    }
+    Ok((target, stack, members))
+}
+
+/// Names the data that no backup of a workload contains.
+fn warn_of_local_data(terminal: &Terminal, stack: &Stack, members: &[Member]) {
+    let mut local = stack.engine_volumes.clone();
+    for Member { spec, .. } in members {
+        let mounts = spec.container().into_iter().flat_map(|found| &found.mounts);
+        for mount in mounts.filter(|mount| !mount.read_only) {
+            if let MountSource::Path(path) = &mount.source
+                && !optimus_common::spec::is_engine_socket(path)
+                && spec
+                    .backup
+                    .as_ref()
+                    .is_none_or(|policy| !policy.directories.contains(path))
+                && !local.contains(path)
+            {
+                local.push(path.clone());
+            }
+        }
+    }
+    if !local.is_empty() {
+        warn(
+            terminal,
+            &format!(
+                "backups do not contain these host paths and engine volumes: {}",
+                join(&local)
+            ),
+        );
+    }
+}
+
+pub(super) async fn back_up(
+    args: &StackArgs,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
+    let (target, stack, members) = open(args, global, terminal).await?;
+    warn_of_local_data(&terminal, &stack, &members);
+    let is_of_service = |volume: &Name| {
+        let mut services = members
+            .iter()
+            .filter(|member| member.spec.kind != Kind::Job);
+        services.any(|member| member.spec.placement.volumes.contains(volume))
+    };
+    let has_data = |member: &&Member| {
+        let mut volumes = member.spec.placement.volumes.iter();
+        member.has_own_data()
+            || volumes.any(|volume| member.spec.kind != Kind::Job || !is_of_service(volume))
+    };
+    // All are requested first, so that they are close in time and continue after Ctrl-C.
+    let mut requested = Vec::new();
+    for Member { key, .. } in members.iter().filter(has_data) {
+        let url = format!("{}:backup", path(key));
+        let headline = format!("cannot back up {key}");
+        let request = CreateBackupRequest::default();
+        let response = target
+            .session
+            .client
+            .post::<BackupRunResponse>(&url, &request, &headline)
+            .await;
+        requested.push((key, response.map(|response| response.value)));
+    }
+    if requested.is_empty() {
+        return Err(Failure::new(
+            Exit::Conflict,
+            format!("{target} has no volumes to back up"),
+        ));
+    }
+    let mut items = Vec::new();
+    let mut failed = Vec::new();
+    let mut exit = Exit::Failed;
+    for (key, response) in requested {
+        let outcome = match response {
+            Ok(response) => wait_for_run(&target.session, key, response, &args.wait).await,
+            Err(failure) => Err(failure),
+        };
+        items.push(json!({ "workload": key.to_string(), "failed": outcome.is_err() }));
+        match outcome {
+            Ok(()) => {}
+            Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),
+            Err(failure) => {
+                failure.print(&terminal);
+                exit = failure.exit;
+                failed.push(&key.workload);
+            }
+        }
+    }
+    if terminal.json {
+        terminal.json_document(&json!({ "items": items }))?;
+    }
+    if !failed.is_empty() {
+        return Err(
+            Failure::new(exit, format!("the backup of {target} is incomplete"))
+                .because(format!("not backed up: {}", join(failed))),
+        );
+    }
+    if args.wait.limit().is_some() {
+        let count = counted(items.len(), "workload");
+        terminal.note(&format!(
+            "backed up {count} of {target}; restore them with `optimus stack restore {target}`"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the backups to restore, in order. Of several backups of one volume, the last is the most trustworthy: only
+/// the workload that a backup belongs to was frozen for it, so a database is preferred to a writer, and a writer to a reader.
+fn select(mut restores: Vec<Restore<'_>>) -> Vec<Restore<'_>> {
+    restores.sort_by_key(|Restore { member, backup }| {
+        let spec = &member.spec;
+        let mounts = spec.mounted_volumes(&member.key.workload);
+        let only_writes = mounts.iter().all(|mount| !mount.read_only);
+        let is_database = spec.database.is_some() || spec.database_image().is_some();
+        std::cmp::Reverse((only_writes, is_database, backup.at))
+    });
+    let mut covered: Vec<Name> = Vec::new();
+    let mut selected = Vec::new();
+    for restore in restores {
+        let volumes = &restore.backup.volumes;
+        if restore.member.has_own_data() || volumes.iter().any(|volume| !covered.contains(volume)) {
+            covered.extend(volumes.iter().cloned());
+            selected.push(restore);
+        }
+    }
+    selected.reverse();
+    selected
+}
+
+/// Previews the restore of each workload that has a backup, so that an unreadable one is found before anything stops.
+async fn preview<'m>(
+    target: &Target,
+    members: &'m [Member],
+    at: Option<Timestamp>,
+) -> Result<Vec<Restore<'m>>, Failure> {
+    let client = &target.session.client;
+    let query = [
+        ("project", target.project.to_string()),
+        ("environment", target.environment.to_string()),
+    ];
+    let rows = client
+        .list::<WorkloadBackups>("/v1/backups", &query, "cannot list the backups")
+        .await?
+        .items;
+    let request = RestoreRequest {
+        at,
+        ..RestoreRequest::default()
+    };
+    let mut restores = Vec::new();
+    for member in members {
+        if !rows
+            .iter()
+            .any(|row| row.key == member.key && row.count > 0)
+        {
+            continue;
+        }
+        let url = format!("{}:preview-restore", path(&member.key));
+        let headline = format!("cannot restore {}", member.key);
+        let planned = match client
+            .post::<RestorePreview>(&url, &request, &headline)
+            .await
+        {
+            // The workload's backups are all newer.
+            Err(failure) if failure.exit == Exit::NotFound && at.is_some() => continue,
+            response => response?.value,
+        };
+        let gap = planned.reached.filter(|reached| reached.missing.is_some());
+        let gap = gap
+            .map(|reached| format!("the WAL has a gap, so the restore will end early: {reached}"));
+        for warning in planned.warning.into_iter().chain(gap) {
+            warn(
+                &target.session.terminal,
+                &format!("{}: {warning}", member.key.workload),
+            );
+        }
+        let backup = planned.backup;
+        restores.push(Restore { member, backup });
+    }
+    Ok(select(restores))
+}
+
+async fn run_restore(
+    target: &Target,
+    restore: &Restore<'_>,
+    at: Option<Timestamp>,
+    wait: &WaitArgs,
+) -> Result<(), Failure> {
+    let key = &restore.member.key;
+    let at = at.filter(|_| restore.backup.continuous);
+    let request = RestoreRequest {
+        backup: at.is_none().then(|| restore.backup.id.clone()),
+        at,
+        ..RestoreRequest::default()
+    };
+    let url = format!("{}:restore", path(key));
+    let headline = format!("cannot restore {key}");
+    let response = target
+        .session
+        .client
+        .post::<BackupRunResponse>(&url, &request, &headline)
+        .await?;
+    wait_for_run(&target.session, key, response.value, wait).await
+}
+
+/// Starts the workloads that ran before the restore. Their endpoints are left out, because standard output may be JSON.
+async fn start(target: &Target, stack: &Stack, limit: Duration) -> Result<(), Failure> {
+    let running = stack
+        .workloads
+        .iter()
+        .filter(|workload| !workload.stopped && !workload.removing);
+    let request = StartStackRequest {
+        workloads: running.map(|workload| workload.name.clone()).collect(),
+    };
+    if request.workloads.is_empty() {
+        return Ok(());
+    }
+    let headline = format!("restored {target}, but cannot start it");
+    let started = target
+        .session
+        .client
+        .post::<StackActionResponse>(&target.path("stack:start"), &request, &headline)
+        .await?
+        .value;
+    let (_, outcome) = Box::pin(super::deploy::wait_for_deployments(
+        &target.session,
+        started.deployments,
+        &[],
+        started.index,
+        limit,
+        None,
+    ))
+    .await;
+    outcome
+}
+
+pub(super) async fn restore(
+    args: &RestoreArgs,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
+    let wait = &args.target.wait;
+    let limit = wait.limit().ok_or_else(|| {
+        Failure::usage("--no-wait cannot be used, because this command runs several steps")
+    })?;
+    let (target, stack, members) = open(&args.target, global, terminal).await?;
+    let restores = preview(&target, &members, args.at).await?;
+    if restores.is_empty() {
+        return Err(Failure::new(
+            Exit::NotFound,
+            format!("{target} has no backup for that time"),
+        )
+        .hint("`optimus backup` lists the backups"));
+    }
+    for Restore { member, backup } in &restores {
+        let data = backup
+            .volumes
+            .iter()
+            .map(ToString::to_string)
+            .chain(backup.directories.iter().cloned());
+        let data = if member.uses_dump() {
+            "a dump".to_owned()
+        } else {
+            join(data)
+        };
+        terminal.note(&format!(
+            "{}: {data}, as of {} ({})",
+            member.key.workload,
+            local_time(backup.at),
+            ago(backup.at, now())
+        ));
+    }
+    let is_left_out = |volume: &&Name| {
+        members
+            .iter()
+            .any(|member| member.spec.placement.volumes.contains(volume))
+            && !restores.iter().any(|Restore { member, backup }| {
+                backup.volumes.contains(volume)
+                    || (member.uses_dump() && member.spec.placement.volumes.contains(volume))
+            })
+    };
+    let left_out: Vec<&Name> = stack.volumes.iter().filter(is_left_out).collect();
+    if !left_out.is_empty() {
+        warn(
+            &terminal,
+            &format!(
+                "these volumes have no backup for that time, and will keep their data: {}",
+                join(&left_out)
+            ),
+        );
+    }
+    warn_of_local_data(&terminal, &stack, &members);
+    if !args.dry_run {
+        let warning = format!(
+            "This will stop {target} and replace its data with these backups. The current data is kept until the next restore."
+        );
+        confirm_required(&terminal, args.yes, &warning)?;
+        apply(&target, &stack, &restores, args, limit).await?;
+        terminal.note(&format!("restored {target}"));
+    }
+    if terminal.json {
+        let item = |Restore { member, backup }: &Restore<'_>| json!({ "workload": member.key.to_string(), "backup": backup });
+        let items: Vec<_> = restores.iter().map(item).collect();
+        terminal.json_document(&json!({ "items": items, "not_restored": left_out }))?;
+    }
+    Ok(())
+}
+
+/// Replaces the data while nothing runs, so that no service sees a mix of old and new data.
+async fn apply(
+    target: &Target,
+    stack: &Stack,
+    restores: &[Restore<'_>],
+    args: &RestoreArgs,
+    limit: Duration,
+) -> Result<(), Failure> {
+    let wait = &args.target.wait;
+    // A missing permission must end the command before it has stopped anything.
+    let dry_run = [("dry_run", "true".to_owned())];
+    let checks = restores
+        .iter()
+        .map(|restore| format!("{}:restore", path(&restore.member.key)));
+    for url in checks.take(1).chain([target.path("stack:start")]) {
+        let headline = format!("cannot restore {target}");
+        if let Err(failure) = target
+            .session
+            .client
+            .post_query::<serde_json::Value>(&url, &dry_run, &json!({}), &headline)
+            .await
+            && failure.exit == Exit::Denied
+        {
+            return Err(failure);
+        }
+    }
+    target.post("stop").await?;
+    let replaced = async {
+        target.wait_until_ended(false, limit).await?;
+        for restore in restores
+            .iter()
+            .filter(|restore| !restore.member.uses_dump())
+        {
+            run_restore(target, restore, args.at, wait).await?;
+        }
+        Ok::<(), Failure>(())
+    };
+    if let Err(failure) = replaced.await {
+        let next = format!(
+            "{target} stays stopped, because its restore is incomplete; run this command again, and then `optimus stack start {target}`"
+        );
+        warn(&target.session.terminal, &next);
+        return Err(failure);
+    }
+    start(target, stack, limit).await?;
+    for restore in restores.iter().filter(|restore| restore.member.uses_dump()) {
+        run_restore(target, restore, args.at, wait).await?;
+    }
+    Ok(())
+}
