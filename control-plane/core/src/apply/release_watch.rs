@@ -46,10 +46,27 @@ impl Applier<'_> {
         }
         let reason = watch::crash_loop(*crashes, cause);
         let deployment = row.clone();
+        if let Some(exit) = &new.last_exit {
+            self.skip_short_lived_baseline(&workload, exit.ran_for);
+        }
         let Some(previous) = watch::rollback_target(self.state, &deployment, self.at) else {
             return;
         };
         self.return_to_baseline(workload, previous, reason);
+    }
+
+    /// Moves a watch to an earlier baseline, if its own was replaced before it could crash after `uptime` too.
+    fn skip_short_lived_baseline(&mut self, workload: &Workload, uptime: Span) -> Option<()> {
+        let key = &workload.key;
+        let baseline = self.state.verdicts.get(key)?.watch?.baseline?;
+        if self.state.has_run_for(key, baseline, uptime) {
+            return None;
+        }
+        let earlier = self
+            .state
+            .baseline_outlasting(key, workload.release, uptime)?;
+        self.verdicts_mut(key)?.watch.as_mut()?.baseline = Some(earlier);
+        Some(())
     }
 
     /// Rolls back a watched release whose requests fail. Returns whether it did.

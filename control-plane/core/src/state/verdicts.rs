@@ -192,6 +192,17 @@ impl State {
     /// Returns the release to judge `release` against: the last one that served well, or else the last one that ran
     /// without a failure. Rejected releases and those left by a rollback do not count.
     pub fn baseline_for(&self, key: &WorkloadKey, release: u64) -> Option<u64> {
+        self.baseline_outlasting(key, release, Span(0))
+    }
+
+    /// Returns the baseline among the releases that ran for at least `uptime`. One that was replaced sooner has not shown
+    /// that it is free of a crash that takes this long.
+    pub fn baseline_outlasting(
+        &self,
+        key: &WorkloadKey,
+        release: u64,
+        uptime: Span,
+    ) -> Option<u64> {
         let candidates = self
             .verdicts
             .get(key)?
@@ -201,6 +212,7 @@ impl State {
                 let ran_well = record.is_proven() || !(record.is_failing || record.has_crashed);
                 record.ran_at.is_some()
                     && ran_well
+                    && self.has_run_for(key, **number, uptime)
                     && record.left.is_none()
                     && !record.is_rejected()
                     && self.release(key, **number).is_some()
@@ -209,6 +221,20 @@ impl State {
         let best = candidates
             .max_by_key(|(number, record)| (record.served.is_some(), record.ran_at, **number));
         best.map(|(number, _)| *number)
+    }
+
+    /// Returns whether a release passed its watch period, or ran for `uptime` before the next one took over.
+    pub fn has_run_for(&self, key: &WorkloadKey, release: u64, uptime: Span) -> bool {
+        let ran = || {
+            let records = &self.verdicts.get(key)?.releases;
+            let ran_at = records
+                .get(&release)
+                .filter(|record| !record.is_working())?
+                .ran_at?;
+            let later = records.values().filter_map(|record| record.ran_at);
+            Some(later.filter(|at| *at > ran_at).min()?.since(ran_at))
+        };
+        uptime == Span(0) || ran().is_none_or(|ran| ran >= uptime)
     }
 
     /// Returns the first release of a job whose runs count for `release`.

@@ -191,6 +191,40 @@ fn no_second_action_ends_the_watch() {
 }
 
 #[test]
+fn crash_loop_skips_a_baseline_that_was_replaced_before_it_could_crash() {
+    for (served_for, expected) in [(6, 1), (40, 2)] {
+        let mut site = Site::new();
+        site.serve(30);
+        site.deploy(version(2));
+        site.serve(served_for);
+        site.deploy(with_debug_logs(version(2)));
+        for _ in 0..3 {
+            site.idle(20);
+            let replica = site.world.replicas("web").remove(0);
+            let exit = Exit {
+                code: Some(1),
+                signal: None,
+                oom: None,
+                at: site.world.now,
+                ran_for: Span::secs(20),
+            };
+            site.world.seq += 1;
+            let status = AllocStatus {
+                seq: site.world.seq,
+                last_exit: Some(exit),
+                ..replica.status.as_deref().unwrap().clone()
+            };
+            site.world.apply(Command::Report {
+                node: replica.node,
+                statuses: vec![status],
+                gone: vec![],
+            });
+        }
+        assert_eq!(site.running().number, expected);
+    }
+}
+
+#[test]
 fn release_works_after_its_watch_period() {
     let mut site = Site::new();
     assert_eq!(site.record(1).verdict, Verdict::Unverified);
