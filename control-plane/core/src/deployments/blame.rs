@@ -1,6 +1,7 @@
 //! Decides whether a release caused a failure. The watch period, the problem list and the diagnosis all use [`blame`],
 //! and the Council acts on the diagnosis.
 
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
@@ -225,8 +226,16 @@ impl Inquiry<'_> {
         if !is_candidate {
             return None;
         }
-        let change = last_change(state, &other.key, other.release)
-            .filter(|change| change.trigger != "rollback" && change.created_at <= since)?;
+        let (change, baseline) = match self.earlier_change(other, since) {
+            Some(change) => (change, change.from_release?),
+            None => (
+                last_change(state, &other.key, other.release)?,
+                baseline_of(state, &other.key, other.release)?,
+            ),
+        };
+        if change.trigger == "rollback" || change.created_at > since {
+            return None;
+        }
         let has_changed_since = changes(state, self.key)
             .filter(|own| (change.created_at..=since).contains(&own.created_at))
             .any(|own| self.is_in_effect(own));
@@ -241,14 +250,41 @@ impl Inquiry<'_> {
             }
             _ => since < took_over_at + COUNTS_SETTLE,
         };
-        let baseline = state.release(&other.key, baseline_of(state, &other.key, other.release)?)?;
+        let baseline = state.release(&other.key, baseline)?;
         let can_return = !record_of(state, &other.key, baseline.number).is_failing
             && (baseline.spec.must_restart_for(&server.spec) || baseline.secrets != server.secrets);
         (began_with_it && !has_changed_since && can_return).then(|| Blame::Dependency {
             key: other.key.clone(),
-            release: other.release,
+            release: match state.are_equivalent(&other.key, change.release, other.release) {
+                true => other.release,
+                false => change.release,
+            },
             baseline: baseline.number,
         })
+    }
+
+    /// Returns the first change of `other` after the client's last good response, if it has changed again since. The
+    /// client still fails, so those later changes have repaired nothing.
+    fn earlier_change<'a>(
+        &'a self,
+        other: &'a Workload,
+        since: Timestamp,
+    ) -> Option<&'a Deployment> {
+        let Failure::Requests(Some(seen)) = self.failure else {
+            return None;
+        };
+        let good_at = seen.last_good_at?;
+        let first = changes(self.state, &other.key).find(|row| {
+            matches!(
+                row.phase,
+                DeploymentPhase::Succeeded | DeploymentPhase::Superseded
+            ) && row.ended_at > Some(good_at)
+                && row.trigger != "rollback"
+        })?;
+        let is_replaced = !self
+            .state
+            .are_equivalent(&other.key, first.release, other.release);
+        (is_replaced && first.created_at <= since).then_some(first)
     }
 
     /// Returns whether a change of the workload itself may still cause its failure. A later edit keeps an earlier change.

@@ -72,7 +72,7 @@ pub(super) fn failing<'a>(health: &Health<'a>, row: &'a Workload) -> Option<Prob
     for suspect in suspects::of_client(health.state, row, &blame) {
         problem.evidence.push(format!(
             "the errors began with release {} of {}, which it uses",
-            suspect.service.release, suspect.service.key
+            suspect.release, suspect.service.key
         ));
         problem.next_step = suspect.next_step();
     }

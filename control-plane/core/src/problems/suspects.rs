@@ -17,6 +17,10 @@ const CLIENTS_MAX: usize = 100;
 /// A service that changed just before a client began to fail.
 pub(super) struct Suspect<'a> {
     pub service: &'a Workload,
+    /// The release with which the errors began.
+    pub release: u64,
+    /// The release to return to, if a rollback would not choose it.
+    to: Option<u64>,
     client: &'a Workload,
     /// Both releases belong to one unit, and were written for each other.
     is_same_unit: bool,
@@ -24,7 +28,11 @@ pub(super) struct Suspect<'a> {
 
 impl Suspect<'_> {
     pub fn next_step(&self) -> String {
-        let flag = if self.is_same_unit { " --all" } else { "" };
+        let flag = match self.to {
+            Some(to) => format!(" --to {to}"),
+            None if self.is_same_unit => " --all".to_owned(),
+            None => String::new(),
+        };
         format!("optimus rollback {}{flag}", self.service.key)
     }
 }
@@ -50,7 +58,7 @@ pub(super) fn problems(health: &Health<'_>) -> BTreeMap<WorkloadKey, Problem> {
         for suspect in of_client(state, client, &failure.blame(health, client)) {
             let summary = format!(
                 "release {} is a suspect: its client {} began to fail requests when it was deployed",
-                suspect.service.release, suspect.client.key.workload
+                suspect.release, suspect.client.key.workload
             );
             let problem = Problem {
                 since: failure.since,
@@ -77,20 +85,28 @@ pub(super) fn of_client<'a>(
     let record_of = |row: &Workload| state.release_record(&row.key, row.release);
     let unit_of = |row: &Workload| record_of(row)?.unit;
     let services = match blame {
-        Blame::Dependency { key, release, .. } => vec![(key, *release)],
+        Blame::Dependency {
+            key,
+            release,
+            baseline,
+        } => vec![(key, *release, Some(*baseline))],
         Blame::Earlier { .. } => vec![],
         _ if record_of(client).is_some_and(|record| record.is_proven()) => vec![],
         _ => changed_beside(state, &client.key, client.release)
             .into_iter()
-            .map(|row| (&row.key, row.release))
+            .map(|row| (&row.key, row.release, None))
             .collect(),
     };
-    let suspects = services.into_iter().filter_map(|(key, release)| {
-        let service: &Workload = state
-            .workload(key)
-            .filter(|row| !row.stopped && state.are_equivalent(key, row.release, release))?;
+    let suspects = services.into_iter().filter_map(|(key, release, baseline)| {
+        let service: &Workload = state.workload(key).filter(|row| !row.stopped)?;
+        let (release, to) = match state.are_equivalent(key, service.release, release) {
+            true => (service.release, None),
+            false => (release, Some(baseline?)),
+        };
         Some(Suspect {
             service,
+            release,
+            to,
             client,
             is_same_unit: unit_of(client).is_some() && unit_of(client) == unit_of(service),
         })

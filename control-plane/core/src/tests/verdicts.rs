@@ -6,7 +6,9 @@ use optimus_common::spec::network::IngressAuth;
 
 use super::*;
 use crate::deployments::ErrorWatch;
+use crate::observation::Observation;
 use crate::problems::{self, codes};
+use crate::request_failures::RequestFailures;
 
 /// A cluster with visitors. A program whose version is 500 answers every request with that status.
 struct Site {
@@ -222,6 +224,41 @@ fn crash_loop_skips_a_baseline_that_was_replaced_before_it_could_crash() {
         }
         assert_eq!(site.running().number, expected);
     }
+}
+
+#[test]
+fn backend_stays_the_suspect_after_its_variable_changes() {
+    let mut site = Site::new();
+    site.world.deploy("api", version(1));
+    let mut client = version(2);
+    client.env.insert("UPSTREAM".into(), "http://api".into());
+    site.deploy(client);
+    site.serve(10);
+    let last_good_at = Some(site.world.now);
+    site.idle(1);
+    site.world.deploy("api", version(500));
+    site.idle(5);
+    let since = Some(site.world.now);
+    site.idle(1);
+    site.world.deploy("api", with_debug_logs(version(500)));
+    site.idle(5);
+    let World { state, now, .. } = &site.world;
+    let failures = RequestFailures {
+        requests: 20,
+        errors: 20,
+        last_good_at,
+        since,
+        last_error_at: *now,
+    };
+    let observation = Observation {
+        at: *now,
+        failing_requests: [(key("web"), failures)].into(),
+        ..Observation::default()
+    };
+    let api = state.workload(&key("api")).unwrap();
+    let found = problems::of_workload(state, Some(&observation), api, *now);
+    let steps: Vec<_> = found.iter().map(|problem| &problem.next_step).collect();
+    assert_eq!(steps, ["optimus rollback shop/dev/api --to 1"]);
 }
 
 #[test]
