@@ -349,7 +349,14 @@ fn side_effect(state: &State, base: &Release) -> Option<String> {
         ));
     }
     if workload.stopped {
-        return Some(format!("{key} is stopped, and this change starts it"));
+        let stays =
+            workload.stable.is_some() && state.supports(optimus_core::state::Feature::Verdicts);
+        let effect = if stays {
+            "takes effect when it is started"
+        } else {
+            "starts it"
+        };
+        return Some(format!("{key} is stopped, and this change {effect}"));
     }
     let latest = state.deployments.get(&workload.deployment?)?;
     let status = match latest.phase {
