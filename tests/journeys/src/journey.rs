@@ -7,7 +7,7 @@ use crate::driver::{Driver, View};
 use crate::model::{App, Flaw};
 use crate::trace::Trace;
 
-/// Advice that has not helped after this many rollbacks is a dead end.
+/// Advice that has not helped after this many commands is a dead end.
 const ADVICE_ROUNDS_MAX: usize = 4;
 
 /// The result of a journey.
@@ -118,14 +118,16 @@ impl<D: Driver> Journey<'_, D> {
         let has_sound_release = App::SERVICES.map(|app| self.checks.has_served_well(app));
         let mut rolled_back = Vec::new();
         for _ in 0..ADVICE_ROUNDS_MAX {
-            let Some((app, extent)) = App::SERVICES
+            let Some(command) = App::SERVICES
                 .into_iter()
                 .find_map(|app| self.read_advice(app))
             else {
                 break;
             };
-            rolled_back.push(app);
-            self.perform(Action::RollBack(app, extent));
+            if let Action::RollBack(app, _) = command {
+                rolled_back.push(app);
+            }
+            self.perform(command);
             self.perform(Action::Wait(self.driver.pace().patience));
         }
         let own = |app| own_condition(&self.view, app);
@@ -156,23 +158,34 @@ impl<D: Driver> Journey<'_, D> {
         }
     }
 
-    /// Returns the rollback that is advised for a failing service.
-    fn read_advice(&mut self, app: App) -> Option<(App, Rollback)> {
+    /// Returns the command that is advised for a failing service: the start of a stopped one, or else a rollback.
+    fn read_advice(&mut self, app: App) -> Option<Action> {
         if condition(&self.view, app, false) != Condition::Failing {
             return None;
         }
         let advice = self.driver.advice(app);
         self.trace.record_advice(app, &advice);
-        advice.iter().find_map(|text| advised_rollback(text))
+        let restarts = advice.iter().filter_map(|text| advised("restart", text));
+        let start = restarts
+            .map(|(app, _)| app)
+            .find(|app| self.view.of(*app).stopped);
+        start
+            .map(Action::Restart)
+            .or_else(|| advice.iter().find_map(|text| advised_rollback(text)))
     }
 }
 
-/// Finds a command such as `optimus rollback shop/dev/web --to 2` in a sentence.
-fn advised_rollback(text: &str) -> Option<(App, Rollback)> {
-    let (_, rest) = text.split_once("optimus rollback ")?;
+/// Finds a command such as `optimus rollback shop/dev/web --to 2` in a sentence. Returns its workload and arguments.
+fn advised<'t>(verb: &str, text: &'t str) -> Option<(App, Vec<&'t str>)> {
+    let (_, rest) = text.split_once(&format!("optimus {verb} "))?;
     let words: Vec<&str> = rest.split('`').next()?.split_whitespace().collect();
     let name = words.first()?.rsplit('/').next()?;
     let app = App::ALL.into_iter().find(|app| app.name() == name)?;
+    Some((app, words))
+}
+
+fn advised_rollback(text: &str) -> Option<Action> {
+    let (app, words) = advised("rollback", text)?;
     let to = words
         .windows(2)
         .find(|pair| pair[0] == "--to")
@@ -184,5 +197,5 @@ fn advised_rollback(text: &str) -> Option<(App, Rollback)> {
     } else {
         Rollback::Release(to)
     };
-    Some((app, extent))
+    Some(Action::RollBack(app, extent))
 }

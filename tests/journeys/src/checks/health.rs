@@ -22,8 +22,8 @@ pub(super) const FAILURE_RULES: [&str; 4] = [
     "replicas-not-ready",
 ];
 const ERROR_RULE: &str = "high-5xx-rate";
-/// After this many seconds of good responses, the cluster has the evidence of a recovery.
-const RECOVERY_SEEN_AFTER: u64 = 40;
+/// After this many seconds of responses, the cluster has the evidence of a failure or a recovery.
+const EVIDENCE_AFTER: u64 = 40;
 
 #[derive(Default)]
 pub(super) struct Health {
@@ -104,7 +104,7 @@ impl Health {
                 && self.old_advice.contains(&problem.next_step)
         };
         if has_alert
-            && self.steady_for >= RECOVERY_SEEN_AFTER
+            && self.steady_for >= EVIDENCE_AFTER
             && let Some(problem) = seen.problems.iter().find(is_outdated)
         {
             report.add(
@@ -128,7 +128,10 @@ impl Health {
             .alerted
             .filter(|program| fails_all && seen.target == Some(*program));
         if fails_all && seen.alerts.iter().any(|rule| rule == ERROR_RULE) {
-            self.alerted = seen.target;
+            // Until this program has failed requests, the alert is that of an earlier failure, which may have ended.
+            if self.steady_for >= EVIDENCE_AFTER {
+                self.alerted = seen.target;
+            }
         } else if self.alerted.take().is_some() {
             report.add(
                 "j2-alert-resolved-without-recovery",

@@ -24,6 +24,7 @@ pub(super) struct Rollbacks {
 
 #[derive(Default)]
 struct Unit {
+    /// A member is broken, or the rollback of a later release has passed it because it was not yet proven.
     is_broken: bool,
     /// The workloads that have a sound release to return to, and have not been changed since the deploy.
     members: Vec<App>,
@@ -92,9 +93,18 @@ impl Rollbacks {
                 },
             );
         }
-        for rollout in step.after.workloads.iter().flat_map(|seen| &seen.rollouts) {
-            if let Some(unit) = self.units.get_mut(&rollout.program.upload) {
-                unit.is_broken |= !rollout.program.is_sound();
+        for seen in &step.after.workloads {
+            for (index, rollout) in seen.rollouts.iter().enumerate() {
+                let upload = rollout.program.upload;
+                let is_passed = rollout.outcome == Outcome::Done
+                    && seen.target.is_some_and(|program| program.upload < upload)
+                    && seen.rollouts[index..].iter().any(|later| {
+                        !later.program.is_sound()
+                            && later.began < rollout.began + step.pace.proven_after
+                    });
+                if let Some(unit) = self.units.get_mut(&upload) {
+                    unit.is_broken |= !rollout.program.is_sound() || is_passed;
+                }
             }
         }
     }
