@@ -245,6 +245,7 @@ export const PLAYED = [
   ["node", "/nodes/fra-1"],
   ["job", "/jobs/shop/prod/invoices"],
   ["promotion", "/environments?project=shop&from=staging&to=prod"],
+  ["promotion-refused", "/environments?project=search&from=staging&to=prod"],
   ["recommendation", "/council?id=1"],
   ["login", "/login"],
   ["invite", "/invite#invitation=opt_invite_0"],

@@ -1,10 +1,11 @@
 // Every page in every state its answers can have, without a server: what the API's document allows, a page must take.
-// `full`, `empty`, `many` and so on take those states, `--only NAME,NAME` those pages; `--shots DIR` also takes pictures of them.
+// `full`, `empty`, `many` and so on take those states, `--only NAME,NAME` those pages or `dialogs`; `--shots DIR` also takes pictures of them.
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { build, preview } from "vite";
+import { checkDialogs } from "./dialogs.mjs";
 import { launch, noViolations, PAGES, PATIENCE, picture, PLAYED, settled, until } from "./harness.mjs";
 
 const configFile = new URL("../mock/vite.config.ts", import.meta.url).pathname;
@@ -97,6 +98,12 @@ try {
     await context.close();
   };
   if (!only && words.length === 0) await use().catch((error) => wrong.push(error.message));
+  if (only ? only.includes("dialogs") : words.length === 0) {
+    const page = await browser.newPage(LOOK);
+    page.setDefaultTimeout(PATIENCE);
+    await checkDialogs(page, origin, shots).catch((error) => wrong.push(error.message));
+    await page.close();
+  }
   // Two at a time: one waits for its page while the other is looked at.
   const states = words.length > 0 ? words : ["full", "least", "empty", "failing", "loading", "cut off"];
   const work = async () => {

@@ -5,6 +5,7 @@
 import { REPLICATIONS } from "./databases";
 import { COMMITS, STAGES } from "./pipelines";
 import { NOTICES, PROBLEMS } from "./problems";
+import { type MockRequest, PROMOTION_REFUSAL, sampleRelease, sampleRollback } from "./releases";
 import { REPORT, SETTINGS } from "./settings";
 
 type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
@@ -120,7 +121,7 @@ export class Answers {
   ) {}
 
   /** What `GET /v1/nodes/fra-1` is answered; undefined where there is no such operation. */
-  answer(method: string, path: string): { json?: Json; lines?: boolean; status: number } | undefined {
+  answer(method: string, path: string, body: MockRequest = {}): { json?: Json; lines?: boolean; status: number } | undefined {
     const [asked = "", query] = path.split("?");
     const wanted = new URLSearchParams(query);
     this.#item = "";
@@ -138,9 +139,17 @@ export class Answers {
       const schema = (content["application/json"] ?? content["application/x-ndjson"])?.schema;
       // Who asks for `shop/prod/web` gets that, and what belongs to it.
       this.#given = Object.fromEntries(names.map((name, i) => [name === "env" ? "environment" : name, decodeURIComponent(found[i + 1] ?? "")]));
-      return { status: Number(status), lines: !content["application/json"], json: schema && this.#value(schema, "", 0, 0) };
+      const json = schema && this.#value(schema, "", 0, 0);
+      return { status: Number(status), lines: !content["application/json"], json, ...this.#dependingOnBody(template, body, json as object) };
     }
     return undefined;
+  }
+
+  #dependingOnBody(template: string, body: MockRequest, sample: object): { json?: Json; status?: number } {
+    if (!this.#whole(0)) return {};
+    if (template.endsWith(":rollback")) return { json: { ...sample, ...sampleRollback(body, this.#given) } as object as Json };
+    if (!template.endsWith("{env}:promote") || this.#given.project !== "search") return {};
+    return body.force ? { json: { ...sample, warnings: [PROMOTION_REFUSAL] } } : { status: 409, json: { detail: PROMOTION_REFUSAL } };
   }
 
   #value(schema: Schema, name: string, depth: number, n: number): Json {
@@ -202,6 +211,7 @@ export class Answers {
   }
 
   #called(of: string, value: Json, n: number): Json {
+    if (of === "Release" && this.#whole(0)) return { ...(value as object), ...sampleRelease(n) } as object as Json;
     if (value === null || typeof value !== "object" || Array.isArray(value) || typeof value.name !== "string") return value;
     const names = CALLED[of];
     if (of === "Allocation") value.name = `${value.workload}-${n}`;

@@ -24,7 +24,7 @@ window.fetch = async (input, init) => {
     if (answered.has(path.href) || path.searchParams.has("follow")) throw new TypeError("cut off");
     answered.add(path.href);
   }
-  const found = answers.answer(init?.method ?? "GET", path.pathname + path.search);
+  const found = answers.answer(init?.method ?? "GET", path.pathname + path.search, typeof init?.body === "string" ? JSON.parse(init.body) : undefined);
   if (!found) {
     console.error(`the document has no ${init?.method ?? "GET"} ${path.pathname}`);
     return new Response("{}", { status: 404, headers: JSON_TYPE });

@@ -112,6 +112,7 @@ export async function settingsSurvivePush(world, page) {
     await page.getByText("Sundays at 03:00 UTC").waitFor();
 
     await choose(page, "More actions", "Roll back");
+    await dialog.getByLabel("Code and settings").check();
     await dialog.getByLabel("Target release").selectOption("1");
     for (const removed of ["backup policy", host, "notes-data"]) await dialog.getByRole("list", { name: "Removals" }).getByText(removed).waitFor();
     await inspect(page, "rollback");

@@ -18,6 +18,7 @@ import { activityGroupsJobRuns, firingAlertIsProblem, healthBannerShowsServerPro
 import { alertOnPhone, installableWithoutLogin } from "./phone.mjs";
 import { pipelineRun } from "./pipelines.mjs";
 import { privatePreview } from "./private-sites.mjs";
+import { rejectedRelease, rollBackCodeOnly, rollBackWholeDeploy } from "./rollback.mjs";
 import { canaryReplica, lastExit, limitSliders, pendingReplicas, topology } from "./service.mjs";
 import { newFromComposeAndTemplate, stopAndStartStack } from "./stacks.mjs";
 import { invitedViewer } from "./team.mjs";
@@ -38,6 +39,9 @@ const FLOWS = [
   siteSettings,
   loginThroughIngress,
   canaryPromotion,
+  rollBackCodeOnly,
+  rollBackWholeDeploy,
+  rejectedRelease,
   environmentRules,
   pipelineRun,
   settingsForms,

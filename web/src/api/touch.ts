@@ -1,7 +1,7 @@
 /** Which of the questions on the screen have another answer after something happened. */
 
 /** Figures change all the time and are asked for by the clock; what would be is asked again by hand, or when that changes. */
-const BY_ITSELF = /(\/(metrics|history|gauges|otlp\/status|traffic|analytics|usage|backup-usage|progress|plan|logs|outlook|healing|replay|templates)|:(diagnose|checks|promote|preview-restore|read))$/;
+const BY_ITSELF = /(\/(metrics|history|gauges|otlp\/status|traffic|analytics|usage|backup-usage|progress|plan|logs|outlook|healing|replay|templates)|:(diagnose|checks|promote|rollback|preview-restore|read))$/;
 const OF_WORKLOAD = /^\/v1\/projects\/([^/]+)\/envs\/([^/]+)\/(?:workloads|databases)\/([^/:]+)/;
 
 /** `subjects` are those of events: `shop/prod/web-0`, `node/n1`. None: anything may have changed. */

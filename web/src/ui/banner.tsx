@@ -45,7 +45,7 @@ export function Banner({ tone = "idle", title, actions, role, className = "", ch
 export function RetryBanner({ cause: { pull } }: { cause: Retrying }) {
   return (
     <Banner tone={pull ? "busy" : "warn"} role="status" title={pull ? <Message>{pull}</Message> : "Waiting for a server"}>
-      The request will be retried for {pull ? "up to 30" : "two"} minutes and applied only once. Leave to stop retrying.
+      The request will be retried for {pull ? "as long as the pull advances" : "two minutes"} and applied only once. Leave to stop retrying.
     </Banner>
   );
 }

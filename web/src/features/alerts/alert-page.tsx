@@ -12,7 +12,7 @@ import { EmptyState } from "../../ui/empty-state";
 import { PageHeader } from "../../ui/page-header";
 import { isMissing, Loaded, useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
-import { rollbackAction } from "../deployments/rollback-action";
+import { rollbackAction } from "../rollback/actions";
 import { capitalize } from "../events/events";
 import { NodeLink, workloadLink } from "../workloads/links";
 import { acknowledgeAction, alertPath, silenceAlertAction } from "./alert-actions";

@@ -11,7 +11,7 @@ import { useGet } from "../../ui/query";
 import { useNow } from "../../ui/time";
 import { isRollingOut, isWaitingToStart } from "./deployment";
 import { canarySteps } from "./progress";
-import { ReasonField } from "./rollback-action";
+import { ReasonField } from "./reason-field";
 import { stepName } from "./stepper";
 
 /** These commands address the workload, so Retry needs `workload` to confirm that this is its latest deployment. */

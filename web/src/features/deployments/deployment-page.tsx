@@ -15,6 +15,9 @@ import { PageHeader, useDocumentTitle } from "../../ui/page-header";
 import { Loaded, useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
 import { DeploymentBuild } from "../builds/build-card";
+import { useRelease } from "../releases/releases";
+import { VerdictDetails } from "../releases/verdict";
+import { rollbackAction, rollbackDeployAction } from "../rollback/actions";
 import { WorkloadLink, workloadLink } from "../workloads/links";
 import { VisitBanner } from "../workloads/visit-banner";
 import { pastCause } from "../events/events";
@@ -24,7 +27,6 @@ import { Commit } from "./commit";
 import { Comparison, LowTrafficWarning } from "./comparison";
 import { DeploymentBadge, deploymentStatus, duration, isRollingOut, useDeployment } from "./deployment";
 import { FailedReplicas, ReplicasCard } from "./replicas";
-import { rollbackAction } from "./rollback-action";
 import { CanaryStepper, StageStepper } from "./stepper";
 import { WeightChart } from "./weight-chart";
 
@@ -33,6 +35,7 @@ export function DeploymentPage() {
   const query = useDeployment(id);
   const deployment = query.data;
   const workload = useGet<Workload>(deployment && workloadPath(deployment)).data;
+  const release = useRelease(deployment, deployment?.release);
   const title = deployment ? `${deployment.workload}, release ${deployment.release}` : "Deployment";
   // The status in the tab's title lets the user follow a rollout from another tab.
   const summary = deployment ? `${deploymentStatus(deployment).label}: ${title}` : title;
@@ -47,7 +50,7 @@ export function DeploymentPage() {
         status={deployment && <DeploymentBadge deployment={deployment} />}
         description={deployment?.commit && <Commit commit={deployment.commit} />}
         primary={primary}
-        actions={[...menu, ended && workload && rollbackAction(workload)]}
+        actions={[...menu, ended && workload && rollbackAction(workload), workload && rollbackDeployAction(workload, release)]}
         cli={`optimus deployments show ${id}`}
       >
         {deployment && <NotifyButton key={id} outcome={ended ? summary : undefined} />}
@@ -95,6 +98,7 @@ export function ReasonBanner({ deployment }: { deployment: Deployment }) {
 
 function Progress({ deployment }: { deployment: Deployment }) {
   const { strategy, trigger, asked_by, approved_by, promoted_from, created_at, ready, wanted } = deployment;
+  const verdict = useRelease(deployment, deployment.release)?.verdict;
   return (
     <Card>
       <StageStepper deployment={deployment} />
@@ -111,6 +115,7 @@ function Progress({ deployment }: { deployment: Deployment }) {
             ["Promoted from", promoted_from && `${promoted_from.environment}, release ${promoted_from.release}`],
             ["Started", <Time key="started" at={created_at} />],
             ["Duration", duration(deployment)],
+            ["Verdict", verdict && <VerdictDetails verdict={verdict} />],
           ]}
         />
       </div>

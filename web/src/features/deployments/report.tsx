@@ -18,12 +18,12 @@ function OverrideList({ overrides }: { overrides: Override[] }) {
   );
 }
 
-/** Warns of removed backup policies, domains and volume mounts, and of dropped overrides. */
+/** Warns of removed backup policies, domains and volume mounts, of dropped overrides, and of the start of a stopped workload. */
 export function Losses({ workload, report, className = "" }: { workload: string; report?: ChangeReport; className?: string }) {
   const removals = report?.removals ?? [];
   // Nothing is lost if the project file now has the override's value.
   const replaced = report?.replaced.filter(({ value, file_value }) => value !== file_value) ?? [];
-  if (removals.length + replaced.length === 0) return null;
+  if (removals.length + replaced.length === 0 && !report?.starts_stopped) return null;
   return (
     <div className={`space-y-2 ${className}`}>
       {removals.length > 0 && (
@@ -42,6 +42,7 @@ export function Losses({ workload, report, className = "" }: { workload: string;
           <OverrideList overrides={replaced} />
         </Banner>
       )}
+      {report?.starts_stopped && <Banner tone="warn" title={`This change starts ${workload}, which is stopped`} />}
     </div>
   );
 }

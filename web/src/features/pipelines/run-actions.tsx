@@ -6,7 +6,7 @@ import type { Action } from "../../ui/action";
 import { Banner } from "../../ui/banner";
 import { Field, formText, Input, optionalText, Select } from "../../ui/form";
 import { Commit } from "../deployments/commit";
-import { ReasonField } from "../deployments/rollback-action";
+import { ReasonField } from "../deployments/reason-field";
 import { isLive, pendingApproval, projectPath, retryableStages, runName, runPath } from "./runs";
 
 function StartFields({ repositories }: { repositories: Repository[] }) {

@@ -13,6 +13,8 @@ import { RolloutCard } from "../deployments/rollout-card";
 import { ActivityFeed } from "../events/activity-feed";
 import { WorkloadTotals } from "../metrics/workload-totals";
 import { WorkloadProblems } from "../problems/parts";
+import { useRelease } from "../releases/releases";
+import { VerdictBadge } from "../releases/verdict";
 import { RoleTag } from "../replicas/badges";
 import { activeRollout } from "../replicas/replicas";
 import { EnvironmentTopology } from "../topology/environment-topology";
@@ -71,6 +73,7 @@ function Stats({ workload }: { workload: Workload }) {
   const { copies_ready: ready, copies_wanted: desired, copies_running: running, restarts, spec } = workload;
   const rollout = activeRollout(workload.deployment);
   const releases = rollout?.from_release == null ? [workload.release] : [rollout.from_release, rollout.release];
+  const verdict = useRelease(workload, workload.release)?.verdict;
   return (
     <StatGrid>
       <Stat label="Ready replicas" value={`${ready}/${desired}`} tone={ready < desired && (workload.phase === "degraded" || isUnschedulable(workload)) ? "bad" : undefined} detail={workload.autoscaling?.idle ? "Scaled to zero" : `${running} running`} />
@@ -79,10 +82,11 @@ function Stats({ workload }: { workload: Workload }) {
         value={
           <span className="flex flex-wrap gap-x-4">
             {releases.map((release) => (
-              <span key={release} className="flex items-center gap-1.5">
+              <span key={release} className="flex flex-wrap items-center gap-x-1.5">
                 {release}
                 <span className="flex tracking-normal">
                   <RoleTag release={release} deployment={rollout} />
+                  {!rollout && verdict && <VerdictBadge verdict={verdict} />}
                 </span>
               </span>
             ))}

@@ -13,6 +13,7 @@ import { Disclosure } from "../../ui/form";
 import { useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
 import { Commit } from "../deployments/commit";
+import { VerdictDetails } from "../releases/verdict";
 import { workloadLink } from "../workloads/links";
 
 /** A filter can have at most 50 terms. */
@@ -41,6 +42,8 @@ export function ReleaseCard({ release }: { release: Release }) {
         <DescriptionList
           items={[
             ["Environment", release.environment],
+            ["Verdict", release.verdict && <VerdictDetails verdict={release.verdict} />],
+            ["Deployed with", release.deployed_with?.join(", ")],
             ["Commit", release.commit && <Commit commit={release.commit} />],
             ["Created", <Time key="created" at={release.created_at} />],
             ["Active replicas", release.copies],

@@ -14,7 +14,7 @@ import { isMissing, Loaded, useGet } from "../../ui/query";
 import { Skeleton } from "../../ui/skeleton";
 import { selectedOption, Tabs } from "../../ui/tabs";
 import { FiringAlerts } from "../alerts/firing-alerts";
-import { rollbackAction } from "../deployments/rollback-action";
+import { rollbackAction } from "../rollback/actions";
 import { ActivityFeed } from "../events/activity-feed";
 import { runNowAction } from "../jobs/actions";
 import { terminalAction } from "../replicas/actions";

@@ -1,0 +1,85 @@
+/** The choices of the rollback dialog. Each combination is previewed with a dry run. */
+import { useQuery } from "@tanstack/react-query";
+import { useState } from "react";
+import { workloadPath } from "../../api/client";
+import { dryRun } from "../../api/dry-run";
+import type { ActionResponse, Key, RollbackRequest } from "../../api/types";
+import { short } from "../../lib/format";
+import { Banner, ErrorBanner } from "../../ui/banner";
+import { Checkbox, Field, Select } from "../../ui/form";
+import { PreventSubmit } from "../../ui/prevent-submit";
+import { Text } from "../../ui/prose";
+import { Skeleton } from "../../ui/skeleton";
+import { ReasonField } from "../deployments/reason-field";
+import { describeVerdict, useReleases } from "../releases/releases";
+import { planDigest, rollbackPlan } from "./plan";
+import { RollbackPreview } from "./preview";
+
+export const rollbackPath = (workload: Key) => `${workloadPath(workload)}:rollback`;
+
+/** Until the user chooses, only the code is restored. If the server refuses that, the settings are previewed too. */
+function usePreview(workload: Key, choice: RollbackRequest) {
+  const path = rollbackPath(workload);
+  const withSettings = choice.code_only === undefined ? choice : undefined;
+  return useQuery({
+    queryKey: [path, choice],
+    queryFn: ({ signal }) => dryRun<RollbackRequest, ActionResponse>(path, { ...choice, code_only: choice.code_only ?? true }, withSettings, signal),
+    // The preview must not change while the user reviews it. A failed submission refreshes it.
+    staleTime: Infinity,
+    gcTime: 0,
+  });
+}
+
+export function RollbackForm({ workload, initial }: { workload: Key; initial: RollbackRequest }) {
+  const [choice, setChoice] = useState(initial);
+  const choose = (change: RollbackRequest) => setChoice({ ...choice, ...change });
+  const releases = useReleases(workload).data?.items ?? [];
+  const deployedWith = releases.find(({ current }) => current)?.deployed_with ?? [];
+  const query = usePreview(workload, choice);
+  const preview = query.isSuccess ? query.data : undefined;
+  const plan = preview?.response.changed ? rollbackPlan(workload, preview.response) : undefined;
+  const codeOnly = choice.code_only ?? !preview?.refusal;
+  const to = choice.whole_deploy ? undefined : (choice.to ?? plan?.steps[0]?.target);
+  const request: RollbackRequest = { to, code_only: codeOnly || undefined, whole_deploy: choice.whole_deploy };
+  const blocked = (query.isFetching && "The preview is loading") || (query.isError && "The preview failed") || (!plan && "There is nothing to roll back");
+  return (
+    <>
+      <input type="hidden" name="request" value={JSON.stringify(request)} />
+      <input type="hidden" name="digest" value={plan ? planDigest(plan) : ""} />
+      <fieldset className="space-y-2">
+        <legend className="mb-1.5 text-sm font-medium">Restore</legend>
+        <Checkbox type="radio" name="restore" checked={codeOnly} onChange={() => choose({ code_only: true })} label="Only the code" hint="Keeps the current variables, secrets, domains and other settings." />
+        <Checkbox type="radio" name="restore" checked={!codeOnly} onChange={() => choose({ code_only: false })} label="Code and settings" hint="Also restores the release's settings and secret versions. A site keeps its protection." />
+      </fieldset>
+      {(deployedWith.length > 0 || choice.whole_deploy) && (
+        <Checkbox checked={!!choice.whole_deploy} onChange={(event) => choose({ whole_deploy: event.target.checked || undefined, to: undefined })} label="Roll back the whole deploy" hint={deployedWith.length > 0 && `${workload.workload} was deployed with ${deployedWith.join(", ")}.`} />
+      )}
+      {!choice.whole_deploy && (
+        <Field label="Target release">
+          <Select value={to ?? ""} onChange={(event) => choose({ to: Number(event.target.value) })}>
+            {!releases.some(({ number, current }) => number === to && !current) && <option value={to ?? ""}>{to ? `Release ${to}` : "Select a release"}</option>}
+            {releases.map(
+              ({ number, current, verdict, created_at }) =>
+                !current && (
+                  <option key={number} value={number}>
+                    {[`Release ${number}`, verdict && describeVerdict(verdict).label, short(created_at)].filter(Boolean).join(" · ")}
+                  </option>
+                ),
+            )}
+          </Select>
+        </Field>
+      )}
+      {query.isPending && <Skeleton lines={3} />}
+      {query.isError && <ErrorBanner error={query.error} onRetry={() => void query.refetch()} />}
+      {preview && !plan && <Banner title={`${workload.workload} is already being rolled back`} />}
+      {plan && preview?.refusal && (
+        <Banner tone="warn" role="status" title="The code cannot be restored alone, so this will restore the settings too">
+          <Text>{preview.refusal.message}</Text>
+        </Banner>
+      )}
+      {plan && <RollbackPreview workload={workload} plan={plan} codeOnly={codeOnly} />}
+      <ReasonField />
+      {blocked && <PreventSubmit reason={blocked} />}
+    </>
+  );
+}
