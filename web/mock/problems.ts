@@ -10,5 +10,6 @@ export const PROBLEMS = [
 
 export const NOTICES = [
   { ...of("web"), code: "backup_local_only", severity: "notice", summary: "the backups are only on the node that has the data", next_step: "add another node or a bucket to `backup.secondary_destinations`" },
+  { ...of("mailer"), code: "unverified", severity: "notice", summary: "requests were failing before release 4, and none has succeeded since", next_step: "send a request to the service's URL" },
   { subject: "cluster", code: "no_recovery_key", severity: "notice", summary: "there is no recovery key", next_step: "optimus backup keys create" },
 ];

@@ -11,6 +11,9 @@ export const SEVERITIES: Record<AlertSeverity, { label: string; tone: Tone }> = 
 /** The servers evaluate the rules this often. A pending alert emits no event, so lists of alerts are polled. */
 export const EVALUATION_MS = 10_000;
 
+/** An alert keeps firing for a while after its condition has cleared, and its summary says so. */
+export const isRecovering = ({ state, summary }: Pick<Alert, "state" | "summary">) => state === "firing" && summary.startsWith("recovering;");
+
 export const alertScope = ({ project, environment, workload }: Alert): AlertScope => (project ? { project, environment, workload } : { nodes: true });
 
 /** Returns the name in a subject or group of the form `node/NAME`. */

@@ -4,7 +4,7 @@ import type { Tone } from "../../lib/phases";
 import { StatusBadge, Tag } from "../../ui/badge";
 import { useGet } from "../../ui/query";
 import { SubjectLink } from "../workloads/links";
-import { SEVERITIES } from "./alerts";
+import { isRecovering, SEVERITIES } from "./alerts";
 
 /** The list of metrics changes only with an upgrade. */
 const GAUGES_REFRESH_MS = 600_000;
@@ -13,7 +13,9 @@ export const useGauges = () => useGet<{ items: GaugeInfo[] }>("/v1/gauges", {}, 
 
 export const findGauge = (gauges: GaugeInfo[] | undefined, metric?: Gauge | null) => gauges?.find((gauge) => gauge.metric === metric);
 
-export function AlertBadge({ alert: { state, severity, silenced_until } }: { alert: Alert }) {
+export function AlertBadge({ alert }: { alert: Alert }) {
+  const { state, severity, silenced_until } = alert;
+  if (isRecovering(alert)) return <StatusBadge status="recovering" />;
   const tones: Record<Alert["state"], Tone> = { firing: severity === "critical" ? "bad" : "warn", no_data: "idle", pending: "busy", resolved: "good" };
   return <StatusBadge status={state} tone={silenced_until ? "idle" : tones[state]} />;
 }

@@ -19,6 +19,9 @@ export const CONDITIONS: Record<AlertCondition, { label: string; of: "workloads"
   pipeline_failed: { label: "A pipeline run of a deployed branch failed", of: "workloads" },
   repository_failing: { label: "Requests to the git host fail", of: "workloads" },
   tunnel_unreachable: { label: "Tunnel port is unreachable", of: "nodes" },
+  deployment_failed: { label: "A deployment failed or was rolled back", of: "workloads" },
+  requests_rejected: { label: "All requests get 4xx responses", of: "workloads", metric: "request_rate" },
+  delivery_failing: { label: "Deliveries to a receiver or webhook fail", of: "nodes" },
   certificate_expiring: { label: "Certificate is expiring", of: "both" },
 };
 

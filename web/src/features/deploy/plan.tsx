@@ -2,6 +2,7 @@ import type { ChangeReport, Plan } from "../../api/types";
 import { count } from "../../lib/format";
 import { StatusBadge, Tag } from "../../ui/badge";
 import { Message } from "../../ui/code";
+import { Lines } from "../../ui/prose";
 import { ChangeTable } from "../deployments/change-table";
 import { Losses } from "../deployments/report";
 
@@ -39,6 +40,7 @@ export function WorkloadPlan({ plan, report }: { plan: Plan["workloads"][number]
         </p>
       )}
       {effects.length > 0 && <p className="text-sm text-soft">{effects.join(" ")}</p>}
+      {!!report?.ties?.length && <Lines lines={report.ties} />}
       <PlannedChanges workload={workload} changes={changes} />
     </section>
   );

@@ -5,9 +5,12 @@ import { statusLabel } from "../../lib/phases";
 import { StatusBadge } from "../../ui/badge";
 import { useNow } from "../../ui/time";
 import { withoutScheme } from "../workloads/network";
-import { pendingApproval, statusTone } from "./runs";
+import { pendingApproval, statusTone, wasRolledBack } from "./runs";
 
-export const runStatusLabel = ({ status, stages }: PipelineRun) => (status === "waiting" && pendingApproval(stages) ? "Awaiting approval" : statusLabel(status));
+export function runStatusLabel(run: PipelineRun) {
+  if (run.status === "waiting" && pendingApproval(run.stages)) return "Awaiting approval";
+  return statusLabel(wasRolledBack(run) ? "rolled_back" : run.status);
+}
 
 export function RunBadge({ run }: { run: PipelineRun }) {
   return <StatusBadge status={run.status} tone={statusTone(run.status)} label={runStatusLabel(run)} />;

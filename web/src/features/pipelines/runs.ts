@@ -19,6 +19,9 @@ export const runLink = ({ project, number }: RunId) => ({ to: "/pipelines/$proje
 
 export const isLive = ({ status }: PipelineRun) => status === "queued" || status === "running" || status === "waiting";
 
+/** A run that has succeeded fails later if one of its releases is rolled back automatically. */
+export const wasRolledBack = ({ status, reason }: Pick<PipelineRun, "status" | "reason">) => status === "failed" && /^release \d+ of \S+ was rolled back in /.test(reason ?? "");
+
 export function refLabel({ ref }: PipelineRun) {
   if (ref.kind === "pull_request") return `Pull request #${ref.number}`;
   return ref.kind === "tag" ? `Tag ${ref.name}` : ref.name;

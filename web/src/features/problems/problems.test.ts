@@ -23,3 +23,13 @@ test("each problem links to the page for its next step", () => {
   expect(list.problems.map((problem) => nextPage(problem).label)).toEqual(["Diagnose", "View node", "View backups", "View pipelines"]);
   expect(nextPage({ ...PROBLEMS[0], code: "alert", alerts: ["a1"] } as HealthProblem).link).toEqual({ to: "/alerts", search: { id: "a1" } });
 });
+
+test.each([
+  ["delivery_failing", "optimus notifications show chat", "View receivers"],
+  ["delivery_failing", "optimus webhooks show ci", "View webhooks"],
+  ["client_failing", "optimus rollback shop/prod/web", "View deployments"],
+  ["secret_rolled_back", "set it again", "View secrets"],
+  ["recovering", "none", "View alert"],
+])("%s with the step `%s` links to %s", (code, next_step, label) => {
+  expect(nextPage({ ...PROBLEMS[0], code, next_step } as HealthProblem).label).toBe(label);
+});

@@ -32,6 +32,8 @@ const LABELS: Record<string, string> = {
   deployment_failed: "Deploy failed",
   deployment_waiting: "Deploy waiting",
   job_failed: "Run failed",
+  local_data_not_tied: "Data not pinned",
+  local_data_split: "Data is split",
   replicas_not_ready: "Degraded",
   volume_node_down: "Volume offline",
   volume_not_kept: "Data not kept",
@@ -63,18 +65,19 @@ export function subjectPage(problem: HealthProblem): Destination {
 /** Returns the page on which a user can take the next step. */
 export function nextPage(problem: HealthProblem): Destination {
   const { code, alerts, next_step: step } = problem;
-  if (code === "alert") return { label: "View alert", link: { to: "/alerts", search: { id: alerts?.[0] } } };
-  if (code === "no_heartbeat") return { label: "View receivers", link: { to: "/alerts", search: { tab: "receivers" } } };
+  if (code === "alert" || code === "recovering") return { label: "View alert", link: { to: "/alerts", search: { id: alerts?.[0] } } };
+  if (code === "delivery_failing" && step.startsWith("optimus webhooks ")) return { label: "View webhooks", link: { to: "/settings", search: { tab: "webhooks" } } };
+  if (code === "no_heartbeat" || code === "delivery_failing") return { label: "View receivers", link: { to: "/alerts", search: { tab: "receivers" } } };
   if (code === "no_recovery_key") return { label: "View backups", link: { to: "/backups" } };
   if (code === "login_unavailable") return { label: "View ingress", link: { to: "/domains", search: { tab: "ingress" } } };
-  if (code === "auth_secret_missing") return { label: "View secrets", link: { to: "/secrets" } };
+  if (code === "auth_secret_missing" || code === "secret_rolled_back") return { label: "View secrets", link: { to: "/secrets" } };
   if (code.startsWith("certificate_")) return { label: "View domain", link: { to: "/domains", search: { host: /domains show (\S+)$/.exec(step)?.[1] } } };
   const key = workloadOf(problem);
   if (!key) return subjectPage(problem);
   const openTab = (label: string, tab: WorkloadTab) => ({ label, tab, link: workloadLink(key, { tab }) });
   if (/^(primary_down|no_redundancy|database_failover|too_few_servers|async_commits|unlogged_tables)$/.test(code)) return openTab("View database", "overview");
   if (isAboutBackups(problem)) return openTab("View backups", "backups");
-  if (code.startsWith("deployment_")) return openTab("View deployments", "deployments");
+  if (code.startsWith("deployment_") || code === "client_failing" || code === "unverified") return openTab("View deployments", "deployments");
   if (code.startsWith("auth_")) return openTab("View settings", "settings");
   return openTab("Diagnose", "diagnosis");
 }

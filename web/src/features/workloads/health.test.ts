@@ -31,3 +31,9 @@ test("a notice leaves a workload green, but a missing list does not", () => {
   expect(workloadHealth(workload(), { ...report, known: true }).tone).toBe("good");
   expect(workloadHealth(workload(), { ...report, known: false })).toMatchObject({ label: "Unknown", tone: "idle" });
 });
+
+test.each([["unverified", "Unverified"], ["recovering", "Recovering"]])("a ready workload that is %s is not green", (code, label) => {
+  const report = { problems: [], notices: [entry("backup_local_only", "notice"), entry(code, "notice")], known: true };
+  expect(workloadHealth(workload(), report)).toMatchObject({ label, tone: "idle" });
+  expect(workloadHealth(workload({ phase: "deploying" }), report).label).toBe("Deploying");
+});

@@ -9,6 +9,9 @@ const TONES = { degraded: "bad", paused: "warn", deploying: "busy", running: "go
 /** No nodes, no node fits, quota reached, and a daemon that does not match the node. */
 const UNSCHEDULABLE_CODES = ["OPT-2001", "OPT-2002", "OPT-2005", "OPT-2604"];
 
+/** Notices that a failure may not be over. They keep a ready workload from being shown as healthy. */
+const DOUBT_CODES = ["unverified", "recovering"];
+
 type HealthReason = Pick<Reason, "code" | "message">;
 
 export interface HealthInput extends Pick<Workload, "phase" | "copies_wanted"> {
@@ -49,9 +52,11 @@ function stateOf(workload: HealthInput, known: boolean): keyof typeof TONES {
   return autoscaling?.idle ? "idle" : "ready";
 }
 
-export function workloadHealth(workload: HealthInput, { problems: [problem], known }: WorkloadReport): Health {
+export function workloadHealth(workload: HealthInput, { problems: [problem], notices, known }: WorkloadReport): Health {
   if (problem) return { label: specificLabel(workload, problem), tone: problemTone(problem), message: problem.summary };
   const state = stateOf(workload, known);
+  const doubt = workload.phase === "ready" && notices.find(({ code }) => DOUBT_CODES.includes(code));
+  if (doubt) return { label: problemLabel(doubt), tone: problemTone(doubt), message: doubt.summary };
   const message = state === "unknown" ? "The list of problems is not available." : (activeDeployment(workload)?.reason ?? workload.reason)?.message;
   return { label: statusLabel(state), tone: TONES[state], message };
 }
