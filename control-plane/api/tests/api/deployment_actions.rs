@@ -80,6 +80,17 @@ async fn deployment_is_paused_resumed_and_aborted() {
         .post(&format!("{WEB}:rollback"), &json!({"to": 9}))
         .await
         .assert_problem(404, "OPT-1104");
+    for (action, body) in [
+        ("rollback", json!({"to": 1, "whole_deploy": true})),
+        ("rollback", json!({"reject": 1, "code_only": true})),
+        ("abort", json!({"whole_deploy": true})),
+    ] {
+        assert_eq!(
+            server.post(&format!("{WEB}:{action}"), &body).await.status,
+            422,
+            "{body}"
+        );
+    }
     server
         .post(&format!("{WEB}:retry"), &json!({}))
         .await

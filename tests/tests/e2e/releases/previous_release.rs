@@ -258,7 +258,7 @@ async fn aborting_a_deployment_in_any_phase_leaves_the_old_release_intact() {
         cluster.wait_phase(name, &[phase]).await;
         cluster
             .sandbox
-            .run(&["abort", name, "--reason", "changed our minds"])
+            .run(&["abort", name, "--no-wait", "--reason", "changed our minds"])
             .expect(0);
         edge.withhold_acks(false);
         let ended = cluster.wait_phase(name, &["cancelled"]).await;
