@@ -16,6 +16,7 @@ pub const VOLUME_SOURCE_LENGTH_MAX: usize = 1024;
 
 /// Records which volume a mount source of a Compose file got, so that later edits of the file cannot change it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = VolumeSourceRecord)]
 pub struct VolumeSource {
     /// A path such as `./data`, a key of `volumes`, `name:NAME` for a volume with a `name`, or `~~SERVICE/TARGET` for an
     /// anonymous volume.
