@@ -378,7 +378,8 @@ try {
     await theirs.getByRole("spinbutton", { name: "Replicas" }).fill(copies);
     await expectToast(theirs, "Scaling python-web/dev/web.", () => theirs.keyboard.press("Enter"));
     // The terminal opens in any running replica, which must not be one that is about to stop.
-    await theirs.getByRole("list", { name: "Dependency graph" }).getByRole("link", { name: new RegExp(`^web Ready ${copies}/${copies}`) }).waitFor();
+    // Scaling does not end the problem of the broken release.
+    await theirs.getByRole("list", { name: "Dependency graph" }).getByRole("link", { name: new RegExp(`^web Deploy failed ${copies}/${copies}`) }).waitFor();
     await choose(theirs, "More actions", "Open terminal");
     await theirs.getByText("Connected", { exact: true }).waitFor();
     await theirs.getByRole("tab", { name: "Logs" }).click();
