@@ -364,7 +364,7 @@ impl Applier<'_> {
         };
         let key = run.job.clone();
         let number = run.number;
-        let has_failed_deploy = run.trigger == Trigger::Deploy && phase == RunPhase::Failed;
+        let may_fail_pipeline = run.trigger != Trigger::Schedule && phase == RunPhase::Failed;
         self.state.put_run(run);
         self.event(
             EventKind::RunEnded,
@@ -372,7 +372,7 @@ impl Applier<'_> {
             EventDetail::RunEnded { number, phase },
             reason,
         );
-        if has_failed_deploy {
+        if may_fail_pipeline {
             self.fail_outdated_runs(&key.project);
         }
         let keep = self

@@ -4,7 +4,7 @@ use optimus_common::WorkloadKey;
 use optimus_common::model::pipelines::{PipelineStage, StageRelease, StageStatus};
 use optimus_common::spec::{Kind, RunOn};
 
-use crate::state::{Departure, JobRun, PipelineRun, Release, RunPhase, State, Verdict};
+use crate::state::{Departure, JobRun, PipelineRun, Release, RunPhase, State, Trigger, Verdict};
 
 /// A failure of a release that a stage deployed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +39,11 @@ pub fn late_failure(
             is_rollback: true,
         });
         rolled_back.or_else(|| {
-            let reason = job_failure(state, release).filter(|_| deployed.deployment.is_some())?;
+            // A retry of the stage requests a run too, but one that a user requests later is not the stage's.
+            let is_own = deploy_run(state, release)
+                .is_some_and(|run| run.trigger == Trigger::Deploy || run.created_at <= ended_at);
+            let reason =
+                job_failure(state, release).filter(|_| is_own && deployed.deployment.is_some())?;
             Some(LateFailure {
                 reason,
                 is_rollback: false,

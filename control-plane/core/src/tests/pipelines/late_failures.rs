@@ -107,6 +107,30 @@ fn job_that_fails_after_its_stage_fails_the_run() {
             Some("run 1 of job shop/dev/web failed")
         )
     );
+
+    // A retry repeats the job, which fails late again.
+    world.retry_pipeline(run.number, None);
+    world.stage_step(run.number, StageStep::Begin);
+    let record = StageRecord {
+        releases: run.stages[2].releases.clone(),
+        ..StageRecord::default()
+    };
+    world.stage_step(run.number, StageStep::Record(record));
+    world.apply(Command::StartRun(JobRunRequest {
+        key: key("web"),
+        id: optimus_common::RunId(id(8)),
+        params: BTreeMap::new(),
+        payload: None,
+    }));
+    world.stage_step(run.number, StageStep::Succeed);
+    assert_eq!(world.pipeline_status(run.number), PipelineStatus::Succeeded);
+    world.apply(Command::RunSteps(vec![RunStep::End {
+        key: key("web"),
+        number: 2,
+        phase: RunPhase::Failed,
+        reason: None,
+    }]));
+    assert_eq!(world.pipeline_status(run.number), PipelineStatus::Failed);
 }
 
 #[test]
