@@ -40,7 +40,7 @@ impl VolumeConflict {
         match self {
             Self::Engine { .. } => "mount it once per service and outside /run, or use a volume of another name".into(),
             Self::EngineSubpath { .. } => "mount the whole volume, or use a volume of another name".into(),
-            Self::Record { .. } => "the file was converted for other volumes than the environment has; run `optimus deploy` again".into(),
+            Self::Record { .. } => "deploy the Compose file to this environment with `optimus deploy`, which keeps its volumes".into(),
             Self::Conversion { current, .. } => format!(
                 "in an imported project file, name volume {} for that path; for a Compose file, upgrade the CLI",
                 current.volume

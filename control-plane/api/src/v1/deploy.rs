@@ -126,20 +126,8 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         return Err(ApiError::internal("unexpected result for a deploy command"));
     };
     let state = &committed.state;
-    if let Some(sources) =
-        volume_sources.filter(|_| !query.dry_run && state.supports(Feature::VolumeSources))
-        && state
-            .with_volume_sources(&declared.environment, &sources)
-            .is_some()
-    {
-        let environment = declared.environment.clone();
-        let command = Command::RecordVolumeSources {
-            environment,
-            sources,
-        };
-        if let ApplyResult::Refused(refusal) = ctx.store().propose(command).await? {
-            return Err(refusal.into());
-        }
+    if let Some(sources) = volume_sources.filter(|_| !query.dry_run) {
+        record_mounts(&ctx, state, declared.environment.clone(), sources).await?;
     }
     // For a retry, the deployments may have progressed or been removed. Return each in its current state.
     let rows: Vec<&Arc<Deployment>> = deployments
@@ -181,6 +169,28 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         _ => None,
     };
     Ok(committed.with_operation_location(&ctx, response, operation))
+}
+
+/// Records the volumes of a Compose file's mount sources, after its deploy or promotion has been committed.
+pub(super) async fn record_mounts(
+    ctx: &Ctx,
+    state: &State,
+    environment: EnvironmentKey,
+    sources: Vec<spec::VolumeSource>,
+) -> Result<(), ApiError> {
+    if !state.supports(Feature::VolumeSources)
+        || state.with_volume_sources(&environment, &sources).is_none()
+    {
+        return Ok(());
+    }
+    let command = Command::RecordVolumeSources {
+        environment,
+        sources,
+    };
+    match ctx.store().propose(command).await? {
+        ApplyResult::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Refuses a conversion of a Compose file that would change the data behind a mount.

@@ -351,8 +351,10 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let mut promoted = BTreeMap::new();
     let mut warnings = vec![];
+    let mut mounted = vec![];
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let promotion = prepare_promotion(state, &to, &request)?;
+        mounted = promoted_volume_sources(state, &request.from, &promotion.spec);
         deploy::check_dependencies(state, &deploy::with_overrides(state, &promotion.spec)?)?;
         if let Some(digest) = &request.if_plan {
             plan::check_planned(
@@ -401,6 +403,7 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         ));
     };
     let state = &committed.state;
+    deploy::record_mounts(&ctx, state, to.clone(), mounted).await?;
     let deployments = deployments
         .iter()
         .filter_map(|id| state.deployments.get(id))
@@ -604,5 +607,26 @@ fn prepare_promotion(
         promotion.spec.workloads.insert(name, spec);
     }
     deploy::check_spec(&promotion.spec)?;
+    let mounted = promoted_volume_sources(state, &request.from, &promotion.spec);
+    deploy::check_mounts(state, &promotion.spec, Some(&mounted), None, None)?;
     Ok(promotion)
+}
+
+/// Returns the source environment's records of the volumes that a promotion mounts. The target may have given the same
+/// sources other volumes.
+fn promoted_volume_sources(
+    state: &State,
+    from: &Name,
+    spec: &ProjectSpec,
+) -> Vec<optimus_common::spec::VolumeSource> {
+    let mut records = state.volume_sources_of(&EnvironmentKey {
+        project: spec.project.clone(),
+        environment: from.clone(),
+    });
+    records.retain(|record| {
+        spec.workloads
+            .values()
+            .any(|workload| workload.placement.volumes.contains(&record.volume))
+    });
+    records
 }
