@@ -20,7 +20,7 @@ const OBSERVATIONS: [(&str, &str, &str); 5] = [
     ("client", "wget -qO- http://a:8000/run/peer", "a\n"),
 ];
 
-fn stack(host: &Path, version: u32) -> String {
+fn stack(host: &Path) -> String {
     let host = host.display();
     let serve = |name: &str, port: u16| {
         format!(
@@ -42,7 +42,7 @@ services:
   reader: {{ <<: *base, volumes: ["{host}/public:/public:ro"] }}
   a: {{ <<: *base, command: "{}", healthcheck: {} }}
   b: {{ <<: *base, command: "{}", healthcheck: {} }}
-  vpn: {{ <<: *base, cap_add: [NET_ADMIN], environment: {{ VERSION: "{version}" }} }}
+  vpn: {{ <<: *base, cap_add: [NET_ADMIN] }}
   client: {{ <<: *base, command: "{}", network_mode: "service:vpn" }}
 volumes: {{ socket: }}
 "#,
@@ -107,7 +107,7 @@ fn stack_on_two_nodes_observes_the_same_as_under_docker_compose() {
     let agents = [1, 2].map(|n| start_node(&mut sandbox, &engines[usize::from(n) - 1], n));
     let host = sandbox.path("host");
     fs::create_dir_all(host.join("public")).unwrap();
-    let dir = sandbox.project("stack", &[("compose.yaml", &stack(&host, 1))]);
+    let dir = sandbox.project("stack", &[("compose.yaml", &stack(&host))]);
 
     let control = Control {
         engine: &engines[0],
@@ -125,8 +125,7 @@ fn stack_on_two_nodes_observes_the_same_as_under_docker_compose() {
     assert_eq!(node_of(&sandbox, "reader"), home);
 
     // The client joins the network of the VPN's replacement.
-    fs::write(dir.join("compose.yaml"), stack(&host, 2)).unwrap();
-    deploy(&sandbox, &dir).expect(0);
+    sandbox.run(&["restart", "stack/dev/vpn"]).expect(0);
     wait_for("the client to rejoin", || {
         (exec(
             &sandbox,
