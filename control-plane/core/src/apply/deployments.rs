@@ -24,6 +24,9 @@ impl Applier<'_> {
     /// Returns the release to roll back to: the stable release or, if there is none yet, the serving one. A stopped
     /// workload has none. After several unfinished deployments in a row, the release before the first of them counts.
     pub(super) fn rollback_release(&self, workload: &Workload) -> Option<u64> {
+        if let Some(switched) = self.switched_deployment(workload) {
+            return Some(switched.release);
+        }
         let serves = |release: &u64| {
             self.state
                 .allocs_of(&workload.key)
@@ -139,6 +142,7 @@ impl Applier<'_> {
         workload: &mut Workload,
         mut params: DeploymentParams,
     ) {
+        self.end_hold(workload);
         params.from_copies = self.wake_for_deployment(workload, params.release, params.from_copies);
         let id = params.id;
         let release = params.release;

@@ -16,6 +16,7 @@ mod attach;
 mod audit;
 mod autoscaling;
 mod backups;
+mod blue_green;
 mod builds;
 mod ca_rotation;
 mod council;

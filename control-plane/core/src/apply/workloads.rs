@@ -504,7 +504,8 @@ impl Applier<'_> {
         let newest = newest
             .filter(|d| d.release == workload.release && d.phase != DeploymentPhase::Succeeded)
             .filter(is_rollout);
-        newest.is_some_and(|d| d.keeps_old() || !d.prepared)
+        self.switched_deployment(workload).is_none()
+            && newest.is_some_and(|d| d.keeps_old() || !d.prepared)
     }
 
     pub(super) fn scale(
@@ -813,6 +814,7 @@ impl Applier<'_> {
     /// first of them applies.
     pub(super) fn rollback_replicas(&self, workload: &Workload) -> u32 {
         self.running_deployment(workload)
+            .filter(|_| self.switched_deployment(workload).is_none())
             .and_then(|d| d.from_replicas)
             .unwrap_or(workload.replicas)
     }
