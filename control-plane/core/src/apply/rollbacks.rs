@@ -154,6 +154,8 @@ impl Applier<'_> {
                         !record.is_rejected() && record.left != Some(Departure::Automatic)
                     })
                 })
+                .filter(|r| !self.state.has_only_failed_runs(&r.key, r.number))
+                .filter(|r| kept != Kept::Settings || !self.has_left_code(r))
                 .map(|r| r.number)
         };
         let mut history: Vec<_> = self
@@ -166,5 +168,15 @@ impl Applier<'_> {
             history.sort_by_key(|row| row.ended_at);
         }
         history.into_iter().rev().find_map(retained_release)
+    }
+
+    /// Returns whether a rollback has left the code of a release since it ran.
+    fn has_left_code(&self, release: &Release) -> bool {
+        self.state.releases_of(&release.key).any(|other| {
+            let record = self.state.release_record(&other.key, other.number);
+            other.number >= release.number
+                && unit::has_same_code(other, release)
+                && record.is_some_and(|record| record.left.is_some())
+        })
     }
 }

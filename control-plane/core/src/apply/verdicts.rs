@@ -143,7 +143,9 @@ impl Applier<'_> {
                 {
                     return None;
                 }
-                self.record_mut(key, release)?.served = Some(sample);
+                let record = self.record_mut(key, release)?;
+                record.served = Some(sample);
+                record.finds_nothing = false;
                 if workload.stable == Some(release) && workload.release == release {
                     self.record_rotated_secrets(key, release);
                 }
@@ -169,6 +171,8 @@ impl Applier<'_> {
                     record.last_failed_at = at;
                 }
             }
+            ReleaseFinding::NotFound if known.finds_nothing || known.is_proven() => return None,
+            ReleaseFinding::NotFound => self.record_mut(key, release)?.finds_nothing = true,
             ReleaseFinding::Regressed { what } => {
                 let deployment = watch::watched_deployment(self.state, &workload, at)
                     .filter(|_| workload.release == release)?
@@ -206,12 +210,15 @@ impl Applier<'_> {
         let crash_loop = reasons
             .find(|reason| matches!(reason, Reason::CrashLoop { .. }))
             .cloned();
-        let is_failing = self
-            .state
-            .release_record(key, release)
-            .is_some_and(|record| record.is_failing);
-        let what = "its last requests all failed".to_owned();
-        crash_loop.or(is_failing.then_some(Reason::AnalysisFailed { what }))
+        let record = self.state.release_record(key, release);
+        let requests = record.and_then(|record| match (record.is_failing, record.finds_nothing) {
+            (true, _) => Some("its last requests all failed"),
+            (_, true) => Some("every request got status 404"),
+            _ => None,
+        });
+        crash_loop.or(requests.map(|what| Reason::AnalysisFailed {
+            what: what.to_owned(),
+        }))
     }
 
     /// Records that a user replaces the stable release with `next`. If it is failing and has never worked, it is

@@ -22,6 +22,8 @@ use crate::state::{Deployment, DeploymentStep, Feature, ReleaseFinding, ReleaseR
 const RELEASES_MAX: usize = 4000;
 /// Maximum number of findings in one evaluation. The others are reported by the next ones.
 const FINDINGS_MAX: usize = 500;
+/// A release that has responded with nothing but this many 404 counts as broken.
+const NOT_FOUND_MIN: u64 = 10;
 /// The counts of a release are dropped after this time without a request.
 const KEPT_FOR: Span = Span::secs(3600);
 
@@ -43,6 +45,29 @@ struct CountedRelease {
     /// The release had served well before counting began, so it is not to blame for these errors.
     follows_success: bool,
     responses: Responses,
+    not_found: u64,
+    /// Some request got a response other than 404 or 5xx.
+    has_answered: bool,
+}
+
+impl CountedRelease {
+    /// Status 404 is no error, but neither does it show that a release serves its requests.
+    fn finding(
+        &self,
+        state: &State,
+        key: &WorkloadKey,
+        release: u64,
+        record: &ReleaseRecord,
+    ) -> Option<ReleaseFinding> {
+        let finding = self.responses.finding(record);
+        if self.has_answered || !matches!(finding, Some(ReleaseFinding::Served(_))) {
+            return finding;
+        }
+        let baseline = state.release_record(key, state.baseline_for(key, release)?)?;
+        let has_collapsed = self.not_found >= NOT_FOUND_MIN && baseline.served.is_some();
+        (has_collapsed && !record.finds_nothing && !record.is_proven())
+            .then_some(ReleaseFinding::NotFound)
+    }
 }
 
 impl ErrorWatch {
@@ -65,7 +90,7 @@ impl ErrorWatch {
                 *counted = CountedRelease {
                     deployment,
                     follows_success: record.is_some_and(|record| record.served.is_some()),
-                    responses: Responses::default(),
+                    ..CountedRelease::default()
                 };
             }
             let counts = Proportion {
@@ -73,6 +98,8 @@ impl ErrorWatch {
                 total: row.counts.requests(),
             };
             counted.responses.add(counts, now);
+            counted.not_found = counted.not_found.saturating_add(row.counts.not_found);
+            counted.has_answered |= counts.total > counts.bad.saturating_add(row.counts.not_found);
         }
     }
 
@@ -187,7 +214,7 @@ impl ErrorWatch {
             .iter()
             .filter_map(|((key, release), counted)| {
                 let record = state.release_record(key, *release).unwrap_or(&unknown);
-                let finding = counted.responses.finding(record).or_else(|| {
+                let finding = counted.finding(state, key, *release, record).or_else(|| {
                     let failed_at = state.unverified_since(key, *release)?;
                     counted.responses.recovery_since(failed_at)
                 });

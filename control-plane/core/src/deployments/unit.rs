@@ -147,9 +147,19 @@ pub(crate) fn release_before(
         .deployments_of(key)
         .filter(|row| is_in(state, key, row.release, units));
     let mut replaced = deployments.filter_map(|row| row.from_release.or(row.replaces));
-    let previous = replaced
+    let mut previous = replaced
         .find(|from| !is_in(state, key, *from, units))
         .ok_or(LeftAlone::FirstRelease)?;
+    // A job keeps a release whose run failed, although the rest of that deploy was rolled back.
+    while state.has_only_failed_runs(key, previous) {
+        let first = state
+            .deployments_of(key)
+            .find(|row| row.release == previous);
+        let earlier = first
+            .and_then(|row| row.from_release)
+            .filter(|from| *from < previous);
+        previous = earlier.ok_or(LeftAlone::NoTarget)?;
+    }
     let is_rejected = state
         .release_record(key, previous)
         .is_some_and(|record| record.is_rejected());

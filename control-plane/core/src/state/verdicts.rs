@@ -10,7 +10,7 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Feature, Release, SecretKey, State};
+use super::{Feature, Release, RunPhase, SecretKey, State};
 
 /// How long a release must run to pass its watch period.
 pub const WATCH_PERIOD: Span = Span::secs(300);
@@ -49,6 +49,8 @@ pub struct ReleaseRecord {
     pub last_failed_at: Timestamp,
     /// A replica crashed during the watch period.
     pub has_crashed: bool,
+    /// It has responded only with 404, although its baseline served requests.
+    pub finds_nothing: bool,
     pub left: Option<Departure>,
     /// Identifies the deploy that built it together with other workloads, by the log index of that deploy.
     pub unit: Option<u64>,
@@ -108,6 +110,8 @@ pub enum ReleaseFinding {
     Failing,
     /// A request has succeeded after `Failing`.
     Recovered,
+    /// Every request so far has got status 404.
+    NotFound,
     /// Its requests fail, and those of its baseline did not.
     Regressed {
         what: String,
@@ -209,7 +213,11 @@ impl State {
             .releases
             .iter()
             .filter(|(number, record)| {
-                let ran_well = record.is_proven() || !(record.is_failing || record.has_crashed);
+                let has_failed = record.is_failing
+                    || record.has_crashed
+                    || record.finds_nothing
+                    || self.has_only_failed_runs(key, **number);
+                let ran_well = record.is_proven() || !has_failed;
                 record.ran_at.is_some()
                     && ran_well
                     && self.has_run_for(key, **number, uptime)
@@ -235,6 +243,15 @@ impl State {
             Some(later.filter(|at| *at > ran_at).min()?.since(ran_at))
         };
         uptime == Span(0) || ran().is_none_or(|ran| ran >= uptime)
+    }
+
+    /// Returns whether a release of a job has had a run that failed, and none that succeeded.
+    pub fn has_only_failed_runs(&self, key: &WorkloadKey, release: u64) -> bool {
+        let has = |phase| {
+            self.runs_of(key)
+                .any(|run| run.release == release && run.phase == phase)
+        };
+        has(RunPhase::Failed) && !has(RunPhase::Succeeded)
     }
 
     /// Returns the first release of a job whose runs count for `release`.

@@ -10,7 +10,7 @@ use crate::observation::Observation;
 use crate::problems::{self, codes};
 use crate::request_failures::RequestFailures;
 
-/// A cluster with visitors. A program whose version is 500 answers every request with that status.
+/// A cluster with visitors. A program whose version is 404 or 500 answers every request with that status.
 struct Site {
     world: World,
     watch: ErrorWatch,
@@ -44,11 +44,10 @@ impl Site {
                     .state
                     .release(&replica.key, replica.release)
                     .unwrap();
-                let status = if release.spec.run == version(500).run {
-                    500
-                } else {
-                    200
-                };
+                let mut broken = [404u16, 500].into_iter();
+                let status = broken
+                    .find(|status| release.spec.run == version((*status).into()).run)
+                    .unwrap_or(200);
                 let mut counts = RequestCounts::default();
                 counts.record(status, std::time::Duration::ZERO);
                 let row = routing::Traffic {
@@ -634,4 +633,28 @@ fn deployment_waits_until_its_failing_requests_are_recorded() {
     assert!(site.record(2).last_failed_at > restarted_at);
     assert_eq!(site.record(2).failing_changed_at, failing_since);
     assert!(site.watch.suspects().is_empty());
+}
+
+#[test]
+fn release_that_finds_nothing_is_no_rollback_target() {
+    let mut site = Site::new();
+    site.deploy(version(404));
+    site.serve(20);
+    site.deploy(with_debug_logs(version(404)));
+    site.serve(20);
+    assert_eq!(site.world.state.baseline_for(&key("web"), 3), Some(1));
+    site.roll_back();
+    assert_eq!(site.running().number, 1);
+}
+
+#[test]
+fn rollback_of_code_does_not_return_to_code_that_was_left() {
+    let mut site = Site::new();
+    site.deploy(version(2));
+    site.deploy(version(3));
+    site.roll_back();
+    site.deploy(with_debug_logs(version(2)));
+    site.world
+        .deployment_action("web", DeploymentAction::RollBackCode { to: None });
+    assert_eq!(*site.running().spec, with_debug_logs(version(1)));
 }
