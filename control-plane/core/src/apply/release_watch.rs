@@ -33,8 +33,10 @@ impl Applier<'_> {
         let Some(id) = watched.map(|d| d.id) else {
             return;
         };
-        if let Some(record) = self.record_mut(&alloc.key, workload.release) {
-            record.has_crashed = true;
+        for number in self.equivalents(&alloc.key, workload.release) {
+            if let Some(record) = self.record_mut(&alloc.key, number) {
+                record.has_crashed = true;
+            }
         }
         let Some(row) = self.deployment_mut(id) else {
             return;

@@ -285,7 +285,7 @@ impl Applier<'_> {
         Some(())
     }
 
-    fn equivalents(&self, key: &WorkloadKey, release: u64) -> Vec<u64> {
+    pub(super) fn equivalents(&self, key: &WorkloadKey, release: u64) -> Vec<u64> {
         let numbers = self.state.releases_of(key).map(|row| row.number);
         numbers
             .filter(|number| self.state.are_equivalent(key, *number, release))
