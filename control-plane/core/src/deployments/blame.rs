@@ -238,7 +238,7 @@ impl Inquiry<'_> {
         }
         let has_changed_since = changes(state, self.key)
             .filter(|own| (change.created_at..=since).contains(&own.created_at))
-            .any(|own| self.is_in_effect(own));
+            .any(|own| self.is_in_effect(own) && !self.replaces_failure(own, change));
         let took_over_at = change.ended_at.unwrap_or(since);
         let began_with_it = match self.failure {
             Failure::Requests(Some(RequestFailures {
@@ -285,6 +285,15 @@ impl Inquiry<'_> {
             .state
             .are_equivalent(&other.key, first.release, other.release);
         (is_replaced && first.created_at <= since).then_some(first)
+    }
+
+    /// Returns whether `own` came after `change` and replaced a release that had failed since, so it is not the cause.
+    fn replaces_failure(&self, own: &Deployment, change: &Deployment) -> bool {
+        own.created_at > change.created_at
+            && own.from_release.is_some_and(|from| {
+                let record = record_of(self.state, self.key, from);
+                record.is_failing && record.failing_changed_at >= change.created_at
+            })
     }
 
     /// Returns whether a change of the workload itself may still cause its failure. A later edit keeps an earlier change.
