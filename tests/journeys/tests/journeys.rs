@@ -84,6 +84,15 @@ fn journeys_keep_the_promises() {
     assert!(found.is_empty(), "broken promises: {:?}", found.keys());
 }
 
+/// The default seeds miss these faults, and the kind of the first is tolerated for another cause.
+#[test]
+fn regression_journeys_have_no_violation() {
+    for seed in [29, 124] {
+        let record = journey::run(&mut FastDriver::newest(), &script(seed), |_| true);
+        assert_eq!(record.violations, [], "seed {seed}:\n{}", record.trace);
+    }
+}
+
 #[test]
 fn checks_find_each_planted_bug() {
     let is_found = |bugs: &'static [Bug], kind: &str| {
