@@ -87,8 +87,13 @@ async fn report_restored(session: &Session, deployment: &Deployment) -> Result<(
             "the release command has run, and a rollback does not undo its migrations",
         );
     }
+    // The latest requests still include those of the release that was left, so only the verdict can tell.
+    let fails_requests = match fetch_workload(session, key).await? {
+        Some(workload) => has_failed_since_deployment(session, &workload).await?,
+        None => false,
+    };
     for problem in fetch_problems(session, key).await?.problems {
-        if problem.fails_deploy(false) {
+        if problem.fails_deploy(false) && (fails_requests || problem.code != "requests_failing") {
             warn(
                 session,
                 key,

@@ -59,9 +59,13 @@ impl Step<'_> {
                 DeploymentPhase::RollingBack => deployment.from_release,
                 _ => Some(deployment.release),
             });
-        match release {
-            Some(release) => format!("{} to release {release}", self.key),
-            None => self.key.to_string(),
+        let key = self.key;
+        match (release, self.report.and_then(|report| report.restored_from)) {
+            (Some(new), Some(old)) => format!(
+                "{key} to release {old} (as release {new}, with the settings that are kept)"
+            ),
+            (Some(release), None) => format!("{key} to release {release}"),
+            (None, _) => key.to_string(),
         }
     }
 }

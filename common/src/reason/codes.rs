@@ -120,12 +120,12 @@ codes! {
         "The new release passed its checks, but `auto_promote` is off. Run `optimus promote` to continue. There is no deadline.";
     PAUSED = "OPT-2512", "paused", "A user paused the deployment. Run `optimus resume` to continue. Deadlines are suspended while it is paused.";
     BAKING = "OPT-2513", "baking", "The new release is receiving its traffic weight and must stay healthy until the time shown.";
-    ANALYSIS_FAILED = "OPT-2514", "canary analysis failed",
+    ANALYSIS_FAILED = "OPT-2514", "the release failed under traffic",
         "Under traffic, the new replicas performed worse than allowed, or worse than the previous release.";
     NO_ROLLBACK_TARGET = "OPT-2515", "nothing to roll back to",
         "The release failed, and the previous release has an identical spec, so a rollback would change nothing. The replicas were \
          left in place for inspection.";
-    ABORTED = "OPT-2516", "aborted", "A user aborted the deployment or rolled it back.";
+    ABORTED = "OPT-2516", "aborted", "The deployment was aborted or rolled back by a user, by a pipeline, or together with another workload of its deploy.";
     RELEASE_COMMAND_FAILED = "OPT-2517", "the release command failed",
         "`release_command` runs once before the first replica of a release starts. It failed or timed out, so nothing else was \
          changed.";

@@ -284,7 +284,9 @@ pub(super) fn workload_problem(
                     .all(|(alloc, _)| alloc.release == deployment.release);
             !has_recovered
         }
-        DeploymentPhase::RollingBack | DeploymentPhase::RolledBack => true,
+        DeploymentPhase::RollingBack | DeploymentPhase::RolledBack => {
+            !matches!(reason, Reason::Aborted { .. })
+        }
         phase => !phase.is_final() && is_blocker(reason),
     };
     is_problem.then(|| (reason.clone(), deployment.release))

@@ -54,6 +54,12 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
     }
     if never_started {
         problem.severity = ProblemSeverity::Critical;
+    } else if matches!(last.reason, Some(Reason::Aborted { .. }))
+        && !needs_alert(health.state, last)
+    {
+        // The release was left on request or with its unit, and is not at fault.
+        problem.severity = ProblemSeverity::Notice;
+        problem.next_step = "none; `optimus deploy` deploys it again".to_owned();
     } else if is_past {
         problem.severity = ProblemSeverity::Notice;
         problem.next_step = "fix the cause, then run `optimus deploy`".to_owned();
@@ -206,6 +212,9 @@ pub fn release_failure(state: &State, release: &Release) -> Option<String> {
     }
     if record.is_failing {
         return Some("is failing: its last requests got a 5xx response".to_owned());
+    }
+    if record.finds_nothing {
+        return Some("is failing: every request got status 404".to_owned());
     }
     let replicas = state
         .allocs_of(&release.key)

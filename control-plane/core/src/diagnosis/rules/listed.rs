@@ -21,6 +21,7 @@ const SYMPTOMS: [&str; 7] = [
 
 pub(super) fn add(case: &Case<'_>, proofs: &mut Vec<Proof>) {
     let is_explained = !proofs.is_empty();
+    let is_only_problem = case.listed.len() == 1;
     for problem in &case.listed {
         match problem.code.as_str() {
             code @ (codes::VOLUME_NODE_DOWN | codes::PRIMARY_DOWN) => {
@@ -43,6 +44,13 @@ pub(super) fn add(case: &Case<'_>, proofs: &mut Vec<Proof>) {
                 let mut proof = restate(case, problem, Cause::Unknown).subcause(code);
                 proof.finding.confidence = Confidence::Medium;
                 proofs.push(proof);
+            }
+            codes::DEPLOYMENT_FAILED if problem.is_notice() => {}
+            codes::DEPLOYMENT_FAILED if !is_explained && is_only_problem => {
+                let outcome = problem.summary.split([':', ';']).next().unwrap_or_default();
+                let fix = format!("`optimus deployments {}` shows why", case.workload.key);
+                let summary = format!("{outcome}, and no replica shows a failure now");
+                proofs.push(Proof::new(Cause::Unknown, Confidence::Low, summary, fix));
             }
             code if SYMPTOMS.contains(&code) => {
                 // The reason after the colon may quote the workload's output.
