@@ -98,7 +98,9 @@ impl Applier<'_> {
                 .as_ref()
                 .is_none_or(|overrides| overrides.cause == Cause::File)
         };
-        if lineages.iter().all(is_from_file) {
+        // A change of settings builds nothing, so its release stays outside any unit.
+        let is_deploy = lineages.iter().all(is_from_file);
+        if is_deploy {
             self.resume_awaited_jobs(&items);
         }
         for ((mut item, lineage), spec) in items.into_iter().zip(lineages).zip(bound) {
@@ -120,7 +122,7 @@ impl Applier<'_> {
             self.record_file(&item);
             if has_changed {
                 deployments.push(id);
-                if uploaded.is_some() && item.spec.database.is_none() {
+                if is_deploy && uploaded.is_some() && item.spec.database.is_none() {
                     unit.push(item.key);
                 }
             } else {

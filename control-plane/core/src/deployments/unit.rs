@@ -28,6 +28,8 @@ pub enum LeftAlone {
     FirstRelease,
     #[error("its previous release was rejected, or cannot be restored")]
     NoTarget,
+    #[error("its previous release cannot be restored, or would change nothing")]
+    Refused,
 }
 
 /// Whether a user asked for a rollback. A user's request overrides `auto_rollback = false`.

@@ -643,6 +643,7 @@ fn release_that_finds_nothing_is_no_rollback_target() {
     site.deploy(with_debug_logs(version(404)));
     site.serve(20);
     assert_eq!(site.world.state.baseline_for(&key("web"), 3), Some(1));
+    assert!(problems::release_failure(&site.world.state, &site.running()).is_some());
     site.roll_back();
     assert_eq!(site.running().number, 1);
 }
@@ -657,4 +658,36 @@ fn rollback_of_code_does_not_return_to_code_that_was_left() {
     site.world
         .deployment_action("web", DeploymentAction::RollBackCode { to: None });
     assert_eq!(*site.running().spec, with_debug_logs(version(1)));
+}
+
+#[test]
+fn member_that_follows_its_unit_is_not_reported_as_failing() {
+    let mut world = deployed_twice();
+    world.deployment_action("web", DeploymentAction::Reject { release: 2 });
+    world.run(20);
+    let are_notices = |name| {
+        let row = world.state.workload(&key(name)).unwrap();
+        let found = problems::of_workload(&world.state, None, row, world.now);
+        found.iter().all(|problem| problem.is_notice())
+    };
+    assert!(are_notices("api") && !are_notices("web"));
+    assert!(!crate::diagnosis::is_suspect(
+        &world.state,
+        None,
+        &key("api"),
+        world.now
+    ));
+}
+
+#[test]
+fn whole_deploy_is_found_after_a_change_of_settings() {
+    let mut world = deployed_twice();
+    let wanted = with_debug_logs(WorkloadSpec::clone(&target(&world, "web").spec));
+    super::overrides::edit(&mut world, &wanted, &[]);
+    world.run(8);
+    world.deployment_action("web", DeploymentAction::RollBackDeploy { code_only: false });
+    assert_eq!(
+        ["api", "web"].map(|name| target(&world, name).number),
+        [1, 1]
+    );
 }

@@ -58,7 +58,7 @@ pub fn other_rollbacks(before: &State, after: &State, key: &WorkloadKey) -> Vec<
         let returned = after
             .workload(&old.key)
             .filter(|new| new.release != old.release);
-        let left_alone = member.target.err().unwrap_or(unit::LeftAlone::NoTarget);
+        let left_alone = member.target.err().unwrap_or(unit::LeftAlone::Refused);
         let deployment = returned.and_then(|new| after.deployments.get(&new.deployment?));
         OtherRollback {
             key: old.key.clone(),
