@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_journeys::action::Action;
+use optimus_journeys::action::{Action, Deploy};
 use optimus_journeys::checks::Violation;
 use optimus_journeys::fast::{Bug, FastDriver};
+use optimus_journeys::model::{App, Flaw};
 use optimus_journeys::pace::Pace;
 use optimus_journeys::{generator, journey, shrink};
 
@@ -84,12 +85,39 @@ fn journeys_keep_the_promises() {
     assert!(found.is_empty(), "broken promises: {:?}", found.keys());
 }
 
-/// The default seeds miss these faults, and the kind of the first is tolerated for another cause.
+/// The default seeds miss these faults.
 #[test]
 fn regression_journeys_have_no_violation() {
-    for seed in [29, 124] {
-        let record = journey::run(&mut FastDriver::newest(), &script(seed), |_| true);
-        assert_eq!(record.violations, [], "seed {seed}:\n{}", record.trace);
+    use Action::{Recover, Restart, SetVariable, Traffic, Wait};
+    let deploy = |app, flaw| {
+        Action::Deploy(Deploy {
+            parts: vec![(app, flaw)],
+            ..Deploy::default()
+        })
+    };
+    let start = [Action::Deploy(Deploy::sound()), Traffic(true), Wait(483)];
+    for rest in [
+        vec![
+            deploy(App::Api, Flaw::Errors),
+            deploy(App::Web, Flaw::None),
+            Recover,
+        ],
+        vec![
+            deploy(App::Web, Flaw::CrashesLater),
+            Restart(App::Web),
+            Wait(30),
+            SetVariable(App::Web),
+            Wait(480),
+        ],
+    ] {
+        let script = [start.as_slice(), rest.as_slice()].concat();
+        let record = journey::run(&mut FastDriver::newest(), &script, |_| true);
+        assert!(
+            record.violations.is_empty(),
+            "{:?}\n{}",
+            record.violations,
+            record.trace
+        );
     }
 }
 
