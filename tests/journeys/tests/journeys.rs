@@ -103,6 +103,19 @@ fn regression_journeys_have_no_violation() {
             Recover,
         ],
         vec![
+            deploy(App::Api, Flaw::Errors),
+            deploy(App::Web, Flaw::Errors),
+            Recover,
+        ],
+        vec![
+            Action::Outage(true),
+            Wait(420),
+            deploy(App::Api, Flaw::Errors),
+            Wait(150),
+            deploy(App::Api, Flaw::CrashesLater),
+            Recover,
+        ],
+        vec![
             deploy(App::Web, Flaw::CrashesLater),
             Restart(App::Web),
             Wait(30),

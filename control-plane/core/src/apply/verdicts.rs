@@ -135,6 +135,10 @@ impl Applier<'_> {
             .cloned()
             .unwrap_or_default();
         let at = self.at;
+        let has_served = matches!(
+            finding,
+            ReleaseFinding::Served(_) | ReleaseFinding::Recovered
+        );
         match finding {
             ReleaseFinding::Served(sample) => {
                 if known
@@ -196,6 +200,9 @@ impl Applier<'_> {
                     self.record_rotated_secrets(key, release);
                 }
             }
+        }
+        if has_served {
+            self.verdicts_mut(key)?.served_at = Some(at);
         }
         Some(())
     }

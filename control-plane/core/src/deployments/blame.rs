@@ -68,7 +68,10 @@ pub(crate) fn blame(
     };
     match failure {
         Failure::Regression { .. } => Blame::Release { baseline },
-        _ if inquiry.began_under(baseline) => Blame::Earlier { baseline },
+        _ if inquiry.began_under(baseline) => match inquiry.has_dependency_changed_since() {
+            true => Blame::Suspected { baseline },
+            false => Blame::Earlier { baseline },
+        },
         Failure::Requests(seen) if !inquiry.broke_requests(baseline, seen, now) => {
             Blame::Suspected { baseline }
         }
@@ -111,6 +114,56 @@ pub(crate) fn changed_beside<'s>(
                 && baseline_of(state, &row.key, row.release).is_some()
         })
         .collect()
+}
+
+/// Returns a service that `client` may use and whose release took over after `good_at`, when the client last served a
+/// request, with the release to return to. This is weaker evidence than [`Blame::Dependency`], and holds when the client's
+/// own failures or an outage have hidden the moment at which the service broke.
+pub(crate) fn untried_dependency<'s>(
+    state: &'s State,
+    client: &'s Release,
+    good_at: Timestamp,
+) -> Option<(&'s Workload, u64)> {
+    services_used_by(state, client).find_map(|(other, current)| {
+        let key = &other.key;
+        record_of(state, key, current.number)
+            .ran_at
+            .filter(|at| *at + COUNTS_SETTLE > good_at)?;
+        let first_since =
+            changes(state, key).find(|row| row.ended_at.is_none_or(|at| at > good_at));
+        let own =
+            changes(state, key).find(|row| state.are_equivalent(key, row.release, current.number));
+        // A rollback that restored the release has no earlier one to offer, so its first deployment counts too.
+        let mut earlier = first_since
+            .into_iter()
+            .chain(own)
+            .filter_map(|row| state.release(key, row.from_release.or(row.replaces)?));
+        let target = earlier.find(|release| {
+            let record = record_of(state, key, release.number);
+            let differs =
+                release.spec.must_restart_for(&current.spec) || release.secrets != current.secrets;
+            differs && !record.is_rejected() && record.left.is_none()
+        })?;
+        Some((other, target.number))
+    })
+}
+
+/// Returns the running services that `client` may use, apart from databases, with their releases.
+fn services_used_by<'s>(
+    state: &'s State,
+    client: &'s Release,
+) -> impl Iterator<Item = (&'s Workload, &'s Release)> {
+    let key = &client.key;
+    let others = state
+        .workloads_in(&key.project, &key.environment)
+        .filter(move |other| other.key != *key && !other.stopped);
+    others.filter_map(move |other| {
+        let server = state.release(&other.key, other.release)?;
+        let is_listed = server.spec.kind == Kind::Service
+            && client.spec.update.after.contains(&other.key.workload);
+        (server.spec.database.is_none() && (is_listed || may_use(client, server)))
+            .then_some((&**other, &**server))
+    })
 }
 
 /// Returns a workload's deployments, oldest first, without restarts and scaling.
@@ -179,6 +232,18 @@ impl Inquiry<'_> {
             || term
                 .zip(self.since())
                 .is_some_and(|((from, to), since)| (from..to).contains(&since))
+    }
+
+    /// Returns whether a dependency has changed since this release took over. The baseline may have failed because of
+    /// that dependency, and would then work again.
+    fn has_dependency_changed_since(&self) -> bool {
+        let Some(client) = self.state.release(self.key, self.release) else {
+            return false;
+        };
+        !self.record.is_proven()
+            && services_used_by(self.state, client).any(|(other, _)| {
+                record_of(self.state, &other.key, other.release).ran_at > self.record.ran_at
+            })
     }
 
     /// Returns whether the baseline served its requests, and the release has failed them ever since.

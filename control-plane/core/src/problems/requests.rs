@@ -49,6 +49,34 @@ impl Failure {
         let failure = blame::Failure::Requests(self.observed);
         blame::blame(health.state, &row.key, row.release, failure, health.now)
     }
+
+    /// Returns the dependency to try next and its rollback target, once the workload's own release is not the suspect.
+    fn untried_dependency<'s>(
+        &self,
+        state: &'s State,
+        row: &Workload,
+        blame: &Blame,
+    ) -> Option<(&'s Workload, u64)> {
+        let records = state.verdicts.get(&row.key)?;
+        let is_proven = records
+            .releases
+            .get(&row.release)
+            .is_some_and(|record| record.served.is_some());
+        let is_cleared = match blame {
+            Blame::Release { .. } | Blame::Dependency { .. } => false,
+            Blame::Suspected { .. } => is_proven,
+            Blame::Earlier { .. } | Blame::NoBaseline => true,
+        };
+        let good_at = self
+            .observed
+            .and_then(|seen| seen.last_good_at)
+            .max(records.served_at);
+        blame::untried_dependency(
+            state,
+            state.release(&row.key, row.release)?,
+            good_at.filter(|_| is_cleared)?,
+        )
+    }
 }
 
 pub(super) fn failing<'a>(health: &Health<'a>, row: &'a Workload) -> Option<Problem> {
@@ -68,6 +96,16 @@ pub(super) fn failing<'a>(health: &Health<'a>, row: &'a Workload) -> Option<Prob
         problem
             .evidence
             .push(format!("the errors began with release {}", row.release));
+    }
+    if let Some((dependency, to)) = failure.untried_dependency(health.state, row, &blame) {
+        let name = &dependency.key.workload;
+        problem.evidence.push(format!(
+            "it has served no request since {name}, which it uses, changed from release {to}"
+        ));
+        problem.next_step = format!(
+            "check `optimus logs {}`; if the errors come from {name}, run `optimus rollback {} --to {to}`",
+            row.key, dependency.key
+        );
     }
     for suspect in suspects::of_client(health.state, row, &blame) {
         problem.evidence.push(format!(

@@ -29,6 +29,8 @@ pub struct Verdicts {
     pub rolled_back_secrets: BTreeMap<String, u64>,
     /// The job is stopped, but not at a user's request for this job alone, so its next deploy starts it.
     pub resumes_on_deploy: bool,
+    /// The last time at which a request is recorded to have succeeded. Later ones may have succeeded too.
+    pub served_at: Option<Timestamp>,
     /// The last deployment that started the workload although it was stopped.
     pub started_by: Option<optimus_common::DeploymentId>,
 }
