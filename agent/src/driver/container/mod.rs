@@ -420,9 +420,12 @@ impl Shared {
             }
         };
         self.leftovers().known.insert(record.name.clone());
+        // The engine can take seconds to respond, and another replica must not take the volumes meanwhile.
+        let locks = relock_volumes(alloc, record.locked_paths.clone()).await;
         match self.inspect(&record.name).await {
             Ok(found) if self.is_ours(&found) => {
-                self.recover_container(alloc, attempt, record, found).await
+                self.recover_container(alloc, attempt, record, found, locks)
+                    .await
             }
             Ok(_) => {
                 tracing::error!(%alloc, container = record.name, "ignoring a container that has the expected name but not this agent's label");
@@ -439,7 +442,7 @@ impl Shared {
             // The state is unknown. Assume the container is running, because starting a second one would be worse.
             Err(error) => {
                 tracing::warn!(%alloc, attempt, %error, "failed to inspect a container; assuming it is running until the engine responds");
-                self.assume_alive(alloc, attempt, record).await
+                self.assume_alive(alloc, attempt, record, locks).await
             }
         }
     }
@@ -450,6 +453,7 @@ impl Shared {
         attempt: u32,
         record: ContainerRecord,
         found: ContainerInspectResponse,
+        locks: Vec<File>,
     ) -> AttemptRecovery {
         let state = found.state.clone().unwrap_or_default();
         if state.status == Some(bollard::models::ContainerStateStatusEnum::CREATED) {
@@ -473,6 +477,7 @@ impl Shared {
                 image,
                 ..record
             },
+            locks,
         )
         .await
     }
@@ -520,28 +525,12 @@ impl Shared {
         alloc: AllocId,
         attempt: u32,
         record: ContainerRecord,
+        locks: Vec<File>,
     ) -> AttemptRecovery {
         let run_dir = self.run_dir(alloc, attempt);
         let logs = record.logs;
-        let lock_paths = record.locked_paths.clone();
-        let opened = run_blocking(move || {
-            // A killed agent may hold the volume locks a moment longer.
-            let mut locks = optimus_runner::acquire_locks(&lock_paths);
-            for _ in 0..100 {
-                if !matches!(&locks, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
-                    break;
-                }
-                std::thread::sleep(Duration::from_millis(20));
-                locks = optimus_runner::acquire_locks(&lock_paths);
-            }
-            // The container is running regardless of who holds the locks.
-            let locks = locks.unwrap_or_else(|error| {
-                tracing::error!(%alloc, %error, "failed to lock a container's volumes for exclusive use");
-                vec![]
-            });
-            Ok((OutputStore::open(&run_dir, logs)?, locks))
-        });
-        let (store, locks) = match opened.await {
+        let opened = run_blocking(move || OutputStore::open(&run_dir, logs));
+        let store = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
                 tracing::error!(%alloc, %error, "failed to resume collecting a container's logs");
@@ -607,6 +596,26 @@ enum AttemptRecovery {
     Alive(Arc<dyn Run>),
     Ended(Reason),
     Nothing,
+}
+
+/// Takes the locks of a container that outlived the previous agent. It runs regardless of whether that succeeds.
+async fn relock_volumes(alloc: AllocId, lock_paths: Vec<PathBuf>) -> Vec<File> {
+    let locked = run_blocking(move || {
+        // A killed agent may hold the volume locks a moment longer.
+        let mut locks = optimus_runner::acquire_locks(&lock_paths);
+        for _ in 0..100 {
+            if !matches!(&locks, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(20));
+            locks = optimus_runner::acquire_locks(&lock_paths);
+        }
+        locks
+    });
+    locked.await.unwrap_or_else(|error| {
+        tracing::error!(%alloc, %error, "failed to lock a container's volumes for exclusive use");
+        vec![]
+    })
 }
 
 impl Driver for ContainerDriver {
