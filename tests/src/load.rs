@@ -384,14 +384,13 @@ async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream 
         let since = last.map_or_else(String::new, |at| {
             format!("&since={}", at.index.saturating_sub(1))
         });
-        match api
-            .stream(server, &format!("/v1/events?follow=true{since}"))
-            .await
-        {
-            Ok(response) if response.status() == 200 => {
+        let path = format!("/v1/events?follow=true{since}");
+        // A request to a server that is killed at that moment may never complete.
+        match tokio::time::timeout(IDLE_TIMEOUT, api.stream(server, &path)).await {
+            Ok(Ok(response)) if response.status() == 200 => {
                 follow(response, &mut stream, &mut last, &stop).await
             }
-            Ok(response) if response.status() == 410 => {
+            Ok(Ok(response)) if response.status() == 410 => {
                 stream.items.push(Item::Gap);
                 last = None;
             }
