@@ -116,6 +116,12 @@ fn regression_journeys_have_no_violation() {
             Recover,
         ],
         vec![
+            Action::Outage(true),
+            Wait(420),
+            deploy(App::Web, Flaw::Errors),
+            Recover,
+        ],
+        vec![
             deploy(App::Web, Flaw::CrashesLater),
             Restart(App::Web),
             Wait(30),

@@ -97,6 +97,26 @@ pub(super) fn failing<'a>(health: &Health<'a>, row: &'a Workload) -> Option<Prob
             .evidence
             .push(format!("the errors began with release {}", row.release));
     }
+    // An outage that began under the baseline may have ended, and hidden that this release is broken.
+    let has_served = |release| {
+        health
+            .state
+            .release_record(&row.key, release)
+            .is_some_and(|record| record.served.is_some())
+    };
+    if let Blame::Earlier { baseline } = blame
+        && has_served(baseline)
+        && !has_served(row.release)
+    {
+        problem.evidence.push(format!(
+            "the errors began under release {baseline}, but release {} has never served a request",
+            row.release
+        ));
+        problem.next_step = format!(
+            "check `optimus diagnose {0}`; if the first cause has ended, run `optimus rollback {0} --to {baseline}`",
+            row.key
+        );
+    }
     if let Some((dependency, to)) = failure.untried_dependency(health.state, row, &blame) {
         let name = &dependency.key.workload;
         problem.evidence.push(format!(

@@ -691,3 +691,15 @@ fn whole_deploy_is_found_after_a_change_of_settings() {
         [1, 1]
     );
 }
+
+#[test]
+fn release_that_passed_its_watch_without_requests_can_be_rejected() {
+    let mut site = Site::new();
+    site.deploy(version(500));
+    site.idle(400);
+    assert!(site.record(2).is_working());
+    site.serve(20);
+    site.deploy(version(3));
+    site.roll_back();
+    assert_eq!(site.running().number, 1);
+}

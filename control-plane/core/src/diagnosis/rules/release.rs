@@ -36,7 +36,9 @@ pub(super) fn attribute(case: &Case<'_>, replica: &Replica<'_>, proof: Proof) ->
             return with_dependency(proof, blame);
         }
         Blame::Earlier { baseline } if is_current => {
-            let fact = format!("release {baseline} was failing too, so a rollback will not help");
+            let fact = format!(
+                "release {baseline} was failing too, so a rollback helps only if that had another cause"
+            );
             return vec![proof.evidence(EvidenceSource::Release, fact)];
         }
         Blame::NoBaseline if is_current => return vec![without_baseline(case, replica, proof)],
