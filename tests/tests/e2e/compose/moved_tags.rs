@@ -125,8 +125,9 @@ fn only_a_deploy_follows_a_moved_tag_and_a_rollback_fails_without_its_image() {
     let one_off = ["run", "web", "--no-volumes", "--", "cat", "/mark"];
     assert_eq!(sandbox.run(&one_off).expect(0).stdout, "one");
 
-    let output = deploy(&sandbox, &dir).expect(6).all();
-    assert!(output.contains("image.id"), "{output}");
+    let plan = sandbox.run(&["plan", dir.to_str().unwrap()]).all();
+    assert!(plan.contains("image.id"), "{plan}");
+    deploy(&sandbox, &dir).expect(6);
     assert_eq!(running_mark(&sandbox), "one");
 
     engine.docker(&["tag", IMAGE, TAG]);

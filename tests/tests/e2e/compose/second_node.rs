@@ -104,6 +104,10 @@ fn stack_on_two_nodes_observes_the_same_as_under_docker_compose() {
     let engines = [Engine::new(), Engine::new()];
     let mut sandbox = Sandbox::new();
     sandbox.server();
+    // An image from no registry must be identical on every node.
+    let archive = sandbox.path("image.tar");
+    engines[0].docker(&["save", "--output", archive.to_str().unwrap(), IMAGE]);
+    engines[1].docker(&["load", "--input", archive.to_str().unwrap()]);
     let agents = [1, 2].map(|n| start_node(&mut sandbox, &engines[usize::from(n) - 1], n));
     let host = sandbox.path("host");
     fs::create_dir_all(host.join("public")).unwrap();
@@ -144,11 +148,8 @@ fn stack_on_two_nodes_observes_the_same_as_under_docker_compose() {
     sandbox.process(agents[lost]).signal(libc::SIGSTOP);
     let command = "optimus set stack/dev/writer 'constraints=[\"node.name = NODE\"]'";
     wait_for("the way out", || {
-        sandbox
-            .run(&["status", "writer"])
-            .all()
-            .contains(command)
-            .then_some(())
+        let status = sandbox.run(&["status"]).all();
+        status.contains(command).then_some(())
     });
     let pin = format!("constraints=[\"node.name = {other}\"]");
     let moved = sandbox
