@@ -90,6 +90,9 @@ impl ChangeArgs {
                 escape_control(&change.field)
             ));
         }
+        for tie in &response.report.ties {
+            terminal.note(&format!("{key}: {}", escape_control(tie)));
+        }
         for removal in &response.report.removals {
             change_report::warn(terminal, &format!("{key}: this deployment {removal}"));
         }

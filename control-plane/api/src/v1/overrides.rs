@@ -190,7 +190,14 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
         |row| state.release(&key, row.release),
     );
     response.report = match previous.zip(after) {
-        Some(((before, count), after)) => settings::report(&before, after, count),
+        Some(((before, count), after)) => {
+            let mut report = settings::report(&before, after, count);
+            if let Some(data) = state.local_data.get(&key) {
+                report.ties = settings::new_ties(state, data, *index);
+                settings::add_data_left(&mut report, state, data, &after.spec);
+            }
+            report
+        }
         None => row
             .and_then(|row| settings::deployment_report(state, row))
             .unwrap_or_default(),

@@ -38,7 +38,7 @@ pub fn add_planned_ties(
 }
 
 /// Warns of the data that a workload leaves behind, because `spec` names another node.
-pub(super) fn add_data_left(
+pub fn add_data_left(
     report: &mut ChangeReport,
     state: &State,
     row: &LocalData,

@@ -9,7 +9,7 @@ mod toml;
 mod write;
 
 pub use edit::{EditError, Edited, edit};
-pub use local_data::{add_planned_ties, new_ties};
+pub use local_data::{add_data_left, add_planned_ties, new_ties};
 pub use report::{
     action_report, add_replaced, deployment_report, overrides, overrides_toml, report,
     unchanged_report,
