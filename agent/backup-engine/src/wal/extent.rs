@@ -1,0 +1,31 @@
+//! The range of WAL that an online backup of PostgreSQL needs to become consistent.
+
+use optimus_common::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// PostgreSQL's backup label, in the data directory. The server renames it when recovery begins.
+pub const LABEL_FILE: &str = "backup_label";
+/// The file in the data directory that holds the [`BackupExtent`], as JSON.
+pub const EXTENT_FILE: &str = "optimus-backup";
+
+/// The WAL that was written during an online backup. The snapshot's `pg_wal` has all of it, in complete segments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupExtent {
+    pub timeline: u32,
+    /// The WAL position at which recovery starts.
+    pub start_lsn: u64,
+    /// The position after the backup's end record. Recovery cannot stop earlier.
+    pub end_lsn: u64,
+    /// The time of the snapshot. Every commit before `end_lsn` is older.
+    pub ended_at: Timestamp,
+}
+
+impl BackupExtent {
+    /// Reads the extent of a backup, or returns `None` if it was not taken online. `read` returns a file of the data
+    /// directory.
+    pub fn read(read: impl Fn(&str) -> Option<Vec<u8>>) -> Option<Self> {
+        // Without the label, the file is left over from a restore.
+        read(LABEL_FILE)?;
+        serde_json::from_slice(&read(EXTENT_FILE)?).ok()
+    }
+}
