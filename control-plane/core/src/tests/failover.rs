@@ -79,6 +79,36 @@ fn obstacles_are_reported_before_and_after_the_node_is_lost() {
 }
 
 #[test]
+fn service_with_a_writable_host_path_does_not_fail_over_without_it() {
+    let mut world = world(Some(BUCKET), &[], false);
+    let facts = NodeFingerprint {
+        drivers: vec!["process".into(), "container".into()],
+        ..world.state.nodes[&host(0)].facts.clone()
+    };
+    world.apply(Command::NodeUp {
+        node: host(0),
+        facts,
+    });
+    let (release, _) = backups::policy(&world.state, &key("db")).unwrap();
+    let mut container = Container::from_image("db:1");
+    container.mounts.push(Mount {
+        source: MountSource::Path("/srv/files".into()),
+        target: "/files".into(),
+        read_only: false,
+    });
+    let spec = WorkloadSpec {
+        driver: Driver::Container(Box::new(container)),
+        ..WorkloadSpec::clone(&release.spec)
+    };
+    world.deploy("db", spec);
+    world.run(5);
+    world.apply(Command::NodeDown { node: host(0) });
+    let problem = blocked(&world).unwrap();
+    assert!(problem.summary.contains("/srv/files"), "{problem:?}");
+    assert_eq!(begin(&world, DELAY), None);
+}
+
+#[test]
 fn wal_counts_as_a_recovery_point_even_if_the_leader_is_lost_with_the_node() {
     for was_archiving in [true, false] {
         let mut world = world(Some(BUCKET), &[], true);

@@ -14,7 +14,9 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, RunId, Span, Timestamp, WorkloadKey};
 use uuid::Uuid;
 
-use super::plan::{DEFAULT_DEADLINE, MoveRequest, check_target, moving_together, plan_move};
+use super::plan::{
+    DEFAULT_DEADLINE, MoveRequest, check_target, local_data_left, moving_together, plan_move,
+};
 use super::recovery::{Outage, is_reachable, latest_backup};
 use super::{CANCELLED, MoveDecision, users};
 use crate::future_timestamps::zero_if_future;
@@ -143,6 +145,7 @@ impl<'a> FailoverCandidate<'a> {
     /// Checks that a failover would be possible if the node were lost now.
     pub fn check_readiness(&self, now: Timestamp) -> Result<(), FailoverRefusal> {
         self.check_services()?;
+        self.check_local_data()?;
         self.find_target(self.state.nodes.values().map(Arc::as_ref), now)?;
         self.failover(now).map(drop)
     }
@@ -150,6 +153,7 @@ impl<'a> FailoverCandidate<'a> {
     /// Returns the move that restores the volumes of a node that is down. The caller gives it an ID.
     pub fn plan(&self, now: Timestamp) -> Result<VolumeMove, FailoverRefusal> {
         self.check_services()?;
+        self.check_local_data()?;
         self.check_replicas()?;
         self.check_attempts()?;
         let failover = self
@@ -217,6 +221,16 @@ impl<'a> FailoverCandidate<'a> {
                     "set `exclusive` and `backup.failover_after` for {}",
                     row.key
                 ),
+            ))
+        })
+    }
+
+    /// Checks that the services keep no data on the node apart from the volumes, because no backup would restore it.
+    fn check_local_data(&self) -> Result<(), FailoverRefusal> {
+        local_data_left(self.state, &self.group, self.node.id).map_or(Ok(()), |left| {
+            Err(refusal(
+                format!("no backup contains {left}"),
+                "keep that data in a volume, or list a path that any node can provide in `container.shared_paths`",
             ))
         })
     }
