@@ -89,7 +89,7 @@ pub use placement::{
 pub use promote::{PromotedSpec, promote_spec};
 pub use read::{DEFAULT_ENVIRONMENT, MIN_READY_UNCHECKED};
 pub use read_build::BuildSource;
-pub use resolved_image::{PULL_DURATION_MAX, ResolvedImage};
+pub use resolved_image::{PULL_DURATION_MAX, RECORDED_IMAGES_ATTRIBUTE, ResolvedImage};
 pub use runtime::{RuntimeSpec, SandboxProfile, Sidecar};
 pub use storage::{
     MountedVolume, StackStorage, VOLUME_SOURCE_LENGTH_MAX, VOLUME_SOURCES_MAX, VolumeSource,

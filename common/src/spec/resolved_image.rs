@@ -8,6 +8,8 @@ use super::types::{Driver, WorkloadSpec};
 use crate::ids::NodeId;
 use crate::time::{Span, Timestamp};
 
+/// The node attribute of agents that start the image which a release recorded.
+pub const RECORDED_IMAGES_ATTRIBUTE: &str = "agent.recorded_images";
 /// Maximum duration of a pull that keeps advancing.
 pub const PULL_DURATION_MAX: Span = Span::secs(12 * 3600);
 

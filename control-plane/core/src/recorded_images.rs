@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
-use optimus_common::spec::{PullPolicy, ResolvedImage, WorkloadSpec};
+use optimus_common::spec::{PullPolicy, RECORDED_IMAGES_ATTRIBUTE, ResolvedImage, WorkloadSpec};
 
 use crate::state::{Feature, Release, State};
 
@@ -92,6 +92,32 @@ pub(crate) fn for_agent(
         }));
     }
     spec
+}
+
+/// Returns a warning if a rollback from `left` to `restored` may keep the image that it is meant to replace.
+pub(crate) fn rollback_warning(
+    state: &State,
+    left: &Release,
+    restored: &Release,
+) -> Option<String> {
+    let tag = restored.spec.image_tag()?;
+    let cause = match restored.spec.recorded_image() {
+        None if superseded_declaration(state, restored).is_some() => return None,
+        None if left.spec.image_tag() == Some(tag) => {
+            "the release has no record of its image".to_owned()
+        }
+        Some(image) if has_tag_moved(state, &restored.key, image) => {
+            let node = state
+                .allocs_of(&restored.key)
+                .filter_map(|alloc| state.nodes.get(&alloc.node))
+                .find(|node| !node.facts.attributes.contains_key(RECORDED_IMAGES_ATTRIBUTE))?;
+            format!("the agent on {} needs an upgrade", node.facts.name)
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "runs the image that {tag} stands for now, even if that tag has moved, because {cause}"
+    ))
 }
 
 /// Returns whether a node's image is only left over from before `recorded`. Nodes pull a recorded image by its digest,

@@ -206,11 +206,19 @@ pub fn action_report(state: &State, before: &Workload) -> Option<ChangeReport> {
         .release_record(key, new.number)
         .filter(|_| new.number > before.newest)
         .and_then(|record| record.restored_from);
-    (old.number != new.number).then(|| ChangeReport {
+    if old.number == new.number {
+        return None;
+    }
+    let mut report = ChangeReport {
         starts_stopped,
         restored_from,
         ..report(old, new, None)
-    })
+    };
+    if new.number < old.number || restored_from.is_some() {
+        let warning = crate::recorded_images::rollback_warning(state, old, new);
+        report.removals.extend(warning);
+    }
+    Some(report)
 }
 
 /// Describes a workload for which a deploy started no deployment.

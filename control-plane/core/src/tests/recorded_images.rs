@@ -112,6 +112,21 @@ fn rollback_replaces_the_replicas_of_a_moved_tag() {
 }
 
 #[test]
+fn rollback_warns_if_it_cannot_restore_the_image() {
+    for (first, cause) in [(None, "no record"), (Some("a"), "host-0 needs an upgrade")] {
+        let mut world = cluster();
+        deploy_changes(&mut world, container(PullPolicy::Missing, first));
+        let mut next = container(PullPolicy::Missing, Some("b"));
+        next.env.insert("DEBUG".into(), "1".into());
+        deploy_changes(&mut world, next);
+        let before = world.state.workload(&key("web")).unwrap().clone();
+        roll_back(&mut world);
+        let report = crate::settings::action_report(&world.state, &before).unwrap();
+        assert!(report.warnings()[0].contains(cause), "{report:?}");
+    }
+}
+
+#[test]
 fn pull_always_follows_the_tag_at_a_restart_but_not_after_a_rollback() {
     let mut world = cluster();
     deploy_changes(&mut world, container(PullPolicy::Always, Some("a")));
