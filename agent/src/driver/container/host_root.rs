@@ -12,6 +12,7 @@ use bollard::models::{HostConfig, Mount as EngineMount, MountBindOptions};
 use optimus_common::spec::{Container, Mount, MountSource};
 
 use super::create::read_only;
+use super::engine::EngineInfo;
 use crate::isolation::unescape;
 
 /// The default places of Optimus's data, settings and credentials, and the directories of the host's sockets and devices.
@@ -21,6 +22,14 @@ const ALWAYS_HIDDEN: [&str; 5] = [
     "/root/.config/optimus",
     "/run",
     "/dev",
+];
+/// The directories of Docker, Podman and containerd that have the variables and volumes of all containers.
+const HIDDEN_IN_ENGINE: [&str; 5] = [
+    "containers",
+    "overlay-containers",
+    "volumes",
+    "containerd",
+    "io.containerd.metadata.v1.bolt",
 ];
 /// The file systems of containers, which come and go, and mount points that would trigger a mount.
 const SKIPPED_TYPES: [&str; 4] = ["overlay", "nsfs", "tmpfs", "autofs"];
@@ -44,16 +53,25 @@ fn real_source(container: &Container, mount: &Mount, data_dir: &Path) -> Option<
     is_parent(&fs::canonicalize(data_dir).ok()?).then_some(source)
 }
 
+/// Returns the paths of the engine that lead to other containers.
+pub(super) fn engine_paths(engine: &EngineInfo, socket: Option<PathBuf>) -> Vec<PathBuf> {
+    [engine.root_dir.as_path(), engine.image_dir.as_path(), Path::new("/var/lib/containerd")]
+        .into_iter()
+        .flat_map(|dir| HIDDEN_IN_ENGINE.map(|name| dir.join(name)))
+        .chain(socket)
+        .collect()
+}
+
 /// Rewrites the mounts that contain the agent's data directory. `empty` is created as the cover. Blocking.
 pub(super) fn apply(
     host: &mut HostConfig,
     container: &Container,
     data_dir: &Path,
-    socket: Option<PathBuf>,
+    engine_paths: Vec<PathBuf>,
     empty: &Path,
 ) -> io::Result<()> {
     fs::create_dir_all(empty)?;
-    let hidden = hidden_paths(container, data_dir, socket);
+    let hidden = hidden_paths(container, data_dir, engine_paths);
     let table = String::from_utf8_lossy(&fs::read("/proc/thread-self/mountinfo")?).into_owned();
     let mounts = host.mounts.get_or_insert_default();
     for mount in &container.mounts {
@@ -112,7 +130,7 @@ fn single_mount(source: &Path, target: String) -> EngineMount {
 }
 
 /// Returns the existing paths to hide, without symbolic links.
-fn hidden_paths(container: &Container, data_dir: &Path, socket: Option<PathBuf>) -> Vec<PathBuf> {
+fn hidden_paths(container: &Container, data_dir: &Path, engine_paths: Vec<PathBuf>) -> Vec<PathBuf> {
     // `/proc/PID/root` leads around every cover. A container with the host's processes has that access anyway.
     let processes = (!container.options.host_pid).then(|| PathBuf::from("/proc"));
     ALWAYS_HIDDEN
@@ -120,7 +138,7 @@ fn hidden_paths(container: &Container, data_dir: &Path, socket: Option<PathBuf>)
         .map(PathBuf::from)
         .chain([data_dir.to_owned(), data_dir.with_file_name("server")])
         .chain(locked_data_dirs())
-        .chain(socket)
+        .chain(engine_paths)
         .chain(processes)
         .filter_map(|path| fs::canonicalize(path).ok())
         .collect()

@@ -194,6 +194,7 @@ impl Shared {
         &self,
         request: &StartRequest,
         container: &Container,
+        engine: &super::engine::EngineInfo,
         host: &mut HostConfig,
     ) -> Result<(), StartError> {
         if !container.options.host_root {
@@ -202,12 +203,12 @@ impl Shared {
         let mut config = std::mem::take(host);
         let container = container.clone();
         let data_dir = self.config.data_dir.clone();
-        let socket = self.engine.socket();
+        let paths = host_root::engine_paths(engine, self.engine.socket());
         let empty = self
             .run_dir(request.alloc.id, request.attempt)
             .join("empty");
         let hide = move || {
-            host_root::apply(&mut config, &container, &data_dir, socket, &empty).map(|()| config)
+            host_root::apply(&mut config, &container, &data_dir, paths, &empty).map(|()| config)
         };
         *host = run_blocking(hide)
             .await

@@ -312,7 +312,7 @@ impl Shared {
             if selinux::is_enforcing().is_some() {
                 selinux::label_mounts(host, spec);
             }
-            Box::pin(self.hide_data_dirs(request, container, host)).await?;
+            Box::pin(self.hide_data_dirs(request, container, &facts, host)).await?;
         }
         let id = Box::pin(self.create(&record.name, body)).await?;
         let record = ContainerRecord {

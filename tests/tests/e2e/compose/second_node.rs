@@ -181,10 +181,11 @@ fn monitoring_agent_from_an_inline_dockerfile_reads_the_host_without_its_secrets
     deploy(&sandbox, &dir).expect(0);
     let script = format!(
         "cat /mark; test -s /host/etc/passwd && echo reads; test -d /host/sys/kernel && echo mounts; \
-         for dir in {} {} /run /proc; do ls -A /host$dir 2>/dev/null; done; test -S /host{} && echo socket; \
+         for dir in {} {} {}/containers /run /proc; do ls -A /host$dir 2>/dev/null; done; test -S /host{} && echo socket; \
          busybox grep -E ' /host(/sys)? [^ ]+ rw' /proc/mounts; true",
         sandbox.path("server").display(),
         sandbox.path("node-1").display(),
+        engine.docker(&["info", "--format", "{{.DockerRootDir}}"]).trim(),
         engine.socket().display(),
     );
     assert_eq!(
