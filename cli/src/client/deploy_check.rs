@@ -1,5 +1,7 @@
 //! The last step of a command that waits for deployments: checks the workloads against the list of problems.
 
+use std::time::Duration;
+
 use optimus_api_types::problems::{Problem, ProblemList};
 use optimus_api_types::releases::Release;
 use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase, Workload, WorkloadPhase};
@@ -21,6 +23,9 @@ enum Change {
     Nothing,
 }
 
+/// Maximum time for a workload to restart in the new network of another, and the interval of checks meanwhile.
+const REJOIN_MAX: Duration = Duration::from_secs(90);
+const REJOIN_POLL: Duration = Duration::from_secs(2);
 const HEADLINE: &str = "cannot check the result of the deployment";
 
 /// Returns the failure of a deployment that has settled, or of its workload. Lesser problems are printed as warnings.
@@ -73,7 +78,33 @@ pub async fn check_unchanged(
         Some(deployment) => Change::Dependency(deployment.created_at),
         None => Change::Nothing,
     };
+    let is_network = |row: &Deployment| spec.network_owner() == Some(&row.key.workload);
+    let workload = match deployed.iter().any(is_network) {
+        true => wait_until_rejoined(session, workload).await?,
+        false => workload,
+    };
     check_problems(session, &workload, change).await
+}
+
+/// Waits for a workload that restarts because the owner of its network was replaced, and returns its newest state.
+async fn wait_until_rejoined(
+    session: &Session,
+    mut workload: Workload,
+) -> Result<Workload, Failure> {
+    let deadline = Instant::now() + REJOIN_MAX;
+    loop {
+        tokio::time::sleep(REJOIN_POLL).await;
+        let Some(newer) = fetch_workload(session, &workload.key).await? else {
+            return Ok(workload);
+        };
+        workload = newer;
+        let problems = fetch_problems(session, &workload.key).await?.problems;
+        let is_back = workload.copies_ready >= workload.copies_wanted
+            && !problems.iter().any(|problem| problem.fails_deploy(false));
+        if is_back || Instant::now() >= deadline {
+            return Ok(workload);
+        }
+    }
 }
 
 /// Warns about what a rollback has not repaired: an applied migration, and problems of the release that is back.

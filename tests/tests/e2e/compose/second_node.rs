@@ -129,7 +129,10 @@ fn stack_on_two_nodes_observes_the_same_as_under_docker_compose() {
     assert_eq!(node_of(&sandbox, "reader"), home);
 
     // The client joins the network of the VPN's replacement.
-    sandbox.run(&["restart", "stack/dev/vpn"]).expect(0);
+    let changed = stack(&host).replace("  vpn:\n", "  vpn:\n    hostname: tunnel\n");
+    assert_ne!(changed, stack(&host));
+    fs::write(dir.join("compose.yaml"), changed).unwrap();
+    deploy(&sandbox, &dir).expect(0);
     wait_for("the client to rejoin", || {
         (exec(
             &sandbox,
