@@ -384,6 +384,18 @@ pub(super) async fn restore(
         );
     }
     warn_of_local_data(&terminal, &stack, &members);
+    let is_awaited = |name: &&Name| {
+        let mut others = members.iter();
+        others.any(|other| other.spec.update.after.contains(name))
+    };
+    let jobs = members.iter().filter(|member| member.spec.kind == Kind::Job);
+    let repeated: Vec<&Name> = jobs.map(|job| &job.key.workload).filter(is_awaited).collect();
+    if !repeated.is_empty() {
+        terminal.note(&format!(
+            "these jobs will run on the restored data, because services wait for them: {}",
+            join(&repeated)
+        ));
+    }
     if !args.dry_run {
         let warning = format!(
             "This will stop {target} and replace its data with these backups. The current data is kept until the next restore."
