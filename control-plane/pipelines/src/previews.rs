@@ -68,12 +68,19 @@ pub(crate) async fn read_project(
     let preview = target_of(run)?;
     let template = template_scope(&run.project);
     // Parsing requires `deploy` in the overlay's environment, but deploys nothing. This caller makes no other call.
-    let reader = caller_in(&template, &[Permission::Deploy]);
+    let scopes = [&template.environment, &preview.environment]
+        .map(|environment| Scope::Environment(run.project.clone(), environment.clone()));
+    let reader = Caller::new(
+        &run.project,
+        [Permission::Deploy].into_iter().collect(),
+        scopes.into(),
+    );
     let request = ReadFileRequest {
         source,
         project: template.project,
         environment: template.environment,
         files: Some(files),
+        volumes_of: Some(preview.environment.clone()),
     };
     let mut response = deps.api.read_project_file(reader, &request).await?;
     response

@@ -150,6 +150,7 @@ fn symlinks_of_a_bundle_are_not_followed() {
         project: Name::new("shop").unwrap(),
         environment: Name::new("dev").unwrap(),
         files: Some(digest),
+        volumes_of: None,
     };
     let response = UploadedSourceReader
         .read(bundle, &request, true, &EnvironmentContents::default())

@@ -23,6 +23,7 @@ fn analyze(files: &[(&str, &str)], source: &str) -> Result<SourceAnalysis, Sourc
         project: name("shop"),
         environment: name("dev"),
         files: Some(packed.digest),
+        volumes_of: None,
     };
     UploadedSourceReader.read(file, &request, true, &EnvironmentContents::default())
 }

@@ -55,6 +55,9 @@ pub struct ReadFileRequest {
     /// The project directory, as a bundle of at most 64 MiB uploaded with `PUT /v1/artifacts/{digest}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<optimus_common::artifact::Digest>,
+    /// The environment whose volumes a Compose file keeps, if the result will be deployed to another than `environment`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes_of: Option<Name>,
 }
 
 /// A parsed project file, ready to plan or deploy.

@@ -56,6 +56,7 @@ async fn parse_text_only(
         project,
         environment,
         files: _,
+        volumes_of: _,
     } = file_request;
     let state = ctx.read(Freshness::default()).await?;
     let running = |key: &WorkloadKey| {
@@ -90,7 +91,10 @@ async fn parse_with_files(
     request: ReadFileRequest,
     files: Digest,
 ) -> Result<ReadFileResponse, ApiError> {
-    let (sources, existing) = prepare(ctx, &request.project, &request.environment).await?;
+    let (sources, mut existing) = prepare(ctx, &request.project, &request.environment).await?;
+    if let Some(target) = &request.volumes_of {
+        existing.storage = prepare(ctx, &request.project, target).await?.1.storage;
+    }
     let (bundle, row) = ctx
         .shared
         .deps

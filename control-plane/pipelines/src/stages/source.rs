@@ -293,6 +293,7 @@ async fn parse(
             project: project.clone(),
             environment: environment.clone(),
             files: Some(files),
+            volumes_of: None,
         };
         stage
             .deps

@@ -91,20 +91,23 @@ fn repository_with_only_a_compose_file_is_deployed_and_previewed() {
     let workload = fixture.get("/v1/projects/shop/envs/prod/workloads/web");
     assert!(!workload.to_string().contains("committed-one"));
 
-    let proposed = commit("two", "    privileged: true\n    pid: host\n");
-    fixture.host.push_ref("refs/pull/7/head");
-    let request = json!({
-        "number": 7, "state": "open", "title": "Two", "user": {"login": "owner"},
-        "head": {"ref": "feature", "sha": proposed, "repo": {"id": 1}}, "base": {"ref": "main", "repo": {"id": 1}},
-    });
-    deliver(
-        "pull_request",
-        json!({"action": "opened", "pull_request": request}),
-    );
-    fixture.wait_for_status(
-        fixture.run_of(&GitRef::PullRequest { number: 7 }, &proposed),
-        PipelineStatus::Succeeded,
-    );
+    let propose = |action: &str, proposed: String| {
+        fixture.host.push_ref("refs/pull/7/head");
+        let request = json!({
+            "number": 7, "state": "open", "title": "Two", "user": {"login": "owner"},
+            "head": {"ref": "feature", "sha": proposed, "repo": {"id": 1}}, "base": {"ref": "main", "repo": {"id": 1}},
+        });
+        deliver(
+            "pull_request",
+            json!({"action": action, "pull_request": request}),
+        );
+        fixture.wait_for_status(
+            fixture.run_of(&GitRef::PullRequest { number: 7 }, &proposed),
+            PipelineStatus::Succeeded,
+        );
+    };
+    let settings = "    privileged: true\n    pid: host\n    volumes: ['./data:/data']\n";
+    propose("opened", commit("two", settings));
     assert_eq!(seen("pr-7"), "two preview-site x committed-two");
     let spec = fixture.get("/v1/projects/shop/envs/pr-7/workloads/web")["spec"].to_string();
     assert!(
@@ -112,6 +115,12 @@ fn repository_with_only_a_compose_file_is_deployed_and_previewed() {
         "{spec}"
     );
     assert_eq!(seen("prod"), "one prod-site x committed-one");
+
+    // The directory stays a volume of the preview, although the repository now has a file in it.
+    exec(&fixture, "shop/pr-7/web", "echo kept > /data/row");
+    let readme = [("data/README", "Uploads go here.")];
+    propose("synchronized", fixture.host.commit("three", &readme));
+    assert_eq!(exec(&fixture, "shop/pr-7/web", "cat /data/row"), "kept");
 }
 
 #[test]
