@@ -388,8 +388,13 @@ pub(super) async fn restore(
         let mut others = members.iter();
         others.any(|other| other.spec.update.after.contains(name))
     };
-    let jobs = members.iter().filter(|member| member.spec.kind == Kind::Job);
-    let repeated: Vec<&Name> = jobs.map(|job| &job.key.workload).filter(is_awaited).collect();
+    let jobs = members
+        .iter()
+        .filter(|member| member.spec.kind == Kind::Job);
+    let repeated: Vec<&Name> = jobs
+        .map(|job| &job.key.workload)
+        .filter(is_awaited)
+        .collect();
     if !repeated.is_empty() {
         terminal.note(&format!(
             "these jobs will run on the restored data, because services wait for them: {}",

@@ -110,7 +110,12 @@ pub(crate) fn rollback_warning(
             let node = state
                 .allocs_of(&restored.key)
                 .filter_map(|alloc| state.nodes.get(&alloc.node))
-                .find(|node| !node.facts.attributes.contains_key(RECORDED_IMAGES_ATTRIBUTE))?;
+                .find(|node| {
+                    !node
+                        .facts
+                        .attributes
+                        .contains_key(RECORDED_IMAGES_ATTRIBUTE)
+                })?;
             format!("the agent on {} needs an upgrade", node.facts.name)
         }
         _ => return None,

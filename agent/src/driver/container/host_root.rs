@@ -55,11 +55,15 @@ fn real_source(container: &Container, mount: &Mount, data_dir: &Path) -> Option<
 
 /// Returns the paths of the engine that lead to other containers.
 pub(super) fn engine_paths(engine: &EngineInfo, socket: Option<PathBuf>) -> Vec<PathBuf> {
-    [engine.root_dir.as_path(), engine.image_dir.as_path(), Path::new("/var/lib/containerd")]
-        .into_iter()
-        .flat_map(|dir| HIDDEN_IN_ENGINE.map(|name| dir.join(name)))
-        .chain(socket)
-        .collect()
+    [
+        engine.root_dir.as_path(),
+        engine.image_dir.as_path(),
+        Path::new("/var/lib/containerd"),
+    ]
+    .into_iter()
+    .flat_map(|dir| HIDDEN_IN_ENGINE.map(|name| dir.join(name)))
+    .chain(socket)
+    .collect()
 }
 
 /// Rewrites the mounts that contain the agent's data directory. `empty` is created as the cover. Blocking.
@@ -130,7 +134,11 @@ fn single_mount(source: &Path, target: String) -> EngineMount {
 }
 
 /// Returns the existing paths to hide, without symbolic links.
-fn hidden_paths(container: &Container, data_dir: &Path, engine_paths: Vec<PathBuf>) -> Vec<PathBuf> {
+fn hidden_paths(
+    container: &Container,
+    data_dir: &Path,
+    engine_paths: Vec<PathBuf>,
+) -> Vec<PathBuf> {
     // `/proc/PID/root` leads around every cover. A container with the host's processes has that access anyway.
     let processes = (!container.options.host_pid).then(|| PathBuf::from("/proc"));
     ALWAYS_HIDDEN

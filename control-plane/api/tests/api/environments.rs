@@ -481,6 +481,28 @@ async fn all_secrets_resolves_in_the_workloads_environment() {
 }
 
 #[tokio::test]
+async fn promotion_never_gives_a_mount_source_another_volume() {
+    let server = upgraded().await;
+    for (environment, source) in [("prod", "./data"), ("staging", "data")] {
+        let mut request = staging_request("./app");
+        request["environment"] = json!(environment);
+        request["workloads"]["web"]["placement"]["volumes"] = json!(["data"]);
+        request["source"] =
+            json!("project = 'shop'\n[service.web]\nrun = './app'\nvolumes = ['data']\n");
+        request["volume_sources"] = json!([{"source": source, "volume": "data"}]);
+        let response = server.post("/v1/deploy", &request).await;
+        assert_eq!(response.status, 200, "{}", response.json());
+    }
+    mark_succeeded(&server, "staging").await;
+    let refused = server
+        .post(&format!("{PROD}:promote"), &json!({"from": "staging"}))
+        .await;
+    refused.assert_problem(409, "OPT-1109");
+    assert!(refused.json().to_string().contains("./data"));
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn promotion_of_listed_releases_ignores_later_ones() {
     let server = upgraded().await;
     for run in ["./app one", "./app two"] {

@@ -129,7 +129,7 @@ fn stack_on_two_nodes_observes_the_same_as_under_docker_compose() {
     assert_eq!(node_of(&sandbox, "reader"), home);
 
     // The client joins the network of the VPN's replacement.
-    let changed = stack(&host).replace("  vpn:\n", "  vpn:\n    hostname: tunnel\n");
+    let changed = stack(&host).replace("[NET_ADMIN]", "[NET_ADMIN], environment: [A=1]");
     assert_ne!(changed, stack(&host));
     fs::write(dir.join("compose.yaml"), changed).unwrap();
     deploy(&sandbox, &dir).expect(0);
@@ -188,7 +188,9 @@ fn monitoring_agent_from_an_inline_dockerfile_reads_the_host_without_its_secrets
          busybox grep -E ' /host(/sys)? [^ ]+ rw' /proc/mounts; true",
         sandbox.path("server").display(),
         sandbox.path("node-1").display(),
-        engine.docker(&["info", "--format", "{{.DockerRootDir}}"]).trim(),
+        engine
+            .docker(&["info", "--format", "{{.DockerRootDir}}"])
+            .trim(),
         engine.socket().display(),
     );
     assert_eq!(
