@@ -45,6 +45,7 @@ pub mod units;
 pub mod usage;
 pub mod user_name;
 pub mod wal;
+pub mod workload_text;
 
 pub use cidr::Cidr;
 pub use ids::{
@@ -57,3 +58,4 @@ pub use stats::ResourceStats;
 pub use time::{Span, Timestamp};
 pub use units::{Bytes, CpuRange, Millicores};
 pub use user_name::UserName;
+pub use workload_text::WorkloadText;

@@ -9,6 +9,7 @@ use optimus_api_types::diagnosis::Diagnosis;
 use optimus_api_types::v1::{
     Allocation, Build, BuildPhase, Deployment, DeploymentPhase, LogRecord, Page,
 };
+use optimus_common::workload_text::WorkloadText;
 use optimus_common::reason::{Reason, code};
 use optimus_common::{BuildId, DeploymentId, Name, WorkloadKey};
 use tokio::sync::mpsc;
@@ -463,7 +464,7 @@ pub async fn deployment_failure(
         failure.detail.extend(
             last_lines
                 .iter()
-                .map(|line| format!("  {}", clean_line(line, Paint(false)))),
+                .map(|line| format!("  {}", clean_line(line.reveal(), Paint(false)))),
         );
         return Some(failure);
     }
@@ -498,13 +499,13 @@ pub async fn deployment_failure(
 }
 
 /// Formats the last log lines of a replica for an error.
-pub fn log_excerpt(replica: &str, lines: &[String]) -> Vec<String> {
+pub fn log_excerpt(replica: &str, lines: &[WorkloadText]) -> Vec<String> {
     if lines.is_empty() {
         return vec![format!("{replica} has no log output")];
     }
     let quoted = lines
         .iter()
-        .map(|line| format!("  {replica} | {}", clean_line(line, Paint(false))));
+        .map(|line| format!("  {replica} | {}", clean_line(line.reveal(), Paint(false))));
     std::iter::once(format!("last lines of {replica}:"))
         .chain(quoted)
         .collect()
@@ -569,7 +570,7 @@ fn failing_replica(progress: &Progress) -> Option<&Allocation> {
 }
 
 /// Returns the tail of a replica's log, from its status if present and otherwise from the logs API.
-async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhase) -> Vec<String> {
+async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhase) -> Vec<WorkloadText> {
     let mut lines = replica.last_lines.clone();
     // After a rollback the name refers to the old release's replica again, so its log is not fetched.
     if lines.is_empty()
@@ -585,7 +586,7 @@ async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhas
     lines.split_off(lines.len().saturating_sub(LAST_LINES_MAX))
 }
 
-async fn fetch_log_tail(client: &Client, replica: &Allocation) -> Result<Vec<String>, Failure> {
+async fn fetch_log_tail(client: &Client, replica: &Allocation) -> Result<Vec<WorkloadText>, Failure> {
     let query = [
         ("copy", replica.name.clone()),
         ("tail", LAST_LINES_MAX.to_string()),
@@ -599,7 +600,7 @@ async fn fetch_log_tail(client: &Client, replica: &Allocation) -> Result<Vec<Str
         .await?;
     let mut lines = Vec::new();
     while let Some(record) = stream.next::<LogRecord>().await? {
-        lines.push(record.text);
+        lines.push(WorkloadText::from(record.text));
         if lines.len() > LAST_LINES_MAX {
             lines.remove(0);
         }

@@ -254,7 +254,7 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
             replica
                 .last_lines
                 .iter()
-                .map(|line| clean_line(line, paint))
+                .map(|line| clean_line(line.reveal(), paint))
                 .collect()
         })
         .unwrap_or_default();

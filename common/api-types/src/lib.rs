@@ -13,6 +13,7 @@ pub mod council;
 pub mod diagnosis;
 pub mod environments;
 pub mod history;
+pub mod log_filter;
 pub mod notifications;
 pub mod otlp;
 pub mod pipelines;

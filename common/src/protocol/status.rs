@@ -8,6 +8,7 @@ use crate::reason::{Exit, Reason};
 use crate::spec::{ResolvedImage, Resources};
 use crate::time::Timestamp;
 use crate::units::Bytes;
+use crate::workload_text::WorkloadText;
 
 /// Maximum size of an allocation's status as MessagePack. A larger status is neither sent nor accepted.
 pub const STATUS_MAX: usize = 64 << 10;
@@ -92,7 +93,7 @@ pub struct AllocStatus {
     pub unenforced: Vec<String>,
     /// The last lines of output, sent with failures only. At most [`LAST_LINES_MAX`], each at most [`TEXT_MAX`] bytes.
     #[serde(default)]
-    pub last_lines: Vec<String>,
+    pub last_lines: Vec<WorkloadText>,
     /// The limits currently applied. Unset if the agent is too old to report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<Resources>,
@@ -187,13 +188,14 @@ impl AllocStatus {
             .last_lines
             .iter()
             .rev()
-            .find(|line| !line.trim().is_empty())
+            .map(|line| line.reveal().trim())
+            .find(|line| !line.is_empty())
         {
             Some(line) if !reason.is_benign() => {
-                let line = line.trim().chars().take(LAST_LINE_MAX).collect();
+                let line: String = line.chars().take(LAST_LINE_MAX).collect();
                 Some(Reason::LastLine {
                     reason: Box::new(reason),
-                    line,
+                    line: line.into(),
                 })
             }
             _ => Some(reason),

@@ -17,6 +17,7 @@ use crate::signal::signal_name;
 use crate::text::counted;
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
+use crate::workload_text::WorkloadText;
 
 /// The start of the step of a [`Reason::StartFailed`] for a file that exists but cannot be executed. The error is the
 /// problem and its fix, separated by a semicolon.
@@ -346,7 +347,8 @@ pub enum Reason {
     LastLine {
         #[schema(no_recursion)]
         reason: Box<Reason>,
-        line: String,
+        #[schema(value_type = String)]
+        line: WorkloadText,
     },
     // Builds.
     /// The release is being built. If `node` is unset, the build is waiting for a free node.
@@ -364,7 +366,8 @@ pub enum Reason {
     BuildFailed {
         why: String,
         /// The last lines of the step's output.
-        last_lines: Vec<String>,
+        #[schema(value_type = Vec<String>)]
+        last_lines: Vec<WorkloadText>,
     },
     // Nodes.
     /// The node's container engine is not responding. Its replicas show their last known state.
@@ -871,7 +874,7 @@ impl fmt::Display for Reason {
                 node: Some(node), ..
             } => write!(f, "building on {node}: packing the output"),
             BuildFailed { why, last_lines: _ } => write!(f, "the build failed: {why}"),
-            LastLine { reason, line } => write!(f, "{reason}; last log line: {line}"),
+            LastLine { reason, line } => write!(f, "{reason}; last log line: {}", line.reveal()),
         }
     }
 }

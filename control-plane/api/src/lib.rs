@@ -16,6 +16,7 @@
 //! limits, listing         server limits; filtering, sorting and pages
 //! middleware, stream      per-request checks; the hub of live updates
 //! json, usage, console    request bodies; usage rows; the embedded web console
+//! log_access              hides workload text from callers without `logs`
 //! aliases                 standard field names in schemas and request bodies
 //! problem                 errors
 //! auth                    authentication
@@ -28,6 +29,7 @@ mod json;
 pub mod limits;
 mod listing;
 mod local_api;
+mod log_access;
 mod middleware;
 pub mod openapi;
 pub mod problem;

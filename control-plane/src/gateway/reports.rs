@@ -134,7 +134,10 @@ impl ReportQueue {
 fn truncate_status(mut status: AllocStatus) -> AllocStatus {
     status.last_lines.truncate(LAST_LINES_MAX);
     status.unenforced.truncate(UNENFORCED_MAX);
-    for text in status.last_lines.iter_mut().chain(&mut status.unenforced) {
+    for line in &mut status.last_lines {
+        line.truncate(TEXT_MAX);
+    }
+    for text in &mut status.unenforced {
         text.truncate(text.floor_char_boundary(TEXT_MAX));
     }
     status
@@ -361,13 +364,13 @@ mod tests {
     #[test]
     fn long_texts_are_truncated_at_char_boundaries() {
         let mut long = status(1, 1);
-        long.last_lines = vec!["é".repeat(TEXT_MAX); LAST_LINES_MAX + 5];
+        long.last_lines = vec!["é".repeat(TEXT_MAX).into(); LAST_LINES_MAX + 5];
         let cut = truncate_status(long);
         assert_eq!(cut.last_lines.len(), LAST_LINES_MAX);
         assert!(
             cut.last_lines
                 .iter()
-                .all(|l| l.len() <= TEXT_MAX && !l.is_empty())
+                .all(|line| (1..=TEXT_MAX).contains(&line.reveal().len()))
         );
     }
 }

@@ -8,6 +8,7 @@ use optimus_common::protocol::ONE_OFF_SLOT;
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Kind, ResolvedImage, RestartCondition, WorkloadSpec};
 use optimus_common::time::Span;
+use optimus_common::workload_text::WorkloadText;
 use optimus_host::failpoint;
 use tokio_util::sync::CancellationToken;
 
@@ -407,12 +408,12 @@ impl Worker {
     pub(super) fn last_lines(
         &self,
         attempt: u32,
-    ) -> impl Future<Output = Vec<String>> + Send + use<> {
+    ) -> impl Future<Output = Vec<WorkloadText>> + Send + use<> {
         let dir = self.alloc_dir();
         let alloc = self.alloc.id;
         async move {
             match run_blocking(move || logs::last_lines(&dir, attempt)).await {
-                Some(Ok(lines)) => lines,
+                Some(Ok(lines)) => lines.into_iter().map(WorkloadText::from).collect(),
                 Some(Err(error)) => {
                     tracing::warn!(%alloc, %error, "failed to read the last log lines");
                     vec![]

@@ -575,6 +575,7 @@ fn before_commands_and_sidecars_run_in_the_container() {
         failed
             .last_lines
             .iter()
+            .map(|line| line.reveal())
             .any(|line| line.contains("`before` command `") && line.ends_with("` failed")),
         "{:?}",
         failed.last_lines

@@ -231,7 +231,7 @@ fn rollback_exits_6_with_the_failed_replicas_logs() {
         },
         |poll| {
             let mut broken = broken_replica();
-            broken.last_lines = (0..30).map(|n| format!("line {n}")).collect();
+            broken.last_lines = (0..30).map(|n| format!("line {n}").into()).collect();
             if poll < 2 { vec![broken] } else { vec![] }
         },
     );

@@ -7,6 +7,7 @@ use optimus_common::protocol::Phase;
 use optimus_common::reason::Exit;
 use optimus_common::spec::Resources;
 use optimus_common::time::Timestamp;
+use optimus_common::workload_text::WorkloadText;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -48,8 +49,10 @@ pub struct Allocation {
     pub last_exit: Option<Exit>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unenforced: Vec<String>,
+    /// The last log lines before a failure. Without the `logs` permission, one placeholder stands for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub last_lines: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    pub last_lines: Vec<WorkloadText>,
     /// The limits in effect, as reported by the agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<Resources>,

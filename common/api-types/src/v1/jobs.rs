@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use optimus_common::ids::{RunId, WorkloadKey};
 use optimus_common::spec::Schedule;
 use optimus_common::time::Timestamp;
+use optimus_common::workload_text::WorkloadText;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -76,8 +77,10 @@ pub struct JobRun {
     /// The reason why the run failed, is waiting or was cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ReasonView>,
+    /// The run's parameters. Their values need the `logs` permission.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub params: BTreeMap<String, String>,
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub params: BTreeMap<String, WorkloadText>,
 }
 
 /// The body of `POST .../workloads/{job}:run`.

@@ -383,7 +383,7 @@ impl DirectedSortKey {
     }
 }
 
-/// A page of typed items, or of JSON values if list options were applied.
+/// A page of typed items, or of JSON values if list options were applied or workload text was checked.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum ListPage<T> {

@@ -12,6 +12,7 @@ use tokio::runtime::RuntimeFlavor;
 use super::options::{ListOptions, ListPage};
 use super::projection::project_fields;
 use super::sort_key::{SortKey, extract_sort_key};
+use crate::log_access::LogAccess;
 use crate::problem::ApiError;
 
 /// Maximum length of a page token. The token contains the filter and the last item's sort values.
@@ -83,6 +84,8 @@ pub(crate) struct PageRequest {
     total: Option<u64>,
     scope: String,
     options: ListOptions,
+    /// Applied before the filter and the order, which would otherwise reveal hidden text.
+    log_access: LogAccess,
 }
 
 impl PageRequest {
@@ -93,6 +96,7 @@ impl PageRequest {
         token: Option<&str>,
         mut scope: String,
         list_options: ListOptions,
+        log_access: LogAccess,
     ) -> Result<Self, ApiError> {
         scope.push_str(list_options.scope());
         let size = match size {
@@ -130,6 +134,7 @@ impl PageRequest {
             total,
             scope,
             options: list_options,
+            log_access,
         })
     }
 
@@ -153,8 +158,20 @@ impl PageRequest {
                 .last()
                 .filter(|_| rest > 0)
                 .map(|last| self.token(&key(last), total_size_estimate));
-            let items = page.into_iter().filter_map(render).collect();
-            return Ok(ListPage::Whole(Page {
+            let items = page.into_iter().filter_map(render);
+            if matches!(self.log_access, LogAccess::All) {
+                return Ok(ListPage::Whole(Page {
+                    items: items.collect(),
+                    next_page_token,
+                    index,
+                    total_size_estimate,
+                }));
+            }
+            let items = items
+                .map(|item| serde_json::to_value(self.log_access.filtered(item)))
+                .collect::<Result<_, _>>()
+                .map_err(ApiError::internal)?;
+            return Ok(ListPage::Shaped(Page {
                 items,
                 next_page_token,
                 index,
@@ -163,7 +180,7 @@ impl PageRequest {
         }
         let keyed = |row: R| {
             let key = key(&row);
-            Some((key, render(row)?))
+            Some((key, self.log_access.filtered(render(row)?)))
         };
         self.filter_and_sort(
             index,
@@ -176,7 +193,7 @@ impl PageRequest {
     }
 
     /// Like [`PageRequest::list`], for a list that must be scanned in full. `summary` provides every field used for
-    /// filtering and sorting, so only the rows on the page are rendered.
+    /// filtering and sorting, so only the rows on the page are rendered. It must contain no workload text.
     pub fn list_by_summary<R, G: Serialize, T: Serialize>(
         &self,
         index: u64,
@@ -192,18 +209,18 @@ impl PageRequest {
             keyed,
             |row, fields| project_fields(&summary(row), fields),
             |row, path| extract_sort_key(&summary(row), path),
-            render,
+            |row| self.log_access.filtered(render(row)),
         )
     }
 
-    fn filter_and_sort<R, S, T: Serialize>(
+    fn filter_and_sort<R, S, V: Serialize, T>(
         &self,
         index: u64,
         mut rows: impl Iterator<Item = R>,
         keyed: impl Fn(R) -> Option<(String, S)>,
         project: impl Fn(&S, &[&str]) -> Result<Value, serde_json::Error>,
         sort_key: impl Fn(&S, &[String]) -> Result<SortKey, serde_json::Error>,
-        render_item: impl Fn(S) -> T,
+        render_item: impl Fn(S) -> V,
     ) -> Result<ListPage<T>, ApiError> {
         let mut scanned = 0u64;
         let found = {
@@ -305,7 +322,7 @@ mod tests {
                 Some(10),
                 token.as_deref(),
                 "list".into(),
-                ListOptions::default(),
+                ListOptions::default(), LogAccess::All
             )
             .unwrap();
             let after: Option<u32> = request.after().unwrap();
@@ -334,7 +351,7 @@ mod tests {
             remaining: 10_000 - after as usize,
         };
         let first =
-            PageRequest::new(Some(100), None, "list".into(), ListOptions::default()).unwrap();
+            PageRequest::new(Some(100), None, "list".into(), ListOptions::default(), LogAccess::All).unwrap();
         let ListPage::Whole(page) = first.list(7, rows(0), u32::to_string, Some).unwrap() else {
             panic!("expected a typed page")
         };
@@ -346,7 +363,7 @@ mod tests {
             Some(100),
             page.next_page_token.as_deref(),
             "list".into(),
-            ListOptions::default(),
+            ListOptions::default(), LogAccess::All
         )
         .unwrap();
         let ListPage::Whole(page) = second.list(7, rows(100), u32::to_string, Some).unwrap() else {
@@ -361,13 +378,13 @@ mod tests {
 
     #[test]
     fn page_token_and_size_are_validated() {
-        let request = PageRequest::new(Some(1), None, "a".into(), ListOptions::default()).unwrap();
+        let request = PageRequest::new(Some(1), None, "a".into(), ListOptions::default(), LogAccess::All).unwrap();
         let token = request.token("1", 2);
-        assert!(PageRequest::new(None, Some(&token), "b".into(), ListOptions::default()).is_err());
-        assert!(PageRequest::new(None, Some("!!"), "a".into(), ListOptions::default()).is_err());
-        assert!(PageRequest::new(Some(0), None, "a".into(), ListOptions::default()).is_err());
+        assert!(PageRequest::new(None, Some(&token), "b".into(), ListOptions::default(), LogAccess::All).is_err());
+        assert!(PageRequest::new(None, Some("!!"), "a".into(), ListOptions::default(), LogAccess::All).is_err());
+        assert!(PageRequest::new(Some(0), None, "a".into(), ListOptions::default(), LogAccess::All).is_err());
         assert_eq!(
-            PageRequest::new(Some(1_000_000), None, "a".into(), ListOptions::default())
+            PageRequest::new(Some(1_000_000), None, "a".into(), ListOptions::default(), LogAccess::All)
                 .unwrap()
                 .size,
             PAGE_MAX

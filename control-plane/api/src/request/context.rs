@@ -26,6 +26,7 @@ use crate::auth::{Permission, Principal, Scope};
 use crate::json::to_json;
 use crate::listing::options::{self, ListOptions, ListPage};
 use crate::listing::paging::PageRequest;
+use crate::log_access::LogAccess;
 use crate::middleware::concurrency_limit::Permit;
 use crate::problem::ApiError;
 
@@ -137,6 +138,16 @@ impl Ctx {
 
     pub fn principal(&self) -> &Principal {
         &self.authorized.principal
+    }
+
+    /// Returns the workload text that the response may contain.
+    pub fn log_access(&self) -> LogAccess {
+        LogAccess::new(self.principal(), self.authorized.scope.as_ref())
+    }
+
+    /// Serializes a response body, without the workload text that the principal may not read.
+    pub fn render<T: Serialize>(&self, value: &T) -> Result<Vec<u8>, ApiError> {
+        to_json(&self.log_access().filtered(value))
     }
 
     /// Returns whether the principal may see a workload. Lists call this for every row.
@@ -294,18 +305,19 @@ impl Ctx {
         token: Option<&str>,
         scope: String,
     ) -> Result<PageRequest, ApiError> {
-        PageRequest::new(size, token, scope, self.list_options.clone())
+        PageRequest::new(size, token, scope, self.list_options.clone(), self.log_access())
     }
 
     /// Responds with one page of a list and an ETag of its contents, or with 304 if the client's ETag matches.
     pub fn page<T: Serialize>(&self, page: &ListPage<T>) -> Result<Response, ApiError> {
+        // `PageRequest` has already filtered the items.
         let body = to_json(page)?;
         Ok(self.respond_with_etag(page.index(), etag(options::without_index(&body)), body))
     }
 
     /// Responds with 200 and a JSON body that was read at `index`.
     pub fn json<T: Serialize>(&self, index: u64, value: &T) -> Result<Response, ApiError> {
-        Ok(self.json_bytes(index, to_json(value)?))
+        Ok(self.json_bytes(index, self.render(value)?))
     }
 
     fn json_bytes(&self, index: u64, body: Vec<u8>) -> Response {
@@ -336,7 +348,7 @@ impl Ctx {
         row: Option<&ObjectRef>,
         value: &T,
     ) -> Result<Response, ApiError> {
-        let body = to_json(value)?;
+        let body = self.render(value)?;
         let tag = preconditions::object_etag(row.and_then(|row| state.etag(row)), &etag(&body));
         Ok(self.respond_with_etag(state.index, tag, body))
     }
@@ -350,7 +362,7 @@ impl Ctx {
         value: &T,
     ) -> Result<Response, ApiError> {
         let row = preconditions::target_row(self, state)?;
-        let body = to_json(value)?;
+        let body = self.render(value)?;
         let tag = preconditions::object_etag(row.and_then(|row| state.etag(&row)), &etag(&body));
         Ok(with_tag(self.json_bytes(index, body), tag))
     }

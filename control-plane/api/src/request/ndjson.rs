@@ -15,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::access;
 use super::context::Ctx;
+use crate::auth::Permission;
+use crate::log_access::LogAccess;
 use crate::middleware::concurrency_limit::Permit;
 
 pub const NDJSON: &str = "application/x-ndjson";
@@ -28,15 +30,17 @@ pub(crate) struct NdjsonWriter {
     queue: mpsc::Sender<Bytes>,
     /// Cancelled when the server shuts down. Unbounded streams must then end.
     pub shutdown: CancellationToken,
+    pub log_access: LogAccess,
     _permit: Permit,
 }
 
 impl NdjsonWriter {
-    /// Creates a writer for a stream that is not an HTTP response of its own.
+    /// Creates a writer for a log stream that is not an HTTP response of its own.
     pub fn new(queue: mpsc::Sender<Bytes>, shutdown: CancellationToken, permit: Permit) -> Self {
         NdjsonWriter {
             queue,
             shutdown,
+            log_access: LogAccess::All,
             _permit: permit,
         }
     }
@@ -48,7 +52,7 @@ impl NdjsonWriter {
     ) -> bool {
         let mut chunk = Vec::new();
         for value in values {
-            if let Err(error) = serde_json::to_writer(&mut chunk, value) {
+            if let Err(error) = serde_json::to_writer(&mut chunk, &self.log_access.filtered(value)) {
                 tracing::error!(%error, "failed to serialize an NDJSON line");
                 return false;
             }
@@ -78,9 +82,14 @@ where
     Fut: Future<Output = ()> + Send + 'static,
 {
     let (queue, chunks) = mpsc::channel(QUEUE_CAPACITY);
+    let log_access = match ctx.route.permission {
+        Permission::Logs => LogAccess::All,
+        _ => ctx.log_access(),
+    };
     let lines = write(NdjsonWriter {
         queue,
         shutdown: ctx.shared.shutdown.clone(),
+        log_access,
         _permit: permit,
     });
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());

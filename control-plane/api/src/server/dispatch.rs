@@ -157,6 +157,7 @@ async fn dispatch(
         request,
     );
     let audit = access::audit_context(&trace, &ctx.authorized, route, &ctx.parts);
+    let log_access = ctx.log_access();
     let response: Pin<Box<dyn Future<Output = _> + Send>> = match wait {
         None => (route.handler)(ctx),
         Some(wait) => Box::pin(watch::poll_list(ctx, wait)),
@@ -170,7 +171,13 @@ async fn dispatch(
     if let Some(audit) = &audit {
         access::audit_if_unlogged(&shared, audit, &response);
     }
-    let mut response = response?;
+    let mut response = response.map_err(|mut error| {
+        log_access.filter_message(&mut error.detail);
+        if let Some(hint) = &mut error.hint {
+            log_access.filter_message(hint);
+        }
+        error
+    })?;
     if let Some(successor) = route.successor() {
         let headers = response.headers_mut();
         headers.insert("deprecation", HeaderValue::from_static(DEPRECATED_SINCE));

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use axum::extract::ws::Utf8Bytes;
 use optimus_api_types::stream::{Item, WorkloadRow};
 use optimus_common::Timestamp;
+use optimus_common::workload_text::to_marked_json;
 use optimus_control_plane::store::ConsensusStatus;
 use optimus_control_plane::telemetry::Telemetry;
 use optimus_core::problems::Health;
@@ -32,13 +33,14 @@ pub(crate) struct RenderContext<'a> {
     pub consensus: &'a ConsensusStatus,
 }
 
-/// Encodes one item as JSON. `data` is `None` for a deleted object.
+/// Encodes one item as marked JSON, which each subscriber's `LogAccess` then filters. `data` is `None` for a deleted
+/// object.
 pub(crate) fn item<T: Serialize>(key: impl ToString, data: Option<T>) -> String {
     let item = Item {
         key: key.to_string(),
         data,
     };
-    serde_json::to_string(&item).expect("views always serialize to JSON")
+    to_marked_json(&item).expect("views always serialize to JSON")
 }
 
 impl RenderContext<'_> {

@@ -35,7 +35,7 @@ use utoipa::IntoParams;
 use super::workloads::parse_key;
 use super::{ReadQuery, ScopedQuery, WatchQuery, reads};
 use crate::auth::{Permission, Scope};
-use crate::json::{self, to_json};
+use crate::json;
 use crate::middleware::concurrency_limit::Permit as Waiting;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
@@ -163,7 +163,7 @@ pub(crate) async fn get_backup_run(ctx: Ctx) -> Result<Response, ApiError> {
         .map_err(|_| ApiError::bad_request("the run must be a number, such as 12"))?;
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
-        let render = |state: &State| to_json(&find_run(state, &key, number)?);
+        let render = |state: &State| ctx.render(&find_run(state, &key, number)?);
         state = watch::wait_for_change(
             &ctx,
             state,

@@ -17,7 +17,6 @@ use utoipa::IntoParams;
 
 use super::{ScopedQuery, WatchQuery, actions};
 use crate::auth::{Permission, Scope};
-use crate::json::to_json;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
 use crate::request::context::{Ctx, Freshness};
@@ -94,7 +93,7 @@ pub(crate) async fn get_build(ctx: Ctx) -> Result<Response, ApiError> {
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let key = find_build(&ctx, &state, id)?.key.clone();
-        let render = |state: &State| to_json(&view::build(state, find_build(&ctx, state, id)?));
+        let render = |state: &State| ctx.render(&view::build(state, find_build(&ctx, state, id)?));
         state = watch::wait_for_change(
             &ctx,
             state,

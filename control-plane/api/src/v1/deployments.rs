@@ -11,7 +11,6 @@ use optimus_core::view;
 use serde::Serialize;
 
 use super::{WatchQuery, reads};
-use crate::json::to_json;
 use crate::problem::ApiError;
 use crate::request::context::Ctx;
 use crate::request::watch;
@@ -164,12 +163,12 @@ pub(crate) async fn get_deployment(ctx: Ctx) -> Result<Response, ApiError> {
                 .iter()
                 .map(|alloc| view::allocation(state, alloc))
                 .collect();
-            to_json(&(view::deployment(state, &*row(state)?), replicas))
+            ctx.render(&(view::deployment(state, &*row(state)?), replicas))
         };
         state = match ctx.if_none_match() {
             // The client's ETag covers only the deployment.
             Some(_) => {
-                let render = |state: &State| to_json(&view::deployment(state, &*row(state)?));
+                let render = |state: &State| ctx.render(&view::deployment(state, &*row(state)?));
                 watch::wait_for_change(
                     &ctx,
                     state,

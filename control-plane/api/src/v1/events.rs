@@ -207,7 +207,7 @@ async fn stream_events(
 ) {
     let matches_filter = |event: &Event| {
         let fits =
-            |filter: &Filter| serde_json::to_value(event).is_ok_and(|event| filter.matches(&event));
+            |filter: &Filter| serde_json::to_value(lines.log_access.filtered(event)).is_ok_and(|event| filter.matches(&event));
         filter.as_ref().is_none_or(fits)
     };
     let mut applied = store.applied();

@@ -12,7 +12,7 @@ use optimus_core::view;
 
 use super::workloads::parse_key;
 use super::{ListQuery, ReadQuery, ScopedQuery, WatchQuery, actions};
-use crate::json::{self, to_json};
+use crate::json;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, Committed, commit};
 use crate::request::context::Ctx;
@@ -115,7 +115,7 @@ pub(crate) async fn get_run(ctx: Ctx) -> Result<Response, ApiError> {
     let now = ctx.store().env.clock.now();
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let render =
-            |state: &State| to_json(&view::job_run(state, find_run(state, &key, number)?, now));
+            |state: &State| ctx.render(&view::job_run(state, find_run(state, &key, number)?, now));
         state = watch::wait_for_change(
             &ctx,
             state,

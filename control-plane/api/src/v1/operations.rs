@@ -9,7 +9,6 @@ use optimus_core::view::{self, OperationRow};
 
 use super::{ScopedQuery, WatchQuery, actions};
 use crate::auth::{Permission, Scope};
-use crate::json::to_json;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
 use crate::request::context::Ctx;
@@ -78,7 +77,7 @@ pub(crate) async fn get_operation(ctx: Ctx) -> Result<Response, ApiError> {
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let key = find_operation(&ctx, &state, &id)?.key().clone();
         let render =
-            |state: &State| to_json(&view::operation(state, find_operation(&ctx, state, &id)?));
+            |state: &State| ctx.render(&view::operation(state, find_operation(&ctx, state, &id)?));
         state = watch::wait_for_change(
             &ctx,
             state,

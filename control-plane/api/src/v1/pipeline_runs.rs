@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use super::WatchQuery;
 use super::deployment_actions::REASON_MAX;
 use super::repositories::{ProjectQuery, find_repository};
-use crate::json::{self, to_json};
+use crate::json;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, Committed, commit};
 use crate::request::context::Ctx;
@@ -66,7 +66,7 @@ pub(crate) async fn get_pipeline_run(ctx: Ctx) -> Result<Response, ApiError> {
     if let Some(mut wait) = wait.filter(|wait| wait.index.is_none_or(|index| revision <= index)) {
         wait.index = Some(state.index);
         let render = |state: &State| {
-            to_json(&view::pipeline_run(
+            ctx.render(&view::pipeline_run(
                 state,
                 find_run(state, &project, number)?,
             ))

@@ -12,7 +12,6 @@ use serde::{Serialize, Serializer};
 
 use super::problems::with_health;
 use super::{ReadQuery, WatchQuery, deployments, reads};
-use crate::json::to_json;
 use crate::listing::paging::CountedRows;
 use crate::problem::ApiError;
 use crate::request::context::Ctx;
@@ -354,7 +353,7 @@ pub(crate) async fn get_workload(ctx: Ctx) -> Result<Response, ApiError> {
     let to_view =
         |state: &State| Ok::<_, ApiError>(view::workload(state, find_workload(state, &key)?, now));
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
-        let render = |state: &State| to_json(&to_view(state)?);
+        let render = |state: &State| ctx.render(&to_view(state)?);
         state = watch::wait_for_change(
             &ctx,
             state,

@@ -385,13 +385,13 @@ impl Replica<'_> {
             .status()
             .filter(|_| self.logs.is_empty())
             .into_iter()
-            .flat_map(|status| &status.last_lines);
+            .flat_map(|status| &status.last_lines)
+            .map(|line| line.reveal());
         self.logs
             .iter()
-            .map(|line| &line.text)
+            .map(|line| line.text.as_str())
             .chain(reported)
             .rev()
-            .map(String::as_str)
     }
 }
 

@@ -158,7 +158,17 @@ impl Report {
             has_async_commits: flag("async"),
             has_unlogged_tables: flag("unlogged"),
             reaches_primary: text("reaches").map(|value| value == "t"),
-            error: Some(error).filter(|error| !error.is_empty()),
+            error: describe_error(error),
         })
+    }
+}
+
+/// Labels a reported error as workload text, because it is a line of the database's log. The script's own message about
+/// an exit quotes nothing.
+fn describe_error(error: String) -> Option<String> {
+    match error.as_str() {
+        "" => None,
+        text if text.starts_with("its server exited; ") => Some(error),
+        _ => Some(optimus_common::WorkloadText::from(error).to_string()),
     }
 }

@@ -243,7 +243,7 @@ fn a_failed_build_fails_its_deployment_and_touches_nothing() {
     world.deploy("web", unbuilt_spec(SOURCE));
     world.schedule_builds();
     let id = world.newest_build().id;
-    let last_lines = vec!["no such module".to_owned()];
+    let last_lines = vec!["no such module".into()];
     world.apply(Command::Build {
         id,
         step: BuildStep::Fail {

@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::auth::{AuthError, AuthRequest, Principal, PrincipalKind, Scope};
+use crate::log_access::LogAccess;
 use crate::problem::ApiError;
 use crate::request::access::denial_error;
 use crate::request::context::Ctx;
@@ -98,6 +99,7 @@ impl StreamClient {
         let metrics = &metrics.streams.hub.metrics;
         metrics.open.inc();
         let mut session = StreamSession {
+            log_access: LogAccess::new(&self.principal, None),
             client: self,
             socket,
             id: IDS.fetch_add(1, Ordering::Relaxed),
@@ -176,6 +178,8 @@ impl StreamClient {
 /// An open stream.
 struct StreamSession {
     client: StreamClient,
+    /// Follows the client's permissions at each periodic check.
+    log_access: LogAccess,
     socket: WebSocket,
     /// Unique among the stream clients of this server.
     id: u64,
@@ -437,7 +441,7 @@ impl StreamSession {
             .await?;
         }
         for text in start.frames.iter() {
-            self.send_text(text.clone()).await?;
+            self.send_feed_frame(text).await?;
         }
         Ok(())
     }
@@ -549,7 +553,7 @@ impl StreamSession {
                 .await?;
             }
             for text in steps.iter().flat_map(|texts| texts.iter()) {
-                self.send_text(text.clone()).await?;
+                self.send_feed_frame(text).await?;
             }
             let subscription = &mut self.subscriptions[n];
             if let Some((next, every)) = subscription
@@ -574,9 +578,11 @@ impl StreamSession {
         let auth = &self.client.shared.deps.auth;
         let is_fresh = !matches!(self.client.principal.kind(), PrincipalKind::User(..))
             || auth.freshness.check(store).await.is_ok();
-        if !is_fresh || self.client.current_principal(&store.state()).is_err() {
+        let principal = self.client.current_principal(&store.state());
+        let (true, Ok(principal)) = (is_fresh, principal) else {
             return Err(StreamEnd::Bye(ByeReason::Unauthenticated));
-        }
+        };
+        self.log_access = LogAccess::new(&principal, None);
         let channels = self
             .subscriptions
             .iter()
@@ -661,6 +667,12 @@ impl StreamSession {
     async fn send_json(&mut self, message: &StreamServerMessage<()>) -> Result<(), StreamEnd> {
         let text = serde_json::to_string(message).map_err(|_| StreamEnd::Gone)?;
         self.send_text(text.into()).await
+    }
+
+    /// Sends a frame that all subscribers share, without the workload text that this client may not read.
+    async fn send_feed_frame(&mut self, frame: &Utf8Bytes) -> Result<(), StreamEnd> {
+        let filtered = self.log_access.filter_encoded(frame.as_str()).map_err(|_| StreamEnd::Gone)?;
+        self.send_text(filtered.map_or_else(|| frame.clone(), Utf8Bytes::from)).await
     }
 
     async fn send_text(&mut self, text: Utf8Bytes) -> Result<(), StreamEnd> {

@@ -87,8 +87,8 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
         Reason::BuildFailed { why, last_lines } => {
             let lines = last_lines[last_lines.len().saturating_sub(BUILD_LINES_SHOWN)..]
                 .iter()
-                .chain([why])
-                .map(String::as_str);
+                .map(|line| line.reveal())
+                .chain([why.as_str()]);
             let fix =
                 "find the build with `optimus builds`, correct the failed step and deploy again";
             Proof::new(
