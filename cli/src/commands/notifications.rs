@@ -97,6 +97,9 @@ struct AddArgs {
     /// URL of the console, for links [default: the API domain, or the leader's API address]
     #[arg(long, value_name = "URL")]
     console_url: Option<String>,
+    /// Include text from workloads, such as the last log line, which may contain sensitive data
+    #[arg(long)]
+    include_logs: bool,
     /// Generate a secret to sign webhook requests; it is shown once, as the only text on standard output
     #[arg(long)]
     sign: bool,
@@ -254,6 +257,7 @@ async fn add(session: &Session, args: &AddArgs) -> Result<(), Failure> {
         to: args.to.clone(),
         interval: args.interval,
         console_url: args.console_url.clone(),
+        include_logs: args.include_logs,
     };
     if let Some(error) = settings.error() {
         return Err(Failure::usage(headline).because(error));

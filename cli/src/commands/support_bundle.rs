@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
+use optimus_common::workload_text;
 use serde_json::{Map, Value, json};
 
 use crate::client::Session;
@@ -39,10 +40,8 @@ const SECTIONS: [(&str, &str, bool); 13] = [
 ];
 
 /// Values under these keys come from the user and may be secret, whatever their names.
-const REDACTED_KEYS: [&str; 9] = [
+const REDACTED_KEYS: [&str; 7] = [
     "env",
-    "last_lines",
-    "line",
     "params",
     "payload",
     "secret_values",
@@ -50,6 +49,9 @@ const REDACTED_KEYS: [&str; 9] = [
     "template",
     "token",
 ];
+
+/// Values under these keys are log lines.
+const LOG_KEYS: [&str; 2] = ["last_lines", "line"];
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -61,6 +63,9 @@ pub struct Args {
         default_value = "support-bundle.json"
     )]
     out: PathBuf,
+    /// Include last log lines, the output of checks and hooks, and the arguments of `exec` and `run`
+    #[arg(long)]
+    include_logs: bool,
     #[command(flatten)]
     scope: ScopeArgs,
 }
@@ -97,7 +102,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 json!({ "missing": causes })
             }
         };
-        redact(&mut section);
+        redact(&mut section, args.include_logs);
         bundle.insert(name.into(), section);
     }
     if missing.len() == SECTIONS.len() {
@@ -131,15 +136,19 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             "cannot read {name}; the error is recorded in the bundle"
         ));
     }
+    let logs = match args.include_logs {
+        true => "It includes text from workloads, which may contain sensitive data.",
+        false => "It excludes text from workloads; add that with --include-logs.",
+    };
     terminal.note(&format!(
-        "wrote {}\nIt excludes secrets, environment variable values and workload logs.\nIt includes names, addresses and command lines; review it before sharing.",
+        "wrote {}\nIt excludes secrets and environment variable values.\n{logs}\nIt includes names, addresses and command lines; review it before sharing.",
         args.out.display()
     ));
     Ok(())
 }
 
-/// Masks user-supplied values and credentials in URLs.
-fn redact(value: &mut Value) {
+/// Masks user-supplied values, credentials in URLs and, unless `include_logs` is set, text from workloads.
+fn redact(value: &mut Value, include_logs: bool) {
     match value {
         Value::Object(fields) => {
             for (key, child) in fields.iter_mut() {
@@ -149,12 +158,16 @@ fn redact(value: &mut Value) {
                     }
                     Value::Null => {}
                     child if REDACTED_KEYS.contains(&key.as_str()) => *child = MASK.into(),
-                    child => redact(child),
+                    child if !include_logs && LOG_KEYS.contains(&key.as_str()) => *child = MASK.into(),
+                    child => redact(child, include_logs),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(redact),
+        Value::Array(items) => items.iter_mut().for_each(|item| redact(item, include_logs)),
         Value::String(text) => {
+            if !include_logs {
+                workload_text::hide(text);
+            }
             if let Some(redacted) = redact_url_credentials(text) {
                 *text = redacted;
             }
@@ -194,9 +207,10 @@ mod tests {
         let mut value = json!({
             "spec": { "env": { "DB": "hunter2" }, "run": ["app", "--db=postgres://ana:hunter2@db/shop"], "image": "app:1" },
             "items": [{ "last_lines": ["hunter2"], "source": "x hunter2", "restarts": 3, "reason": null }],
+            "events": [{ "message": "exited; last log line: hunter2" }, { "message": "admin ran `echo hunter2`" }],
             "files": { "a.conf": { "template": "hunter2" } }
         });
-        redact(&mut value);
+        redact(&mut value, false);
         let text = value.to_string();
         assert!(!text.contains("hunter2"), "{text}");
         assert!(

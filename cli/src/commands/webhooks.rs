@@ -50,6 +50,9 @@ enum WebhooksCommand {
         /// Events to send, in list filter syntax [default: events that may need attention]
         #[arg(long, value_name = "FILTER")]
         filter: Option<String>,
+        /// Include text from workloads, such as the last log line, which may contain sensitive data
+        #[arg(long)]
+        include_logs: bool,
         /// Generate a secret to sign deliveries; it is shown once, as the only text on standard output
         #[arg(long)]
         sign: bool,
@@ -76,8 +79,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             name,
             text,
             filter,
+            include_logs,
             sign,
-        } => set(&session, name, *text, filter.clone(), *sign).await,
+        } => set(&session, name, *text, filter.clone(), *include_logs, *sign).await,
         WebhooksCommand::Test { name } => test(&session, name).await,
         WebhooksCommand::Rm { name, yes } => {
             let warning = format!(
@@ -186,12 +190,13 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
     } else {
         "JSON events"
     };
+    let logs = if hook.include_logs { ", with log text" } else { "" };
     for (key, value) in [
         (
             "webhook",
             format!("{name} at {}", escape_control(&hook.host)),
         ),
-        ("format", form.to_owned()),
+        ("format", format!("{form}{logs}")),
         ("filter", hook.filter.clone()),
         (
             "status",
@@ -213,6 +218,7 @@ async fn set(
     name: &Name,
     text: bool,
     filter: Option<String>,
+    include_logs: bool,
     sign: bool,
 ) -> Result<(), Failure> {
     let terminal = session.terminal;
@@ -231,6 +237,7 @@ async fn set(
         form,
         filter,
         secret: secret.clone(),
+        include_logs,
     };
     let hook = session
         .client

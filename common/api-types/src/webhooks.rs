@@ -24,6 +24,9 @@ pub struct Webhook {
     pub host: String,
     pub form: WebhookFormat,
     pub filter: String,
+    /// Whether events include text from workloads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub include_logs: bool,
     pub changed_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_told_at: Option<Timestamp>,
@@ -58,6 +61,10 @@ pub struct WebhookRequest {
     #[schema(value_type = Option<String>, format = Password)]
     #[serde(serialize_with = "optimus_common::secret::sent")]
     pub secret: Option<SecretValue>,
+    /// Whether events include text from workloads, such as the last log line. Setting it needs the `logs` permission in
+    /// the whole cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub include_logs: bool,
 }
 
 /// The payload of a webhook with the `json` format.

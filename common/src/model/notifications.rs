@@ -120,6 +120,10 @@ pub struct ReceiverSettings {
     /// The base URL of links to the console. Default: the API domain, or else the leader's API address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console_url: Option<String>,
+    /// Whether alerts include text from workloads, such as the last log line. Setting it needs the `logs` permission in
+    /// the whole cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub include_logs: bool,
 }
 
 impl ReceiverSettings {
@@ -133,6 +137,7 @@ impl ReceiverSettings {
             to,
             interval,
             console_url,
+            include_logs,
         } = self;
         let is_email = *kind == ReceiverKind::Email;
         let is_heartbeat = *kind == ReceiverKind::Heartbeat;
@@ -145,6 +150,7 @@ impl ReceiverSettings {
             ("from", from.is_some() && !is_email),
             ("to", !to.is_empty() && !is_email),
             ("interval", interval.is_some() && !is_heartbeat),
+            ("include_logs", *include_logs && is_heartbeat),
         ];
         let is_bad_text =
             |text: &String| text.len() > RECEIVER_TEXT_MAX || text.contains(char::is_control);
@@ -210,9 +216,10 @@ impl ReceiverSettings {
             ),
         };
         format!(
-            "{severities} alerts{}{}",
+            "{severities} alerts{}{}{}",
             list("of project", &self.route.projects),
-            list("in environment", &self.route.environments)
+            list("in environment", &self.route.environments),
+            if self.include_logs { ", with log text" } else { "" }
         )
     }
 }

@@ -427,7 +427,8 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("access", Command::Access(user)),
-        ("receiver", Command::Receiver(receiver())),
+        ("receiver", Command::Receiver(receiver(false))),
+        ("receiver_with_logs", Command::Receiver(receiver(true))),
         (
             "receiver_progress",
             Command::Receiver(ReceiverChange::Progress {
@@ -449,7 +450,8 @@ fn commands() -> Vec<(&'static str, Command)> {
                 reason: "too large".into(),
             }),
         ),
-        ("webhook", Command::Webhook(webhook())),
+        ("webhook", Command::Webhook(webhook(false))),
+        ("webhook_with_logs", Command::Webhook(webhook(true))),
         ("otlp", Command::Otlp(otlp())),
         (
             "otlp_remove",
@@ -1576,7 +1578,7 @@ fn server() -> ServerFacts {
     }
 }
 
-fn receiver() -> ReceiverChange {
+fn receiver(include_logs: bool) -> ReceiverChange {
     let settings = ReceiverSettings {
         kind: ReceiverKind::Email,
         route: ReceiverRoute {
@@ -1588,6 +1590,7 @@ fn receiver() -> ReceiverChange {
         to: vec!["ops@example.com".into()],
         interval: Some(Span::secs(60)),
         console_url: Some("https://optimus.example.com".into()),
+        include_logs,
     };
     ReceiverChange::Set {
         name: Name::new("ops").unwrap(),
@@ -1632,7 +1635,7 @@ fn otlp() -> optimus_core::state::OtlpChange {
     }
 }
 
-fn webhook() -> WebhookChange {
+fn webhook(include_logs: bool) -> WebhookChange {
     let hook = Webhook {
         sealed: Arc::new(SecretVersion {
             number: 1,
@@ -1642,6 +1645,7 @@ fn webhook() -> WebhookChange {
         host: "hooks.example.com".into(),
         format: WebhookFormat::Text,
         filter: "kind = node_down".into(),
+        include_logs,
         revision: 0,
         changed_at: Timestamp(5),
         cursor: (0, 0),

@@ -13,6 +13,7 @@ use optimus_core::state::{Command, Receiver as Row, ReceiverChange, SecretVersio
 
 use super::access::read_body;
 use super::{ListQuery, ReadQuery, actions};
+use crate::auth::{Permission, Scope};
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, Committed, commit};
 use crate::request::context::{Ctx, Freshness};
@@ -100,6 +101,9 @@ pub(crate) async fn get_receiver(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn set_receiver(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("receiver")?;
     let (bytes, request) = read_body::<ReceiverRequest>(&mut ctx).await?;
+    if request.settings.include_logs {
+        ctx.require(Permission::Logs, &Scope::Everything)?;
+    }
     let url = send::check_request(&request, ctx.shared.deps.webhooks.allows_loopback())
         .map_err(ApiError::bad_request)?;
     let state = ctx.read(Freshness::default()).await?;

@@ -16,6 +16,7 @@ use optimus_core::state::{Command, SecretVersion, State, Webhook as Row, Webhook
 
 use super::access::read_body;
 use super::{ListQuery, ReadQuery, actions};
+use crate::auth::{Permission, Scope};
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, Committed, commit};
 use crate::request::context::{Ctx, Freshness};
@@ -30,6 +31,7 @@ fn to_api(name: &Name, row: &Row) -> Webhook {
         host,
         format,
         filter,
+        include_logs,
         revision: _,
         changed_at,
         cursor: _,
@@ -43,6 +45,7 @@ fn to_api(name: &Name, row: &Row) -> Webhook {
         host: host.clone(),
         form: *format,
         filter: filter.clone(),
+        include_logs: *include_logs,
         changed_at: *changed_at,
         last_told_at: *last_delivered_at,
         failing_since,
@@ -114,8 +117,12 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
             form,
             filter,
             secret,
+            include_logs,
         },
     ) = read_body::<WebhookRequest>(&mut ctx).await?;
+    if include_logs {
+        ctx.require(Permission::Logs, &Scope::Everything)?;
+    }
     let sender = &ctx.shared.deps.webhooks;
     let url = egress_policy::check_url(url.reveal(), sender.allows_loopback())
         .map_err(|reason| ApiError::bad_request(format!("`url`: {reason}")))?;
@@ -153,6 +160,7 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
         host: webhooks::host(&url),
         format: form,
         filter,
+        include_logs,
         revision: 0,
         changed_at: now,
         cursor: (0, 0),

@@ -493,6 +493,7 @@ fn webhook_snapshot(row: &Webhook) -> AuditSnapshot {
         host,
         format,
         filter,
+        include_logs,
         revision: _,
         changed_at: _,
         cursor: _,
@@ -505,6 +506,7 @@ fn webhook_snapshot(row: &Webhook) -> AuditSnapshot {
         format,
         filter,
         address_set_at: sealed.created_at,
+        include_logs,
     }
 }
 

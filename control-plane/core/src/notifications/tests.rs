@@ -58,6 +58,7 @@ fn settings(kind: ReceiverKind) -> ReceiverSettings {
         to: vec![],
         interval: None,
         console_url: None,
+        include_logs: false,
     }
 }
 

@@ -105,6 +105,8 @@ pub enum AuditSnapshot {
         format: WebhookFormat,
         filter: String,
         address_set_at: Timestamp,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        include_logs: bool,
     },
     Receiver {
         host: String,
@@ -318,6 +320,7 @@ impl AuditSnapshot {
                 format: form,
                 filter,
                 address_set_at,
+                include_logs,
             } => {
                 let form = match form {
                     WebhookFormat::Json => "JSON",
@@ -330,6 +333,7 @@ impl AuditSnapshot {
                         wording.pick("address of", "URL set at")
                     )),
                     filter,
+                    include_logs.then(|| "with log text".to_owned()),
                 ])
             }
             AuditSnapshot::Receiver {

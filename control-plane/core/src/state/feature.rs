@@ -155,6 +155,8 @@ features! {
     DeploymentAlerts = 8;
     /// A release records the image of its tag, and a pull that advances extends a deployment's deadline.
     RecordedImages = 8;
+    /// Receivers and webhooks can opt in to text from workloads.
+    DeliveredLogs = 8;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

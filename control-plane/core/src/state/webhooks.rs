@@ -25,6 +25,9 @@ pub struct Webhook {
     pub format: WebhookFormat,
     /// Event filter, in the syntax of list filters.
     pub filter: String,
+    /// Whether events include text from workloads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub include_logs: bool,
     /// Index at which the webhook was configured. Delivery results for an earlier revision are ignored.
     #[serde(default)]
     pub revision: u64,

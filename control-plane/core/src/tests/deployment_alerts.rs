@@ -248,6 +248,7 @@ fn receiver_that_fails_or_rejects_its_deliveries_alerts() {
         to: vec![],
         interval: None,
         console_url: None,
+        include_logs: false,
     };
     world.apply(Command::Receiver(ReceiverChange::Set {
         name: name.clone(),

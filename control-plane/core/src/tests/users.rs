@@ -242,6 +242,7 @@ fn audit_log_records_before_and_after() {
         last_delivered_at: None,
         failing: None,
         dropped: None,
+        include_logs: false,
     };
     let provider = access::IdentityProviderRow {
         label: text("Staff"),
@@ -530,6 +531,7 @@ fn etag_changes_only_with_user_settings() {
         last_delivered_at: None,
         failing: None,
         dropped: None,
+        include_logs: false,
     };
     let set = || {
         Command::Webhook(WebhookChange::Set {

@@ -7,7 +7,7 @@ use optimus_common::alert::Severity;
 use optimus_common::model::alerts::{Alert, AlertState};
 use optimus_common::model::notifications::ReceiverKind;
 use optimus_common::secret::SecretValue;
-use optimus_common::{ClusterId, Name, Timestamp};
+use optimus_common::{ClusterId, Name, Timestamp, workload_text};
 use optimus_core::notifications::queue::Notification;
 use optimus_core::notifications::{announced_alerts, console_url, text};
 use optimus_core::state::{Receiver, State};
@@ -138,7 +138,22 @@ impl Delivery {
         self.sender.post(&target, id, body, self.now).await
     }
 
+    /// Returns an alert as this receiver may see it.
+    fn disclose(&self, alert: &Alert) -> Alert {
+        let mut alert = alert.clone();
+        if !self.receiver.settings.include_logs {
+            workload_text::hide(&mut alert.summary);
+            workload_text::hide(&mut alert.next_step);
+        }
+        alert
+    }
+
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), DeliveryError> {
+        let alerts = notification.alerts.iter();
+        let notification = &Notification {
+            alerts: alerts.map(|(transition, alert)| (*transition, self.disclose(alert))).collect(),
+            missed: notification.missed,
+        };
         let id = format!("{}-{}", self.name, notification.id());
         let console_url = self.console_url.as_str();
         let body = match self.receiver.settings.kind {
@@ -183,12 +198,12 @@ impl Delivery {
 
     /// Sends all active alerts to Alertmanager, `batch` in each request. A rejected request does not stop the others.
     pub(super) async fn refresh(&self, batch: usize) -> Result<(), DeliveryError> {
-        let alerts: Vec<&Alert> =
-            announced_alerts(&self.state, &self.receiver.settings.route).collect();
+        let alerts: Vec<Alert> =
+            announced_alerts(&self.state, &self.receiver.settings.route).map(|alert| self.disclose(alert)).collect();
         let mut outcome = Ok(());
         for (n, chunk) in alerts.chunks(batch).enumerate() {
             let body = alertmanager::body(
-                chunk.iter().copied(),
+                chunk.iter(),
                 self.cluster()?,
                 &self.console_url,
                 self.now,

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_api_types::log_filter;
 use optimus_api_types::v1::Event;
-use optimus_common::Name;
+use optimus_common::{Name, workload_text};
 use optimus_common::model::webhooks::WebhookFormat;
 use optimus_core::state::{Command, EVENTS_KEPT, Feature, State, Webhook, WebhookChange};
 use optimus_core::view;
@@ -108,14 +109,14 @@ impl Channel for WebhookChannel {
         let now = store.env.clock.monotonic();
         let cursor = delivery.progress.cursor;
         let filter = delivery.progress.filter.as_ref();
-        let (mut events, mut up_to) = next_batch(state, filter, cursor, delivery.limit.get());
+        let (mut events, mut up_to) = next_batch(state, hook, filter, cursor, delivery.limit.get());
         let fitting = if hook.format == WebhookFormat::Text {
             send::events_in_one_text(&events)
         } else {
             events.len()
         };
         if fitting < events.len() {
-            (events, up_to) = next_batch(state, filter, cursor, fitting);
+            (events, up_to) = next_batch(state, hook, filter, cursor, fitting);
         }
         if events.is_empty() {
             delivery.limit.reset();
@@ -226,6 +227,7 @@ impl Channel for WebhookChannel {
 /// Returns a webhook's next events after `at`, and the position up to which the log was scanned.
 fn next_batch(
     state: &State,
+    hook: &Webhook,
     filter: Option<&Filter>,
     at: EventCursor,
     limit: usize,
@@ -236,7 +238,12 @@ fn next_batch(
         .events
         .range((std::ops::Bound::Excluded(at), std::ops::Bound::Unbounded))
     {
-        let event = view::event(row);
+        let mut event = view::event(row);
+        // The text is hidden before the filter runs, because a match would reveal it too.
+        if !hook.include_logs {
+            workload_text::hide(&mut event.message);
+            event.reason = event.reason.and_then(|reason| log_filter::hide_all(&reason).ok());
+        }
         let wanted = |filter: &Filter| {
             serde_json::to_value(&event).is_ok_and(|event| filter.matches(&event))
         };

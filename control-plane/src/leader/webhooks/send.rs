@@ -106,6 +106,7 @@ impl WebhookSender {
             url: text(url)?,
             form: hook.format,
             filter: Some(hook.filter.clone()),
+            include_logs: hook.include_logs,
             secret,
         })
     }

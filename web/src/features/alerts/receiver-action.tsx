@@ -2,7 +2,7 @@ import { useState } from "react";
 import { optimus } from "../../api/client";
 import type { Receiver, ReceiverKind } from "../../api/types";
 import type { Action, ActionRequest } from "../../ui/action";
-import { Disclosure, Field, formText, Input, optionalText, PATTERNS, Select } from "../../ui/form";
+import { Checkbox, Disclosure, Field, formText, Input, optionalText, PATTERNS, Select } from "../../ui/form";
 import { SeverityOptions } from "./parts";
 
 export const RECEIVER_KINDS: Record<ReceiverKind, { label: string; placeholder: string; hint: string }> = {
@@ -87,6 +87,7 @@ function ReceiverFields({ receiver }: { receiver?: Receiver }) {
         <>
           <RouteFields route={settings?.route} />
           <Disclosure summary="Advanced settings">
+            <Checkbox name="include_logs" defaultChecked={settings?.include_logs} label="Include log text" hint="Adds text from workloads, such as the last log line, which may contain sensitive data." />
             {kind !== "alertmanager" && (
               <Field label="Group wait (optional)" hint="How long related alerts are collected into one notification. At most 10m.">
                 <Input name="group_wait" defaultValue={settings?.group_wait ?? ""} placeholder="30s" pattern={PATTERNS.duration} />
@@ -109,8 +110,9 @@ function setRequest(form: FormData): ActionRequest {
   const [projects, environments, to] = [list("projects"), list("environments"), list("to")];
   const repeat = (flag: string, items: string[]) => items.flatMap((item) => [flag, item]);
   const options = Object.entries({ "--kind": kind, "--min-severity": min_severity, "--from": from, "--interval": interval, "--group-wait": group_wait, "--console-url": console_url });
-  const cli = optimus("notifications", "add", name, ...options, ...repeat("--to", to), ...repeat("--project", projects), ...repeat("--env", environments), secret && "--sign");
-  const settings = { kind, route: { projects, environments, min_severity }, from, to, interval, group_wait, console_url };
+  const include_logs = form.has("include_logs") || undefined;
+  const cli = optimus("notifications", "add", name, ...options, ...repeat("--to", to), ...repeat("--project", projects), ...repeat("--env", environments), include_logs && "--include-logs", secret && "--sign");
+  const settings = { kind, route: { projects, environments, min_severity }, from, to, interval, group_wait, console_url, include_logs };
   return { method: "PUT", path: receiverPath(name), body: { url, secret, settings }, cli, secret: true };
 }
 

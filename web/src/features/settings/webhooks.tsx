@@ -8,7 +8,7 @@ import { Code, Message } from "../../ui/code";
 import type { Column } from "../../ui/columns";
 import { Table } from "../../ui/data-table";
 import { EmptyState } from "../../ui/empty-state";
-import { Disclosure, Field, Input, optionalText, PATTERNS, Select } from "../../ui/form";
+import { Checkbox, Disclosure, Field, Input, optionalText, PATTERNS, Select } from "../../ui/form";
 import { Loaded, useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
 
@@ -34,6 +34,7 @@ function WebhookFields({ webhook }: { webhook?: Webhook }) {
           <option value="json">JSON event</option>
         </Select>
       </Field>
+      <Checkbox name="include_logs" defaultChecked={webhook?.include_logs} label="Include log text" hint="Adds text from workloads, such as the last log line, which may contain sensitive data." />
       <Disclosure summary="Event filter and signing">
         <Field label="Event filter (optional)" hint={filterHint}>
           <Input name="filter" defaultValue={webhook?.filter} className="font-mono text-sm" />
@@ -56,7 +57,8 @@ export const webhookAction = (webhook?: Webhook): Action => ({
   dialog: <WebhookFields webhook={webhook} />,
   request: (fields) => {
     const [name = "NAME", url, form, filter, secret] = ["name", "url", "form", "filter", "secret"].map((field) => optionalText(fields, field));
-    return { method: "PUT", path: webhookPath(name), body: { url, form, filter, secret }, cli: optimus("webhooks", "set", name, form === "text" && "--text", ["--filter", filter], secret && "--sign"), secret: true };
+    const include_logs = fields.has("include_logs") || undefined;
+    return { method: "PUT", path: webhookPath(name), body: { url, form, filter, secret, include_logs }, cli: optimus("webhooks", "set", name, form === "text" && "--text", ["--filter", filter], include_logs && "--include-logs", secret && "--sign"), secret: true };
   },
   success: "Webhook saved.",
 });

@@ -177,6 +177,7 @@ impl Gated for AccessChange {
 impl Gated for WebhookChange {
     fn feature(&self) -> Feature {
         match self {
+            Self::Set { hook, .. } if hook.include_logs => Feature::DeliveredLogs,
             Self::Set { .. } | Self::Remove { .. } | Self::Progress { .. } => Feature::FirstRelease,
             Self::Dropped { .. } => Feature::Notifications,
         }
@@ -293,6 +294,7 @@ impl Gated for AlertSubject {
 impl Gated for ReceiverChange {
     fn feature(&self) -> Feature {
         match self {
+            Self::Set { settings, .. } if settings.include_logs => Feature::DeliveredLogs,
             Self::Set { .. } | Self::Remove { .. } | Self::Progress { .. } => {
                 Feature::Notifications
             }
