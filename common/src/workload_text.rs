@@ -43,7 +43,8 @@ const LABELS: &[&str] = &[
 
 /// Matches the mark or a label.
 static START: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(&format!("{MARK}|(?-u:{})", LABELS.join("|"))).expect("the labels are valid patterns")
+    Regex::new(&format!("{MARK}|(?-u:{})", LABELS.join("|")))
+        .expect("the labels are valid patterns")
 });
 
 thread_local! {
@@ -202,7 +203,10 @@ mod tests {
         };
         let marked = to_marked_json(&reason).unwrap();
         assert!(may_contain(&marked));
-        assert_eq!(marked.replace(MARK, ""), serde_json::to_string(&reason).unwrap());
+        assert_eq!(
+            marked.replace(MARK, ""),
+            serde_json::to_string(&reason).unwrap()
+        );
         assert_eq!(hidden(&format!("{MARK}hunter2")), HIDDEN);
         assert_eq!(hidden(MARK), HIDDEN);
         assert!(!hidden(&reason.to_string()).contains("hunter2"));

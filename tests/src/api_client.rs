@@ -149,6 +149,24 @@ impl ApiClient {
         send_request(request.header("Idempotency-Key", key).json(body)).await
     }
 
+    /// Sends a request of any method. Except for `GET`, its body is an empty object.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable.
+    pub async fn send(
+        &self,
+        server: usize,
+        method: reqwest::Method,
+        path: &str,
+    ) -> anyhow::Result<reqwest::Response> {
+        let has_body = method != reqwest::Method::GET;
+        let mut request = self.http.request(method, self.url(server, path));
+        if has_body {
+            request = request.json(&serde_json::json!({}));
+        }
+        Ok(request.bearer_auth(&self.token).send().await?)
+    }
+
     /// Opens a streaming response. Read the body with [`reqwest::Response::chunk`] for as long as the server sends.
     ///
     /// # Errors

@@ -9,8 +9,8 @@ use optimus_api_types::diagnosis::Diagnosis;
 use optimus_api_types::v1::{
     Allocation, Build, BuildPhase, Deployment, DeploymentPhase, LogRecord, Page,
 };
-use optimus_common::workload_text::WorkloadText;
 use optimus_common::reason::{Reason, code};
+use optimus_common::workload_text::WorkloadText;
 use optimus_common::{BuildId, DeploymentId, Name, WorkloadKey};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -570,7 +570,11 @@ fn failing_replica(progress: &Progress) -> Option<&Allocation> {
 }
 
 /// Returns the tail of a replica's log, from its status if present and otherwise from the logs API.
-async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhase) -> Vec<WorkloadText> {
+async fn last_lines(
+    client: &Client,
+    replica: &Allocation,
+    phase: DeploymentPhase,
+) -> Vec<WorkloadText> {
     let mut lines = replica.last_lines.clone();
     // After a rollback the name refers to the old release's replica again, so its log is not fetched.
     if lines.is_empty()
@@ -586,7 +590,10 @@ async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhas
     lines.split_off(lines.len().saturating_sub(LAST_LINES_MAX))
 }
 
-async fn fetch_log_tail(client: &Client, replica: &Allocation) -> Result<Vec<WorkloadText>, Failure> {
+async fn fetch_log_tail(
+    client: &Client,
+    replica: &Allocation,
+) -> Result<Vec<WorkloadText>, Failure> {
     let query = [
         ("copy", replica.name.clone()),
         ("tail", LAST_LINES_MAX.to_string()),

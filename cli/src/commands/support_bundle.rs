@@ -158,7 +158,9 @@ fn redact(value: &mut Value, include_logs: bool) {
                     }
                     Value::Null => {}
                     child if REDACTED_KEYS.contains(&key.as_str()) => *child = MASK.into(),
-                    child if !include_logs && LOG_KEYS.contains(&key.as_str()) => *child = MASK.into(),
+                    child if !include_logs && LOG_KEYS.contains(&key.as_str()) => {
+                        *child = MASK.into()
+                    }
                     child => redact(child, include_logs),
                 }
             }

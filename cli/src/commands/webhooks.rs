@@ -190,7 +190,11 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
     } else {
         "JSON events"
     };
-    let logs = if hook.include_logs { ", with log text" } else { "" };
+    let logs = if hook.include_logs {
+        ", with log text"
+    } else {
+        ""
+    };
     for (key, value) in [
         (
             "webhook",

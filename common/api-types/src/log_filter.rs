@@ -114,7 +114,9 @@ mod tests {
             filter(&mut object, false, &may_read);
             let expected = match is_shown {
                 true => json!({"message": message, "lines": ["hunter2", "hunter2"]}),
-                false => json!({"message": format!("exited; last log line: {HIDDEN}"), "lines": [HIDDEN]}),
+                false => {
+                    json!({"message": format!("exited; last log line: {HIDDEN}"), "lines": [HIDDEN]})
+                }
             };
             assert_eq!(object["inner"], expected, "{object}");
         }

@@ -219,7 +219,11 @@ impl ReceiverSettings {
             "{severities} alerts{}{}{}",
             list("of project", &self.route.projects),
             list("in environment", &self.route.environments),
-            if self.include_logs { ", with log text" } else { "" }
+            if self.include_logs {
+                ", with log text"
+            } else {
+                ""
+            }
         )
     }
 }

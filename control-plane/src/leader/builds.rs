@@ -145,7 +145,10 @@ async fn request_until_done(
         let step = match stream_updates(store, agents, secrets, node, build).await {
             Ok(BuildUpdate::Done(product)) => builds::success_step(&store.state(), node, product),
             Ok(BuildUpdate::Failed(BuildFailure { why, last_lines })) => BuildStep::Fail {
-                reason: Reason::BuildFailed { why, last_lines: last_lines.into_iter().map(Into::into).collect() },
+                reason: Reason::BuildFailed {
+                    why,
+                    last_lines: last_lines.into_iter().map(Into::into).collect(),
+                },
             },
             Ok(BuildUpdate::NodeFailed(why)) | Err(AgentCallError::Refused(why)) => {
                 BuildStep::Requeue { node, why }

@@ -33,3 +33,4 @@ mod secrets;
 mod security_policy;
 mod support;
 mod teardown;
+mod workload_text;

@@ -322,7 +322,8 @@ mod tests {
                 Some(10),
                 token.as_deref(),
                 "list".into(),
-                ListOptions::default(), LogAccess::All
+                ListOptions::default(),
+                LogAccess::All,
             )
             .unwrap();
             let after: Option<u32> = request.after().unwrap();
@@ -350,8 +351,14 @@ mod tests {
             rows: (after..10_000u32).inspect(|_| scanned.set(scanned.get() + 1)),
             remaining: 10_000 - after as usize,
         };
-        let first =
-            PageRequest::new(Some(100), None, "list".into(), ListOptions::default(), LogAccess::All).unwrap();
+        let first = PageRequest::new(
+            Some(100),
+            None,
+            "list".into(),
+            ListOptions::default(),
+            LogAccess::All,
+        )
+        .unwrap();
         let ListPage::Whole(page) = first.list(7, rows(0), u32::to_string, Some).unwrap() else {
             panic!("expected a typed page")
         };
@@ -363,7 +370,8 @@ mod tests {
             Some(100),
             page.next_page_token.as_deref(),
             "list".into(),
-            ListOptions::default(), LogAccess::All
+            ListOptions::default(),
+            LogAccess::All,
         )
         .unwrap();
         let ListPage::Whole(page) = second.list(7, rows(100), u32::to_string, Some).unwrap() else {
@@ -378,15 +386,55 @@ mod tests {
 
     #[test]
     fn page_token_and_size_are_validated() {
-        let request = PageRequest::new(Some(1), None, "a".into(), ListOptions::default(), LogAccess::All).unwrap();
+        let request = PageRequest::new(
+            Some(1),
+            None,
+            "a".into(),
+            ListOptions::default(),
+            LogAccess::All,
+        )
+        .unwrap();
         let token = request.token("1", 2);
-        assert!(PageRequest::new(None, Some(&token), "b".into(), ListOptions::default(), LogAccess::All).is_err());
-        assert!(PageRequest::new(None, Some("!!"), "a".into(), ListOptions::default(), LogAccess::All).is_err());
-        assert!(PageRequest::new(Some(0), None, "a".into(), ListOptions::default(), LogAccess::All).is_err());
+        assert!(
+            PageRequest::new(
+                None,
+                Some(&token),
+                "b".into(),
+                ListOptions::default(),
+                LogAccess::All
+            )
+            .is_err()
+        );
+        assert!(
+            PageRequest::new(
+                None,
+                Some("!!"),
+                "a".into(),
+                ListOptions::default(),
+                LogAccess::All
+            )
+            .is_err()
+        );
+        assert!(
+            PageRequest::new(
+                Some(0),
+                None,
+                "a".into(),
+                ListOptions::default(),
+                LogAccess::All
+            )
+            .is_err()
+        );
         assert_eq!(
-            PageRequest::new(Some(1_000_000), None, "a".into(), ListOptions::default(), LogAccess::All)
-                .unwrap()
-                .size,
+            PageRequest::new(
+                Some(1_000_000),
+                None,
+                "a".into(),
+                ListOptions::default(),
+                LogAccess::All
+            )
+            .unwrap()
+            .size,
             PAGE_MAX
         );
     }

@@ -305,7 +305,13 @@ impl Ctx {
         token: Option<&str>,
         scope: String,
     ) -> Result<PageRequest, ApiError> {
-        PageRequest::new(size, token, scope, self.list_options.clone(), self.log_access())
+        PageRequest::new(
+            size,
+            token,
+            scope,
+            self.list_options.clone(),
+            self.log_access(),
+        )
     }
 
     /// Responds with one page of a list and an ETag of its contents, or with 304 if the client's ETag matches.

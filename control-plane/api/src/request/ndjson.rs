@@ -52,7 +52,8 @@ impl NdjsonWriter {
     ) -> bool {
         let mut chunk = Vec::new();
         for value in values {
-            if let Err(error) = serde_json::to_writer(&mut chunk, &self.log_access.filtered(value)) {
+            if let Err(error) = serde_json::to_writer(&mut chunk, &self.log_access.filtered(value))
+            {
                 tracing::error!(%error, "failed to serialize an NDJSON line");
                 return false;
             }

@@ -206,8 +206,10 @@ async fn stream_events(
     request_id: String,
 ) {
     let matches_filter = |event: &Event| {
-        let fits =
-            |filter: &Filter| serde_json::to_value(lines.log_access.filtered(event)).is_ok_and(|event| filter.matches(&event));
+        let fits = |filter: &Filter| {
+            serde_json::to_value(lines.log_access.filtered(event))
+                .is_ok_and(|event| filter.matches(&event))
+        };
         filter.as_ref().is_none_or(fits)
     };
     let mut applied = store.applied();

@@ -48,3 +48,4 @@ mod support;
 mod users;
 mod webhooks;
 mod websockets;
+mod workload_text;

@@ -82,7 +82,10 @@ pub fn job_run(state: &State, row: &JobRun, now: Timestamp) -> api::JobRun {
         retry_at: *retry_at,
         exit: *exit,
         reason: reason.as_ref().map(ReasonView::from),
-        params: params.iter().map(|(name, value)| (name.clone(), value.as_str().into())).collect(),
+        params: params
+            .iter()
+            .map(|(name, value)| (name.clone(), value.as_str().into()))
+            .collect(),
     }
 }
 

@@ -151,7 +151,9 @@ impl Delivery {
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), DeliveryError> {
         let alerts = notification.alerts.iter();
         let notification = &Notification {
-            alerts: alerts.map(|(transition, alert)| (*transition, self.disclose(alert))).collect(),
+            alerts: alerts
+                .map(|(transition, alert)| (*transition, self.disclose(alert)))
+                .collect(),
             missed: notification.missed,
         };
         let id = format!("{}-{}", self.name, notification.id());
@@ -198,16 +200,13 @@ impl Delivery {
 
     /// Sends all active alerts to Alertmanager, `batch` in each request. A rejected request does not stop the others.
     pub(super) async fn refresh(&self, batch: usize) -> Result<(), DeliveryError> {
-        let alerts: Vec<Alert> =
-            announced_alerts(&self.state, &self.receiver.settings.route).map(|alert| self.disclose(alert)).collect();
+        let alerts: Vec<Alert> = announced_alerts(&self.state, &self.receiver.settings.route)
+            .map(|alert| self.disclose(alert))
+            .collect();
         let mut outcome = Ok(());
         for (n, chunk) in alerts.chunks(batch).enumerate() {
-            let body = alertmanager::body(
-                chunk.iter(),
-                self.cluster()?,
-                &self.console_url,
-                self.now,
-            );
+            let body =
+                alertmanager::body(chunk.iter(), self.cluster()?, &self.console_url, self.now);
             match self
                 .post(&format!("{}-{}-{n}", self.name, self.now.0), body)
                 .await

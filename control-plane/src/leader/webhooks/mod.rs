@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use optimus_api_types::log_filter;
 use optimus_api_types::v1::Event;
-use optimus_common::{Name, workload_text};
 use optimus_common::model::webhooks::WebhookFormat;
+use optimus_common::{Name, workload_text};
 use optimus_core::state::{Command, EVENTS_KEPT, Feature, State, Webhook, WebhookChange};
 use optimus_core::view;
 
@@ -242,7 +242,9 @@ fn next_batch(
         // The text is hidden before the filter runs, because a match would reveal it too.
         if !hook.include_logs {
             workload_text::hide(&mut event.message);
-            event.reason = event.reason.and_then(|reason| log_filter::hide_all(&reason).ok());
+            event.reason = event
+                .reason
+                .and_then(|reason| log_filter::hide_all(&reason).ok());
         }
         let wanted = |filter: &Filter| {
             serde_json::to_value(&event).is_ok_and(|event| filter.matches(&event))

@@ -10,19 +10,9 @@ pub(super) fn check(excerpts: &[Excerpt], report: &mut Report) {
             (SECRET_MARK, "j5-secret-reaches-viewer"),
             (LOG_MARK, "j5-log-text-reaches-viewer"),
         ] {
-            let Some((before, _)) = text.split_once(mark) else {
-                continue;
-            };
-            // This leak has a kind of its own, so that tolerating it hides no other.
-            let is_last_line = before.contains("last log line: ")
-                || source.ends_with(".last_lines")
-                || source.ends_with(".line") && source.contains(".reason");
-            let kind = if is_last_line {
-                "j5-last-log-line-reaches-viewer"
-            } else {
-                kind
-            };
-            report.add(kind, source, &format!("shows {text:?} to a viewer"));
+            if text.contains(mark) {
+                report.add(kind, source, &format!("shows {text:?} to a viewer"));
+            }
         }
     }
 }

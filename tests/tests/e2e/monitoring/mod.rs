@@ -6,6 +6,6 @@ mod council;
 mod diagnosis;
 mod history;
 pub mod notifications;
-mod otlp;
+pub mod otlp;
 mod problems;
 mod prometheus;

@@ -41,7 +41,7 @@ fn rotel() -> PathBuf {
     rotel
 }
 
-fn start_collector(sandbox: &mut Sandbox, port: u16) -> usize {
+pub fn start_collector(sandbox: &mut Sandbox, port: u16) -> usize {
     let mut command = Command::new(rotel());
     command.args([
         "start",
@@ -57,7 +57,7 @@ fn start_collector(sandbox: &mut Sandbox, port: u16) -> usize {
     sandbox.start_command("rotel", command)
 }
 
-fn wait_for_output(sandbox: &mut Sandbox, collector: usize, texts: &[&str]) {
+pub fn wait_for_output(sandbox: &mut Sandbox, collector: usize, texts: &[&str]) {
     for text in texts {
         wait_for(&format!("the collector to print {text:?}"), || {
             sandbox

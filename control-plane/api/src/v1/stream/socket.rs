@@ -671,8 +671,12 @@ impl StreamSession {
 
     /// Sends a frame that all subscribers share, without the workload text that this client may not read.
     async fn send_feed_frame(&mut self, frame: &Utf8Bytes) -> Result<(), StreamEnd> {
-        let filtered = self.log_access.filter_encoded(frame.as_str()).map_err(|_| StreamEnd::Gone)?;
-        self.send_text(filtered.map_or_else(|| frame.clone(), Utf8Bytes::from)).await
+        let filtered = self
+            .log_access
+            .filter_encoded(frame.as_str())
+            .map_err(|_| StreamEnd::Gone)?;
+        self.send_text(filtered.map_or_else(|| frame.clone(), Utf8Bytes::from))
+            .await
     }
 
     async fn send_text(&mut self, text: Utf8Bytes) -> Result<(), StreamEnd> {
