@@ -204,6 +204,17 @@ pub struct WalReplayEnd {
     /// Changes since this time may not be archived yet. They are not counted here, but a restore includes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<Timestamp>,
+    /// The number of commits before the target time that are left out, because they followed the start of a
+    /// `DROP DATABASE` or `DROP TABLESPACE` that is excluded. `next` is then the time of the first.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub omitted: u64,
+    /// An excluded drop had begun before the backup ended, so its database or tablespace is not usable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial_drop: bool,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 const LAST_CHANGE: &str = "the last included change is from ";
@@ -241,6 +252,16 @@ impl std::fmt::Display for WalReplayEnd {
             (Some(next), _) => write!(f, ", the first excluded change is from {next}")?,
             (None, Some(missing)) => write!(f, "{GAP}{missing} is missing")?,
             (None, None) => f.write_str("; the WAL ends there")?,
+        }
+        if self.omitted > 0 {
+            write!(
+                f,
+                "; omitted to keep a dropped database or tablespace: {} before the requested time",
+                crate::text::counted(self.omitted, "commit")
+            )?;
+        }
+        if self.partial_drop {
+            f.write_str("; a database or tablespace was being dropped during the backup, and needs an earlier one")?;
         }
         match self.pending {
             Some(since) => write!(

@@ -12,6 +12,7 @@ use rustic_core::{BlobId, IndexedFull, Repository, TreeId};
 use super::{Restic, to_timestamp};
 use crate::restore;
 use crate::sqlite;
+use crate::wal::extent::BackupExtent;
 use crate::wal::plan::{BaseBackup, ReplayPlan, Segment};
 use crate::wal::preview::preview;
 use crate::wal::records::SegmentHeader;
@@ -69,11 +70,22 @@ impl Restic {
                     Some(first_blob(repository, &file.ok()?).unwrap_or_default())
                 };
                 let files = archive.files(system);
-                base_backup(repository, &wal_files, backup_time)
-                    .and_then(|base| {
-                        ReplayPlan::new(&archive, &key, &files, base, until, backed_up)
-                    })
-                    .and_then(|plan| preview(&archive, &key, plan, backup_time, until))
+                let extent = BackupExtent::read(|name| {
+                    first_blob(repository, &restore::find_node(repository, data, name).ok()?)
+                });
+                base_backup(repository, &wal_files, backup_time, extent.is_some()).and_then(
+                    |(base, segment)| {
+                        let plan = ReplayPlan::new(&archive, &key, &files, base, until, backed_up)?;
+                        let last_segment = || {
+                            let mut content = Vec::new();
+                            repository
+                                .dump(segment, &mut content)
+                                .map_err(io::Error::other)?;
+                            Ok(content)
+                        };
+                        preview(&archive, &key, plan, base, last_segment, until)
+                    },
+                )
             }
             (DatabaseKind::Postgres(..), false) => {
                 recovery::prepare(&request.target, &archive, &key, backup_time, until)
@@ -126,11 +138,12 @@ fn detect_database<S: IndexedFull>(
 }
 
 /// Finds the newest written segment among the files of a backup's `pg_wal`.
-fn base_backup<S: IndexedFull>(
+fn base_backup<'a, S: IndexedFull>(
     repository: &Repository<S>,
-    wal_files: &[Node],
+    wal_files: &'a [Node],
     at: Timestamp,
-) -> io::Result<BaseBackup> {
+    is_online: bool,
+) -> io::Result<(BaseBackup, &'a Node)> {
     let mut segments: Vec<(String, &Node)> = wal_files
         .iter()
         .map(|node| (node.name().to_string_lossy().into_owned(), node))
@@ -140,11 +153,13 @@ fn base_backup<S: IndexedFull>(
     segments.sort_by(|(a, _), (b, _)| a[8..].cmp(&b[8..]).then(a.cmp(b)));
     let newest = segments.iter().rev().find_map(|(name, node)| {
         let head = SegmentHeader::read(&first_blob(repository, node)?)?;
-        Some(BaseBackup {
+        let base = BaseBackup {
             at,
             segment: Segment::parse_if_written(name, head)?,
             segment_size: head.size,
-        })
+            is_online,
+        };
+        Some((base, *node))
     });
     newest.ok_or_else(|| io::Error::other("no WAL segments found in pg_wal"))
 }

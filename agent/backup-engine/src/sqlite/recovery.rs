@@ -64,6 +64,8 @@ fn merge_reached(total: &mut WalReplayEnd, one: WalReplayEnd) {
         files,
         missing,
         pending: _,
+        omitted: _,
+        partial_drop: _,
     } = one;
     total.last = total.last.max(last);
     total.next = [total.next, next].into_iter().flatten().min();

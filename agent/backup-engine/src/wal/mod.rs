@@ -15,6 +15,7 @@ pub mod push;
 pub mod records;
 pub mod recovery;
 mod recovery_settings;
+mod stop_point;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -20,11 +20,39 @@ pub(crate) struct BaseBackup {
     /// The segment that the server was writing.
     pub segment: Segment,
     pub segment_size: u32,
+    /// The backup was taken online, so `segment` is complete.
+    pub is_online: bool,
+}
+
+impl BaseBackup {
+    /// Returns the time up to which the backup has everything that was captured of incomplete segments.
+    fn has_parts_until(self) -> Timestamp {
+        // An online backup lacks the segment that follows it.
+        if self.is_online { Timestamp(0) } else { self.at }
+    }
+
+    /// Returns the position at which the backup's last segment starts.
+    pub fn segment_start(self) -> u64 {
+        self.segment.number * u64::from(self.segment_size)
+    }
+
+    /// Returns the names of the backup's last segment and of those before it, newest first.
+    pub fn segment_names(self) -> impl Iterator<Item = String> {
+        (0..=self.segment.number).rev().map(move |number| {
+            let segment = Segment {
+                number,
+                ..self.segment
+            };
+            segment.name(self.segment_size)
+        })
+    }
 }
 
 /// The unbroken WAL that follows a backup.
 pub(crate) struct ReplayPlan<'a> {
     pub timeline: u32,
+    /// The WAL position at which that timeline begins.
+    pub timeline_start: u64,
     /// The contents of the timeline history files, by name.
     pub histories: BTreeMap<String, Vec<u8>>,
     pub complete: Vec<&'a ArchivedFile>,
@@ -103,9 +131,11 @@ impl<'a> ReplayPlan<'a> {
             .map(|text| String::from_utf8_lossy(text));
         let history = text.unwrap_or_default();
         let lineage = lineage(timeline, &history, size);
+        let timeline_start = ancestors(&history).next_back().map_or(0, |(_, end)| end);
+        let complete_segments = base.segment.number + u64::from(base.is_online);
         let has_diverged = history::promotions(&history).any(|promotion| {
             promotion.parent == base.segment.timeline
-                && promotion.position / u64::from(size) < base.segment.number
+                && promotion.position / u64::from(size) < complete_segments
         });
         if has_diverged {
             return Err(io::Error::other(
@@ -115,7 +145,7 @@ impl<'a> ReplayPlan<'a> {
         let start = first_needed(files, &lineage, base, &backed_up);
         let (complete, mut gap) = chain(files, &lineage, start, size);
         let next_number = start.number + complete.len() as u64;
-        let own_parts = segment_parts(files, &lineage, next_number, size, base.at)
+        let own_parts = segment_parts(files, &lineage, next_number, size, base.has_parts_until())
             .map(|(name, parts)| (name.to_owned(), parts));
         let (mut incomplete, mut incomplete_length) = match own_parts {
             Some(own) => (Some(own), None),
@@ -129,7 +159,7 @@ impl<'a> ReplayPlan<'a> {
         let captured_until = incomplete
             .as_ref()
             .and_then(|(_, parts)| parts.last())
-            .map_or(base.at, |part| part.at);
+            .map_or(base.at, |part| part.at.max(base.at));
         let incomplete_lsn = next_number * u64::from(size);
         let successor = promotions
             .iter()
@@ -191,6 +221,7 @@ impl<'a> ReplayPlan<'a> {
         }
         Ok(ReplayPlan {
             timeline,
+            timeline_start,
             histories,
             complete,
             incomplete,
@@ -264,7 +295,7 @@ fn segment_files(
     let (complete, _) = chain(files, &only, segment, size);
     match complete.first() {
         Some(file) => Some(vec![*file]),
-        None => segment_parts(files, &only, segment.number, size, base.at).map(|(_, parts)| parts),
+        None => segment_parts(files, &only, segment.number, size, base.has_parts_until()).map(|(_, parts)| parts),
     }
 }
 
@@ -467,6 +498,7 @@ mod tests {
                 number: 4,
             },
             segment_size: SIZE,
+            is_online: false,
         };
         let fifth = "000000010000000000000005";
         for (later, until, missing) in [
@@ -506,6 +538,7 @@ mod tests {
             at: Timestamp(0),
             segment: Segment::parse(fourth, SIZE).unwrap(),
             segment_size: SIZE,
+            is_online: false,
         };
         let all = files(&[fourth, "000000010000000000000005"]);
         for (status, archived, complete, missing) in [
@@ -538,6 +571,7 @@ mod tests {
                 number: 4,
             },
             segment_size: SIZE,
+            is_online: false,
         };
         // The primary of timeline 2 was lost before it archived anything.
         let history = "1\t0/5000100\tx\n# promotion 2 100 promote\n\n2\t0/5000200\tx\n# promotion 5 200 promote\n";

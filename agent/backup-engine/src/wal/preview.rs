@@ -5,16 +5,19 @@ use std::io::{self, Read};
 use optimus_common::backup::WalReplayEnd;
 use optimus_common::time::Timestamp;
 
-use super::plan::ReplayPlan;
-use super::records::{PAGE_SIZE, RecordReader, WalTime, page_position};
-use super::recovery::scan_segment;
+use super::plan::{BaseBackup, ReplayPlan};
+use super::records::{PAGE_SIZE, page_position};
+use super::stop_point::Scan;
 use super::{ArchivedFile, WalArchive, WalKey};
+
+/// Number of segments archived before the target time with which a scan begins. A drop may have started in them.
+const LOOKBACK: usize = 3;
 
 /// The archived form of one WAL segment.
 enum ArchivedSegment<'a> {
     Complete(&'a ArchivedFile),
-    /// The captured parts of a segment that the server had not finished, oldest first.
-    Parts(Vec<&'a ArchivedFile>),
+    /// The name and the captured parts of a segment that the server had not finished, oldest first.
+    Parts(String, Vec<&'a ArchivedFile>),
 }
 
 /// Joins the parts of a segment. A page in a later part replaces the same page in an earlier one.
@@ -48,7 +51,8 @@ fn join_parts(parts: impl Iterator<Item = io::Result<impl Read>>) -> io::Result<
     Ok(segment)
 }
 
-/// Computes the result of a restore to `until` without running it. `from` is the time of the backup.
+/// Computes the result of a restore to `until` without running it. `last_segment` is the content of the backup's last
+/// segment.
 ///
 /// # Errors
 /// Fails if the archive cannot be read.
@@ -56,7 +60,8 @@ pub(crate) fn preview(
     archive: &WalArchive,
     key: &WalKey,
     plan: ReplayPlan<'_>,
-    from: Timestamp,
+    base: BaseBackup,
+    last_segment: impl Fn() -> io::Result<Vec<u8>>,
     until: Timestamp,
 ) -> io::Result<WalReplayEnd> {
     // Each segment has the time at which it was last archived.
@@ -65,61 +70,43 @@ pub(crate) fn preview(
         .into_iter()
         .map(|file| (file.at, ArchivedSegment::Complete(file)))
         .collect();
-    if let Some((_, parts)) = plan.incomplete {
-        let at = parts.last().map_or(from, |part| part.at);
-        segments.push((at, ArchivedSegment::Parts(parts)));
+    if let Some((name, parts)) = plan.incomplete {
+        let at = parts.last().map_or(base.at, |part| part.at);
+        segments.push((at, ArchivedSegment::Parts(name, parts)));
     }
-    let target = WalTime::from_timestamp(until);
-    let scan = |segment: &ArchivedSegment<'_>,
-                reader: &mut RecordReader,
-                reached: &mut WalReplayEnd| match segment {
-        ArchivedSegment::Complete(file) => scan_segment(
-            &mut archive.open(key, file)?,
-            reader,
-            target,
-            reached,
-            &mut io::sink(),
-        ),
-        ArchivedSegment::Parts(parts) => {
+    let read = |scan: &mut Scan, segment: &ArchivedSegment<'_>| match segment {
+        ArchivedSegment::Complete(file) => {
+            scan.read_segment(&file.name, &mut archive.open(key, file)?, &mut io::sink())
+        }
+        ArchivedSegment::Parts(name, parts) => {
             let mut content = join_parts(parts.iter().map(|part| archive.open(key, part)))?;
             let abandoned = plan
                 .incomplete_length
                 .and_then(|length| content.get_mut(length as usize..));
             abandoned.unwrap_or_default().fill(0);
-            scan_segment(
-                &mut content.as_slice(),
-                reader,
-                target,
-                reached,
-                &mut io::sink(),
-            )
+            scan.read_segment(name, &mut content.as_slice(), &mut io::sink())
         }
     };
     // A segment archived before the target time holds nothing after it.
-    let (before, after) = segments.split_at(
-        segments
-            .iter()
-            .take_while(|(at, _)| *at < until)
-            .count()
-            .saturating_sub(1),
-    );
-    let mut reached = WalReplayEnd::default();
-    let mut reader = RecordReader::default();
-    for (_, segment) in after {
-        scan(segment, &mut reader, &mut reached)?;
-        if reached.next.is_some() {
-            break;
+    let earlier = segments.iter().take_while(|(at, _)| *at < until).count();
+    let mut lookback = LOOKBACK;
+    loop {
+        let first = earlier.saturating_sub(lookback);
+        let mut scan = Scan::new(base.at, until, plan.timeline_start);
+        if first == 0 {
+            scan.read_segment("", &mut last_segment()?.as_slice(), &mut io::sink())?;
         }
-    }
-    for (_, segment) in before.iter().rev() {
-        if reached.last.is_some() {
-            break;
+        scan.end_backup(base.segment_start());
+        for (_, segment) in &segments[first..] {
+            read(&mut scan, segment)?;
+            if scan.is_done() {
+                break;
+            }
         }
-        let mut segment_end = WalReplayEnd::default();
-        scan(segment, &mut RecordReader::default(), &mut segment_end)?;
-        reached.last = segment_end.last;
+        let reached = scan.finish(plan.missing.clone()).reached;
+        if reached.last.is_some() || first == 0 {
+            return Ok(reached);
+        }
+        lookback *= 4;
     }
-    reached.last = reached.last.filter(|last| *last >= from);
-    reached.missing = plan.missing.filter(|_| reached.next.is_none());
-    Ok(reached)
 }

@@ -1,6 +1,6 @@
-//! Extracts transaction end times from PostgreSQL's WAL. Does no I/O.
+//! Finds the records in PostgreSQL's WAL that decide where a recovery stops. Does no I/O.
 //!
-//! Only the start of each record is parsed: its length, its resource manager and, if it ends a transaction, the time.
+//! Records are validated as the server validates them, so that both find the same end of the WAL.
 //! The WAL consists of pages with their own headers, and a record may span any number of pages and continue in the next
 //! segment. This is the format of PostgreSQL 9.5 and later (`access/xlogrecord.h`, `xlog_internal.h`).
 
@@ -12,14 +12,23 @@ const PAGE_HEADER_LEN: usize = 24;
 /// Header length of a segment's first page.
 pub const SEGMENT_HEADER_LEN: usize = 40;
 const RECORD_HEADER_LEN: usize = 24;
-/// Bytes parsed at the start of each record.
-const RECORD_PREFIX_LEN: usize = 64;
+/// Offset of the checksum in a record's header.
+const CHECKSUM_OFFSET: usize = 20;
+/// Bytes kept of each record. That is enough for a change of one catalog row, with an image of its page.
+const RECORD_PREFIX_LEN: usize = 2 * PAGE_SIZE;
+/// The page magic of PostgreSQL 15, which renumbered some flags. Each release has a higher one.
+const MAGIC_15: u16 = 0xD110;
 /// Page flags: the page continues a record, or is the first of its segment.
 const FLAG_CONTINUATION: u16 = 1;
 const FLAG_LONG_HEADER: u16 = 2;
-/// ID of the transaction resource manager. `XACT_END_TYPES` lists its commit and abort records, plain and prepared.
+/// IDs of resource managers (`access/rmgrlist.h`).
+const RM_XLOG: u8 = 0;
 const RM_XACT: u8 = 1;
-const XACT_END_TYPES: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
+const RM_DATABASE: u8 = 4;
+const RM_TABLESPACE: u8 = 5;
+const RM_HEAP: u8 = 10;
+/// The tablespace of the catalogs that all databases share.
+const GLOBAL_TABLESPACE: u32 = 1664;
 /// PostgreSQL's epoch, 2000-01-01, in Unix microseconds.
 const EPOCH_US: i64 = 946_684_800_000_000;
 
@@ -86,86 +95,247 @@ pub fn page_position(page: &[u8]) -> Option<u64> {
         .map(u64::from_le_bytes)
 }
 
+/// Identifies a row of a shared catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TupleId {
+    pub relation: u32,
+    pub block: u32,
+    pub offset: u16,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordKind {
+    /// A commit, an abort or `PREPARE TRANSACTION`.
+    TransactionEnd { time: WalTime, is_commit: bool },
+    /// An in-place update of a shared catalog, which no abort undoes.
+    SharedRowOverwrite(TupleId),
+    SharedRowDelete(TupleId),
+    /// Removes the files of a database or a tablespace.
+    DirectoryRemoval,
+    /// A shutdown, or the end of a recovery.
+    Restart,
+    /// The server started with other limits, such as `max_connections`.
+    LimitsChange,
+    Other,
+}
+
+/// A complete and valid record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Record {
+    /// The WAL position at which it starts.
+    pub start: u64,
+    /// The ID of its transaction, or 0.
+    pub xid: u32,
+    pub kind: RecordKind,
+}
+
 /// Parses consecutive WAL pages.
 #[derive(Debug, Default)]
 pub struct RecordReader {
+    /// The position of the previous page.
+    page: Option<u64>,
+    /// The position of the current record.
+    start: u64,
     /// Bytes of the current record that are still to come.
     remaining: usize,
-    /// Start of the current record. `None` if it began on a page that was not read.
-    prefix: Option<Vec<u8>>,
+    /// The first bytes of the current record. Empty if it began on a page that was not read.
+    prefix: Vec<u8>,
+    /// The checksum of the current record's bytes after its header.
+    checksum: u32,
+    /// The position of the last valid record.
+    previous: Option<u64>,
+    is_broken: bool,
 }
 
 impl RecordReader {
-    /// Parses one page and calls `on_transaction_end` for each transaction end completed in it. Returns false if the
-    /// segment has no more records.
-    pub fn parse_page(&mut self, page: &[u8], on_transaction_end: &mut dyn FnMut(WalTime)) -> bool {
-        let Some((flags, rest)) = bytes_at(page, 2)
-            .map(u16::from_le_bytes)
-            .zip(bytes_at(page, 16).map(u32::from_le_bytes))
-        else {
-            return false;
-        };
-        if page[..2] == [0, 0] {
-            return false; // never written
+    /// Returns the position of the last record that has begun, or 0.
+    pub fn last_start(&self) -> u64 {
+        self.start
+    }
+
+    /// Returns whether a record did not follow its predecessor. The server's recovery ends there.
+    pub fn is_broken(&self) -> bool {
+        self.is_broken
+    }
+
+    /// Parses one page and calls `on_record` for each record completed in it. Returns false if the segment has no more
+    /// records.
+    pub fn parse_page(&mut self, page: &[u8], on_record: &mut dyn FnMut(Record)) -> bool {
+        self.try_parse_page(page, on_record).is_some()
+    }
+
+    fn try_parse_page(&mut self, page: &[u8], on_record: &mut dyn FnMut(Record)) -> Option<()> {
+        let magic = u16::from_le_bytes(bytes_at(page, 0)?);
+        let flags = u16::from_le_bytes(bytes_at(page, 2)?);
+        let rest = u32::from_le_bytes(bytes_at(page, 16)?) as usize;
+        let position = page_position(page).filter(|position| *position < u64::MAX / 2)?;
+        let is_first = flags & FLAG_LONG_HEADER != 0;
+        // A recycled segment has old pages after the written ones.
+        let is_outdated = self
+            .page
+            .is_some_and(|previous| !is_first && position != previous + PAGE_SIZE as u64);
+        if is_outdated || self.is_broken {
+            return None;
         }
+        self.page = Some(position);
         if flags & FLAG_CONTINUATION == 0 {
             self.remaining = 0; // the record was cut off by a crash
-        } else if self.remaining != rest as usize {
-            self.remaining = rest as usize;
-            self.prefix = None;
+        } else if self.remaining != rest {
+            self.remaining = rest;
+            self.prefix.clear();
         }
-        let mut offset = if flags & FLAG_LONG_HEADER == 0 {
-            PAGE_HEADER_LEN
-        } else {
+        let mut offset = if is_first {
             SEGMENT_HEADER_LEN
+        } else {
+            PAGE_HEADER_LEN
         };
+        let mut is_known = !self.prefix.is_empty();
         loop {
             if self.remaining > 0 {
-                let available = self.remaining.min(page.len().saturating_sub(offset));
-                if let Some(head) = &mut self.prefix {
-                    let prefix_len = RECORD_PREFIX_LEN.saturating_sub(head.len()).min(available);
-                    head.extend_from_slice(&page[offset..offset + prefix_len]);
+                let bytes = page.get(offset..)?;
+                let bytes = &bytes[..bytes.len().min(self.remaining)];
+                offset = (offset + bytes.len()).next_multiple_of(8);
+                self.remaining -= bytes.len();
+                if is_known {
+                    self.append(bytes);
                 }
-                offset += available;
-                self.remaining -= available;
                 if self.remaining > 0 {
-                    return true;
+                    return Some(());
                 }
-                if let Some(time) = self.prefix.take().as_deref().and_then(end_of_transaction) {
-                    on_transaction_end(time);
+                if is_known {
+                    on_record(self.finish_record(magic)?);
                 }
-                offset = offset.next_multiple_of(8);
             }
             let Some(length) = bytes_at(page, offset).map(u32::from_le_bytes) else {
-                return true;
+                return Some(());
             };
             if (length as usize) < RECORD_HEADER_LEN {
-                return false; // zeros: the segment was switched early
+                return None; // zeros: the segment was switched early
             }
+            self.start = position + offset as u64;
             self.remaining = length as usize;
-            self.prefix = Some(Vec::with_capacity(RECORD_PREFIX_LEN));
+            self.prefix.clear();
+            self.checksum = 0;
+            is_known = true;
         }
+    }
+
+    fn append(&mut self, bytes: &[u8]) {
+        let header_len = RECORD_HEADER_LEN
+            .saturating_sub(self.prefix.len())
+            .min(bytes.len());
+        self.checksum = crc32c::crc32c_append(self.checksum, &bytes[header_len..]);
+        let kept = (RECORD_PREFIX_LEN - self.prefix.len()).min(bytes.len());
+        self.prefix.extend_from_slice(&bytes[..kept]);
+    }
+
+    /// Returns the current record, unless it is invalid.
+    fn finish_record(&mut self, magic: u16) -> Option<Record> {
+        let record = self.prefix.as_slice();
+        let checksum = crc32c::crc32c_append(self.checksum, record.get(..CHECKSUM_OFFSET)?);
+        if checksum != u32::from_le_bytes(bytes_at(record, CHECKSUM_OFFSET)?) {
+            return None;
+        }
+        let link = u64::from_le_bytes(bytes_at(record, 8)?);
+        self.is_broken = self.previous.is_some_and(|previous| previous != link);
+        if self.is_broken {
+            return None;
+        }
+        self.previous = Some(self.start);
+        Some(Record {
+            start: self.start,
+            xid: u32::from_le_bytes(bytes_at(record, 4)?),
+            kind: classify(record, magic).unwrap_or(RecordKind::Other),
+        })
     }
 }
 
-/// Returns the record's time if it ends a transaction.
-fn end_of_transaction(record: &[u8]) -> Option<WalTime> {
-    if *record.get(17)? != RM_XACT || !XACT_END_TYPES.contains(&(record[16] & 0x70)) {
-        return None;
+fn classify(record: &[u8], magic: u16) -> Option<RecordKind> {
+    let info = *record.get(16)?;
+    let database_drop = if magic >= MAGIC_15 { 0x20 } else { 0x10 };
+    let transaction_end = |time_offset: usize, is_commit: bool| {
+        let data = Payload::read(record, magic)?.data;
+        let since = i64::from_le_bytes(bytes_at(data, time_offset)?);
+        let time = WalTime(since.checked_add(EPOCH_US)?);
+        Some(RecordKind::TransactionEnd { time, is_commit })
+    };
+    let shared_row = |item_offset: usize| {
+        let payload = Payload::read(record, magic)?;
+        let (relation, block) = payload.shared_block?;
+        Some(TupleId {
+            relation,
+            block,
+            offset: u16::from_le_bytes(bytes_at(payload.data, item_offset)?),
+        })
+    };
+    match (*record.get(17)?, info & 0xF0) {
+        // A shutdown checkpoint, and the end of a recovery.
+        (RM_XLOG, 0x00 | 0x90) => Some(RecordKind::Restart),
+        (RM_XLOG, 0x60) => Some(RecordKind::LimitsChange),
+        (RM_XACT, kind) => match kind & 0x70 {
+            // A commit or an abort, plain or prepared.
+            0x00 | 0x30 => transaction_end(0, true),
+            0x20 | 0x40 => transaction_end(0, false),
+            // `PREPARE TRANSACTION`.
+            0x10 => transaction_end(16, false),
+            _ => None,
+        },
+        (RM_DATABASE, kind) if kind == database_drop => Some(RecordKind::DirectoryRemoval),
+        (RM_TABLESPACE, 0x10) => Some(RecordKind::DirectoryRemoval),
+        (RM_HEAP, 0x70) => shared_row(0).map(RecordKind::SharedRowOverwrite),
+        (RM_HEAP, 0x10) => shared_row(4).map(RecordKind::SharedRowDelete),
+        _ => None,
     }
-    let mut offset = RECORD_HEADER_LEN;
-    // Block headers precede the data. The last one is the main data header, short or long.
-    loop {
-        offset += match *record.get(offset)? {
-            255 => break offset += 2,
-            254 => break offset += 5,
-            253 => 3, // replication origin
-            252 => 5, // top-level transaction ID
-            _ => return None,
+}
+
+/// The contents of a record that refers to at most one block.
+struct Payload<'a> {
+    /// The relation and the number of that block, if it belongs to a shared catalog.
+    shared_block: Option<(u32, u32)>,
+    /// The start of the record's main data.
+    data: &'a [u8],
+}
+
+impl<'a> Payload<'a> {
+    fn read(record: &'a [u8], magic: u16) -> Option<Self> {
+        let number = |offset: usize| bytes_at(record, offset).map(u32::from_le_bytes);
+        let mut offset = RECORD_HEADER_LEN;
+        let mut shared_block = None;
+        // Each header starts with its ID. The last one gives the length of the main data, which ends the record.
+        let length = loop {
+            offset += match *record.get(offset)? {
+                255 => break u32::from(*record.get(offset + 1)?),
+                254 => break number(offset + 1)?,
+                253 => 3, // replication origin
+                252 => 5, // top-level transaction ID
+                0 => {
+                    let length = block_header_len(record.get(offset..)?, magic)?;
+                    // The header ends with the tablespace, the database, the relation and the block.
+                    let end = offset + length;
+                    if number(end - 16)? == GLOBAL_TABLESPACE {
+                        shared_block = number(end - 8).zip(number(end - 4));
+                    }
+                    length
+                }
+                _ => return None,
+            };
         };
+        let data = record.get(number(0)?.checked_sub(length)? as usize..)?;
+        Some(Payload { shared_block, data })
     }
-    let since = i64::from_le_bytes(bytes_at(record, offset)?);
-    since.checked_add(EPOCH_US).map(WalTime)
+}
+
+/// Returns the length of a record's first block header.
+fn block_header_len(header: &[u8], magic: u16) -> Option<usize> {
+    const HAS_IMAGE: u8 = 0x10;
+    const HAS_HOLE: u8 = 0x01;
+    let compressed = if magic >= MAGIC_15 { 0x1C } else { 0x02 };
+    if *header.get(1)? & HAS_IMAGE == 0 {
+        return Some(20);
+    }
+    let image = *header.get(8)?;
+    let has_hole_length = image & HAS_HOLE != 0 && image & compressed != 0;
+    Some(if has_hole_length { 27 } else { 25 })
 }
 
 #[cfg(test)]
@@ -188,7 +358,8 @@ mod tests {
 
     /// Lays out records on pages as PostgreSQL does.
     fn pages(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
-        let new = |first: bool, rest: usize| {
+        let new = |index: usize, rest: usize| {
+            let first = index == 0;
             let mut page = vec![
                 0;
                 if first {
@@ -201,11 +372,19 @@ mod tests {
             let flags = if first { FLAG_LONG_HEADER } else { 0 }
                 | if rest > 0 { FLAG_CONTINUATION } else { 0 };
             page[2..4].copy_from_slice(&flags.to_le_bytes());
+            page[8..16].copy_from_slice(&((index * PAGE_SIZE) as u64).to_le_bytes());
             page[16..20].copy_from_slice(&(rest as u32).to_le_bytes());
             page
         };
-        let mut pages = vec![new(true, 0)];
+        let mut pages = vec![new(0, 0)];
+        let mut previous = 0;
         for record in records {
+            let mut record = record.clone();
+            record[8..16].copy_from_slice(&(previous as u64).to_le_bytes());
+            previous = (pages.len() - 1) * PAGE_SIZE + pages.last().unwrap().len();
+            let checksum = crc32c::crc32c(&record[RECORD_HEADER_LEN..]);
+            let checksum = crc32c::crc32c_append(checksum, &record[..CHECKSUM_OFFSET]);
+            record[CHECKSUM_OFFSET..RECORD_HEADER_LEN].copy_from_slice(&checksum.to_le_bytes());
             let mut rest = record.as_slice();
             while !rest.is_empty() {
                 let page = pages.last_mut().unwrap();
@@ -213,7 +392,7 @@ mod tests {
                 page.extend(&rest[..count]);
                 rest = &rest[count..];
                 if page.len() == PAGE_SIZE {
-                    pages.push(new(false, rest.len()));
+                    pages.push(new(pages.len(), rest.len()));
                 }
             }
             let page = pages.last_mut().unwrap();
@@ -226,7 +405,12 @@ mod tests {
     fn found(reader: &mut RecordReader, pages: &[Vec<u8>]) -> Vec<i64> {
         let mut found = Vec::new();
         for page in pages {
-            if !reader.parse_page(page, &mut |time| found.push(time.0 - EPOCH_US)) {
+            let has_more = reader.parse_page(page, &mut |record| {
+                if let RecordKind::TransactionEnd { time, .. } = record.kind {
+                    found.push(time.0 - EPOCH_US);
+                }
+            });
+            if !has_more {
                 break;
             }
         }
@@ -248,6 +432,17 @@ mod tests {
         assert_eq!(found(&mut RecordReader::default(), &pages), [1, 2, 3, 4]);
         // Starting in the middle of a record still finds the later ones.
         assert_eq!(found(&mut RecordReader::default(), &pages[2..]), [2, 3, 4]);
+    }
+
+    #[test]
+    fn torn_record_and_recycled_page_end_the_wal() {
+        let pages = pages(&[record(RM_XACT, 0x00, 1, 0), record(RM_XACT, 0x00, 2, 9000)]);
+        // The first byte belongs to the second record, and the other to the page's position.
+        for byte in [100, 12] {
+            let mut damaged = pages.clone();
+            damaged[1][byte] ^= 1;
+            assert_eq!(found(&mut RecordReader::default(), &damaged), [1]);
+        }
     }
 
     #[test]

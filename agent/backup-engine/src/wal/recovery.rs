@@ -1,8 +1,8 @@
 //! Point-in-time recovery for PostgreSQL: prepares a restored data directory to replay WAL up to a target time.
 //!
-//! A backup is a snapshot of one instant, so the server recovers from it as after a power failure. The WAL segments
-//! from then on, and settings that say where to stop, are put into its data directory. The segments are scanned here
-//! first, because a server refuses to start if its WAL never reaches the target.
+//! The server recovers from a frozen backup as after a power failure, and from an online one by its backup label. The
+//! WAL segments from then on, and settings that say where to stop, are put into its data directory. The segments are
+//! scanned here first, to find that position.
 //!
 //! Every recovery starts a new timeline, even if it replays nothing. New segments then have their own names and never
 //! collide with those of the abandoned history.
@@ -18,10 +18,12 @@ use optimus_common::backup::WalReplayEnd;
 use optimus_common::time::Timestamp;
 
 use super::collect::read_file;
+use super::extent::BackupExtent;
 use super::instance::is_scratch_dir;
 use super::plan::{BaseBackup, ReplayPlan, Segment};
-use super::records::{PAGE_SIZE, RecordReader, SegmentHeader, WalTime, page_position};
-use super::recovery_settings::{self, RECOVERY_SETTINGS, RESTORE_DIR, SETTINGS};
+use super::records::{PAGE_SIZE, SegmentHeader, page_position};
+use super::recovery_settings::{self, NO_HOT_STANDBY, RECOVERY_SETTINGS, RESTORE_DIR, SETTINGS};
+use super::stop_point::Scan;
 use super::{ArchivedFile, WalArchive, WalKey};
 use crate::source::SourceRoot;
 
@@ -33,6 +35,8 @@ pub const CONTROL: &str = "global/pg_control";
 pub const VERSION: &str = "PG_VERSION";
 /// Maximum depth of a data directory in a volume.
 pub const DEPTH_MAX: usize = 4;
+/// Number of a backup's own segments that are searched for an unfinished drop.
+const BACKUP_SEGMENTS_MAX: usize = 8;
 
 /// Assembles in `file` the segment that starts at WAL position `start_lsn`, as far as `parts` cover it.
 pub(super) fn assemble_segment(
@@ -64,42 +68,6 @@ pub(super) fn assemble_segment(
         }
     }
     Ok(())
-}
-
-/// Reads a segment to its end, writing it to `copy`. Records in `reached` the last transaction end up to `until` and
-/// the first one after it.
-pub(super) fn scan_segment(
-    content: &mut dyn Read,
-    reader: &mut RecordReader,
-    until: WalTime,
-    reached: &mut WalReplayEnd,
-    copy: &mut dyn io::Write,
-) -> io::Result<()> {
-    let mut page = vec![0; PAGE_SIZE];
-    let mut has_more_records = true;
-    loop {
-        let mut length = 0;
-        while length < PAGE_SIZE {
-            match content.read(&mut page[length..])? {
-                0 => break,
-                n => length += n,
-            }
-        }
-        if length == 0 {
-            return Ok(());
-        }
-        copy.write_all(&page[..length])?;
-        has_more_records = has_more_records
-            && reader.parse_page(&page[..length], &mut |commit_time| {
-                if commit_time > until {
-                    reached.next = Some(reached.next.map_or(commit_time.timestamp(), |next| {
-                        next.min(commit_time.timestamp())
-                    }));
-                } else if reached.next.is_none() {
-                    reached.last = reached.last.max(Some(commit_time.timestamp()));
-                }
-            });
-    }
 }
 
 /// Reads the system identifier from the start of `global/pg_control`.
@@ -162,8 +130,23 @@ fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
     newest.ok_or_else(|| io::Error::other("no WAL segments found in pg_wal"))
 }
 
+/// Scans the last segments in the backup's own `pg_wal`.
+fn scan_backup(scan: &mut Scan, data: &Path, base: BaseBackup) -> io::Result<()> {
+    let path = |name: &str| data.join("pg_wal").join(name);
+    let names: Vec<String> = base
+        .segment_names()
+        .take(BACKUP_SEGMENTS_MAX)
+        .take_while(|name| fs::symlink_metadata(path(name)).is_ok_and(|meta| meta.is_file()))
+        .collect();
+    for name in names.iter().rev() {
+        scan.read_segment(name, &mut File::open(path(name))?, &mut io::sink())?;
+    }
+    scan.end_backup(base.segment_start());
+    Ok(())
+}
+
 /// Prepares the data restored below `target` to recover up to `until` on its next start. `from` is the time of the
-/// backup.
+/// backup. A repeated call plans the recovery anew.
 ///
 /// # Errors
 /// Fails if there is no data directory or the archive cannot be read.
@@ -192,6 +175,7 @@ pub fn prepare(
         at: from,
         segment: start,
         segment_size: size,
+        is_online: BackupExtent::read(|name| read_file(&root, Path::new(name)).ok()).is_some(),
     };
     let plan = ReplayPlan::new(archive, key, &files, base, until, |name| {
         read_file(&root, &Path::new("pg_wal").join(name)).ok()
@@ -227,8 +211,9 @@ pub fn prepare(
         _ => DirBuilder::new().mode(0o700).create(&dir)?,
     }
     chown(&dir)?;
-    let mut reached = WalReplayEnd::default();
-    let mut reader = RecordReader::default();
+    let mut scan = Scan::new(from, until, plan.timeline_start);
+    scan_backup(&mut scan, &data, base)?;
+    let mut segments = 0;
     for (name, text) in &plan.histories {
         let path = format!("{RESTORE_DIR}/{name}");
         create(&path)?.write_all(text)?;
@@ -237,21 +222,15 @@ pub fn prepare(
     for file in plan.complete {
         let path = format!("{RESTORE_DIR}/{}", file.name);
         let mut copy = BufWriter::new(create(&path)?);
-        scan_segment(
-            &mut archive.open(key, file)?,
-            &mut reader,
-            WalTime::from_timestamp(until),
-            &mut reached,
-            &mut copy,
-        )?;
+        scan.read_segment(&file.name, &mut archive.open(key, file)?, &mut copy)?;
         copy.flush()?;
         chown(&data.join(path))?;
-        reached.files += 1;
-        if reached.next.is_some() {
+        segments += 1;
+        if scan.is_done() {
             break;
         }
     }
-    if let Some((name, parts)) = plan.incomplete.filter(|_| reached.next.is_none()) {
+    if let Some((name, parts)) = plan.incomplete.filter(|_| !scan.is_done()) {
         let path = format!("{RESTORE_DIR}/{name}");
         let mut file = create(&path)?;
         assemble_segment(archive, key, &parts, plan.incomplete_lsn, size, &file)?;
@@ -259,19 +238,11 @@ pub fn prepare(
             file.set_len(length)?;
             file.set_len(size.into())?;
         }
-        scan_segment(
-            &mut file,
-            &mut reader,
-            WalTime::from_timestamp(until),
-            &mut reached,
-            &mut io::sink(),
-        )?;
+        scan.read_segment(&name, &mut file, &mut io::sink())?;
         chown(&data.join(path))?;
-        reached.files += 1;
+        segments += 1;
     }
-    if reached.next.is_none() {
-        reached.missing = plan.missing;
-    }
+    let stop = scan.finish(plan.missing);
     // Mark archived segments as done. The server would otherwise archive them again, the last one in a shorter version.
     let status = data.join("pg_wal/archive_status");
     for dir in [data.join("pg_wal"), status.clone()] {
@@ -295,10 +266,11 @@ pub fn prepare(
             .open(&done)?;
         chown(&done)?;
     }
-    create(RECOVERY_SETTINGS)?.write_all(
-        recovery_settings::render(plan.timeline, reached.next.is_some().then_some(until))
-            .as_bytes(),
-    )?;
+    let mut settings = recovery_settings::render(plan.timeline, stop.position);
+    if stop.has_changed_limits {
+        settings.push_str(NO_HOT_STANDBY);
+    }
+    create(RECOVERY_SETTINGS)?.write_all(settings.as_bytes())?;
     chown(&data.join(RECOVERY_SETTINGS))?;
     recovery_settings::include(&data)?;
     chown(&data.join(SETTINGS))?;
@@ -307,7 +279,10 @@ pub fn prepare(
         chown(&data.join(RECOVERY_SIGNAL))?;
     }
     rustix::fs::syncfs(File::open(&data)?)?;
-    Ok(reached)
+    Ok(WalReplayEnd {
+        files: segments,
+        ..stop.reached
+    })
 }
 
 #[cfg(test)]

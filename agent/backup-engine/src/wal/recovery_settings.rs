@@ -8,8 +8,6 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use optimus_common::time::Timestamp;
-
 /// Directory for the WAL files, inside the data directory. The server removes it after recovery.
 pub(super) const RESTORE_DIR: &str = "optimus_wal";
 /// The file with the recovery settings, relative to the data directory.
@@ -17,6 +15,8 @@ pub(super) const RECOVERY_SETTINGS: &str = "optimus_wal/recovery.conf";
 /// The configuration file that the server reads last.
 pub(super) const SETTINGS: &str = "postgresql.auto.conf";
 const SETTINGS_MAX: u64 = 16 << 20;
+/// A hot standby fails, or pauses, when the WAL comes from a server with higher limits than its own.
+pub(super) const NO_HOT_STANDBY: &str = "hot_standby = off\n";
 /// The starts of the lines that an earlier restore may have left in [`SETTINGS`].
 const LEFTOVERS: [&str; 4] = [
     "# How a restore by Optimus",
@@ -25,17 +25,19 @@ const LEFTOVERS: [&str; 4] = [
     "recovery_target_",
 ];
 
-/// Renders the recovery settings. Without `until`, recovery runs to the end of the WAL.
-pub(super) fn render(timeline: u32, until: Option<Timestamp>) -> String {
-    // The server reads this before it knows time zone names, including `Z`.
-    let until = until
-        .map(|until| until.to_string().replace('T', " ").replace('Z', "+00"))
+/// Renders the recovery settings. Recovery stops before the first record at or after `stop`, or else at the end of the
+/// WAL.
+pub(super) fn render(timeline: u32, stop: Option<u64>) -> String {
+    let stop = stop
+        .map(|stop| format!("{:X}/{:X}", stop >> 32, stop & 0xFFFF_FFFF))
         .unwrap_or_default();
+    // The server accepts only one target, and a manual recovery may have left a time in its configuration.
     format!(
         "restore_command = 'cp {RESTORE_DIR}/%f \"%p\"'\n\
          recovery_end_command = 'rm -rf {RESTORE_DIR}'\n\
-         recovery_target_time = '{until}'\n\
-         recovery_target_inclusive = on\n\
+         recovery_target_time = ''\n\
+         recovery_target_lsn = '{stop}'\n\
+         recovery_target_inclusive = off\n\
          recovery_target_timeline = '{timeline}'\n\
          recovery_target_action = 'promote'\n"
     )
@@ -96,13 +98,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recovery_target_time_is_in_postgres_format() {
-        let settings = render(2, Some(Timestamp(1_777_897_800_250)));
+    fn recovery_target_is_in_postgres_format() {
+        let settings = render(2, Some(0x1A_0300_0159));
         assert!(
-            settings.contains("recovery_target_time = '2026-05-04 12:30:00.250+00'\n"),
+            settings.contains("recovery_target_lsn = '1A/3000159'\n"),
             "{settings}"
         );
-        assert!(render(2, None).contains("recovery_target_time = ''\n"));
+        assert!(render(2, None).contains("recovery_target_lsn = ''\n"));
     }
 
     #[test]
