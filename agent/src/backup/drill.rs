@@ -84,6 +84,7 @@ impl Backups {
                     until,
                     remote_name: None,
                     continues_archiving: false,
+                    is_data_restored: false,
                 },
                 None,
             ));
@@ -95,6 +96,7 @@ impl Backups {
                 until,
                 remote_name: Some(request.workload.workload.to_string()),
                 continues_archiving: false,
+                is_data_restored: false,
             },
             Some(spool),
         ))

@@ -13,6 +13,7 @@ mod dump;
 mod fetch;
 mod freeze;
 mod post_hook;
+mod prefetch;
 mod remote;
 mod repositories;
 mod staging;
@@ -73,7 +74,7 @@ pub struct Backups {
     directories: AllowedDirectories,
     instance_role: Option<InstanceRole>,
     cgroups: Option<CgroupRoot>,
-    requests: Mutex<BTreeMap<RunId, TrackedRequest>>,
+    requests: Mutex<BTreeMap<RequestKey, TrackedRequest>>,
     link: watch::Sender<Option<ServerLink>>,
     /// Limits the connections to the repositories hosted here.
     serving: Semaphore,
@@ -119,6 +120,13 @@ impl Requester {
             receiver,
         )
     }
+}
+
+/// Identifies a request. An in-place restore has two, with the same ID.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RequestKey {
+    id: RunId,
+    fetch_only: bool,
 }
 
 /// A request that is running or has finished.
@@ -203,14 +211,27 @@ impl Backups {
         ctx: &Arc<BackupContext>,
     ) -> watch::Receiver<BackupEvent> {
         let mut requests = self.requests.lock();
-        if let Some(tracked) = requests.get(&request.id) {
+        let key = RequestKey {
+            id: request.id,
+            fetch_only: request.fetch_only,
+        };
+        if request.cancelled || !requests.contains_key(&key) {
+            self.discard_abandoned(&request, &requests, &ctx.runtime);
+        }
+        if let Some(tracked) = requests.get(&key) {
             if request.cancelled {
                 tracked.cancel.cancel();
             }
             return tracked.events.clone();
         }
         // A cancelled restore still runs: a previous agent may have completed it, or left part of it behind.
-        if request.cancelled && !matches!(request.task, BackupOperation::Restore { .. }) {
+        let must_run = matches!(request.task, BackupOperation::Restore { .. }) && !key.fetch_only;
+        let is_late = key.fetch_only
+            && requests.contains_key(&RequestKey {
+                fetch_only: false,
+                ..key
+            });
+        if (request.cancelled && !must_run) || is_late {
             return watch::channel(BackupEvent::Failed(cancelled())).1;
         }
         while requests.len() >= REQUESTS_MAX {
@@ -229,7 +250,7 @@ impl Backups {
             requester.cancel.cancel();
         }
         requests.insert(
-            request.id,
+            key,
             TrackedRequest {
                 events: receiver.clone(),
                 cancel: requester.cancel.clone(),
@@ -281,7 +302,11 @@ impl Backups {
                 return self.load(request, snapshot, load, repository, local).await;
             }
             BackupOperation::Restore { .. } => {
-                return self.restore(request, repository, requester_handle).await;
+                let restore = self.restore(request, repository, requester_handle);
+                if request.fetch_only && !runs.is_empty() {
+                    return self.keep_free_space(restore, requester_handle).await;
+                }
+                return restore.await;
             }
             BackupOperation::Undo {
                 restore,
@@ -586,13 +611,16 @@ impl Backups {
                 ),
             );
         }
-        let _follower_guard = if *in_place && !*dry_run {
+        let fetched = self.fetched(request).await.filter(|_| place.dir().is_dir());
+        let _follower_guard = if *in_place && !*dry_run && !request.fetch_only {
             self.wait_for_follower(&request.workload).await
         } else {
             None
         };
         // Do this first: a previous agent may have died in the middle of a swap.
-        if let Err(error) = blocking(&place, Staging::clear).await {
+        if fetched.is_none()
+            && let Err(error) = blocking(&place, Staging::clear).await
+        {
             return failed(
                 FailureKind::Storage,
                 format!("failed to prepare a directory for the restored data: {error}"),
@@ -608,6 +636,12 @@ impl Backups {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
+        let replay = replay.map(|replay| ReplayParams {
+            // The running database keeps its archive's key.
+            continues_archiving: replay.continues_archiving && !request.fetch_only,
+            is_data_restored: fetched.is_some(),
+            ..replay
+        });
         let snapshot = snapshot.clone();
         let paths = paths.clone();
         let target = place.dir();
@@ -625,14 +659,11 @@ impl Backups {
             None
         };
         let mut restored = self
-            .run_job(
-                WorkerJob {
-                    repository,
-                    task: WorkerTask::Restore(restore),
-                },
-                requester,
-            )
+            .run_restore_job(repository, restore, fetched, requester)
             .await;
+        if let Some(until) = until.filter(|_| request.fetch_only) {
+            restored = prefetch::refuse_gap(restored, until);
+        }
         if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
             replay_end: Some(reached),
             ..
@@ -652,6 +683,7 @@ impl Backups {
             });
         }
         match restored {
+            done @ BackupEvent::Done(_) if request.fetch_only => done,
             BackupEvent::Done(BackupTaskOutput::Restored(mut restored)) if !*dry_run => {
                 match blocking(&place, Staging::commit).await {
                     Ok(place) => {
@@ -849,6 +881,7 @@ impl Backups {
                     until,
                     remote_name: remote,
                     continues_archiving,
+                    is_data_restored: false,
                 }),
                 None,
             ));
@@ -860,6 +893,7 @@ impl Backups {
                 until,
                 remote_name: remote,
                 continues_archiving,
+                is_data_restored: false,
             }),
             Some(spool),
         ))

@@ -119,6 +119,14 @@ impl Staging {
         optimus_host::tree::remove_if_exists(self.dir())
     }
 
+    /// Removes data that was fetched but not swapped in.
+    pub fn discard(&self) -> io::Result<()> {
+        if self.dir().join(JOURNAL).exists() {
+            return Ok(());
+        }
+        optimus_host::tree::remove_if_exists(self.dir())
+    }
+
     /// Returns the result if a previous agent completed the restore without reporting it. Finishes the renames of a
     /// restore alongside.
     pub fn completed_result(&self) -> Option<String> {
@@ -503,6 +511,7 @@ pub(super) mod tests {
             limits: Default::default(),
             abandoned_runs: vec![],
             cancelled: false,
+            fetch_only: false,
             task: BackupOperation::Usage,
         }
     }

@@ -674,6 +674,7 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         limits: Default::default(),
         abandoned_runs: vec![],
         cancelled: true,
+        fetch_only: false,
         task,
     }
 }

@@ -142,6 +142,10 @@ fn attributes(
         (SECRETS_ATTRIBUTE.to_owned(), "1".to_owned()),
         (INLINE_ATTRIBUTE.to_owned(), "1".to_owned()),
         (
+            optimus_common::backup::EXACT_RESTORES_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
+        (
             optimus_common::spec::SHARED_NETWORK_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),

@@ -260,9 +260,10 @@ async fn preview<'m>(
             response => response?.value,
         };
         let gap = planned.reached.filter(|reached| reached.missing.is_some());
-        let gap = gap
-            .map(|reached| format!("the WAL has a gap, so the restore will end early: {reached}"));
-        for warning in planned.warning.into_iter().chain(gap) {
+        let gap = gap.map(|reached| {
+            format!("the WAL has a gap, so the restore cannot reach that time: {reached}")
+        });
+        for warning in planned.warning.into_iter().chain(gap).chain(planned.loses) {
             warn(
                 &target.session.terminal,
                 &format!("{}: {warning}", member.key.workload),

@@ -348,4 +348,7 @@ pub struct ReplayParams {
     /// Whether the restored database will continue to archive into this directory.
     #[serde(rename = "goes_on", default)]
     pub continues_archiving: bool,
+    /// The target already has the snapshot's files, so only the replay is prepared.
+    #[serde(default)]
+    pub is_data_restored: bool,
 }

@@ -9,6 +9,9 @@ use crate::spec::Io;
 use crate::time::{Span, Timestamp};
 use crate::units::Millicores;
 
+/// Node attribute of an agent that honours [`BackupRequest::fetch_only`], and stops a recovery at a WAL position.
+pub const EXACT_RESTORES_ATTRIBUTE: &str = "agent.exact_restores";
+
 /// A server's request to an agent to perform a backup operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BackupRequest {
@@ -48,6 +51,9 @@ pub struct BackupRequest {
     /// Whether the operation was cancelled. An agent that is working on it stops and leaves the existing data in place.
     #[serde(rename = "called_off", default)]
     pub cancelled: bool,
+    /// Only fetch and verify the data of an in-place restore. The same request without this flag then swaps it in.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fetch_only: bool,
     pub task: BackupOperation,
 }
 

@@ -819,6 +819,14 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "backup_enter_fetching",
+            backup(BackupStep::EnterPhase {
+                number: 1,
+                phase: BackupPhase::Fetching,
+                node,
+            }),
+        ),
+        (
             "backup_end",
             backup(BackupStep::End {
                 number: 1,

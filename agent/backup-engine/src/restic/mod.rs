@@ -613,13 +613,16 @@ impl Engine for Restic {
             .open_repository(&guard)?
             .to_indexed()
             .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
-        let mut restored = restore::run(
-            &repository,
-            (&*self.storage, &self.cipher),
-            snapshot.tree,
-            request,
-            &self.counters,
-        )?;
+        let mut restored = match &request.replay {
+            Some(replay) if replay.is_data_restored => RestoreSummary::default(),
+            _ => restore::run(
+                &repository,
+                (&*self.storage, &self.cipher),
+                snapshot.tree,
+                request,
+                &self.counters,
+            )?,
+        };
         if let Some(replay) = &request.replay {
             restored.replay_end = Some(self.replay(&repository, &snapshot, request, replay)?);
         }

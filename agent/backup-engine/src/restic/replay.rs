@@ -71,7 +71,10 @@ impl Restic {
                 };
                 let files = archive.files(system);
                 let extent = BackupExtent::read(|name| {
-                    first_blob(repository, &restore::find_node(repository, data, name).ok()?)
+                    first_blob(
+                        repository,
+                        &restore::find_node(repository, data, name).ok()?,
+                    )
                 });
                 base_backup(repository, &wal_files, backup_time, extent.is_some()).and_then(
                     |(base, segment)| {

@@ -28,7 +28,11 @@ impl BaseBackup {
     /// Returns the time up to which the backup has everything that was captured of incomplete segments.
     fn has_parts_until(self) -> Timestamp {
         // An online backup lacks the segment that follows it.
-        if self.is_online { Timestamp(0) } else { self.at }
+        if self.is_online {
+            Timestamp(0)
+        } else {
+            self.at
+        }
     }
 
     /// Returns the position at which the backup's last segment starts.
@@ -295,7 +299,8 @@ fn segment_files(
     let (complete, _) = chain(files, &only, segment, size);
     match complete.first() {
         Some(file) => Some(vec![*file]),
-        None => segment_parts(files, &only, segment.number, size, base.has_parts_until()).map(|(_, parts)| parts),
+        None => segment_parts(files, &only, segment.number, size, base.has_parts_until())
+            .map(|(_, parts)| parts),
     }
 }
 

@@ -106,7 +106,10 @@ pub struct TupleId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordKind {
     /// A commit, an abort or `PREPARE TRANSACTION`.
-    TransactionEnd { time: WalTime, is_commit: bool },
+    TransactionEnd {
+        time: WalTime,
+        is_commit: bool,
+    },
     /// An in-place update of a shared catalog, which no abort undoes.
     SharedRowOverwrite(TupleId),
     SharedRowDelete(TupleId),

@@ -114,7 +114,11 @@ impl Scan {
         let mut has_records = false;
         loop {
             page.clear();
-            if (&mut *content).take(PAGE_SIZE as u64).read_to_end(&mut page)? == 0 {
+            if (&mut *content)
+                .take(PAGE_SIZE as u64)
+                .read_to_end(&mut page)?
+                == 0
+            {
                 break;
             }
             copy.write_all(&page)?;
@@ -231,7 +235,8 @@ impl Scan {
         let included = first.map_or(self.included, |effect| effect.before);
         let next = first.and_then(|effect| effect.first_omitted).or(self.next);
         // Without any record of the target timeline, all of its parent is replayed.
-        let needs_all = next.is_none() && self.drops.is_empty() && self.position < self.timeline_start;
+        let needs_all =
+            next.is_none() && self.drops.is_empty() && self.position < self.timeline_start;
         // The server fails if no record follows its target.
         let has_later_record = self.position >= included.end;
         let last = included.last.filter(|last| *last >= self.from);
@@ -241,7 +246,10 @@ impl Scan {
             reached: WalReplayEnd {
                 last: last.map(WalTime::timestamp),
                 next: next.map(WalTime::timestamp),
-                missing: self.truncated_segment.or(missing).filter(|_| self.next.is_none()),
+                missing: self
+                    .truncated_segment
+                    .or(missing)
+                    .filter(|_| self.next.is_none()),
                 omitted: self.included.commits - included.commits,
                 partial_drop: !unavoidable.is_empty(),
                 ..WalReplayEnd::default()

@@ -49,6 +49,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         bytes,
         reached,
         warning: removal,
+        loses,
     } = &planned;
     let summary = format!(
         "{}, {}, as of {} ({})",
@@ -68,14 +69,13 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     if let Some(reached) = reached {
         terminal.note(&format!("the WAL will be replayed on top of it: {reached}"));
         if reached.missing.is_some() {
-            terminal.note(
-                "warning: the WAL has a gap, so the restore will end before the requested time",
-            );
+            terminal
+                .note("warning: the WAL has a gap, so the restore cannot reach the requested time");
         }
     } else if backup.continuous && args.paths.is_empty() {
         terminal.note("point-in-time recovery is available after this backup\n  hint: pass --at \"2026-05-04 12:30\", or --at 0s for the latest state");
     }
-    if let Some(warning) = removal {
+    for warning in removal.iter().chain(loses) {
         change_report::warn(&terminal, warning);
     }
     if args.dry_run {

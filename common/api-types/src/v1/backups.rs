@@ -275,6 +275,9 @@ pub struct RestorePreview {
     /// Set if the workload has backups of a removed volume. It states which volume this backup is from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// What the restored data will lack, as sentences for the user.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loses: Vec<String>,
 }
 
 /// The body of `POST …/workloads/{workload}:check-backups`.

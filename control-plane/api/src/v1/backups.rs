@@ -47,6 +47,9 @@ use crate::request::{access, watch};
 /// Maximum time that a download waits for its first chunk. After that, the response starts without it.
 const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How far a client's clock may be ahead when it requests a restore to the present.
+const CLOCK_SKEW_MAX: optimus_common::Span = optimus_common::Span::secs(10);
+
 fn backup_row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<BackupRow>, ApiError> {
     state
         .backups
@@ -191,10 +194,7 @@ pub(crate) async fn get_backup_progress(ctx: Ctx) -> Result<Response, ApiError> 
     let run = row
         .run(number)
         .ok_or_else(|| ApiError::not_found(format!("backup run {number} of {key} not found")))?;
-    let Some(node) = run
-        .node
-        .filter(|_| run.phase == state::BackupPhase::Working)
-    else {
+    let Some(node) = run.node.filter(|_| run.phase.is_on_agent()) else {
         return ctx.json(state.index, &BackupProgress::default());
     };
     // Send the same request as the leader did. An agent that is already working on it replies with its progress.
@@ -407,6 +407,13 @@ async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest)
     } else {
         json::parse(&bytes)?
     };
+    let now = ctx.store().env.clock.now();
+    if let Some(at) = request.at.filter(|at| *at > now + CLOCK_SKEW_MAX) {
+        return Err(ApiError::bad_request(format!(
+            "{at} is in the future; the server's time is {now}"
+        ))
+        .hint("check the date and the time zone, or pass `--at 0s` for the latest state"));
+    }
     Ok((bytes, request))
 }
 
@@ -666,10 +673,10 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     let until = request
         .at
         .filter(|_| point.continuous && request.paths.is_empty());
+    let replaces_data = !request.beside && request.paths.is_empty();
     // Let the agent refuse a swap before the workload stops. With `until`, the flag would also select the live WAL
     // directory, which a preview must not write to.
-    let in_place = !request.beside
-        && request.paths.is_empty()
+    let in_place = replaces_data
         && until.is_none()
         && optimus_core::backups::policy(&state, &key)
             .is_none_or(|(_, policy)| policy.dump.is_none());
@@ -687,6 +694,14 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     match call_agent(&ctx, &state, &key, &point, operation).await? {
         BackupTaskOutput::Restored(preview) => {
             let backup = view::recovery_point(&state, &point);
+            let loses = optimus_core::backups::restore_losses(
+                &state,
+                &key,
+                &point,
+                request.at,
+                preview.replay_end.as_ref(),
+                replaces_data,
+            );
             ctx.json(
                 state.index,
                 &RestorePreview {
@@ -695,6 +710,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
                     files: preview.files,
                     bytes: preview.bytes,
                     reached: preview.replay_end,
+                    loses,
                 },
             )
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use optimus_common::backup::UnarchivedChanges;
 use optimus_common::spec::backup::directory;
-use optimus_common::{Name, NodeId, RunId};
+use optimus_common::{Name, NodeId, RunId, Span};
 
 use super::*;
 use crate::backups::{
@@ -116,6 +116,16 @@ impl Applier<'_> {
                 if row
                     .run(number)
                     .is_some_and(|run| is_outdated_node(self.state, &key, &row, run, node)) =>
+            {
+                None
+            }
+            // The step was decided on an older state.
+            BackupStep::EnterPhase { number, phase, .. }
+                if row.run(number).is_some_and(|run| match run.phase {
+                    BackupPhase::Waiting => false,
+                    BackupPhase::Fetching => run.cancelled || phase != BackupPhase::Stopping,
+                    _ => phase == BackupPhase::Fetching,
+                }) =>
             {
                 None
             }
@@ -337,7 +347,7 @@ impl Applier<'_> {
         let phase = run.phase;
         let start = run.stopped.then_some(start);
         self.change_run(row, number, |run, _| run.cancelled = true)?;
-        if phase == BackupPhase::Working {
+        if phase.is_on_agent() {
             return Some(()); // The agent receives the cancellation and reports when the run has ended.
         }
         self.end_backup_run(key, row, number, Err("it had not begun".to_owned()), start)
@@ -446,6 +456,10 @@ impl Applier<'_> {
         }
         let mut rto_exceeded = None;
         match &task {
+            // A verification that a restore has preempted stays due.
+            BackupTask::Check { .. } | BackupTask::Drill { .. }
+                if phase == BackupPhase::Cancelled
+                    && crate::backups::yields_to_restore(self.state, key, &run) => {}
             BackupTask::Forget { snapshots, .. } if phase == BackupPhase::Succeeded => {
                 row.points
                     .retain(|point| !snapshots.contains(&point.snapshot));
@@ -470,6 +484,13 @@ impl Applier<'_> {
             } if phase == BackupPhase::Succeeded || previous_phase == BackupPhase::Starting => {
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot);
                 let to = point.map(|point| until.filter(|_| point.continuous).unwrap_or(point.at));
+                // Recovery stops at the last commit, which may precede a backup that was reported after the request.
+                let skipped = row.points.iter().map(|later| later.at).filter(|later| {
+                    self.state.supports(Feature::FetchFirst)
+                        && point.is_some_and(|point| point.at < *later)
+                });
+                let before_skipped = skipped.min().map(|later| later - Span(1));
+                let to = to.map(|to| before_skipped.map_or(to, |limit| limit.min(to)));
                 // The workload may have written data since the start phase began.
                 let at = if previous_phase == BackupPhase::Starting {
                     since

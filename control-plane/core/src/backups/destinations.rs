@@ -11,9 +11,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 
 use super::{backup_sources, point_of, policy, uses_dump_command, volumes_of, wal_archive_config};
-use crate::state::{
-    BackupPhase, BackupRow, BackupTask, Node, RecoveryPoint, SecretScope, State, VolumeKey,
-};
+use crate::state::{BackupRow, BackupTask, Node, RecoveryPoint, SecretScope, State, VolumeKey};
 
 fn is_named(node: &Node, name_or_id: &str) -> bool {
     node.facts.name == name_or_id || name_or_id.parse::<NodeId>().is_ok_and(|id| id == node.id)
@@ -313,7 +311,7 @@ pub fn authorize_repository_access(
         .into_iter()
         .flat_map(|row| row.live().map(move |run| (row, run)));
     let run = live.find(|(_, live)| {
-        live.id == run && live.node == Some(requester) && live.phase == BackupPhase::Working
+        live.id == run && live.node == Some(requester) && live.phase.is_on_agent()
     });
     if let Some((row, run)) = run {
         let copied_to =

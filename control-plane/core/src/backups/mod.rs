@@ -9,6 +9,7 @@ mod destinations;
 mod pairs;
 mod replication;
 mod restore_check;
+mod restores;
 mod retention;
 mod schedule;
 mod shared_volumes;
@@ -37,6 +38,8 @@ pub use pairs::check_restore;
 pub(crate) use pairs::{is_outdated_node, is_paired, is_primary_in_doubt, replaces_data};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
+pub use restores::{outdated_agent_warning, restore_losses, step_after_fetch};
+pub(crate) use restores::{restore_status, yields_to_restore};
 pub use retention::expired_snapshots;
 use schedule::BackupSchedule;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
@@ -133,6 +136,7 @@ pub fn decide(
         let next = || {
             row.live()
                 .filter(|run| !is_in_doubt || run.task != BackupTask::Backup)
+                .filter(|run| !yields_to_restore(state, key, run))
                 .find(|run| !outside_window || run.trigger != Trigger::Schedule)
         };
         if let Some(run) = in_progress.or_else(next) {
@@ -457,7 +461,9 @@ fn advance_run(
             }
             let runs = state.workload(key).is_some_and(|w| !w.stopped);
             let is_shared = !other_users(state, key, row, &run.task).is_empty();
-            let phase = if is_shared || (runs && requires_stop(state, key, &run.task)) {
+            let phase = if restores::fetches_first(state, key, &run.task, node) {
+                BackupPhase::Fetching
+            } else if is_shared || (runs && requires_stop(state, key, &run.task)) {
                 BackupPhase::Stopping
             } else {
                 BackupPhase::Working
@@ -524,6 +530,12 @@ fn advance_run(
                 ));
             }
         },
+        _ if !run.cancelled && yields_to_restore(state, key, run) => {
+            let start = new_id();
+            decision
+                .steps
+                .push((key.clone(), BackupStep::Cancel { number, start }));
+        }
         _ => decision.work.push((key.clone(), run.clone())),
     }
 }

@@ -345,13 +345,13 @@ impl BackupTask {
 /// The phase of a backup run.
 ///
 /// ```text
-///   Waiting ──► Working ─────────────► Succeeded, Failed, or Cancelled
-///      │          ▲ └───► Starting ──────┘
-///      └─► Stopping ◄────────┘
+///   Waiting ─────────────► Working ─────────────► Succeeded, Failed, or Cancelled
+///      ├───────────────┐     ▲ └───► Starting ──────┘
+///      └─► Fetching ─► Stopping ◄───────┘
 /// ```
 ///
-/// An in-place restore first stops the workload's replicas, then starts them on the restored data. If they do not
-/// become ready, the previous data is put back. Some backups also stop the replicas.
+/// An in-place restore fetches its data, stops the workload's replicas, and starts them on the restored data. If they do
+/// not become ready, the previous data is put back. Some backups also stop the replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupPhase {
@@ -363,9 +363,15 @@ pub enum BackupPhase {
     Failed,
     /// A user cancelled the run before it finished.
     Cancelled,
+    Fetching,
 }
 
 impl BackupPhase {
+    /// Returns whether the run's agent is working on it.
+    pub fn is_on_agent(self) -> bool {
+        matches!(self, BackupPhase::Fetching | BackupPhase::Working)
+    }
+
     pub fn is_final(self) -> bool {
         matches!(
             self,
@@ -380,7 +386,10 @@ impl BackupRun {
     pub fn is_cancellable(&self) -> bool {
         matches!(
             self.phase,
-            BackupPhase::Waiting | BackupPhase::Stopping | BackupPhase::Working
+            BackupPhase::Waiting
+                | BackupPhase::Fetching
+                | BackupPhase::Stopping
+                | BackupPhase::Working
         ) && self.undo.is_none()
     }
 }

@@ -157,6 +157,8 @@ features! {
     RecordedImages = 8;
     /// Receivers and webhooks can opt in to text from workloads.
     DeliveredLogs = 8;
+    /// An in-place restore fetches its data before it stops the workload, and goes ahead of verifications.
+    FetchFirst = 8;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

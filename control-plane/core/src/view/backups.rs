@@ -189,7 +189,9 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
         phase: match phase {
             BackupPhase::Waiting => api::BackupPhase::Waiting,
             BackupPhase::Stopping => api::BackupPhase::Stopping,
-            BackupPhase::Working | BackupPhase::Starting => api::BackupPhase::Working,
+            BackupPhase::Fetching | BackupPhase::Working | BackupPhase::Starting => {
+                api::BackupPhase::Working
+            }
             BackupPhase::Succeeded => api::BackupPhase::Succeeded,
             BackupPhase::Failed => api::BackupPhase::Failed,
             BackupPhase::Cancelled => api::BackupPhase::Cancelled,
@@ -197,7 +199,7 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
         node_name: node.map(|node| node_name(state, node)),
         created_at: *created_at,
         ended_at: *ended_at,
-        message: message.clone(),
+        message: crate::backups::restore_status(state, key, row).unwrap_or_else(|| message.clone()),
     }
 }
 

@@ -207,16 +207,22 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 },
                 state: match run.phase {
                     BackupPhase::Waiting => OperationState::Waiting,
-                    BackupPhase::Stopping | BackupPhase::Working | BackupPhase::Starting => {
-                        OperationState::Working
-                    }
+                    BackupPhase::Fetching
+                    | BackupPhase::Stopping
+                    | BackupPhase::Working
+                    | BackupPhase::Starting => OperationState::Working,
                     BackupPhase::Succeeded => OperationState::Succeeded,
                     BackupPhase::Failed => OperationState::Failed,
                     BackupPhase::Cancelled => OperationState::Cancelled,
                 },
                 stage: match run.phase {
                     BackupPhase::Waiting => "waiting",
-                    BackupPhase::Stopping | BackupPhase::Working if run.cancelled => "cancelling",
+                    BackupPhase::Fetching | BackupPhase::Stopping | BackupPhase::Working
+                        if run.cancelled =>
+                    {
+                        "cancelling"
+                    }
+                    BackupPhase::Fetching => "fetching the backup",
                     BackupPhase::Stopping => "stopping the workload",
                     BackupPhase::Working => "working",
                     BackupPhase::Starting => "starting the workload",

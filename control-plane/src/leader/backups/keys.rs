@@ -248,6 +248,7 @@ impl BackupKeys {
                 .map(|row| row.lost())
                 .unwrap_or_default(),
             cancelled: false,
+            fetch_only: false,
             task,
         })
     }

@@ -15,7 +15,8 @@ use optimus_common::backup::{BackupEvent, BackupRequest, BackupTaskOutput};
 use optimus_common::{DeploymentId, NodeId, RunId, WorkloadKey};
 use optimus_core::backups::{self, START_TIMEOUT};
 use optimus_core::state::{
-    ApplyResult, BackupOutcome, BackupRun, BackupStep, BackupTask, Command, SecretScope,
+    ApplyResult, BackupOutcome, BackupPhase, BackupRun, BackupStep, BackupTask, Command,
+    SecretScope,
 };
 use tokio::task::{JoinError, JoinSet};
 
@@ -74,7 +75,7 @@ impl LeaderTask for BackupRunTask {
             tracing::warn!(error, "failed to commit a backup step");
         }
         for (key, run) in decision.work {
-            if self.requested.insert((run.id, run.cancelled)) {
+            if self.requested.insert(TrackedRun::of(&run)) {
                 self.jobs.spawn(drive_run(
                     store.clone(),
                     self.agents.clone(),
@@ -142,8 +143,23 @@ async fn commit_steps(
     Ok(())
 }
 
-/// A run's id, and whether the request to its agent is a cancellation.
-type TrackedRun = (RunId, bool);
+/// Identifies a request to an agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TrackedRun {
+    id: RunId,
+    is_cancellation: bool,
+    is_fetch: bool,
+}
+
+impl TrackedRun {
+    fn of(run: &BackupRun) -> Self {
+        TrackedRun {
+            id: run.id,
+            is_cancellation: run.cancelled,
+            is_fetch: run.phase == BackupPhase::Fetching,
+        }
+    }
+}
 
 /// Requests the run from its agent until it ends, then commits the outcome.
 async fn drive_run(
@@ -154,6 +170,7 @@ async fn drive_run(
     run: Arc<BackupRun>,
 ) -> TrackedRun {
     let clock = store.env.clock.clone();
+    let tracked = TrackedRun::of(&run);
     let mut last_heard = clock.monotonic();
     let outcome = loop {
         let requested = clock.monotonic();
@@ -162,10 +179,10 @@ async fn drive_run(
             () = wait_until_ended(&store, &key, run.id) => {
                 // The agent may still be working, as on a demoted primary.
                 let cancelled = BackupRun { cancelled: true, ..BackupRun::clone(&run) };
-                if !matches!(run.task, BackupTask::Restore { .. }) {
+                if tracked.is_fetch || !matches!(run.task, BackupTask::Restore { .. }) {
                     let _ = request_run(&store, &*agents, &keys, &key, &cancelled).await; // its node may be lost
                 }
-                return (run.id, run.cancelled);
+                return tracked;
             }
             response = request_run(&store, &*agents, &keys, &key, &run) => response,
         };
@@ -186,6 +203,17 @@ async fn drive_run(
             }
         }
     };
+    if tracked.is_fetch && outcome.is_ok() {
+        finish_fetch(&store, &*agents, &keys, &key, &run).await;
+        return tracked;
+    }
+    let outcome = outcome.map_err(|why| {
+        if tracked.is_fetch && !run.cancelled {
+            format!("nothing was stopped or changed: {why}")
+        } else {
+            why
+        }
+    });
     if let Err(why) = &outcome
         && !run.cancelled
     {
@@ -212,7 +240,34 @@ async fn drive_run(
             Err(_) => store.env.clock.sleep(RETRY_INTERVAL).await,
         }
     }
-    (run.id, run.cancelled)
+    tracked
+}
+
+/// Moves a restore on after its fetch. If it then ends without using the data, makes the agent remove it.
+async fn finish_fetch(
+    store: &Store,
+    agents: &dyn AgentCalls,
+    keys: &BackupKeys,
+    key: &WorkloadKey,
+    run: &BackupRun,
+) {
+    while let Some(step) = backups::step_after_fetch(&store.state(), key, run.number) {
+        let command = Command::Backup {
+            key: key.clone(),
+            step,
+        };
+        let _ = store.propose_as_leader(command).await; // the state shows whether it was applied
+        store.env.clock.sleep(MIN_POLL_INTERVAL).await;
+    }
+    wait_until_ended(store, key, run.id).await;
+    let row = store.state().backups.get(key).cloned();
+    if row.is_some_and(|row| row.lost().contains(&run.id)) {
+        let cancelled = BackupRun {
+            cancelled: true,
+            ..run.clone()
+        };
+        let _ = request_run(store, agents, keys, key, &cancelled).await; // the workload's next operation also removes it
+    }
 }
 
 /// Returns when the state records a run as ended.

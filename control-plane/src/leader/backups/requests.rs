@@ -12,8 +12,8 @@ use optimus_common::text::counted;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 use optimus_core::backups;
 use optimus_core::state::{
-    BackupOutcome, BackupRun, BackupTask, DrillRecord, RecoveryPoint, RepositoryUsageRecord,
-    SecretScope, State, Trigger, scheduled_run_id,
+    BackupOutcome, BackupPhase, BackupRun, BackupTask, DrillRecord, RecoveryPoint,
+    RepositoryUsageRecord, SecretScope, State, Trigger, scheduled_run_id,
 };
 
 use super::keys::{BackupKeys, RepositoryLocation, is_empty_repository};
@@ -231,6 +231,7 @@ pub fn request_for_run(
     )?;
     Ok(BackupRequest {
         cancelled: run.cancelled,
+        fetch_only: run.phase == BackupPhase::Fetching,
         ..request
     })
 }
@@ -355,13 +356,20 @@ pub(super) fn outcome(
                 ..with_message(summary)
             }
         }
-        BackupTaskOutput::Restored(done) => with_message(format!(
-            "{}, {}: {}{}",
-            counted(done.files, "file"),
-            format_size(done.bytes),
-            done.location,
-            reached_note(&done.replay_end)
-        )),
+        BackupTaskOutput::Restored(done) => {
+            let warning = done
+                .replay_end
+                .as_ref()
+                .and_then(|reached| backups::outdated_agent_warning(state, key, node, reached));
+            with_message(format!(
+                "{}, {}: {}{}{}",
+                counted(done.files, "file"),
+                format_size(done.bytes),
+                done.location,
+                reached_note(&done.replay_end),
+                warning.map(|text| format!("; {text}")).unwrap_or_default()
+            ))
+        }
         BackupTaskOutput::Drilled(DrillSummary { restored, checked }) => {
             let point = row.and_then(|row| backups::point_of(row, &run.task));
             let drill_record = point.map(|point| {

@@ -50,6 +50,10 @@ impl Gated for DeploymentAction {
 impl Gated for RunStep {
     fn feature(&self) -> Feature {
         match self {
+            Self::EnterPhase {
+                phase: crate::state::BackupPhase::Fetching,
+                ..
+            } => Feature::FetchFirst,
             Self::Arm { .. }
             | Self::Due { .. }
             | Self::Deploy { .. }

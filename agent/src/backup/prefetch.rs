@@ -1,0 +1,181 @@
+//! The first step of an in-place restore, which fetches and verifies the data while the workload still runs.
+//!
+//! The data stays in its staging directory until the second request swaps it in. An agent that has restarted in between
+//! fetches it again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use optimus_common::backup::{
+    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, RepositoryConfig, RestoreParams,
+    RestoreSummary, WorkerJob, WorkerTask,
+};
+use optimus_common::{RunId, Span, Timestamp};
+
+use super::staging::Staging;
+use super::{Backups, RequestKey, Requester, TrackedRequest, blocking, cancelled, failed};
+use crate::runtime::Runtime;
+
+/// Free space that a fetch leaves to the running workload, unless that is over a twentieth of the disk.
+const RESERVED_BYTES: u64 = 256 << 20;
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+fn is_running(event: &BackupEvent) -> bool {
+    matches!(event, BackupEvent::Progress(_))
+}
+
+impl Backups {
+    /// Returns the result of a restore's first step, if this agent has completed it.
+    pub(super) async fn fetched(&self, request: &BackupRequest) -> Option<RestoreSummary> {
+        if request.fetch_only {
+            return None;
+        }
+        let key = RequestKey {
+            id: request.id,
+            fetch_only: true,
+        };
+        let mut events = self.requests.lock().get(&key)?.events.clone();
+        let result = events.wait_for(|event| !is_running(event)).await.ok()?;
+        match &*result {
+            BackupEvent::Done(BackupTaskOutput::Restored(summary)) => Some(summary.clone()),
+            _ => None,
+        }
+    }
+
+    /// Runs a restore job. For data that is already `fetched`, it only plans the replay again, because the database may
+    /// have written more WAL or begun another timeline.
+    pub(super) async fn run_restore_job(
+        &self,
+        repository: RepositoryConfig,
+        restore: RestoreParams,
+        fetched: Option<RestoreSummary>,
+        requester: &Requester,
+    ) -> BackupEvent {
+        let has_replay = restore.replay.is_some();
+        let job = WorkerJob {
+            repository,
+            task: WorkerTask::Restore(restore),
+        };
+        let Some(mut summary) = fetched else {
+            return self.run_job(job, requester).await;
+        };
+        if has_replay {
+            match self.run_job(job, requester).await {
+                BackupEvent::Done(BackupTaskOutput::Restored(planned)) => {
+                    summary.replay_end = planned.replay_end;
+                }
+                other => return other,
+            }
+        }
+        if requester.cancel.is_cancelled() {
+            return BackupEvent::Failed(cancelled());
+        }
+        BackupEvent::Done(BackupTaskOutput::Restored(summary))
+    }
+
+    /// Runs a fetch, and cancels it before it fills the disk of the running workload.
+    pub(super) async fn keep_free_space(
+        &self,
+        fetch: impl Future<Output = BackupEvent>,
+        requester: &Requester,
+    ) -> BackupEvent {
+        let is_short = || {
+            rustix::fs::statvfs(&self.volumes_dir).is_ok_and(|disk| {
+                let reserved = RESERVED_BYTES.min(disk.f_blocks / 20 * disk.f_frsize);
+                disk.f_bavail.saturating_mul(disk.f_frsize) < reserved
+            })
+        };
+        tokio::pin!(fetch);
+        while !is_short() {
+            if let Ok(result) = tokio::time::timeout(SPACE_CHECK_INTERVAL, &mut fetch).await {
+                return result;
+            }
+        }
+        requester.cancel.cancel();
+        match fetch.await {
+            done @ BackupEvent::Done(_) => done,
+            _ => failed(
+                FailureKind::Storage,
+                "the disk has too little space for the restored data beside the current data; free some, or stop the workload first",
+            ),
+        }
+    }
+
+    /// Removes the data that was fetched for the workload's failed or cancelled restores.
+    pub(super) fn discard_abandoned(
+        &self,
+        request: &BackupRequest,
+        requests: &BTreeMap<RequestKey, TrackedRequest>,
+        runtime: &Runtime,
+    ) {
+        let is_in_use = |id: RunId| {
+            requests
+                .iter()
+                .any(|(key, tracked)| key.id == id && is_running(&tracked.events.borrow()))
+        };
+        let staging = Staging::new(self.volumes(&request.workload, None), request, true);
+        // This request's own directory is needed if it is the second step.
+        let is_own = |id: RunId| id == request.id && !request.fetch_only;
+        let abandoned = request
+            .abandoned_runs
+            .iter()
+            .filter(|id| !is_in_use(**id) && !is_own(**id))
+            .map(|id| staging.clone().for_restore(*id))
+            .filter(|staging| staging.dir().exists());
+        for staging in abandoned {
+            runtime.spawn("backup cleanup", async move {
+                if let Err(error) = blocking(&staging, Staging::discard).await {
+                    tracing::warn!(path = %staging.dir().display(), %error, "failed to remove the data of an abandoned restore");
+                }
+            });
+        }
+    }
+}
+
+/// Fails a fetch whose WAL has a gap before `until`, and names a target that works.
+pub(super) fn refuse_gap(result: BackupEvent, until: Timestamp) -> BackupEvent {
+    let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+        replay_end: Some(reached),
+        ..
+    })) = &result
+    else {
+        return result;
+    };
+    // The reported time is rounded down.
+    let latest = reached.last.map(|last| last + Span(1));
+    let Some(missing) = reached.missing.as_ref().filter(|_| latest < Some(until)) else {
+        return result;
+    };
+    let option = latest.map_or_else(|| "--backup ID".to_owned(), |at| format!("--at {at}"));
+    failed(
+        FailureKind::Incomplete,
+        format!(
+            "the WAL does not reach {until}, because segment {missing} is missing; to restore everything before the gap, pass {option}"
+        ),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use optimus_common::backup::WalReplayEnd;
+
+    use super::*;
+
+    #[test]
+    fn gap_fails_a_fetch_unless_the_target_is_the_suggested_one() {
+        let fetched = BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+            replay_end: Some(WalReplayEnd {
+                last: Some(Timestamp(5000)),
+                missing: Some("000000010000000000000005".into()),
+                ..WalReplayEnd::default()
+            }),
+            ..RestoreSummary::default()
+        }));
+        let hint = format!("--at {}", Timestamp(5001));
+        assert!(matches!(
+            refuse_gap(fetched.clone(), Timestamp(9000)),
+            BackupEvent::Failed(failure) if failure.message.ends_with(&hint)
+        ));
+        assert_eq!(refuse_gap(fetched.clone(), Timestamp(5001)), fetched);
+    }
+}

@@ -1,0 +1,168 @@
+//! Decisions about a restore before it changes anything: what it goes ahead of, whether it fetches its data first, and
+//! what it will lose.
+
+use optimus_common::backup::{EXACT_RESTORES_ATTRIBUTE, WalReplayEnd};
+use optimus_common::spec::ContinuousDatabase;
+use optimus_common::{NodeId, Timestamp, WorkloadKey};
+
+use super::destinations::{select_node, volume_node};
+use super::{policy, replaces_data, requires_stop};
+use crate::state::{
+    BackupPhase, BackupRun, BackupStep, BackupTask, Feature, RecoveryPoint, State, Trigger,
+};
+
+fn has_exact_restores(state: &State, node: NodeId) -> bool {
+    state
+        .nodes
+        .get(&node)
+        .is_some_and(|node| node.facts.attributes.contains_key(EXACT_RESTORES_ATTRIBUTE))
+}
+
+/// Returns whether a task on `node` fetches and verifies its data before it stops the workload.
+pub(super) fn fetches_first(
+    state: &State,
+    key: &WorkloadKey,
+    task: &BackupTask,
+    node: NodeId,
+) -> bool {
+    state.supports(Feature::FetchFirst)
+        && replaces_data(task)
+        && requires_stop(state, key, task)
+        && has_exact_restores(state, node)
+}
+
+/// Returns the step that follows a successful fetch, or `None` if the run is no longer fetching.
+pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option<BackupStep> {
+    let row = state.backups.get(key)?;
+    let run = row
+        .run(number)
+        .filter(|run| run.phase == BackupPhase::Fetching)?;
+    // A fetch can take hours, so the conditions of the restore are checked again.
+    let error = match select_node(state, key, row, &run.task) {
+        _ if run.cancelled => "cancelled".to_owned(),
+        Ok(node) if run.node == Some(node) => {
+            return Some(BackupStep::EnterPhase {
+                number,
+                phase: BackupPhase::Stopping,
+                node,
+            });
+        }
+        Ok(node) => format!(
+            "the data moved to node {} while the backup was being fetched; run the restore again",
+            state.volume_node_name(node)
+        ),
+        Err(error) => error,
+    };
+    Some(BackupStep::End {
+        number,
+        outcome: Err(error),
+        start: None,
+    })
+}
+
+/// Returns whether a run is a restore test or a scheduled check, and a restore is waiting. The workloads of an
+/// environment share their repositories, so this applies to all of them.
+pub(crate) fn yields_to_restore(state: &State, key: &WorkloadKey, run: &BackupRun) -> bool {
+    let is_verification = match run.task {
+        BackupTask::Drill { .. } => true,
+        BackupTask::Check { .. } => run.trigger == Trigger::Schedule,
+        _ => false,
+    };
+    let is_neighbour =
+        |other: &WorkloadKey| other.project == key.project && other.environment == key.environment;
+    let earlier = state.backups.range(..key.clone()).rev();
+    let later = state.backups.range(key.clone()..);
+    is_verification
+        && state.supports(Feature::FetchFirst)
+        && earlier
+            .take_while(|(other, _)| is_neighbour(other))
+            .chain(later.take_while(|(other, _)| is_neighbour(other)))
+            .flat_map(|(_, row)| row.live())
+            .any(|run| is_waiting_restore(run))
+}
+
+fn is_waiting_restore(run: &BackupRun) -> bool {
+    run.phase == BackupPhase::Waiting && matches!(run.task, BackupTask::Restore { .. })
+}
+
+/// Describes what a restore is doing before it changes anything.
+pub(crate) fn restore_status(state: &State, key: &WorkloadKey, run: &BackupRun) -> Option<String> {
+    if run.phase == BackupPhase::Fetching {
+        return Some("fetching and verifying the backup; nothing is stopped yet".to_owned());
+    }
+    let ahead = state
+        .backups
+        .get(key)
+        .filter(|_| is_waiting_restore(run))?
+        .live()
+        .find(|other| other.phase != BackupPhase::Waiting)?;
+    Some(format!(
+        "operation {} must end first; `optimus backup cancel {key}` cancels it",
+        ahead.number
+    ))
+}
+
+/// Returns a warning if `node` recovers a PostgreSQL database to a time instead of a WAL position.
+pub fn outdated_agent_warning(
+    state: &State,
+    key: &WorkloadKey,
+    node: NodeId,
+    reached: &WalReplayEnd,
+) -> Option<String> {
+    let (_, policy) = policy(state, key)?;
+    let is_affected = policy.continuous == Some(ContinuousDatabase::Postgres)
+        && reached.next.is_some()
+        && !has_exact_restores(state, node);
+    is_affected.then(|| {
+        format!(
+            "the agent of {} cannot undo a DROP DATABASE that directly follows the requested time; upgrade it",
+            state.volume_node_name(node)
+        )
+    })
+}
+
+/// Describes what the data will lack after a restore of `point` to `at`. `reached` is the preview of the WAL replay.
+pub fn restore_losses(
+    state: &State,
+    key: &WorkloadKey,
+    point: &RecoveryPoint,
+    at: Option<Timestamp>,
+    reached: Option<&WalReplayEnd>,
+    in_place: bool,
+) -> Vec<String> {
+    let fate = if in_place {
+        "will be lost"
+    } else {
+        "will be missing from the restored data"
+    };
+    let since_backup = format!("all changes since the backup of {} {fate}", point.at);
+    let Some((at, reached)) = at.zip(reached) else {
+        return match at {
+            Some(_) if !point.continuous => vec![format!(
+                "{key} has no point-in-time recovery, so {since_backup}, including those before the requested time"
+            )],
+            _ if in_place => vec![since_backup],
+            _ => vec![],
+        };
+    };
+    let mut losses = vec![];
+    if reached.omitted > 0 {
+        losses.push(format!(
+            "{} before the requested time {fate}, because a database or tablespace was already being dropped; to keep them instead, \
+             choose a time after the drop",
+            optimus_common::text::counted(reached.omitted, "commit")
+        ));
+    }
+    if reached.partial_drop {
+        losses.push(format!(
+            "a database or tablespace that was being dropped during the backup {fate}; to keep it, choose a time before {}",
+            point.at
+        ));
+    }
+    if in_place {
+        losses.push(format!("all changes after {at} {fate}"));
+    }
+    let node = volume_node(state, key).unwrap_or(point.node);
+    losses.extend(outdated_agent_warning(state, key, node, reached));
+    losses
+}
