@@ -239,6 +239,7 @@ pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     let mut notes = super::env_references::warnings(name, spec);
     notes.extend(super::monitoring::warnings(name, spec));
     notes.extend(super::backup::warnings::archiving_off(name, spec));
+    notes.extend(super::backup::warnings::schedule_mismatch(name, spec));
     notes.extend(spec.overlap_warning(name));
     let may_have_several = spec
         .autoscale

@@ -1,8 +1,12 @@
 //! Warnings about backup policies that are valid, but will not protect the data as intended.
 
 use super::ContinuousDatabase;
-use crate::Name;
-use crate::spec::WorkloadSpec;
+use crate::spec::{CronSchedule, WorkloadSpec};
+use crate::{Name, Span, Timestamp};
+
+/// A schedule's intervals are measured over this many backups after a fixed time, so that parsing needs no clock.
+const SAMPLED_BACKUPS: usize = 32;
+const SAMPLED_FROM: Timestamp = Timestamp(1_778_000_000_000);
 
 /// Images whose stock configuration does not archive the WAL.
 const POSTGRES_IMAGES: [&str; 5] = [
@@ -51,6 +55,33 @@ pub(in crate::spec) fn archiving_off(name: &Name, spec: &WorkloadSpec) -> Option
         "{name}: `backup.continuous` needs PostgreSQL to archive its WAL, but `run` does not {missing}. Unless postgresql.conf \
          does, a point-in-time restore will lose changes; see the point-in-time recovery guide, or use [database.{name}]"
     ))
+}
+
+/// Warns if the schedule is too slow for the RPO, or the jitter is too long for the schedule.
+pub(in crate::spec) fn schedule_mismatch(name: &Name, spec: &WorkloadSpec) -> Option<String> {
+    let policy = spec.backup.as_ref()?;
+    let schedule = policy.schedule.as_ref()?;
+    let cron = CronSchedule::parse(schedule).ok()?;
+    let times: Vec<Timestamp> = std::iter::successors(cron.after(SAMPLED_FROM), |last| cron.after(last.at))
+        .map(|occurrence| occurrence.at)
+        .take(SAMPLED_BACKUPS)
+        .collect();
+    let intervals = || times.windows(2).map(|pair| pair[1].since(pair[0]));
+    let longest: Span = intervals().max()?;
+    let shortest: Span = intervals().min()?;
+    if let Some(rpo) = policy.rpo.filter(|rpo| policy.continuous.is_none() && *rpo < longest) {
+        return Some(format!(
+            "{name}: the backup schedule \"{}\" leaves up to {longest} between backups, and cannot meet `backup.rpo` of {rpo}; \
+             set a more frequent `backup.schedule`",
+            schedule.cron
+        ));
+    }
+    (schedule.jitter >= shortest).then(|| {
+        format!(
+            "{name}: `backup.jitter` of {} would skip backups that are {shortest} apart, so at most half of that interval is used",
+            schedule.jitter
+        )
+    })
 }
 
 /// Returns the name of an image or a program, without its path, tag and digest.

@@ -26,6 +26,11 @@ use crate::ids::Name;
 
 /// The node attribute of agents that can run databases and resolve the references to them.
 pub const ATTRIBUTE: &str = "agent.databases";
+/// The node attribute of agents that can restore a backup as a new database.
+pub const RESTORE_AS_ATTRIBUTE: &str = "agent.restore-as";
+/// The default backup schedule. The jitter suits only this schedule, and is dropped with it.
+pub const BACKUP_CRON: &str = "0 3 * * *";
+pub const BACKUP_JITTER: crate::time::Span = crate::time::Span::secs(30 * 60);
 /// The name of the script among a replica's config files.
 pub const SCRIPT_FILE: &str = "database";
 /// The prefix of password secrets. Users cannot set a secret with such a name.

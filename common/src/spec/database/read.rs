@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{
-    Database, DatabaseDriver, Engine, command, password_secret, standby_secret, volume_name,
+    BACKUP_CRON, BACKUP_JITTER, Database, DatabaseDriver, Engine, command, password_secret, standby_secret, volume_name,
 };
 use crate::ids::Name;
 use crate::spec::check::Validator;
@@ -160,7 +160,7 @@ fn defaults(database: &Database, volume: &Name, is_container: bool) -> Vec<Entry
         "health": { "command": command(&["ready"]), "interval": "5s", "timeout": "30s", "grace": "30m" },
         "update": { "deadline": "10m" },
         "stop": { "grace": "2m" },
-        "backup": { "schedule": "0 3 * * *", "jitter": "30m" },
+        "backup": { "schedule": BACKUP_CRON, "jitter": BACKUP_JITTER.to_string() },
     });
     if is_container {
         service["image"] = json!(database.engine.image(&database.version));
@@ -185,7 +185,7 @@ fn replace(entries: &mut Vec<Entry>, entry: &Entry) {
 }
 
 /// Applies the user's `backup` on top of the default policy, so that adding a destination keeps the rest. `false`
-/// turns off the whole policy, or one of its defaults.
+/// turns off the whole policy, or one of its defaults. Another schedule does not get the default jitter.
 fn merge_backup(service: &mut Vec<Entry>, backup: &Entry) {
     let Some(Value::Table(mut policy)) = Fields { entries: service }
         .get("backup")
@@ -202,16 +202,18 @@ fn merge_backup(service: &mut Vec<Entry>, backup: &Entry) {
                 ..backup.clone()
             };
             replace(&mut policy, &schedule);
+            policy.retain(|default| default.key != "jitter");
         }
         Value::Table(entries) => {
+            if entries.iter().any(|entry| entry.key == "schedule") {
+                policy.retain(|default| default.key != "jitter");
+            }
             for entry in entries {
                 let key = crate::spec::aliases::standard_key("backup", &entry.key);
                 policy.retain(|default| default.key != key);
                 let is_optional = ["continuous", "restore_test", "schedule"].contains(&key);
                 if !(is_optional && entry.node.value == Value::Bool(false)) {
                     policy.push(entry.clone());
-                } else if key == "schedule" {
-                    policy.retain(|default| default.key != "jitter");
                 }
             }
         }

@@ -35,6 +35,32 @@ fn backup_table_changes_only_the_fields_that_it_sets() {
 }
 
 #[test]
+fn default_jitter_belongs_to_the_default_schedule() {
+    let jitter = |line: &str| {
+        let policy = workload(&format!("{DB}{line}"), "db").backup.unwrap();
+        policy.schedule.unwrap().jitter.0 / 1000
+    };
+    assert_eq!(jitter("backup.to = 'node:vault'"), 1800);
+    assert_eq!(jitter("backup = '0 * * * *'"), 0);
+    assert_eq!(jitter("backup.schedule = '0 * * * *'"), 0);
+    assert_eq!(jitter("backup = { jitter = '1m', schedule = '0 * * * *' }"), 60);
+    assert_eq!(jitter("[env.dev.database.db]\nbackup.schedule = '0 * * * *'"), 0);
+}
+
+#[test]
+fn schedule_that_cannot_be_followed_gets_a_warning() {
+    let cache = "[database.db]\nengine = 'valkey'\nversion = 9\nbackup = ";
+    let warnings = |policy: &str| parse(&format!("{cache}{policy}"), "dev").unwrap().warnings.join("\n");
+    assert!(warnings("{ rpo = '1h' }").contains("cannot meet `backup.rpo`"));
+    assert!(warnings("{ schedule = '0 3 * * 1-5', rpo = '25h' }").contains("cannot meet `backup.rpo`"));
+    assert!(warnings("{ schedule = '* * * * *', jitter = '5m' }").contains("`backup.jitter`"));
+    assert_eq!(warnings("{ rpo = '25h' }"), "");
+    assert_eq!(warnings("{ schedule = '* * * * *', rpo = '5m' }"), "");
+    // The RPO of PostgreSQL applies to its WAL.
+    assert_eq!(parse(&format!("{DB}backup.rpo = '5m'"), "dev").unwrap().warnings, [""; 0]);
+}
+
+#[test]
 fn flat_file_and_overlay_can_have_a_database() {
     let text = format!(
         "name = 'web'\nrun = 'app'\n{DB}settings.work_mem = '8MB'\n[env.prod.database.db]\nmemory = '4G'\nsettings.jit = 'on'"

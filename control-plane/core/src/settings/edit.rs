@@ -4,7 +4,8 @@
 //! over, so everything that the edit does not touch stays exactly as it is, including build output.
 
 use optimus_api_types::v1::UpdateSettingsRequest;
-use optimus_common::WorkloadKey;
+use optimus_common::spec::database::{BACKUP_CRON, BACKUP_JITTER};
+use optimus_common::{Span, WorkloadKey};
 use optimus_common::spec::{
     self, ConfigFile, Container, FieldError, InheritedFields, ParseContext, SpecErrors,
     WorkloadSpec,
@@ -99,6 +100,9 @@ pub fn edit(
         );
         return Err(invalid(&format!("ingress.{key}"), message));
     }
+    if request.toml.is_none() && !request.set.contains_key("backup.jitter") {
+        drop_default_jitter(&before.spec, &mut after);
+    }
     let merged = carry_over(&json!(current), &json!(before.spec), &json!(after.spec));
     after.spec = serde_json::from_value(merged).map_err(|error| invalid("", error.to_string()))?;
     resolve_files(&mut after.spec, current)?;
@@ -106,6 +110,23 @@ pub fn edit(
         .warnings
         .retain(|warning| !before.warnings.contains(warning));
     Ok(after)
+}
+
+/// Drops a database's default jitter together with the default schedule, as the parser of a project file does.
+fn drop_default_jitter(before: &WorkloadSpec, after: &mut Edited) {
+    let was_default = before
+        .backup
+        .as_ref()
+        .and_then(|policy| policy.schedule.as_ref())
+        .is_some_and(|schedule| schedule.cron == BACKUP_CRON && schedule.jitter == BACKUP_JITTER);
+    let policy = after.spec.backup.as_mut().filter(|_| was_default && before.database.is_some());
+    if let Some(schedule) = policy.and_then(|policy| policy.schedule.as_mut())
+        && schedule.cron != BACKUP_CRON
+        && schedule.jitter == BACKUP_JITTER
+    {
+        schedule.jitter = Span(0);
+        after.warnings.retain(|warning| !warning.contains("`backup.jitter`"));
+    }
 }
 
 fn with_lines(errors: SpecErrors) -> EditError {
