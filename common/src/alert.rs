@@ -13,7 +13,7 @@ pub const DURATION_MAX: Span = Span::secs(24 * 3600);
 /// Maximum length of a rule's `next_step`.
 pub const NEXT_STEP_MAX: usize = 500;
 /// The names of the rules that apply to every workload without configuration.
-pub const DEFAULT_WORKLOAD_RULES: [&str; 18] = [
+pub const DEFAULT_WORKLOAD_RULES: [&str; 19] = [
     "backup-overdue",
     "certificate-expiring",
     "cpu-throttled",
@@ -31,6 +31,7 @@ pub const DEFAULT_WORKLOAD_RULES: [&str; 18] = [
     "repository-failing",
     "requests-rejected",
     "restore-test-failed",
+    "volume-failover",
     "workload-unavailable",
 ];
 
@@ -83,10 +84,11 @@ pub enum Condition {
     DeploymentFailed,
     RequestsRejected,
     DeliveryFailing,
+    VolumeFailover,
 }
 
 impl Condition {
-    pub const ALL: [Condition; 19] = {
+    pub const ALL: [Condition; 20] = {
         use Condition::*;
         [
             NodeDown,
@@ -108,6 +110,7 @@ impl Condition {
             DeploymentFailed,
             RequestsRejected,
             DeliveryFailing,
+            VolumeFailover,
         ]
     };
 
@@ -132,6 +135,7 @@ impl Condition {
             Condition::DeploymentFailed => "deployment_failed",
             Condition::RequestsRejected => "requests_rejected",
             Condition::DeliveryFailing => "delivery_failing",
+            Condition::VolumeFailover => "volume_failover",
         }
     }
 

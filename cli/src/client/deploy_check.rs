@@ -260,7 +260,8 @@ async fn check_problems(
         notice.code.starts_with("auth_")
             || matches!(
                 notice.code.as_str(),
-                "no_redundancy"
+                "backup_missing"
+                    | "no_redundancy"
                     | "recovering"
                     | "secret_rolled_back"
                     | "too_few_servers"

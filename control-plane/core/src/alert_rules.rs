@@ -190,6 +190,13 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
         ),
         (
             AlertScope::WORKLOADS,
+            "volume-failover",
+            when(Condition::VolumeFailover),
+            0,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
             "workload-unavailable",
             when(Condition::Unavailable),
             1,

@@ -280,6 +280,7 @@ impl Services {
             breakers: gateway.breakers(),
             webhooks,
             sources: config.http.sources.clone(),
+            writes_snapshots: self.recovery.exports.is_some() || self.recovery.archive.is_some(),
         }
     }
 }

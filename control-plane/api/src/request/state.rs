@@ -49,6 +49,8 @@ pub struct ApiDeps {
     /// Sends test deliveries to webhooks.
     pub webhooks: WebhookSender,
     pub sources: Option<Sources>,
+    /// Whether this server exports or archives the cluster's state.
+    pub writes_snapshots: bool,
 }
 
 /// State shared by all requests of one API server.

@@ -35,7 +35,8 @@ reads! {
 pub(super) fn with_health<T>(ctx: &Ctx, state: &State, read: impl FnOnce(&Health<'_>) -> T) -> T {
     let now = ctx.store().env.clock.now();
     let observation = ctx.shared.deps.telemetry.latest(now);
-    run_blocking(|| read(&Health::new(state, observation.as_deref(), now)))
+    let writes_snapshots = ctx.shared.deps.writes_snapshots;
+    run_blocking(|| read(&Health::new(state, observation.as_deref(), now).with_snapshots(writes_snapshots)))
 }
 
 /// List the current problems and notices that you may see. Firing alerts are included.

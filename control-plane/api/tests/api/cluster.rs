@@ -88,6 +88,7 @@ impl Cluster {
             let address = listener.local_addr().unwrap();
             let (artifacts_dir, artifacts) = artifacts(&store);
             let deps = ApiDeps {
+                writes_snapshots: true,
                 store: store.clone(),
                 agents: Arc::new(FakeAgents::default()),
                 auth: Arc::new(Auth::new(&token, Arc::new(ReversingCipher))),

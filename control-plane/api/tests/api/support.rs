@@ -420,6 +420,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
     let metrics = Arc::new(Metrics::new());
     let telemetry = Telemetry::default();
     let deps = ApiDeps {
+        writes_snapshots: true,
         store: store.clone(),
         agents: agents.clone(),
         auth: Arc::new(

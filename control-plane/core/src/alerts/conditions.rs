@@ -75,7 +75,7 @@ impl<'a> Checker<'a> {
                 Reading::Inapplicable
             }
             (_, Some(BackupOverdue | RestoreTestFailed | CertificateExpiring), reading) => reading,
-            (_, Some(DatabaseFailover), _) => self.failover(workload),
+            (_, Some(condition @ (DatabaseFailover | VolumeFailover)), _) => self.failover(workload, condition),
             (_, Some(DeploymentFailed), reading) => self.deployment_failed(workload, reading),
             // Scaling to zero is no evidence that a service works again.
             _ if workload.is_asleep() && self.awaits_good_response(workload, spec) => {
@@ -133,15 +133,15 @@ impl<'a> Checker<'a> {
     }
 
     /// A further failover ends the alert of the previous one, so that it gets its own notification.
-    fn failover(&self, workload: &WorkloadFacts<'a>) -> Reading<'a> {
+    fn failover(&self, workload: &WorkloadFacts<'a>, condition: Condition) -> Reading<'a> {
         let Some(notice) = self
             .problems
             .iter()
-            .find(|problem| problem.code == codes::DATABASE_FAILOVER)
+            .find(|problem| problem.code == condition.as_str())
         else {
             return Reading::Clear;
         };
-        match self.has_alert_before(workload, Condition::DatabaseFailover, notice.since) {
+        match self.has_alert_before(workload, condition, notice.since) {
             true => Reading::Inapplicable,
             false => Reading::breach(notice.summary.clone(), notice.next_step.clone()),
         }

@@ -1,10 +1,12 @@
-//! Detects a service with `backup.failover_after` that cannot fail over, before and after its node is lost.
+//! Detects a service with `backup.failover_after` that cannot fail over, or that has just failed over.
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
+use optimus_common::model::volumes::VolumeMovePhase;
 use optimus_common::{Timestamp, WorkloadKey};
 
-use super::codes;
-use crate::state::{BackupTask, State};
+use super::standbys::FAILOVER_WINDOW;
+use super::{WorkloadFacts, codes};
+use crate::state::{BackupTask, State, VolumeKey};
 use crate::volume_moves::FailoverCandidate;
 
 pub(super) fn blocked(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<Problem> {
@@ -40,6 +42,33 @@ pub(super) fn blocked(state: &State, key: &WorkloadKey, now: Timestamp) -> Optio
         ),
         refusal.hint,
     ))
+}
+
+/// Reports the data that a failover has lost, from the moment at which it can no longer be cancelled.
+pub(super) fn recent(facts: &WorkloadFacts<'_>, now: Timestamp) -> Option<Problem> {
+    let state = facts.state;
+    let (row, failover) = VolumeKey::all_of(&facts.row.key, &facts.release.spec).find_map(|volume| {
+        let row = state.volume_moves.get(&volume)?;
+        Some((row, row.failover?))
+    })?;
+    let is_recent = row.phase == VolumeMovePhase::Starting
+        || (row.phase == VolumeMovePhase::Succeeded && row.since <= now && now.since(row.since) < FAILOVER_WINDOW);
+    if !is_recent {
+        return None;
+    }
+    let from = state.volume_node_name(row.from);
+    let summary = format!(
+        "failed over from {from} to {} by restoring a backup, and lost up to {} of changes before {}",
+        state.volume_node_name(row.to),
+        failover.loss.human(),
+        failover.lost_at
+    );
+    let next_step = format!("check for missing data; the old files stay on {from}, so copy them before you remove that node");
+    Some(Problem {
+        since: Some(row.started_at),
+        evidence: row.data_loss.iter().cloned().collect(),
+        ..Problem::new(codes::VOLUME_FAILOVER, ProblemSeverity::Notice, summary, next_step)
+    })
 }
 
 /// Describes the failover that will follow the loss of a workload's node, if one is possible.

@@ -23,6 +23,7 @@ mod requests;
 mod stalled_jobs;
 mod standbys;
 mod suspects;
+mod unprotected;
 mod volumes;
 
 use std::cell::{Cell, OnceCell};
@@ -64,6 +65,7 @@ pub struct Health<'a> {
     tunnels: Vec<BlockedTunnel>,
     suspects: OnceCell<BTreeMap<WorkloadKey, Problem>>,
     node_searches: Cell<u32>,
+    lacks_snapshots: bool,
 }
 
 /// Returns the problems and notices of a single workload, the most severe first.
@@ -95,6 +97,15 @@ impl<'a> Health<'a> {
             tunnels: blocked_tunnels(state),
             suspects: OnceCell::new(),
             node_searches: Cell::new(0),
+            lacks_snapshots: false,
+        }
+    }
+
+    /// States whether this server exports or archives the cluster's state. The state does not record that setting.
+    pub fn with_snapshots(self, are_written: bool) -> Self {
+        Health {
+            lacks_snapshots: !are_written,
+            ..self
         }
     }
 
@@ -130,6 +141,7 @@ impl<'a> Health<'a> {
             AlertSubject::Cluster => {
                 let mut found = cluster::of_control_plane(self);
                 found.extend(backups::no_recovery_key(state));
+                found.extend(self.lacks_snapshots.then(unprotected::no_snapshots));
                 Some(found)
             }
             AlertSubject::Node(id) => state.nodes.get(id).map(|node| cluster::of_node(self, node)),
@@ -169,12 +181,14 @@ impl<'a> Health<'a> {
             found.extend(self.suspected(key).cloned());
         }
         if !facts.row.stopped {
+            found.extend(unprotected::volumes(facts));
             found.extend(private_sites::problems(self.state, key));
             found.extend(releases::secrets_rolled_back(self.state, facts.row));
         }
         found.extend(releases::deployment_failed(self, facts));
         found.extend(releases::deployment_waiting(self.state, facts.row));
         found.extend(standbys::recent_failover(self, key));
+        found.extend(failover::recent(facts, self.now));
         found.extend(failover::blocked(self.state, key, self.now));
         found.extend(references::problems(self.state, key, self.now));
         found.extend(backups::problems(self.state, key, self.now));

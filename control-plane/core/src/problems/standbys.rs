@@ -16,7 +16,7 @@ const STUCK_AFTER: Span = Span::secs(30);
 /// Time for the old primary to get in sync after a switchover.
 const SWITCHOVER_GRACE: Span = Span::secs(60);
 /// Time for which a failover stays listed.
-const FAILOVER_WINDOW: Span = Span::secs(600);
+pub(super) const FAILOVER_WINDOW: Span = Span::secs(600);
 
 /// Returns the recent failovers of each database, newest first. A pair keeps only its last change of roles.
 pub(super) fn failover_events(state: &State, now: Timestamp) -> BTreeMap<&str, Vec<&Event>> {
