@@ -12,6 +12,7 @@ mod drill;
 mod dump;
 mod fetch;
 mod freeze;
+mod new_database;
 mod post_hook;
 mod prefetch;
 mod remote;

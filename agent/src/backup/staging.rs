@@ -20,7 +20,7 @@ use optimus_host::failpoint::{self, RESTORE_STEP};
 use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, mkdirat, renameat_with, statat, syncfs};
 use rustix::io::Errno;
 
-use super::directories;
+use super::{directories, new_database};
 use crate::storage::volumes::{PRE_RESTORE_PREFIX, mounts};
 
 /// The journal in a staging directory: the inodes that are to leave it or, for a restore alongside, their new names. No
@@ -42,6 +42,8 @@ pub(super) struct Staging {
     number: u64,
     workload: Name,
     in_place: bool,
+    /// The name of the restored volume, if it becomes that of a new database.
+    new_database_volume: Option<Name>,
     /// Paths of host directories, by their names in the backup.
     directories: BTreeMap<String, PathBuf>,
 }
@@ -58,6 +60,7 @@ impl Staging {
             number,
             workload,
             in_place,
+            new_database_volume: request.new_database_volume.clone(),
             directories: BTreeMap::new(),
         }
     }
@@ -116,7 +119,10 @@ impl Staging {
             let _locks = self.lock_volumes(&self.previous_dir())?;
             self.roll_back(&self.dir(), &self.previous_dir())?; // a previous agent died during the swap
         }
-        optimus_host::tree::remove_if_exists(self.dir())
+        optimus_host::tree::remove_if_exists(self.dir())?;
+        self.new_database_volume
+            .as_ref()
+            .map_or(Ok(()), |name| new_database::check_unused(&self.volumes.join(name.as_str())))
     }
 
     /// Removes data that was fetched but not swapped in.
@@ -165,6 +171,9 @@ impl Staging {
     pub fn commit(&self) -> io::Result<String> {
         if !self.in_place {
             self.remove_expired_journals();
+            if self.new_database_volume.is_some() {
+                new_database::mark_as_copy(&self.dir(), &names(&self.dir())?)?;
+            }
             let new_names: Vec<String> = names(&self.dir())?
                 .iter()
                 .map(|name| self.alongside_name(name))
@@ -200,6 +209,9 @@ impl Staging {
 
     /// Returns the volume name for an entry that is restored alongside the existing data.
     fn alongside_name(&self, name: &OsStr) -> String {
+        if let Some(volume) = &self.new_database_volume {
+            return volume.to_string();
+        }
         let entry_name = name.to_string_lossy();
         let volume = directory::from_entry_name(&entry_name).map_or_else(
             || entry_name.to_string(),
@@ -219,6 +231,7 @@ impl Staging {
                 RenameFlags::NOREPLACE,
             )?;
         }
+        fs::File::open(&self.volumes)?.sync_all()?;
         Ok(format!(
             "as {} in {}",
             fs::read_to_string(self.dir().join(JOURNAL))?,
@@ -459,6 +472,7 @@ fn staging_from_dir(dir: &Path, find: ResolveDirectory<'_>) -> Result<Staging, S
         number: 0,
         workload: key.workload,
         in_place: true,
+        new_database_volume: None,
         directories: host_dirs,
     })
 }
@@ -512,6 +526,7 @@ pub(super) mod tests {
             abandoned_runs: vec![],
             cancelled: false,
             fetch_only: false,
+            new_database_volume: None,
             task: BackupOperation::Usage,
         }
     }

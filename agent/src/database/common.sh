@@ -37,6 +37,9 @@ stop_signal() { echo TERM; }
 
 before_start() { :; }
 
+# Runs before the first start of data that was restored from another database. It is repeated if it is interrupted.
+separate_copy() { :; }
+
 engine_command() { fail "unknown command $1"; }
 
 is_ready() { [ -e "$RUN/provisioned" ] && accepts_connections; }
@@ -112,6 +115,11 @@ start() {
   [ -e "$DATA" ] || create_data
   rm -rf "$VOLUME"/*.tmp
   before_start
+  if [ -e "$VOLUME/restored-copy" ]; then
+    separate_copy
+    rm -f "$VOLUME/restored-copy"
+    sync "$VOLUME"
+  fi
   launch
   run_or_stop provision
   [ ! -e "$NEEDS_REPAIR" ] || cat "$NEEDS_REPAIR" >&2

@@ -62,6 +62,32 @@ serve() {
     -c unix_socket_directories="$SOCKETS" -c hot_standby=off "$@"
 }
 
+# Finishes the recovery without a port or an archive, and then gives the data a new system identifier, as
+# pg_createsubscriber does. Archives are keyed by it, so two copies that had the same name never mix their WAL.
+separate_copy() {
+  recovered=$VOLUME/restored-copy-recovered
+  if [ ! -e "$recovered" ]; then
+    (
+      unset PORT
+      ARCHIVES_WAL='' CONFIG=$RUN/copy.conf
+      printf "include '%s'\nmax_logical_replication_workers = 0\n" "$OPTIMUS_FILES/settings" >"$CONFIG"
+      launch
+      # A subscription would take changes from the source's slot on the publisher.
+      PGOPTIONS='-c default_transaction_read_only=off' admin -c 'update pg_subscription set subenabled = false'
+      stop_server
+      wait "$server"
+    )
+    LC_ALL=C pg_controldata "$DATA" | grep -q 'cluster state: *shut down$' || fail "the recovery of the restored data did not finish"
+    : >"$recovered"
+    sync "$VOLUME"
+  fi
+  rm -rf "$DATA"/pg_replslot/*
+  # The identifier is the first field. pg_resetwal recomputes the file's checksum, and starts a WAL that has the new one.
+  dd if=/dev/urandom of="$DATA/global/pg_control" bs=4 count=1 conv=notrunc 2>/dev/null
+  output=$(pg_resetwal --force "$DATA" 2>&1) || fail "$output"
+  rm "$recovered"
+}
+
 # Reads the status from the lock file first, because every rejected connection is logged.
 accepts_connections() {
   grep -q '^ready' "$DATA/postmaster.pid" && pg_isready -q -t 25 -U postgres -d postgres

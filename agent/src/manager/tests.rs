@@ -675,6 +675,7 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         abandoned_runs: vec![],
         cancelled: true,
         fetch_only: false,
+        new_database_volume: None,
         task,
     }
 }

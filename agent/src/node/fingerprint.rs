@@ -139,6 +139,10 @@ fn attributes(
             optimus_common::spec::RECORDED_IMAGES_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),
+        (
+            optimus_common::spec::database::RESTORE_AS_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
         (SECRETS_ATTRIBUTE.to_owned(), "1".to_owned()),
         (INLINE_ATTRIBUTE.to_owned(), "1".to_owned()),
         (

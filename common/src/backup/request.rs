@@ -54,6 +54,10 @@ pub struct BackupRequest {
     /// Only fetch and verify the data of an in-place restore. The same request without this flag then swaps it in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fetch_only: bool,
+    /// Set if a restore creates a managed database. The backup's only volume gets this name. Only agents with
+    /// [`RESTORE_AS_ATTRIBUTE`](crate::spec::database::RESTORE_AS_ATTRIBUTE) read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_database_volume: Option<Name>,
     pub task: BackupOperation,
 }
 

@@ -135,6 +135,14 @@ pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpe
     spec.set_database_port(is_private || spec.has_standby());
 }
 
+/// Returns whether an unfinished restore creates this database.
+fn is_being_restored(state: &State, key: &WorkloadKey) -> bool {
+    let rows = state.backups.iter();
+    rows.filter(|(source, _)| source.project == key.project)
+        .flat_map(|(_, row)| row.live())
+        .any(|run| run.new_database.as_ref().is_some_and(|new| new.key == *key))
+}
+
 /// Refuses a spec that could not open the data of the workload that it replaces.
 pub(crate) fn check_deploy(
     state: &State,
@@ -145,6 +153,9 @@ pub(crate) fn check_deploy(
         .is_some_and(|stable| stable.database.is_some() != spec.database.is_some())
     {
         return Err(DatabaseError::KindChanged(key.clone()));
+    }
+    if spec.database.is_some() && volume_node(state, key).is_none() && is_being_restored(state, key) {
+        return Err(DatabaseError::BeingRestored(key.clone()));
     }
     match DataFormat::of(spec).and_then(|to| Some((data_format(state, key)?, to))) {
         Some((from, to)) if from != to => Err(DatabaseError::FormatChanged {

@@ -656,6 +656,7 @@ mod tests {
                 trial: None,
                 undo: None,
                 cancelled: false,
+                new_database: None,
                 created_at: Timestamp(0),
                 since: Timestamp(0),
                 ended_at: None,

@@ -128,6 +128,10 @@ fn database_fails_over_from_its_backup_and_the_old_node_stays_idle() {
             .contains("failed over to new and lost up to")
             .then_some(())
     });
+    wait_for("the alert that states the loss", || {
+        let alerts = sandbox.run(&["alerts", "--json"]).all();
+        (alerts.contains("volume-failover") && alerts.contains("and lost up to")).then_some(())
+    });
     wait_for_backups(&sandbox, 2);
 
     // WAL archiving continues, and a restore does not wait for the replica on the lost node.

@@ -1,4 +1,4 @@
-//! Tests that a backup policy's schedule starts backups.
+//! Tests that a volume without backups is reported, and that a schedule starts backups.
 
 use optimus_tests::harness::{Sandbox, wait_for};
 
@@ -7,7 +7,6 @@ project = "shop"
 run = "echo row > $OPTIMUS_VOLUME_DATA/table; exec sleep 6000"
 cpu = 0.1
 volumes = ["data"]
-backup = "* * * * *"
 "#;
 
 #[test]
@@ -16,9 +15,16 @@ fn schedule_creates_a_restorable_backup() {
     sandbox.dev(&[]);
     let dir = sandbox.project("db", &[("optimus.toml", PROJECT)]);
     let deploy = ["deploy", dir.to_str().unwrap(), "--env", "prod"];
-    wait_for("the cluster to accept a backup policy", || {
-        (sandbox.run(&deploy).code == 0).then_some(())
+    let deployed = wait_for("the cluster to accept a volume", || {
+        Some(sandbox.run(&deploy)).filter(|output| output.code == 0)
     });
+    let status = || sandbox.run(&["status", "--all"]).all();
+    let unprotected = "volume data is not backed up";
+    assert!(deployed.all().contains(unprotected), "{}", deployed.all());
+    assert!(status().contains(unprotected) && status().contains("no cluster snapshots"), "{}", status());
+
+    sandbox.run(&["set", "shop/prod/db", "backup=* * * * *"]).expect(0);
+    assert!(!status().contains(unprotected), "{}", status());
     wait_for("a scheduled backup", || {
         let backups = sandbox
             .run(&["backup", "ls", "db", "--json"])

@@ -868,6 +868,19 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "backup_restore_as",
+            backup(BackupStep::RestoreAs {
+                id: RunId(uuid(17)),
+                task: restore_until(),
+                database: optimus_core::state::NewDatabase {
+                    key: key(),
+                    spec: Arc::new(full_spec()),
+                    deployment: DeploymentId(uuid(18)),
+                    requested_by: Some("user ana".into()),
+                },
+            }),
+        ),
+        (
             "backup_let_go",
             backup(BackupStep::Delete {
                 snapshots: vec!["4f1a".into(), "77c0".into()],

@@ -92,9 +92,9 @@ pub enum BackupCommand {
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Restore a backup in place, which stops the workload, or into new volumes
+    /// Restore a backup in place, which stops the workload, into new volumes, or as a new database
     #[command(
-        after_help = "Examples:\n  optimus backup restore db  # Restore the latest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --to-new-volume --path /data/reports"
+        after_help = "Examples:\n  optimus backup restore db  # Restore the latest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"\n  optimus backup restore db --at 2h --as db-old  # Start a second database with the old data\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --to-new-volume --path /data/reports"
     )]
     Restore(RestoreArgs),
     /// Check the integrity of a workload's backups
@@ -208,6 +208,7 @@ pub enum KeysCommand {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("elsewhere").args(["beside", "new_database"])))]
 pub struct RestoreArgs {
     /// `db`, `env/db` or `project/env/db`
     pub(super) workload: String,
@@ -218,16 +219,19 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
     pub(super) at: Option<Timestamp>,
     /// Restore only this path of the backup (repeatable). Requires --to-new-volume
-    #[arg(long = "path", value_name = "PATH", requires = "beside")]
+    #[arg(long = "path", value_name = "PATH", requires = "beside", conflicts_with = "new_database")]
     pub(super) paths: Vec<String>,
     /// Restore into new volumes and leave the existing ones untouched
     #[arg(long = "to-new-volume", alias = "beside")]
     pub(super) beside: bool,
-    /// Restore into this environment of the project. Requires --to-new-volume
-    #[arg(long, value_name = "ENV", requires = "beside")]
+    /// Restore a managed database as a new, running database with this name, and leave the existing one untouched
+    #[arg(long = "as", value_name = "NAME")]
+    pub(super) new_database: Option<Name>,
+    /// Restore into this environment of the project. Requires --as or --to-new-volume
+    #[arg(long, value_name = "ENV", requires = "elsewhere")]
     pub(super) into: Option<Name>,
-    /// Restore on this node, which must be able to reach the backups. Requires --to-new-volume
-    #[arg(long = "node", alias = "on", value_name = "NODE", requires = "beside")]
+    /// Restore on this node, which must be able to reach the backups. Requires --as or --to-new-volume
+    #[arg(long = "node", alias = "on", value_name = "NODE", requires = "elsewhere")]
     pub(super) on: Option<String>,
     /// Show what would be restored without restoring it
     #[arg(long)]

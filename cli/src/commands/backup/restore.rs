@@ -22,10 +22,11 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         at: args.at,
         paths: args.paths.clone(),
         beside: args.beside,
+        new_database: args.new_database.clone(),
         into: args.into.clone(),
         on: args.on.clone(),
     };
-    let skip_prompt = args.yes || args.beside || args.dry_run;
+    let skip_prompt = args.yes || args.beside || args.new_database.is_some() || args.dry_run;
     let warning = format!(
         "This will stop {key} and replace its data with the backup. Services that share its volumes will stop and restart too. The current data is kept until the next restore."
     );
@@ -97,6 +98,10 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         .await?
         .value;
     let result = wait_for_result(session, &key, response, &args.wait).await?;
+    if let Some(name) = args.new_database.as_ref().filter(|_| result.is_some()) {
+        let environment = args.into.as_ref().unwrap_or(&key.environment);
+        terminal.note(&format!("To open it: optimus db shell {}/{environment}/{name}", key.project));
+    }
     match reached.as_ref().zip(result) {
         Some((previewed, result)) if previewed.exceeds_result(&result) => Err(
             Failure::new(Exit::Failed, format!("the restore of {key} ended earlier than previewed"))

@@ -233,6 +233,11 @@ pub struct RestoreRequest {
     /// is stopped, its volumes are replaced with the backup, and it is restarted.
     #[serde(default, alias = "to_new_volume")]
     pub beside: bool,
+    /// Restore a managed database as a new database with this name, which gets its own password and backups. This implies
+    /// `to_new_volume`, and also needs the `deploy` permission. The operation ends when the new database is ready, or
+    /// when its deployment is held.
+    #[serde(rename = "as", default, skip_serializing_if = "Option::is_none")]
+    pub new_database: Option<Name>,
     /// With `to_new_volume`, the environment of the same project to restore into.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<Name>,

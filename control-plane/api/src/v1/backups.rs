@@ -33,7 +33,7 @@ use tokio::sync::mpsc;
 use utoipa::IntoParams;
 
 use super::workloads::parse_key;
-use super::{ReadQuery, ScopedQuery, WatchQuery, reads};
+use super::{ReadQuery, ScopedQuery, WatchQuery, reads, restore_as};
 use crate::auth::{Permission, Scope};
 use crate::json;
 use crate::middleware::concurrency_limit::Permit as Waiting;
@@ -244,18 +244,36 @@ async fn request_run(
     key: &WorkloadKey,
     task: impl FnOnce(&State) -> Result<BackupTask, ApiError>,
 ) -> Result<Response, ApiError> {
+    request_run_for(ctx, bytes, key, None, task).await
+}
+
+/// Like [`request_run`], for a task that may create `new_database`.
+async fn request_run_for(
+    ctx: &Ctx,
+    bytes: &[u8],
+    key: &WorkloadKey,
+    new_database: Option<WorkloadKey>,
+    task: impl FnOnce(&State) -> Result<BackupTask, ApiError>,
+) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(ctx, bytes)?;
     let id = RunId(fingerprint.id().0); // a retry requests the same run
     let committed = commit(ctx, fingerprint, &query, |state| {
         let task = task(state)?;
-        Ok(Command::Backup {
-            key: key.clone(),
-            step: BackupStep::Request {
+        let step = match &new_database {
+            Some(target) => {
+                let database = restore_as::plan(ctx, state, key, target, &task)?;
+                BackupStep::RestoreAs { id, task, database }
+            }
+            None => BackupStep::Request {
                 id,
                 task,
                 trigger: Trigger::Request,
             },
+        };
+        Ok(Command::Backup {
+            key: key.clone(),
+            step,
         })
     })
     .await?;
@@ -402,7 +420,7 @@ async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest)
     let bytes = json::body_bytes(&ctx.parts.headers, body, true)
         .await?
         .to_vec();
-    let request = if bytes.is_empty() {
+    let mut request = if bytes.is_empty() {
         RestoreRequest::default()
     } else {
         json::parse(&bytes)?
@@ -414,10 +432,11 @@ async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest)
         ))
         .hint("check the date and the time zone, or pass `--at 0s` for the latest state"));
     }
+    request.beside |= request.new_database.is_some();
     Ok((bytes, request))
 }
 
-/// Restore a backup, either in place or next to the current data. An in-place restore keeps the replaced data
+/// Restore a backup in place, into new volumes, or as a new database. An in-place restore keeps the replaced data
 /// alongside.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:restore", tag = "backups", operation_id = "restore",
     params(ChangeQuery), request_body = Option<RestoreRequest>, responses((status = 200, body = BackupRunResponse)))]
@@ -440,8 +459,12 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
             &Scope::Environment(key.project.clone(), environment.clone()),
         )?;
     }
-    request_run(&ctx, &bytes, &key, |state| {
-        let snapshot = select_point(state, &key, &request)?.snapshot.clone();
+    let new_database = restore_as::authorize(&ctx, &key, &request)?;
+    request_run_for(&ctx, &bytes, &key, new_database, |state| restore_task(state, &key, &request)).await
+}
+
+fn restore_task(state: &State, key: &WorkloadKey, request: &RestoreRequest) -> Result<BackupTask, ApiError> {
+        let snapshot = select_point(state, key, request)?.snapshot.clone();
         let on = request
             .on
             .as_ref()
@@ -455,6 +478,7 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
             beside,
             into,
             on: _,
+            new_database: _,
         } = request.clone();
         Ok(BackupTask::Restore {
             snapshot,
@@ -464,8 +488,6 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
             into,
             on,
         })
-    })
-    .await
 }
 
 /// Check that the repository contains all data that the backups need.
@@ -669,6 +691,9 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     let key = ctx.workload_key()?;
     let (_, request) = read_restore_request(&mut ctx).await?;
     let state = ctx.read(Freshness::default()).await?;
+    if let Some(target) = restore_as::authorize(&ctx, &key, &request)? {
+        restore_as::plan(&ctx, &state, &key, &target, &restore_task(&state, &key, &request)?)?;
+    }
     let point = select_point(&state, &key, &request)?.clone();
     let until = request
         .at

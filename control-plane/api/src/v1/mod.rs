@@ -59,6 +59,7 @@ pub(crate) mod quotas;
 pub(crate) mod recommendations;
 pub(crate) mod releases;
 pub(crate) mod repositories;
+mod restore_as;
 pub(crate) mod secrets;
 pub(crate) mod security_policy;
 pub(crate) mod sessions;

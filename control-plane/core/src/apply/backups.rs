@@ -92,6 +92,9 @@ impl Applier<'_> {
             }
             BackupStep::Due { .. } => None, // Each scheduled time is decided only once.
             BackupStep::Request { id, .. } if row.runs.iter().any(|run| run.id == id) => None,
+            BackupStep::RestoreAs { id, task, database } => {
+                return self.request_new_database(key, id, task, database);
+            }
             BackupStep::Request { id, task, trigger } => {
                 // The restored data would stay on the old node.
                 if matches!(
@@ -157,6 +160,13 @@ impl Applier<'_> {
                         }
                     }),
                 }
+            }
+            BackupStep::End {
+                number,
+                outcome: Ok(outcome),
+                ..
+            } if row.run(number).is_some_and(|run| run.new_database.is_some()) => {
+                self.advance_new_database(&key, &mut row, number, outcome)
             }
             BackupStep::End {
                 number,
@@ -312,6 +322,7 @@ impl Applier<'_> {
             trial: None,
             undo: None,
             cancelled: false,
+            new_database: None,
             created_at: self.at,
             since: self.at,
             ended_at: None,
@@ -506,7 +517,7 @@ impl Applier<'_> {
                 paths,
                 into,
                 ..
-            } if phase == BackupPhase::Succeeded => {
+            } if phase == BackupPhase::Succeeded && run.new_database.is_none() => {
                 let node = row.run(number).and_then(|run| run.node);
                 let point = row
                     .points

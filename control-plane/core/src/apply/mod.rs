@@ -31,6 +31,7 @@ mod ingress;
 mod jobs;
 mod local_data;
 mod maintenance;
+mod new_databases;
 mod node_maintenance;
 mod nodes;
 mod notifications;

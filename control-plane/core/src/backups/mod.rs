@@ -6,6 +6,7 @@
 
 mod deletion;
 mod destinations;
+pub mod new_database;
 mod pairs;
 mod replication;
 mod restore_check;
@@ -42,6 +43,7 @@ pub use restores::{outdated_agent_warning, restore_losses, step_after_fetch};
 pub(crate) use restores::{restore_status, yields_to_restore};
 pub use retention::expired_snapshots;
 use schedule::BackupSchedule;
+pub(crate) use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
@@ -130,11 +132,13 @@ pub fn decide(
                 },
             ));
         }
+        new_database::finish_started(state, key, row, now, &mut decision);
         // A run that waits for its backup window does not block other runs.
-        let in_progress = row.live().find(|run| run.phase != BackupPhase::Waiting);
+        let queue = || row.live().filter(|run| !new_database::is_starting(run));
+        let in_progress = queue().find(|run| run.phase != BackupPhase::Waiting);
         let is_in_doubt = is_primary_in_doubt(state, key);
         let next = || {
-            row.live()
+            queue()
                 .filter(|run| !is_in_doubt || run.task != BackupTask::Backup)
                 .filter(|run| !yields_to_restore(state, key, run))
                 .find(|run| !outside_window || run.trigger != Trigger::Schedule)

@@ -1,6 +1,6 @@
 //! Evaluates a backup policy's schedule and backup window.
 
-use optimus_common::spec::{BackupPolicy, Consistency, CronSchedule, DailyWindow, MissedRunPolicy};
+use optimus_common::spec::{BackupPolicy, Consistency, CronSchedule, DailyWindow, MissedRunPolicy, WorkloadSpec};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;
@@ -54,7 +54,7 @@ impl<'a> BackupSchedule<'a> {
             .policy
             .schedule
             .as_ref()
-            .map_or(Span(0), |schedule| schedule.jitter);
+            .map_or(Span(0), |schedule| schedule.jitter.min(self.jitter_max(next)));
         let window_remaining = |(table, window): (&CronSchedule, DailyWindow)| {
             Span(table.closes(window, next).since(next).0.saturating_sub(1))
         };
@@ -64,6 +64,18 @@ impl<'a> BackupSchedule<'a> {
             .zip(self.policy.window)
             .map_or(jitter, |within| jitter.min(window_remaining(within)));
         next + Span((scheduled_run_id(key, next).0.as_u128() % (u128::from(jitter.0) + 1)) as u64)
+    }
+
+    /// Returns the longest delay of the backup due at `next` that neither skips the following one nor uses up the RPO.
+    fn jitter_max(&self, next: Timestamp) -> Span {
+        let Some(following) = self.cron.as_ref().and_then(|table| table.after(next)) else {
+            return Span(0);
+        };
+        let interval = following.at.since(next).0;
+        // The RPO of a continuous backup applies to its WAL.
+        let rpo = self.policy.rpo.filter(|_| self.policy.continuous.is_none());
+        let slack = rpo.map_or(interval, |rpo| rpo.0.saturating_sub(interval));
+        Span(interval.min(slack) / 2)
     }
 
     /// Returns the newest scheduled time since `decided`, and whether it is skipped as missed. `next` is the first such
@@ -92,8 +104,15 @@ impl<'a> BackupSchedule<'a> {
     }
 }
 
-/// Returns whether a new schedule needs its first backup, which does not wait for the scheduled time. A backup that
-/// would stop the workload does wait, and so does the retry of a failed one.
+/// Returns when the next scheduled backup starts, including its jitter.
+pub(crate) fn next_start(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<Timestamp> {
+    let next = row.next?;
+    let start = super::policy(state, key).map(|(_, policy)| BackupSchedule::new(policy, next).start_time(key, next));
+    Some(start.unwrap_or(next))
+}
+
+/// Returns whether a new schedule, destination or volume needs its first backup, which does not wait for the scheduled
+/// time. A backup that would stop the workload does wait, and so does the retry of a failed one.
 pub(super) fn awaits_first_backup(
     state: &State,
     key: &WorkloadKey,
@@ -103,28 +122,30 @@ pub(super) fn awaits_first_backup(
     let Some((release, policy)) = super::policy(state, key) else {
         return false;
     };
-    let is_running = state
+    let is_deployed = state
         .workload(key)
-        .is_some_and(|workload| !workload.stopped && workload.stable == Some(release.number))
-        && state
-            .allocs_of(key)
-            .any(|alloc| alloc.run && alloc.is_ready());
+        .is_some_and(|workload| !workload.stopped && workload.stable == Some(release.number));
+    let is_running = state
+        .allocs_of(key)
+        .any(|alloc| alloc.run && alloc.is_ready());
+    // A job between runs, or a service at zero replicas, can be backed up unless the policy runs commands in it.
+    let is_at_rest = || {
+        state.allocs_of(key).all(|alloc| alloc.has_ended())
+            && policy.pre.is_none()
+            && policy.post.is_none()
+            && super::destinations::volume_node(state, key).is_some()
+    };
     if !state.supports(Feature::StackBackups)
         || policy.consistency == Consistency::Stopped
-        || !is_running
+        || !is_deployed
+        || !(is_running || is_at_rest())
     {
         return false;
     }
     let scheduled = (1..=release.number)
         .rev()
         .map_while(|number| state.release(key, number))
-        .take_while(|older| {
-            older
-                .spec
-                .backup
-                .as_ref()
-                .is_some_and(|policy| policy.schedule.is_some())
-        });
+        .take_while(|older| is_scheduled_alike(&older.spec, &release.spec));
     let Some(first) = scheduled.last() else {
         return false;
     };
@@ -134,4 +155,21 @@ pub(super) fn awaits_first_backup(
             .runs
             .iter()
             .all(|run| run.task != BackupTask::Backup || run.created_at < since)
+}
+
+/// Returns whether `older` has a schedule whose backups also protect the data of `current`, at the same destination.
+fn is_scheduled_alike(older: &WorkloadSpec, current: &WorkloadSpec) -> bool {
+    let Some((before, now)) = older.backup.as_ref().zip(current.backup.as_ref()) else {
+        return false;
+    };
+    let volumes = |spec: &WorkloadSpec, policy: &BackupPolicy| match policy.volumes.is_empty() {
+        true => spec.placement.volumes.clone(),
+        false => policy.volumes.clone(),
+    };
+    let covered = volumes(older, before);
+    before.schedule.is_some()
+        && before.to == now.to
+        && before.dump.is_some() == now.dump.is_some()
+        && now.directories.iter().all(|path| before.directories.contains(path))
+        && volumes(current, now).iter().all(|name| covered.contains(name))
 }

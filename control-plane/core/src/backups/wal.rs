@@ -110,6 +110,10 @@ pub(super) fn first_backup_due(
     if !is_continuous && policy.failover_after.is_none() && release.spec.database.is_none() {
         return None;
     }
+    // Only the schedule or a user may stop the workload.
+    if policy.consistency == optimus_common::spec::Consistency::Stopped {
+        return None;
+    }
     let has_base = row
         .current_points()
         .any(|point| (point.continuous || !is_continuous) && point.to == policy.to);

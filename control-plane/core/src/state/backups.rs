@@ -249,6 +249,9 @@ pub struct BackupRun {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub cancelled: bool,
+    /// The database that this restore creates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_database: Option<Arc<super::NewDatabase>>,
     pub created_at: Timestamp,
     /// Start time of the current phase.
     pub since: Timestamp,
@@ -452,6 +455,12 @@ pub enum BackupStep {
     /// Deletes these backups and their copies.
     #[serde(rename = "LetGo")]
     Delete { snapshots: Vec<String> },
+    /// Queues a restore into a new volume, on which `database` is then deployed.
+    RestoreAs {
+        id: RunId,
+        task: BackupTask,
+        database: super::NewDatabase,
+    },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

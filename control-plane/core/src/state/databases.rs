@@ -1,12 +1,15 @@
 //! What the cluster stores about managed databases, beyond their specs.
 
+use std::sync::Arc;
+
 use imbl::OrdMap;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::database::{DatabaseDriver, Engine};
 use optimus_common::{DeploymentId, Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Pair, PairChange, PairHistory, WrappedDataKey};
+use super::command::DeployItem;
+use super::{Pair, PairChange, PairHistory, VolumeKey, WrappedDataKey};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Databases {
@@ -56,6 +59,29 @@ impl std::fmt::Display for DataFormat {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let title = self.engine.facts().title;
         write!(f, "{title} {} as a {}", self.version, self.driver.as_str())
+    }
+}
+
+/// A database that a restore deploys once its data is in place, so that it can never start empty.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NewDatabase {
+    pub key: WorkloadKey,
+    pub spec: Arc<WorkloadSpec>,
+    pub deployment: DeploymentId,
+    /// The principal who requested the restore, and so cannot approve the deployment. `apply` sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_by: Option<String>,
+}
+
+impl NewDatabase {
+    pub(crate) fn deploy_item(&self) -> DeployItem {
+        DeployItem {
+            key: self.key.clone(),
+            spec: self.spec.clone(),
+            source: None,
+            deployment: self.deployment,
+            file: None,
+        }
     }
 }
 
@@ -130,4 +156,10 @@ pub enum DatabaseError {
          it, use `{{{{ services.{name}.port }}}}`"
     )]
     NoOwnPort { key: WorkloadKey, name: Name },
+    #[error("{0} already exists; choose another name, or remove it and its volume first")]
+    NameInUse(WorkloadKey),
+    #[error("volume {0} already exists or is in use; choose another name, or delete it with `optimus volume rm {0} --files`")]
+    VolumeExists(VolumeKey),
+    #[error("a restore is creating database {0}; try again when `optimus backup` shows that it has ended")]
+    BeingRestored(WorkloadKey),
 }

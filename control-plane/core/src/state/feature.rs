@@ -159,6 +159,8 @@ features! {
     DeliveredLogs = 8;
     /// An in-place restore fetches its data before it stops the workload, and goes ahead of verifications.
     FetchFirst = 8;
+    /// A backup can be restored as a new database.
+    RestoreAs = 8;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -123,7 +123,15 @@ impl State {
 
     /// Returns the secrets that must be generated before a command deploys its workloads.
     pub fn secrets_to_generate(&self, command: &Command) -> BTreeMap<SecretKey, SecretGenerator> {
+        let restored;
         let items = match command {
+            Command::Backup {
+                step: super::BackupStep::RestoreAs { database, .. },
+                ..
+            } => {
+                restored = [database.deploy_item()];
+                &restored[..]
+            }
             Command::Deploy { items }
             | Command::DeployIf { items, .. }
             | Command::Promote { items, .. } => items.as_slice(),

@@ -92,7 +92,7 @@ fn pinned_passwords(world: &World, name: &str) -> Vec<u64> {
         .collect()
 }
 
-fn problem_codes(world: &World, name: &str) -> Vec<String> {
+pub(super) fn problem_codes(world: &World, name: &str) -> Vec<String> {
     let row = world.state.workload(&key(name)).unwrap();
     problems::of_workload(&world.state, None, row, world.now)
         .into_iter()

@@ -45,6 +45,7 @@ mod failover;
 mod fleet;
 mod host_owners;
 mod local_data;
+mod new_databases;
 mod node_faults;
 mod overrides;
 mod pipelines;
@@ -59,6 +60,7 @@ mod rollouts;
 mod routing;
 mod secrets;
 mod stacks;
+mod unprotected;
 mod users;
 mod verdicts;
 

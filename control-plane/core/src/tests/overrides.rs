@@ -46,7 +46,7 @@ fn overridden(world: &World) -> Vec<String> {
         .collect()
 }
 
-fn as_user(world: &mut World, user: &str, command: Command) -> ApplyResult {
+pub(super) fn as_user(world: &mut World, user: &str, command: Command) -> ApplyResult {
     let actor = Actor {
         principal: format!("user {user}"),
         by: None,
@@ -97,7 +97,7 @@ fn approve(world: &mut World, user: &str) -> bool {
     act(world, user, DeploymentAction::Approve { by: user.into() })
 }
 
-fn protect(world: &mut World, protected: bool) {
+pub(super) fn protect(world: &mut World, protected: bool) {
     let rules = EnvironmentRules {
         protected,
         ..Default::default()

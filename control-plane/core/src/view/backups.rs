@@ -172,6 +172,7 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
         trial: _,
         undo: _,
         cancelled: _,
+        new_database: _,
         created_at,
         since: _,
         ended_at,
@@ -241,7 +242,7 @@ pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::Worklo
         key: key.clone(),
         policy: policy.cloned(),
         copies: replication_statuses(row, policy),
-        next_at: row.next,
+        next_at: backups::next_start(state, key, row),
         count: row.originals().count() as u32, // Bounded by `POINTS_MAX`.
         newest: row.points.last().map(|point| recovery_point(state, point)),
         last_run: row.runs.last().map(|run| backup_run(state, key, run)),

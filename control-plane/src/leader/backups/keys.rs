@@ -249,6 +249,7 @@ impl BackupKeys {
                 .unwrap_or_default(),
             cancelled: false,
             fetch_only: false,
+            new_database_volume: None,
             task,
         })
     }

@@ -232,6 +232,8 @@ pub fn request_for_run(
     Ok(BackupRequest {
         cancelled: run.cancelled,
         fetch_only: run.phase == BackupPhase::Fetching,
+        new_database_volume: backups::new_database::volume_for_agent(state, run, node)
+            .map_err(|error| error.to_string())?,
         ..request
     })
 }

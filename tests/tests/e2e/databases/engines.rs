@@ -132,6 +132,24 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
     sandbox.run(&["restart", "db"]).expect(0);
     assert_eq!(read(), "second");
 
+    // A second database gets the backup's data, and accepts only its own password.
+    sandbox.run(&["backup", "restore", "db", "--as", "old"]).expect(0);
+    let shell = sandbox.run(&[&["db", "shell", "old", "--"], dialect.shell].concat());
+    assert_eq!(shell.expect(0).stdout.trim(), "first");
+    let url = sandbox.run(&["db", "url", "old"]).expect(0).stdout;
+    let own = url.split([':', '@']).nth(2).unwrap();
+    for (password, is_accepted) in [(own, true), (old.as_str(), false), (new.as_str(), false)] {
+        let client = format!(
+            "URL={} HOST=old MYSQL_PWD={password}; {}",
+            url.trim().replace(own, password),
+            dialect.client
+        );
+        let output = in_client(sandbox, &client, dialect.read);
+        assert_eq!(output.stdout.contains("first"), is_accepted, "{}", output.all());
+    }
+    assert_eq!(read(), "second");
+    sandbox.run(&["rm", "old", "--yes"]).expect(0);
+
     // The backup has the old password.
     sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
     assert_eq!(read(), "first");

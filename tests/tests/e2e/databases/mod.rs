@@ -4,6 +4,7 @@ pub mod engines;
 mod imports;
 mod postgres;
 mod recreation;
+mod restore_as;
 mod standby;
 
 use std::fs;

@@ -115,6 +115,9 @@ impl Gated for BackupStep {
             | Self::Delete { .. } => Feature::FirstRelease,
             Self::WalStatus { .. } => Feature::WalStatus,
             Self::Request { task, .. } => task.feature(),
+            Self::RestoreAs { task, database, .. } => {
+                newest(Feature::RestoreAs, [task.feature(), database.spec.feature()])
+            }
         }
     }
 }

@@ -1,0 +1,133 @@
+//! Plans the database that a restore with `as` creates.
+
+use std::sync::Arc;
+
+use optimus_api_types::v1::RestoreRequest;
+use optimus_common::spec::database::DatabaseDriver;
+use optimus_common::spec::{self, BackupPolicy, Driver, InheritedFields, ParseContext, WorkloadSpec};
+use optimus_common::{DeploymentId, WorkloadKey};
+use optimus_core::backups::new_database;
+use optimus_core::databases;
+use optimus_core::state::{BackupTask, CommandError, NewDatabase, State};
+
+use super::deploy::{apply_defaults_to_workload, check_dependencies, check_spec};
+use crate::auth::{Permission, Scope};
+use crate::problem::ApiError;
+use crate::request::context::Ctx;
+
+/// Returns the database that the request creates, if any, and checks the caller's rights in its environment. The route's
+/// own permission allows reading the source's backups.
+pub(super) fn authorize(
+    ctx: &Ctx,
+    source: &WorkloadKey,
+    request: &RestoreRequest,
+) -> Result<Option<WorkloadKey>, ApiError> {
+    let Some(name) = &request.new_database else {
+        return Ok(None);
+    };
+    if !request.paths.is_empty() {
+        return Err(ApiError::bad_request(
+            "a new database needs the whole backup; specify either `as` or `paths`",
+        ));
+    }
+    let key = WorkloadKey {
+        project: source.project.clone(),
+        environment: request.into.as_ref().unwrap_or(&source.environment).clone(),
+        workload: name.clone(),
+    };
+    let scope = Scope::Environment(key.project.clone(), key.environment.clone());
+    ctx.require(Permission::Backup, &scope)?;
+    ctx.require(Permission::Deploy, &scope)?;
+    Ok(Some(key))
+}
+
+/// Returns the database to deploy after `task`, or the reason why it could not run.
+pub(super) fn plan(
+    ctx: &Ctx,
+    state: &State,
+    source: &WorkloadKey,
+    key: &WorkloadKey,
+    task: &BackupTask,
+) -> Result<NewDatabase, ApiError> {
+    let spec = spec_like(state, source, key)?;
+    new_database::check_name(state, key).map_err(CommandError::from)?;
+    let row = state
+        .backups
+        .get(source)
+        .ok_or_else(|| CommandError::NoBackups(source.clone()))?;
+    let env = &ctx.store().env;
+    new_database::check_task(state, source, row, task, &spec, env.clock.now())
+        .map_err(|error| ApiError::conflict(error.to_string()))?;
+    Ok(NewDatabase {
+        key: key.clone(),
+        spec: Arc::new(spec),
+        deployment: DeploymentId(env.new_id()),
+        requested_by: None,
+    })
+}
+
+/// Returns a default database with those settings of the source that its data depends on. Nothing that the two could
+/// compete for or share is copied, such as a published port, a host path, a standby or the access of other environments.
+fn spec_like(state: &State, source: &WorkloadKey, key: &WorkloadKey) -> Result<WorkloadSpec, ApiError> {
+    let found = databases::release(state, source)
+        .and_then(|release| Some((&*release.spec, release.spec.database.as_deref()?)));
+    let (original, settings) = found.ok_or_else(|| {
+        ApiError::conflict(format!("{source} is not a managed database, so its backups cannot become one"))
+            .hint("restore with `--to-new-volume`; if the database was removed, deploy it again first")
+    })?;
+    let name = &key.workload;
+    let text = format!(
+        "[database.{name}]\nengine = \"{}\"\nversion = \"{}\"\ndriver = \"{}\"\n",
+        settings.engine,
+        settings.version,
+        DatabaseDriver::of(original).as_str()
+    );
+    let context = ParseContext {
+        default_project: Some(key.project.clone()),
+        base_dir: "/".into(),
+        environment: Some(key.environment.clone()),
+    };
+    let parsed = spec::parse_toml("", &text, &context).map_err(|errors| {
+        let messages: Vec<String> = errors.field_errors().into_iter().map(|error| error.message).collect();
+        ApiError::bad_request(format!("`as`: {}", messages.join("; ")))
+    })?;
+    let mut project = parsed.spec;
+    let spec = project
+        .workloads
+        .get_mut(name)
+        .ok_or_else(|| ApiError::internal("the new database is missing from its project file"))?;
+    if let Some(database) = &mut spec.database {
+        database.settings.clone_from(&settings.settings);
+        database.extensions.clone_from(&settings.extensions);
+    }
+    if let (Driver::Container(container), Some(image)) = (&mut spec.driver, original.container()) {
+        container.image.clone_from(&image.image);
+        container.resolved.clone_from(&image.resolved);
+        container.pull = image.pull;
+        container.auth.clone_from(&image.auth);
+        container.auth_secret.clone_from(&image.auth_secret);
+    }
+    // The reservation stays small, so that the database fits beside its source.
+    let limit = original.resources.memory_limit;
+    spec.resources.memory_limit = limit;
+    spec.resources.memory_request = spec.resources.memory_request.min(limit);
+    spec.placement.pool.clone_from(&original.placement.pool);
+    if let Some((policy, original)) = spec.backup.as_mut().zip(original.backup.as_ref()) {
+        follow_policy(policy, original, source.environment == key.environment);
+    }
+    apply_defaults_to_workload(state, key, spec, InheritedFields::default());
+    let spec = spec.clone();
+    check_spec(&project)?;
+    check_dependencies(state, &project)?;
+    Ok(spec)
+}
+
+/// Adapts the default policy to the source's. Another environment lacks the credentials of the source's destinations.
+fn follow_policy(policy: &mut BackupPolicy, source: &BackupPolicy, is_same_environment: bool) {
+    // The copied settings may rule out WAL archiving.
+    policy.continuous = source.continuous;
+    if is_same_environment {
+        policy.to.clone_from(&source.to);
+        policy.secondary_destinations.clone_from(&source.secondary_destinations);
+    }
+}

@@ -1,0 +1,97 @@
+//! Applies a restore that creates a database. [`crate::backups::new_database`] describes its phases.
+
+use optimus_common::RunId;
+
+use super::*;
+use crate::backups::new_database;
+
+impl Applier<'_> {
+    /// Queues the restore, unless the database could not be deployed now.
+    pub(super) fn request_new_database(
+        &mut self,
+        source: WorkloadKey,
+        id: RunId,
+        task: BackupTask,
+        mut database: NewDatabase,
+    ) -> ApplyResult {
+        let is_repeated = |row: &Arc<BackupRow>| row.runs.iter().any(|run| run.id == id);
+        if self.state.backups.get(&source).is_some_and(is_repeated) {
+            return self.unchanged();
+        }
+        if let Err(refusal) = new_database::check_name(self.state, &database.key) {
+            return ApplyResult::Refused(refusal.into());
+        }
+        let before = self.state.clone();
+        let trial = self.deploy(vec![database.deploy_item()]);
+        *self.state = before;
+        if let ApplyResult::Refused(refusal) = trial {
+            return ApplyResult::Refused(refusal);
+        }
+        let request = BackupStep::Request {
+            id,
+            task,
+            trigger: Trigger::Request,
+        };
+        let result = self.backup_step(source.clone(), request);
+        database.requested_by.clone_from(&self.actor);
+        if let Some(row) = self.state.backups.get_mut(&source)
+            && let Some(run) = Arc::make_mut(row).runs.iter_mut().find(|run| run.id == id)
+        {
+            Arc::make_mut(run).new_database = Some(Arc::new(database));
+        }
+        result
+    }
+
+    /// Applies a successful step: the agent has restored the data, or the database has started on it.
+    pub(super) fn advance_new_database(
+        &mut self,
+        source: &WorkloadKey,
+        row: &mut BackupRow,
+        number: u64,
+        outcome: BackupOutcome,
+    ) -> Option<()> {
+        let run = row.run(number)?.clone();
+        let database = run.new_database.as_ref()?;
+        match run.phase {
+            BackupPhase::Working => {}
+            // The agent's report may be repeated, and proves nothing about the start.
+            BackupPhase::Starting => {
+                new_database::start_result(self.state, &run, self.at)?.ok()?;
+                return self.end_backup_run(source, row, number, Ok(outcome), None);
+            }
+            _ => return None,
+        }
+        let node = run.node?;
+        if let Err(refusal) = self.deploy_new_database(database, node) {
+            let message = format!(
+                "{} was not created: {refusal}; its data is on node {} ({})",
+                database.key,
+                self.state.volume_node_name(node),
+                outcome.message
+            );
+            return self.end_backup_run(source, row, number, Err(message), None);
+        }
+        self.change_run(row, number, |run, at| {
+            run.phase = BackupPhase::Starting;
+            run.since = at;
+            run.message = outcome.message.chars().take(BACKUP_MESSAGE_MAX).collect();
+            run.trial = Some(database.deployment);
+            run.cancelled = false; // A pending cancellation came too late.
+        })
+    }
+
+    /// Registers the restored volume, and deploys the database on behalf of the user who requested it.
+    fn deploy_new_database(&mut self, database: &NewDatabase, node: NodeId) -> Result<(), CommandError> {
+        let key = new_database::check_name(self.state, &database.key)?;
+        if let ApplyResult::Refused(refusal) = self.set_volume(Volume { key, node }) {
+            return Err(refusal);
+        }
+        let leader = std::mem::replace(&mut self.actor, database.requested_by.clone());
+        let deployed = self.deploy(vec![database.deploy_item()]);
+        self.actor = leader;
+        match deployed {
+            ApplyResult::Refused(refusal) => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Decisions about a restore that creates a database beside its source.
+//!
+//! ```text
+//!   Waiting ──► Working ──────────────► Starting ──► Succeeded or Failed
+//!               the agent restores      the volume is registered,
+//!               into NAME-data          and the database is deployed
+//! ```
+//!
+//! The run belongs to the source, whose repository it only reads. The database does not exist before its data does.
+
+use optimus_common::protocol::Phase;
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::database::{RESTORE_AS_ATTRIBUTE, volume_name};
+use optimus_common::{Name, NodeId, Timestamp, WorkloadKey};
+
+use super::{BackupDecision, START_TIMEOUT, destinations, point_of};
+use crate::future_timestamps::zero_if_future;
+use crate::state::{
+    BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, DatabaseError,
+    State, VolumeKey,
+};
+use crate::{databases, scheduler};
+
+/// The reason why a backup cannot become a running database.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NewDatabaseError {
+    #[error("the backup is not of the database's volume alone; restore it with `--to-new-volume`")]
+    OtherContent,
+    #[error("{0}")]
+    NoNode(String),
+    #[error("node {0} runs an older agent, which cannot restore a backup as a new database; upgrade it")]
+    OldAgent(String),
+    #[error("the new database cannot run on node {node}: {cause}; free capacity there, or select another node with `--node`")]
+    DoesNotFit { node: String, cause: String },
+    #[error("the data was restored, but {0} was stopped or removed before it became ready")]
+    Stopped(WorkloadKey),
+    #[error("the data was restored, but {0} did not start on it; see `optimus diagnose {0}`")]
+    NotStarted(WorkloadKey),
+}
+
+/// Returns the volume of a new database, unless its name or that volume is taken.
+pub fn check_name(state: &State, key: &WorkloadKey) -> Result<VolumeKey, DatabaseError> {
+    if state.workloads.contains_key(key) {
+        return Err(DatabaseError::NameInUse(key.clone()));
+    }
+    let volume = databases::volume_key(key).ok_or_else(|| DatabaseError::NotADatabase(key.clone()))?;
+    if state.volumes.contains_key(&volume) || state.volume_workloads(&volume).next().is_some() {
+        return Err(DatabaseError::VolumeExists(volume));
+    }
+    Ok(volume)
+}
+
+/// Checks that the backup holds a database, and that the node which would restore it can also run `spec`.
+pub fn check_task(
+    state: &State,
+    source: &WorkloadKey,
+    row: &BackupRow,
+    task: &BackupTask,
+    spec: &WorkloadSpec,
+    now: Timestamp,
+) -> Result<(), NewDatabaseError> {
+    let volumes = Vec::from_iter(volume_name(&source.workload));
+    if point_of(row, task).is_none_or(|point| point.volumes != volumes || !point.directories.is_empty()) {
+        return Err(NewDatabaseError::OtherContent);
+    }
+    let id = destinations::select_node(state, source, row, task).map_err(NewDatabaseError::NoNode)?;
+    check_agent(state, id)?;
+    let allocated = state.allocated_on(id).cloned().unwrap_or_default();
+    state.nodes.get(&id).map_or(Ok(()), |node| {
+        scheduler::fits_with(node, &allocated, spec, None, now).map_err(|reason| NewDatabaseError::DoesNotFit {
+            node: node.facts.name.clone(),
+            cause: reason.to_string(),
+        })
+    })
+}
+
+/// Returns the name that the agent must give to the restored volume, if the run creates a database.
+pub fn volume_for_agent(state: &State, run: &BackupRun, node: NodeId) -> Result<Option<Name>, NewDatabaseError> {
+    let Some(database) = &run.new_database else {
+        return Ok(None);
+    };
+    check_agent(state, node)?;
+    Ok(volume_name(&database.key.workload))
+}
+
+/// An older agent would report success for a volume of another name, and the database would start empty.
+fn check_agent(state: &State, node: NodeId) -> Result<(), NewDatabaseError> {
+    let name = state.volume_node_name(node);
+    match state.nodes.get(&node) {
+        Some(node) if node.facts.attributes.contains_key(RESTORE_AS_ATTRIBUTE) => Ok(()),
+        Some(_) => Err(NewDatabaseError::OldAgent(name)),
+        None => Err(NewDatabaseError::NoNode(format!("node {name} was removed"))),
+    }
+}
+
+/// Returns whether a run only waits for its new database. Other runs of the source need not wait for that.
+pub(super) fn is_starting(run: &BackupRun) -> bool {
+    run.new_database.is_some() && run.phase == BackupPhase::Starting
+}
+
+/// Ends the runs whose new database has started or failed.
+pub(super) fn finish_started(
+    state: &State,
+    source: &WorkloadKey,
+    row: &BackupRow,
+    now: Timestamp,
+    decision: &mut BackupDecision,
+) {
+    for run in row.live().filter(|run| is_starting(run)) {
+        let Some(result) = start_result(state, run, now) else {
+            decision.wake(zero_if_future(run.since, now) + START_TIMEOUT);
+            continue;
+        };
+        let outcome = result.map(|status| BackupOutcome {
+            message: format!("{status}; {}", run.message),
+            ..BackupOutcome::default()
+        });
+        let step = BackupStep::End {
+            number: run.number,
+            outcome: outcome.map_err(|error| error.to_string()),
+            start: None,
+        };
+        decision.steps.push((source.clone(), step));
+    }
+}
+
+/// Describes a new database that is ready, or that waits for an approval or a deployment window. `None` while it starts.
+pub(crate) fn start_result(
+    state: &State,
+    run: &BackupRun,
+    now: Timestamp,
+) -> Option<Result<String, NewDatabaseError>> {
+    let key = &run.new_database.as_ref()?.key;
+    let Some(workload) = state.workload(key).filter(|row| !row.removing) else {
+        return Some(Err(NewDatabaseError::Stopped(key.clone())));
+    };
+    if databases::ready_replica(state, key).is_some() {
+        return Some(Ok(format!("database {key} is running")));
+    }
+    if let Some(held) = state.held_deployment(workload) {
+        let reason = held.reason.as_ref()?;
+        return Some(Ok(format!("database {key} has its data, but is not running yet: {reason}")));
+    }
+    if workload.stopped {
+        return Some(Err(NewDatabaseError::Stopped(key.clone())));
+    }
+    // Replaying a long WAL can outlast the deployment's deadline, so a replica that keeps running gets more time.
+    let deployment = workload.deployment.and_then(|id| state.deployments.get(&id));
+    let is_deploying = deployment.is_some_and(|row| !row.phase.is_final());
+    let is_recovering = state.allocs_of(key).any(|alloc| {
+        alloc.run
+            && alloc.phase() == Phase::Running
+            && alloc.status.as_ref().is_some_and(|status| status.restarts == 0)
+    });
+    let is_late = now >= zero_if_future(run.since, now) + START_TIMEOUT;
+    (is_late || !(is_deploying || is_recovering)).then(|| Err(NewDatabaseError::NotStarted(key.clone())))
+}
