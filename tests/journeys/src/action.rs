@@ -66,6 +66,10 @@ pub enum Action {
     RollBack(App, Rollback),
     Promote(App),
     Abort(App),
+    /// Backs up the volume of `store`. Only the real driver has backups.
+    BackUp,
+    /// Restores that backup in place, which announces the loss of all later rows.
+    Restore,
     RestartServer,
     RestartAgent,
     /// Starts or ends the outage of a system outside the cluster that `web` needs.
@@ -91,7 +95,8 @@ impl Action {
             | RollBack(named, _)
             | Promote(named)
             | Abort(named) => *named == app,
-            RestartServer | RestartAgent | Outage(_) | Traffic(_) | Wait(_) | Recover => false,
+            Restore => app == App::Store,
+            BackUp | RestartServer | RestartAgent | Outage(_) | Traffic(_) | Wait(_) | Recover => false,
         }
     }
 }
@@ -133,6 +138,8 @@ impl fmt::Display for Action {
             }
             Action::Promote(app) => write!(f, "promote {app}"),
             Action::Abort(app) => write!(f, "abort {app}"),
+            Action::BackUp => write!(f, "back up store"),
+            Action::Restore => write!(f, "restore store"),
             Action::RestartServer => write!(f, "restart the server"),
             Action::RestartAgent => write!(f, "restart the agent"),
             Action::Outage(on) => write!(f, "outage {}", if *on { "begins" } else { "ends" }),

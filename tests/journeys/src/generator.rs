@@ -44,6 +44,21 @@ pub fn script(seed: u64, steps: usize, pace: Pace) -> Vec<Action> {
     script
 }
 
+/// Inserts a backup after the first action that deploys `store`, and a restore at least one action later.
+pub fn with_backup(seed: u64, mut script: Vec<Action>) -> Vec<Action> {
+    let mut random = Random(seed);
+    let deploys_store = |action: &Action| matches!(action, Action::Deploy(_)) && action.touches(App::Store);
+    let Some(mut position) = script.iter().position(deploys_store) else {
+        return script;
+    };
+    for (action, distance) in [(Action::BackUp, 1), (Action::Restore, 2)] {
+        let earliest = (position + distance).min(script.len());
+        position = earliest + random.below((script.len() - earliest) / 2 + 1);
+        script.insert(position, action);
+    }
+    script
+}
+
 /// An outage or a pause in traffic ends with its episode, because it would suspend most checks of later ones.
 fn episode(random: &mut Random, pace: Pace) -> Vec<Action> {
     let Pace {

@@ -8,9 +8,22 @@ use crate::driver::Stored;
 #[derive(Debug, Default)]
 pub struct Ledger {
     acknowledged: BTreeSet<u32>,
+    backed_up: BTreeSet<u32>,
 }
 
 impl Ledger {
+    /// Records that a backup has every row that was acknowledged so far.
+    pub fn record_backup(&mut self) {
+        self.backed_up.clone_from(&self.acknowledged);
+    }
+
+    /// Records a restore of that backup. Returns the later rows, whose loss it announces.
+    pub fn record_restore(&mut self) -> BTreeSet<u32> {
+        let later = &self.acknowledged - &self.backed_up;
+        self.acknowledged.clone_from(&self.backed_up);
+        later
+    }
+
     /// Records an acknowledged row, and returns the kind and description of each violation in the service's response.
     pub fn check(&mut self, row: u32, stored: &Stored) -> Vec<(&'static str, String)> {
         self.acknowledged.insert(row);

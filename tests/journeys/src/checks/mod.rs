@@ -7,6 +7,7 @@ mod privacy;
 mod rollbacks;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 pub use self::data::Ledger;
@@ -119,7 +120,16 @@ impl Checks {
             Action::Outage(on) => self.outage = *on,
             _ => {}
         }
+        let mut discarded = BTreeSet::new();
+        match (action, outcome) {
+            (Action::BackUp, Outcome::Done) => self.ledger.record_backup(),
+            (Action::Restore, Outcome::Done) => discarded = self.ledger.record_restore(),
+            _ => {}
+        }
         if let Some(stored) = driver.append_row(serial) {
+            if !stored.rows.is_disjoint(&discarded) {
+                self.report.add("j1-restore-not-applied", App::Store, "has rows that are newer than its restored backup");
+            }
             for (kind, what) in self.ledger.check(serial, &stored) {
                 self.report.add(kind, App::Store, &what);
             }

@@ -182,6 +182,8 @@ impl Driver for RealDriver {
                 self.wait_for_rollbacks();
                 return outcome;
             }
+            Action::BackUp => return self.run(&["backup", "run", App::Store.name()]),
+            Action::Restore => return self.run(&["backup", "restore", App::Store.name(), "--yes"]),
             Action::RestartServer => self
                 .cluster
                 .runtime

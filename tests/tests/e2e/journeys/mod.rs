@@ -33,7 +33,7 @@ fn parse_stored(text: &str) -> Stored {
 
 fn run_seed(seed: u64) {
     let steps = number_from_env("JOURNEY_REAL_STEPS", STEPS);
-    let script = generator::script(seed, steps as usize, PACE);
+    let script = generator::with_backup(seed, generator::script(seed, steps as usize, PACE));
     let is_new = |violation: &Violation| !violation.is_known();
     let mut driver = RealDriver::start("viewer");
     let record = journey::run(&mut driver, &script, is_new);

@@ -26,6 +26,9 @@ enum Action {
     /// Removes the other service's mounts of the databases' directories.
     Unshare,
     RestartAgent,
+    /// Backs up the database in the shared volume, which is the first.
+    BackUp,
+    Restore,
 }
 
 /// The state of the Compose file.
@@ -95,6 +98,8 @@ volumes: {{ data: {{}}, first: {{}}, second: {{}} }}
             Action::RollBack => return for_each_database("rollback"),
             Action::Restart => return for_each_database("restart"),
             Action::RestartAgent => return,
+            Action::BackUp => return drop(sandbox.run(&["backup", "run", DATABASES[0]]).expect(0)),
+            Action::Restore => return drop(sandbox.run(&["backup", "restore", DATABASES[0], "--yes"]).expect(0)),
         }
         self.deploy(sandbox).expect(0);
     }
@@ -140,6 +145,9 @@ fn script(seed: u64) -> Vec<Action> {
     for action in [RollBack, Restart, AddMount, Unshare, RestartAgent] {
         script.insert(1 + rng.below(script.len() as u64) as usize, action);
     }
+    let backup = 1 + rng.below(script.len() as u64) as usize;
+    script.insert(backup, BackUp);
+    script.insert(backup + 1 + rng.below((script.len() - backup) as u64) as usize, Restore);
     script
 }
 
@@ -162,14 +170,28 @@ fn stack_keeps_every_row_and_has_one_writer() {
             sandbox.process(AGENT).kill();
             start_agent(&mut sandbox, &engine, PORTS);
         }
+        if matches!(action, Action::BackUp) {
+            client.ledgers[0].record_backup();
+        }
+        let last_row = client.row;
+        let is_restore = matches!(action, Action::Restore);
         // Rows are at risk while a replica is being replaced, so the client keeps writing.
         std::thread::scope(|scope| {
             let command = scope.spawn(|| stack.perform(action, &sandbox));
             while !command.is_finished() {
+                // Until a restore has ended, only the rows of its backup are promised.
+                if is_restore {
+                    client.ledgers[0].record_restore();
+                }
                 client.insert(&sandbox);
                 std::thread::sleep(std::time::Duration::from_millis(500));
             }
         });
+        if is_restore {
+            client.ledgers[0].record_restore();
+            let query = format!("psql -h /tmp -U postgres -Atc 'select count(*) from ledger where n = {last_row}'");
+            assert_eq!(exec(&sandbox, DATABASES[0], &query).expect(0).stdout.trim(), "0");
+        }
         wait_for("both databases to accept a row", || {
             client.insert(&sandbox).then_some(())
         });
