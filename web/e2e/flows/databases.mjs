@@ -86,7 +86,17 @@ export async function createAndConnectDatabase(world, page) {
     await choose(page, "Actions for stock/dev/db", "Rotate password");
     await expectToast(page, "Rotating the password", () => dialog.getByRole("button", { name: "Rotate password" }).click());
     await until("the new password in web", () => ![url, ""].includes(urlIn("web", "DATABASE_URL")), undefined, 500);
+
+    await page.goto(`${world.origin}/services/stock/dev/db?tab=backups`);
+    await button("Restore").first().click();
+    await field("Database name").fill("web");
+    await dialog.getByText("stock/dev/web already exists").waitFor();
+    await field("Database name").fill("old");
+    await dialog.getByText("will be restored").waitFor();
+    await inspect(page, "database-restore");
+    await dialog.getByRole("button", { name: "Restore", exact: true }).click();
+    await page.getByText("database stock/dev/old is running").waitFor();
   } finally {
-    for (const name of ["web", "worker", "db"]) world.cli("rm", `stock/dev/${name}`, "--yes");
+    for (const name of ["web", "worker", "db", "old"]) world.cli("rm", `stock/dev/${name}`, "--yes");
   }
 }

@@ -1,5 +1,5 @@
 import { useQuery } from "@tanstack/react-query";
-import { useState } from "react";
+import { useEffect, useState } from "react";
 import { address, optimus, post, workloadPath } from "../../api/client";
 import type { BackupAnswer, Environment, Key, Page, RecoveryPoint, RestorePreview } from "../../api/types";
 import { absolute, bytes, count, short } from "../../lib/format";
@@ -12,11 +12,14 @@ import { FilePicker } from "./file-picker";
 import { describeContents, type RestoreTarget, resolveTarget, shortId } from "./points";
 import { PreventSubmit } from "../../ui/prevent-submit";
 
+const PREVIEW_DELAY_MS = 400;
+
 interface RestoreBody {
   at?: string;
   backup?: string;
   paths?: string[];
   to_new_volume?: boolean;
+  as?: string;
   into?: string;
 }
 
@@ -25,6 +28,8 @@ export interface RestoreSource {
   points: RecoveryPoint[];
   /** Set if no workload has this name, so there is nothing to stop. */
   orphaned: boolean;
+  /** Set for a managed database, whose backups can be restored as a new one. */
+  isDatabase: boolean;
   onStarted: OnStarted;
 }
 
@@ -79,19 +84,28 @@ function EnvironmentField({ workload, value, onChange }: { workload: Key; value:
   );
 }
 
-function RestoreForm({ workload, points, orphaned, initial }: RestoreSource & { initial: RestoreTarget }) {
+function RestoreForm({ workload, points, orphaned, isDatabase, initial }: RestoreSource & { initial: RestoreTarget }) {
   // "Latest" is resolved once, so that a backup that finishes meanwhile does not change the selection.
   const [target, setTarget] = useState<RestoreTarget>(initial.time ? initial : { backup: initial.backup ?? points[0]?.id });
-  const [wantsInPlace, setInPlace] = useState(false);
+  const [mode, setMode] = useState<"database" | "volumes" | "in place">(isDatabase ? "database" : "volumes");
+  const [name, setName] = useState(`${workload.workload}-restored`);
+  // The preview reads the WAL, so it must not run again for every keystroke.
+  const [previewedName, setPreviewedName] = useState(name);
+  useEffect(() => {
+    const timer = setTimeout(() => setPreviewedName(name), PREVIEW_DELAY_MS);
+    return () => clearTimeout(timer);
+  }, [name]);
   const [into, setInto] = useState(workload.environment);
   const [paths, setPaths] = useState<string[]>([]);
   const [browsing, setBrowsing] = useState(false);
   const point = resolveTarget(points, target);
   const isPartial = paths.length > 0;
-  const inPlace = wantsInPlace && !isPartial;
+  const inPlace = mode === "in place" && !isPartial;
+  const asDatabase = mode === "database" && !isPartial;
+  const toVolumes = !inPlace && !asDatabase;
   // With WAL archiving, a whole database can be restored to the exact time.
   const at = target.time !== undefined && point?.continuous && !isPartial ? new Date(target.time).toISOString() : undefined;
-  const body: RestoreBody = { at, backup: at ? undefined : point?.id, paths: isPartial ? paths : undefined, to_new_volume: !inPlace, into: !inPlace && into !== workload.environment ? into : undefined };
+  const body: RestoreBody = { at, backup: at ? undefined : point?.id, paths: isPartial ? paths : undefined, to_new_volume: toVolumes, as: asDatabase ? name : undefined, into: !inPlace && into !== workload.environment ? into : undefined };
   const time = target.time ?? (point && Date.parse(point.at));
   const missing = target.time ? "There is no backup from before this time." : "The selected backup no longer exists.";
   return (
@@ -115,16 +129,27 @@ function RestoreForm({ workload, points, orphaned, initial }: RestoreSource & { 
       </div>
       <fieldset className="min-w-0 space-y-2">
         <legend className="text-sm font-medium">Target</legend>
-        <Checkbox type="radio" name="target" checked={!inPlace} onChange={() => setInPlace(false)} label="Restore to new volumes" hint="The current data will not be changed." />
-        {!inPlace && <EnvironmentField workload={workload} value={into} onChange={setInto} />}
-        <Checkbox type="radio" name="target" checked={inPlace} disabled={isPartial} onChange={() => setInPlace(true)} label="Restore in place" hint={isPartial ? "Selected files can only be restored to new volumes." : "Replaces the current data."} />
+        {isDatabase && <Checkbox type="radio" name="target" checked={asDatabase} disabled={isPartial} onChange={() => setMode("database")} label="Restore as a new database" hint={`It will start with its own password and backups. ${workload.workload} will not be changed.`} />}
+        {asDatabase && (
+          <>
+            <div className="max-w-56 pl-6.5">
+              <Field label="Database name">
+                <Input required value={name} onChange={(event) => setName(event.target.value)} />
+              </Field>
+            </div>
+            <EnvironmentField workload={workload} value={into} onChange={setInto} />
+          </>
+        )}
+        <Checkbox type="radio" name="target" checked={toVolumes} onChange={() => setMode("volumes")} label="Restore to new volumes" hint="The current data will not be changed." />
+        {toVolumes && <EnvironmentField workload={workload} value={into} onChange={setInto} />}
+        <Checkbox type="radio" name="target" checked={inPlace} disabled={isPartial} onChange={() => setMode("in place")} label="Restore in place" hint={isPartial ? "Selected files can only be restored to new volumes." : "Replaces the current data."} />
       </fieldset>
       {point && (
         <>
           <Disclosure summary={`Select or download files${isPartial ? ` (${paths.length} selected)` : ""}`} onToggle={(event) => setBrowsing(event.currentTarget.open)}>
             {browsing && <FilePicker key={point.id} workload={workload} backup={point.id} selected={paths} onChange={setPaths} />}
           </Disclosure>
-          <Summary workload={workload} point={point} body={body} />
+          <Summary workload={workload} point={point} body={{ ...body, as: asDatabase ? previewedName : undefined }} />
         </>
       )}
       {inPlace && (
@@ -153,7 +178,7 @@ export function restoreAction(source: RestoreSource, initial: RestoreTarget): Ac
       previewed = formText(form, "previewed");
       const body = JSON.parse(formText(form, "body") || "{}") as RestoreBody;
       const paths = (body.paths ?? []).map((path): [string, string] => ["--path", path]);
-      const cli = optimus("backup", "restore", address(workload), ["--at", body.at], ["--backup", body.backup?.slice(0, 8)], ...paths, body.to_new_volume && "--to-new-volume", ["--into", body.into]);
+      const cli = optimus("backup", "restore", address(workload), ["--at", body.at], ["--backup", body.backup?.slice(0, 8)], ...paths, body.to_new_volume && "--to-new-volume", ["--as", body.as], ["--into", body.into]);
       return { path: `${workloadPath(workload)}:restore`, body, cli };
     },
     success: "Restore started.",

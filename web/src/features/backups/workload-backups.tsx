@@ -66,7 +66,7 @@ function BackupsView({ backups, workload }: { backups: Backups; workload?: Workl
             </Card>
           ) : (
             <>
-              <RestorePoints source={{ workload: key, points: items, orphaned: !workload, onStarted }} total={items.length < MAX_POINTS ? items.length : (total_size_estimate ?? items.length)} />
+              <RestorePoints source={{ workload: key, points: items, orphaned: !workload, isDatabase: !!workload?.spec.database, onStarted }} total={items.length < MAX_POINTS ? items.length : (total_size_estimate ?? items.length)} />
               <StorageCharts points={items} />
             </>
           )
