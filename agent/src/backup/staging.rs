@@ -120,9 +120,9 @@ impl Staging {
             self.roll_back(&self.dir(), &self.previous_dir())?; // a previous agent died during the swap
         }
         optimus_host::tree::remove_if_exists(self.dir())?;
-        self.new_database_volume
-            .as_ref()
-            .map_or(Ok(()), |name| new_database::check_unused(&self.volumes.join(name.as_str())))
+        self.new_database_volume.as_ref().map_or(Ok(()), |name| {
+            new_database::check_unused(&self.volumes.join(name.as_str()))
+        })
     }
 
     /// Removes data that was fetched but not swapped in.

@@ -154,7 +154,8 @@ pub(crate) fn check_deploy(
     {
         return Err(DatabaseError::KindChanged(key.clone()));
     }
-    if spec.database.is_some() && volume_node(state, key).is_none() && is_being_restored(state, key) {
+    if spec.database.is_some() && volume_node(state, key).is_none() && is_being_restored(state, key)
+    {
         return Err(DatabaseError::BeingRestored(key.clone()));
     }
     match DataFormat::of(spec).and_then(|to| Some((data_format(state, key)?, to))) {

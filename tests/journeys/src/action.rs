@@ -96,7 +96,9 @@ impl Action {
             | Promote(named)
             | Abort(named) => *named == app,
             Restore => app == App::Store,
-            BackUp | RestartServer | RestartAgent | Outage(_) | Traffic(_) | Wait(_) | Recover => false,
+            BackUp | RestartServer | RestartAgent | Outage(_) | Traffic(_) | Wait(_) | Recover => {
+                false
+            }
         }
     }
 }

@@ -47,7 +47,8 @@ pub fn script(seed: u64, steps: usize, pace: Pace) -> Vec<Action> {
 /// Inserts a backup after the first action that deploys `store`, and a restore at least one action later.
 pub fn with_backup(seed: u64, mut script: Vec<Action>) -> Vec<Action> {
     let mut random = Random(seed);
-    let deploys_store = |action: &Action| matches!(action, Action::Deploy(_)) && action.touches(App::Store);
+    let deploys_store =
+        |action: &Action| matches!(action, Action::Deploy(_)) && action.touches(App::Store);
     let Some(mut position) = script.iter().position(deploys_store) else {
         return script;
     };

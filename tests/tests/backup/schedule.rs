@@ -21,9 +21,15 @@ fn schedule_creates_a_restorable_backup() {
     let status = || sandbox.run(&["status", "--all"]).all();
     let unprotected = "volume data is not backed up";
     assert!(deployed.all().contains(unprotected), "{}", deployed.all());
-    assert!(status().contains(unprotected) && status().contains("no cluster snapshots"), "{}", status());
+    assert!(
+        status().contains(unprotected) && status().contains("no cluster snapshots"),
+        "{}",
+        status()
+    );
 
-    sandbox.run(&["set", "shop/prod/db", "backup=* * * * *"]).expect(0);
+    sandbox
+        .run(&["set", "shop/prod/db", "backup=* * * * *"])
+        .expect(0);
     assert!(!status().contains(unprotected), "{}", status());
     wait_for("a scheduled backup", || {
         let backups = sandbox

@@ -219,7 +219,12 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
     pub(super) at: Option<Timestamp>,
     /// Restore only this path of the backup (repeatable). Requires --to-new-volume
-    #[arg(long = "path", value_name = "PATH", requires = "beside", conflicts_with = "new_database")]
+    #[arg(
+        long = "path",
+        value_name = "PATH",
+        requires = "beside",
+        conflicts_with = "new_database"
+    )]
     pub(super) paths: Vec<String>,
     /// Restore into new volumes and leave the existing ones untouched
     #[arg(long = "to-new-volume", alias = "beside")]
@@ -231,7 +236,12 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ENV", requires = "elsewhere")]
     pub(super) into: Option<Name>,
     /// Restore on this node, which must be able to reach the backups. Requires --as or --to-new-volume
-    #[arg(long = "node", alias = "on", value_name = "NODE", requires = "elsewhere")]
+    #[arg(
+        long = "node",
+        alias = "on",
+        value_name = "NODE",
+        requires = "elsewhere"
+    )]
     pub(super) on: Option<String>,
     /// Show what would be restored without restoring it
     #[arg(long)]

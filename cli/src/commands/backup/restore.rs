@@ -100,7 +100,10 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     let result = wait_for_result(session, &key, response, &args.wait).await?;
     if let Some(name) = args.new_database.as_ref().filter(|_| result.is_some()) {
         let environment = args.into.as_ref().unwrap_or(&key.environment);
-        terminal.note(&format!("To open it: optimus db shell {}/{environment}/{name}", key.project));
+        terminal.note(&format!(
+            "To open it: optimus db shell {}/{environment}/{name}",
+            key.project
+        ));
     }
     match reached.as_ref().zip(result) {
         Some((previewed, result)) if previewed.exceeds_result(&result) => Err(

@@ -62,14 +62,18 @@ pub(in crate::spec) fn schedule_mismatch(name: &Name, spec: &WorkloadSpec) -> Op
     let policy = spec.backup.as_ref()?;
     let schedule = policy.schedule.as_ref()?;
     let cron = CronSchedule::parse(schedule).ok()?;
-    let times: Vec<Timestamp> = std::iter::successors(cron.after(SAMPLED_FROM), |last| cron.after(last.at))
-        .map(|occurrence| occurrence.at)
-        .take(SAMPLED_BACKUPS)
-        .collect();
+    let times: Vec<Timestamp> =
+        std::iter::successors(cron.after(SAMPLED_FROM), |last| cron.after(last.at))
+            .map(|occurrence| occurrence.at)
+            .take(SAMPLED_BACKUPS)
+            .collect();
     let intervals = || times.windows(2).map(|pair| pair[1].since(pair[0]));
     let longest: Span = intervals().max()?;
     let shortest: Span = intervals().min()?;
-    if let Some(rpo) = policy.rpo.filter(|rpo| policy.continuous.is_none() && *rpo < longest) {
+    if let Some(rpo) = policy
+        .rpo
+        .filter(|rpo| policy.continuous.is_none() && *rpo < longest)
+    {
         return Some(format!(
             "{name}: the backup schedule \"{}\" leaves up to {longest} between backups, and cannot meet `backup.rpo` of {rpo}; \
              set a more frequent `backup.schedule`",

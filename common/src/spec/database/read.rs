@@ -3,7 +3,8 @@
 use serde_json::json;
 
 use super::{
-    BACKUP_CRON, BACKUP_JITTER, Database, DatabaseDriver, Engine, command, password_secret, standby_secret, volume_name,
+    BACKUP_CRON, BACKUP_JITTER, Database, DatabaseDriver, Engine, command, password_secret,
+    standby_secret, volume_name,
 };
 use crate::ids::Name;
 use crate::spec::check::Validator;

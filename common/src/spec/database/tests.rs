@@ -43,21 +43,39 @@ fn default_jitter_belongs_to_the_default_schedule() {
     assert_eq!(jitter("backup.to = 'node:vault'"), 1800);
     assert_eq!(jitter("backup = '0 * * * *'"), 0);
     assert_eq!(jitter("backup.schedule = '0 * * * *'"), 0);
-    assert_eq!(jitter("backup = { jitter = '1m', schedule = '0 * * * *' }"), 60);
-    assert_eq!(jitter("[env.dev.database.db]\nbackup.schedule = '0 * * * *'"), 0);
+    assert_eq!(
+        jitter("backup = { jitter = '1m', schedule = '0 * * * *' }"),
+        60
+    );
+    assert_eq!(
+        jitter("[env.dev.database.db]\nbackup.schedule = '0 * * * *'"),
+        0
+    );
 }
 
 #[test]
 fn schedule_that_cannot_be_followed_gets_a_warning() {
     let cache = "[database.db]\nengine = 'valkey'\nversion = 9\nbackup = ";
-    let warnings = |policy: &str| parse(&format!("{cache}{policy}"), "dev").unwrap().warnings.join("\n");
+    let warnings = |policy: &str| {
+        parse(&format!("{cache}{policy}"), "dev")
+            .unwrap()
+            .warnings
+            .join("\n")
+    };
     assert!(warnings("{ rpo = '1h' }").contains("cannot meet `backup.rpo`"));
-    assert!(warnings("{ schedule = '0 3 * * 1-5', rpo = '25h' }").contains("cannot meet `backup.rpo`"));
+    assert!(
+        warnings("{ schedule = '0 3 * * 1-5', rpo = '25h' }").contains("cannot meet `backup.rpo`")
+    );
     assert!(warnings("{ schedule = '* * * * *', jitter = '5m' }").contains("`backup.jitter`"));
     assert_eq!(warnings("{ rpo = '25h' }"), "");
     assert_eq!(warnings("{ schedule = '* * * * *', rpo = '5m' }"), "");
     // The RPO of PostgreSQL applies to its WAL.
-    assert_eq!(parse(&format!("{DB}backup.rpo = '5m'"), "dev").unwrap().warnings, [""; 0]);
+    assert_eq!(
+        parse(&format!("{DB}backup.rpo = '5m'"), "dev")
+            .unwrap()
+            .warnings,
+        [""; 0]
+    );
 }
 
 #[test]

@@ -460,34 +460,41 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
         )?;
     }
     let new_database = restore_as::authorize(&ctx, &key, &request)?;
-    request_run_for(&ctx, &bytes, &key, new_database, |state| restore_task(state, &key, &request)).await
+    request_run_for(&ctx, &bytes, &key, new_database, |state| {
+        restore_task(state, &key, &request)
+    })
+    .await
 }
 
-fn restore_task(state: &State, key: &WorkloadKey, request: &RestoreRequest) -> Result<BackupTask, ApiError> {
-        let snapshot = select_point(state, key, request)?.snapshot.clone();
-        let on = request
-            .on
-            .as_ref()
-            .map(|node| find_node(state, node))
-            .transpose()?
-            .map(|node| node.id);
-        let RestoreRequest {
-            backup: _,
-            at: until,
-            paths,
-            beside,
-            into,
-            on: _,
-            new_database: _,
-        } = request.clone();
-        Ok(BackupTask::Restore {
-            snapshot,
-            paths,
-            in_place: !beside,
-            until,
-            into,
-            on,
-        })
+fn restore_task(
+    state: &State,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+) -> Result<BackupTask, ApiError> {
+    let snapshot = select_point(state, key, request)?.snapshot.clone();
+    let on = request
+        .on
+        .as_ref()
+        .map(|node| find_node(state, node))
+        .transpose()?
+        .map(|node| node.id);
+    let RestoreRequest {
+        backup: _,
+        at: until,
+        paths,
+        beside,
+        into,
+        on: _,
+        new_database: _,
+    } = request.clone();
+    Ok(BackupTask::Restore {
+        snapshot,
+        paths,
+        in_place: !beside,
+        until,
+        into,
+        on,
+    })
 }
 
 /// Check that the repository contains all data that the backups need.
@@ -692,7 +699,13 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     let (_, request) = read_restore_request(&mut ctx).await?;
     let state = ctx.read(Freshness::default()).await?;
     if let Some(target) = restore_as::authorize(&ctx, &key, &request)? {
-        restore_as::plan(&ctx, &state, &key, &target, &restore_task(&state, &key, &request)?)?;
+        restore_as::plan(
+            &ctx,
+            &state,
+            &key,
+            &target,
+            &restore_task(&state, &key, &request)?,
+        )?;
     }
     let point = select_point(&state, &key, &request)?.clone();
     let until = request

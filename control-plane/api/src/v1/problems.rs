@@ -36,7 +36,9 @@ pub(super) fn with_health<T>(ctx: &Ctx, state: &State, read: impl FnOnce(&Health
     let now = ctx.store().env.clock.now();
     let observation = ctx.shared.deps.telemetry.latest(now);
     let writes_snapshots = ctx.shared.deps.writes_snapshots;
-    run_blocking(|| read(&Health::new(state, observation.as_deref(), now).with_snapshots(writes_snapshots)))
+    run_blocking(|| {
+        read(&Health::new(state, observation.as_deref(), now).with_snapshots(writes_snapshots))
+    })
 }
 
 /// List the current problems and notices that you may see. Firing alerts are included.

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use optimus_api_types::v1::RestoreRequest;
 use optimus_common::spec::database::DatabaseDriver;
-use optimus_common::spec::{self, BackupPolicy, Driver, InheritedFields, ParseContext, WorkloadSpec};
+use optimus_common::spec::{
+    self, BackupPolicy, Driver, InheritedFields, ParseContext, WorkloadSpec,
+};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::backups::new_database;
 use optimus_core::databases;
@@ -68,12 +70,18 @@ pub(super) fn plan(
 
 /// Returns a default database with those settings of the source that its data depends on. Nothing that the two could
 /// compete for or share is copied, such as a published port, a host path, a standby or the access of other environments.
-fn spec_like(state: &State, source: &WorkloadKey, key: &WorkloadKey) -> Result<WorkloadSpec, ApiError> {
+fn spec_like(
+    state: &State,
+    source: &WorkloadKey,
+    key: &WorkloadKey,
+) -> Result<WorkloadSpec, ApiError> {
     let found = databases::release(state, source)
         .and_then(|release| Some((&*release.spec, release.spec.database.as_deref()?)));
     let (original, settings) = found.ok_or_else(|| {
-        ApiError::conflict(format!("{source} is not a managed database, so its backups cannot become one"))
-            .hint("restore with `--to-new-volume`; if the database was removed, deploy it again first")
+        ApiError::conflict(format!(
+            "{source} is not a managed database, so its backups cannot become one"
+        ))
+        .hint("restore with `--to-new-volume`; if the database was removed, deploy it again first")
     })?;
     let name = &key.workload;
     let text = format!(
@@ -88,7 +96,11 @@ fn spec_like(state: &State, source: &WorkloadKey, key: &WorkloadKey) -> Result<W
         environment: Some(key.environment.clone()),
     };
     let parsed = spec::parse_toml("", &text, &context).map_err(|errors| {
-        let messages: Vec<String> = errors.field_errors().into_iter().map(|error| error.message).collect();
+        let messages: Vec<String> = errors
+            .field_errors()
+            .into_iter()
+            .map(|error| error.message)
+            .collect();
         ApiError::bad_request(format!("`as`: {}", messages.join("; ")))
     })?;
     let mut project = parsed.spec;
@@ -128,6 +140,8 @@ fn follow_policy(policy: &mut BackupPolicy, source: &BackupPolicy, is_same_envir
     policy.continuous = source.continuous;
     if is_same_environment {
         policy.to.clone_from(&source.to);
-        policy.secondary_destinations.clone_from(&source.secondary_destinations);
+        policy
+            .secondary_destinations
+            .clone_from(&source.secondary_destinations);
     }
 }

@@ -75,7 +75,9 @@ impl<'a> Checker<'a> {
                 Reading::Inapplicable
             }
             (_, Some(BackupOverdue | RestoreTestFailed | CertificateExpiring), reading) => reading,
-            (_, Some(condition @ (DatabaseFailover | VolumeFailover)), _) => self.failover(workload, condition),
+            (_, Some(condition @ (DatabaseFailover | VolumeFailover)), _) => {
+                self.failover(workload, condition)
+            }
             (_, Some(DeploymentFailed), reading) => self.deployment_failed(workload, reading),
             // Scaling to zero is no evidence that a service works again.
             _ if workload.is_asleep() && self.awaits_good_response(workload, spec) => {

@@ -165,7 +165,10 @@ impl Applier<'_> {
                 number,
                 outcome: Ok(outcome),
                 ..
-            } if row.run(number).is_some_and(|run| run.new_database.is_some()) => {
+            } if row
+                .run(number)
+                .is_some_and(|run| run.new_database.is_some()) =>
+            {
                 self.advance_new_database(&key, &mut row, number, outcome)
             }
             BackupStep::End {

@@ -81,7 +81,11 @@ impl Applier<'_> {
     }
 
     /// Registers the restored volume, and deploys the database on behalf of the user who requested it.
-    fn deploy_new_database(&mut self, database: &NewDatabase, node: NodeId) -> Result<(), CommandError> {
+    fn deploy_new_database(
+        &mut self,
+        database: &NewDatabase,
+        node: NodeId,
+    ) -> Result<(), CommandError> {
         let key = new_database::check_name(self.state, &database.key)?;
         if let ApplyResult::Refused(refusal) = self.set_volume(Volume { key, node }) {
             return Err(refusal);

@@ -16,8 +16,8 @@ use optimus_common::{Name, NodeId, Timestamp, WorkloadKey};
 use super::{BackupDecision, START_TIMEOUT, destinations, point_of};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, DatabaseError,
-    State, VolumeKey,
+    BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, DatabaseError, State,
+    VolumeKey,
 };
 use crate::{databases, scheduler};
 
@@ -28,9 +28,13 @@ pub enum NewDatabaseError {
     OtherContent,
     #[error("{0}")]
     NoNode(String),
-    #[error("node {0} runs an older agent, which cannot restore a backup as a new database; upgrade it")]
+    #[error(
+        "node {0} runs an older agent, which cannot restore a backup as a new database; upgrade it"
+    )]
     OldAgent(String),
-    #[error("the new database cannot run on node {node}: {cause}; free capacity there, or select another node with `--node`")]
+    #[error(
+        "the new database cannot run on node {node}: {cause}; free capacity there, or select another node with `--node`"
+    )]
     DoesNotFit { node: String, cause: String },
     #[error("the data was restored, but {0} was stopped or removed before it became ready")]
     Stopped(WorkloadKey),
@@ -43,7 +47,8 @@ pub fn check_name(state: &State, key: &WorkloadKey) -> Result<VolumeKey, Databas
     if state.workloads.contains_key(key) {
         return Err(DatabaseError::NameInUse(key.clone()));
     }
-    let volume = databases::volume_key(key).ok_or_else(|| DatabaseError::NotADatabase(key.clone()))?;
+    let volume =
+        databases::volume_key(key).ok_or_else(|| DatabaseError::NotADatabase(key.clone()))?;
     if state.volumes.contains_key(&volume) || state.volume_workloads(&volume).next().is_some() {
         return Err(DatabaseError::VolumeExists(volume));
     }
@@ -60,22 +65,31 @@ pub fn check_task(
     now: Timestamp,
 ) -> Result<(), NewDatabaseError> {
     let volumes = Vec::from_iter(volume_name(&source.workload));
-    if point_of(row, task).is_none_or(|point| point.volumes != volumes || !point.directories.is_empty()) {
+    if point_of(row, task)
+        .is_none_or(|point| point.volumes != volumes || !point.directories.is_empty())
+    {
         return Err(NewDatabaseError::OtherContent);
     }
-    let id = destinations::select_node(state, source, row, task).map_err(NewDatabaseError::NoNode)?;
+    let id =
+        destinations::select_node(state, source, row, task).map_err(NewDatabaseError::NoNode)?;
     check_agent(state, id)?;
     let allocated = state.allocated_on(id).cloned().unwrap_or_default();
     state.nodes.get(&id).map_or(Ok(()), |node| {
-        scheduler::fits_with(node, &allocated, spec, None, now).map_err(|reason| NewDatabaseError::DoesNotFit {
-            node: node.facts.name.clone(),
-            cause: reason.to_string(),
+        scheduler::fits_with(node, &allocated, spec, None, now).map_err(|reason| {
+            NewDatabaseError::DoesNotFit {
+                node: node.facts.name.clone(),
+                cause: reason.to_string(),
+            }
         })
     })
 }
 
 /// Returns the name that the agent must give to the restored volume, if the run creates a database.
-pub fn volume_for_agent(state: &State, run: &BackupRun, node: NodeId) -> Result<Option<Name>, NewDatabaseError> {
+pub fn volume_for_agent(
+    state: &State,
+    run: &BackupRun,
+    node: NodeId,
+) -> Result<Option<Name>, NewDatabaseError> {
     let Some(database) = &run.new_database else {
         return Ok(None);
     };
@@ -139,19 +153,27 @@ pub(crate) fn start_result(
     }
     if let Some(held) = state.held_deployment(workload) {
         let reason = held.reason.as_ref()?;
-        return Some(Ok(format!("database {key} has its data, but is not running yet: {reason}")));
+        return Some(Ok(format!(
+            "database {key} has its data, but is not running yet: {reason}"
+        )));
     }
     if workload.stopped {
         return Some(Err(NewDatabaseError::Stopped(key.clone())));
     }
     // Replaying a long WAL can outlast the deployment's deadline, so a replica that keeps running gets more time.
-    let deployment = workload.deployment.and_then(|id| state.deployments.get(&id));
+    let deployment = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id));
     let is_deploying = deployment.is_some_and(|row| !row.phase.is_final());
     let is_recovering = state.allocs_of(key).any(|alloc| {
         alloc.run
             && alloc.phase() == Phase::Running
-            && alloc.status.as_ref().is_some_and(|status| status.restarts == 0)
+            && alloc
+                .status
+                .as_ref()
+                .is_some_and(|status| status.restarts == 0)
     });
     let is_late = now >= zero_if_future(run.since, now) + START_TIMEOUT;
-    (is_late || !(is_deploying || is_recovering)).then(|| Err(NewDatabaseError::NotStarted(key.clone())))
+    (is_late || !(is_deploying || is_recovering))
+        .then(|| Err(NewDatabaseError::NotStarted(key.clone())))
 }

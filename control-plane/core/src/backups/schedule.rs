@@ -1,6 +1,8 @@
 //! Evaluates a backup policy's schedule and backup window.
 
-use optimus_common::spec::{BackupPolicy, Consistency, CronSchedule, DailyWindow, MissedRunPolicy, WorkloadSpec};
+use optimus_common::spec::{
+    BackupPolicy, Consistency, CronSchedule, DailyWindow, MissedRunPolicy, WorkloadSpec,
+};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;
@@ -50,11 +52,9 @@ impl<'a> BackupSchedule<'a> {
     /// Returns the start time of the backup due at `next`. Jitter spreads the starts, but never past the end of the
     /// window.
     pub fn start_time(&self, key: &WorkloadKey, next: Timestamp) -> Timestamp {
-        let jitter = self
-            .policy
-            .schedule
-            .as_ref()
-            .map_or(Span(0), |schedule| schedule.jitter.min(self.jitter_max(next)));
+        let jitter = self.policy.schedule.as_ref().map_or(Span(0), |schedule| {
+            schedule.jitter.min(self.jitter_max(next))
+        });
         let window_remaining = |(table, window): (&CronSchedule, DailyWindow)| {
             Span(table.closes(window, next).since(next).0.saturating_sub(1))
         };
@@ -107,7 +107,8 @@ impl<'a> BackupSchedule<'a> {
 /// Returns when the next scheduled backup starts, including its jitter.
 pub(crate) fn next_start(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<Timestamp> {
     let next = row.next?;
-    let start = super::policy(state, key).map(|(_, policy)| BackupSchedule::new(policy, next).start_time(key, next));
+    let start = super::policy(state, key)
+        .map(|(_, policy)| BackupSchedule::new(policy, next).start_time(key, next));
     Some(start.unwrap_or(next))
 }
 
@@ -170,6 +171,11 @@ fn is_scheduled_alike(older: &WorkloadSpec, current: &WorkloadSpec) -> bool {
     before.schedule.is_some()
         && before.to == now.to
         && before.dump.is_some() == now.dump.is_some()
-        && now.directories.iter().all(|path| before.directories.contains(path))
-        && volumes(current, now).iter().all(|name| covered.contains(name))
+        && now
+            .directories
+            .iter()
+            .all(|path| before.directories.contains(path))
+        && volumes(current, now)
+            .iter()
+            .all(|name| covered.contains(name))
 }

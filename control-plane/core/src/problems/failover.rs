@@ -47,12 +47,15 @@ pub(super) fn blocked(state: &State, key: &WorkloadKey, now: Timestamp) -> Optio
 /// Reports the data that a failover has lost, from the moment at which it can no longer be cancelled.
 pub(super) fn recent(facts: &WorkloadFacts<'_>, now: Timestamp) -> Option<Problem> {
     let state = facts.state;
-    let (row, failover) = VolumeKey::all_of(&facts.row.key, &facts.release.spec).find_map(|volume| {
-        let row = state.volume_moves.get(&volume)?;
-        Some((row, row.failover?))
-    })?;
+    let (row, failover) =
+        VolumeKey::all_of(&facts.row.key, &facts.release.spec).find_map(|volume| {
+            let row = state.volume_moves.get(&volume)?;
+            Some((row, row.failover?))
+        })?;
     let is_recent = row.phase == VolumeMovePhase::Starting
-        || (row.phase == VolumeMovePhase::Succeeded && row.since <= now && now.since(row.since) < FAILOVER_WINDOW);
+        || (row.phase == VolumeMovePhase::Succeeded
+            && row.since <= now
+            && now.since(row.since) < FAILOVER_WINDOW);
     if !is_recent {
         return None;
     }
@@ -63,11 +66,18 @@ pub(super) fn recent(facts: &WorkloadFacts<'_>, now: Timestamp) -> Option<Proble
         failover.loss.human(),
         failover.lost_at
     );
-    let next_step = format!("check for missing data; the old files stay on {from}, so copy them before you remove that node");
+    let next_step = format!(
+        "check for missing data; the old files stay on {from}, so copy them before you remove that node"
+    );
     Some(Problem {
         since: Some(row.started_at),
         evidence: row.data_loss.iter().cloned().collect(),
-        ..Problem::new(codes::VOLUME_FAILOVER, ProblemSeverity::Notice, summary, next_step)
+        ..Problem::new(
+            codes::VOLUME_FAILOVER,
+            ProblemSeverity::Notice,
+            summary,
+            next_step,
+        )
     })
 }
 

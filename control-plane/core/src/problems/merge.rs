@@ -40,12 +40,19 @@ impl Health<'_> {
             match covering_problem(&mut problems, code) {
                 // A failover's alert only announces it, and an unverified release is no failure.
                 Some(problem)
-                    if [codes::DATABASE_FAILOVER, codes::VOLUME_FAILOVER, codes::UNVERIFIED]
-                        .contains(&problem.code.as_str()) =>
+                    if [
+                        codes::DATABASE_FAILOVER,
+                        codes::VOLUME_FAILOVER,
+                        codes::UNVERIFIED,
+                    ]
+                    .contains(&problem.code.as_str()) =>
                 {
                     problem.alerts.extend(alert.alerts);
                 }
-                None if matches!(code, Some(codes::DATABASE_FAILOVER | codes::VOLUME_FAILOVER)) => {}
+                None if matches!(
+                    code,
+                    Some(codes::DATABASE_FAILOVER | codes::VOLUME_FAILOVER)
+                ) => {}
                 Some(problem) => {
                     problem.since = problem.since.or(alert.since);
                     if let Some(next_step) = spec.and_then(|spec| spec.next_step.clone()) {

@@ -21,7 +21,10 @@ pub(super) fn volumes(facts: &WorkloadFacts<'_>) -> Option<Problem> {
         .filter(|volume| !is_backed_up(state, key, &volume.key))
         .collect();
     let node = state.volume_node_name(missing.first()?.node);
-    let names: Vec<&str> = missing.iter().map(|volume| volume.key.name.as_str()).collect();
+    let names: Vec<&str> = missing
+        .iter()
+        .map(|volume| volume.key.name.as_str())
+        .collect();
     let subject = match names.as_slice() {
         [name] => format!("volume {name} is"),
         names => format!("volumes {} are", names.join(", ")),
@@ -44,10 +47,17 @@ pub(super) fn volumes(facts: &WorkloadFacts<'_>) -> Option<Problem> {
 
 /// Returns whether the policy of `user`, or of another workload in its environment, covers the volume.
 fn is_backed_up(state: &State, user: &WorkloadKey, volume: &VolumeKey) -> bool {
-    let is_neighbour = |key: &&WorkloadKey| key.project == user.project && key.environment == user.environment;
+    let is_neighbour =
+        |key: &&WorkloadKey| key.project == user.project && key.environment == user.environment;
     let later = state.backups.range(user.clone()..).map(|(key, _)| key);
-    let earlier = state.backups.range(..user.clone()).rev().map(|(key, _)| key);
-    let mut owners = later.take_while(is_neighbour).chain(earlier.take_while(is_neighbour));
+    let earlier = state
+        .backups
+        .range(..user.clone())
+        .rev()
+        .map(|(key, _)| key);
+    let mut owners = later
+        .take_while(is_neighbour)
+        .chain(earlier.take_while(is_neighbour));
     owners.any(|key| {
         backups::policy(state, key).is_some_and(|(release, policy)| {
             release.spec.placement.volumes.contains(&volume.name)

@@ -5,11 +5,11 @@
 
 use optimus_api_types::v1::UpdateSettingsRequest;
 use optimus_common::spec::database::{BACKUP_CRON, BACKUP_JITTER};
-use optimus_common::{Span, WorkloadKey};
 use optimus_common::spec::{
     self, ConfigFile, Container, FieldError, InheritedFields, ParseContext, SpecErrors,
     WorkloadSpec,
 };
+use optimus_common::{Span, WorkloadKey};
 use serde_json::{Map, Value, json};
 
 use super::{document, values};
@@ -119,13 +119,19 @@ fn drop_default_jitter(before: &WorkloadSpec, after: &mut Edited) {
         .as_ref()
         .and_then(|policy| policy.schedule.as_ref())
         .is_some_and(|schedule| schedule.cron == BACKUP_CRON && schedule.jitter == BACKUP_JITTER);
-    let policy = after.spec.backup.as_mut().filter(|_| was_default && before.database.is_some());
+    let policy = after
+        .spec
+        .backup
+        .as_mut()
+        .filter(|_| was_default && before.database.is_some());
     if let Some(schedule) = policy.and_then(|policy| policy.schedule.as_mut())
         && schedule.cron != BACKUP_CRON
         && schedule.jitter == BACKUP_JITTER
     {
         schedule.jitter = Span(0);
-        after.warnings.retain(|warning| !warning.contains("`backup.jitter`"));
+        after
+            .warnings
+            .retain(|warning| !warning.contains("`backup.jitter`"));
     }
 }
 

@@ -42,12 +42,18 @@ fn edited(spec: &WorkloadSpec, request: Value) -> Result<WorkloadSpec, String> {
 fn new_schedule_drops_the_default_jitter_of_a_database() {
     let database = parse("[database.web]\nengine = 'valkey'\nversion = 9").unwrap();
     let jitter = |set: Value| {
-        let policy = edited(&database, json!({ "set": set })).unwrap().backup.unwrap();
+        let policy = edited(&database, json!({ "set": set }))
+            .unwrap()
+            .backup
+            .unwrap();
         policy.schedule.unwrap().jitter.to_string()
     };
     assert_eq!(jitter(json!({ "backup.rpo": "2d" })), "30m");
     assert_eq!(jitter(json!({ "backup.schedule": "0 * * * *" })), "0s");
-    assert_eq!(jitter(json!({ "backup": "0 * * * *", "backup.jitter": "30m" })), "30m");
+    assert_eq!(
+        jitter(json!({ "backup": "0 * * * *", "backup.jitter": "30m" })),
+        "30m"
+    );
 }
 
 /// A new field of the project file fails here until `write.rs` prints it.

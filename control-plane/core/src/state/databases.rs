@@ -158,8 +158,12 @@ pub enum DatabaseError {
     NoOwnPort { key: WorkloadKey, name: Name },
     #[error("{0} already exists; choose another name, or remove it and its volume first")]
     NameInUse(WorkloadKey),
-    #[error("volume {0} already exists or is in use; choose another name, or delete it with `optimus volume rm {0} --files`")]
+    #[error(
+        "volume {0} already exists or is in use; choose another name, or delete it with `optimus volume rm {0} --files`"
+    )]
     VolumeExists(VolumeKey),
-    #[error("a restore is creating database {0}; try again when `optimus backup` shows that it has ended")]
+    #[error(
+        "a restore is creating database {0}; try again when `optimus backup` shows that it has ended"
+    )]
     BeingRestored(WorkloadKey),
 }

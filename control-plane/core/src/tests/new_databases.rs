@@ -42,7 +42,10 @@ fn restoring() -> (World, Arc<BackupRun>) {
             requested_by: None,
         },
     };
-    let command = Command::Backup { key: key("db"), step };
+    let command = Command::Backup {
+        key: key("db"),
+        step,
+    };
     assert_eq!(world.state.secrets_to_generate(&command).len(), 1);
     world.state.assume_generated_secrets(&command, world.now);
     let result = as_user(&mut world, "ana", command);
@@ -65,7 +68,10 @@ fn report(world: &mut World, run: &BackupRun, outcome: Result<BackupOutcome, Str
         outcome,
         start: None,
     };
-    world.apply(Command::Backup { key: key("db"), step });
+    world.apply(Command::Backup {
+        key: key("db"),
+        step,
+    });
 }
 
 fn after(world: &mut World, seconds: u64, run: &BackupRun) -> Arc<BackupRun> {
@@ -78,19 +84,35 @@ fn after(world: &mut World, seconds: u64, run: &BackupRun) -> Arc<BackupRun> {
 fn database_exists_only_after_its_data_and_succeeds_only_when_ready() {
     let (mut world, run) = restoring();
     assert!(world.state.workload(&key("old")).is_none());
-    assert!(deploy(&mut world, COPY).unwrap_err().contains("a restore is creating"));
+    assert!(
+        deploy(&mut world, COPY)
+            .unwrap_err()
+            .contains("a restore is creating")
+    );
 
     // The second report comes from a leader that missed the acknowledgement.
     for _ in 0..2 {
         report(&mut world, &run, Ok(BackupOutcome::default()));
-        assert_eq!(world.row().run(run.number).unwrap().phase, BackupPhase::Starting);
+        assert_eq!(
+            world.row().run(run.number).unwrap().phase,
+            BackupPhase::Starting
+        );
     }
     world.request_backup();
     decide(&mut world);
-    assert_eq!(world.row().runs.last().unwrap().phase, BackupPhase::Working, "the source must not wait");
+    assert_eq!(
+        world.row().runs.last().unwrap().phase,
+        BackupPhase::Working,
+        "the source must not wait"
+    );
 
     assert_eq!(after(&mut world, 30, &run).phase, BackupPhase::Succeeded);
-    let volumes: Vec<_> = world.state.volumes.keys().map(|key| key.name.as_str()).collect();
+    let volumes: Vec<_> = world
+        .state
+        .volumes
+        .keys()
+        .map(|key| key.name.as_str())
+        .collect();
     assert_eq!(volumes, ["db-data", "old-data"]);
     assert_eq!(world.row().rewinds, []);
 }
@@ -138,8 +160,13 @@ fn older_agent_never_gets_the_request() {
     let (mut world, run) = restoring();
     assert!(new_database::volume_for_agent(&world.state, &run, host(0)).is_err());
     let mut facts = world.state.nodes[&host(0)].facts.clone();
-    facts.attributes.insert(RESTORE_AS_ATTRIBUTE.into(), "1".into());
-    world.apply(Command::NodeUp { node: host(0), facts });
+    facts
+        .attributes
+        .insert(RESTORE_AS_ATTRIBUTE.into(), "1".into());
+    world.apply(Command::NodeUp {
+        node: host(0),
+        facts,
+    });
     let volume = new_database::volume_for_agent(&world.state, &run, host(0));
     assert_eq!(volume, Ok(Name::new("old-data").ok()));
 }

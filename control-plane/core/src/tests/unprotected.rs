@@ -17,16 +17,26 @@ fn change(world: &mut World, edit: impl FnOnce(&mut WorkloadSpec)) -> usize {
     world.deploy("db", spec);
     world.run(30);
     let done = world.settle_backups(|_| false);
-    done.iter().filter(|(task, _)| *task == BackupTask::Backup).count()
+    done.iter()
+        .filter(|(task, _)| *task == BackupTask::Backup)
+        .count()
 }
 
 #[test]
 fn volume_outside_every_policy_is_a_notice() {
-    let is_reported = |world: &World| problem_codes(world, "db").iter().any(|code| code == "backup_missing");
+    let is_reported = |world: &World| {
+        problem_codes(world, "db")
+            .iter()
+            .any(|code| code == "backup_missing")
+    };
     let mut world = world_with(None, &[], nightly);
-    change(&mut world, |spec| spec.placement.volumes.push(Name::new("uploads").unwrap()));
+    change(&mut world, |spec| {
+        spec.placement.volumes.push(Name::new("uploads").unwrap())
+    });
     assert!(!is_reported(&world));
-    change(&mut world, |spec| spec.backup.as_mut().unwrap().volumes = vec![Name::new("data").unwrap()]);
+    change(&mut world, |spec| {
+        spec.backup.as_mut().unwrap().volumes = vec![Name::new("data").unwrap()]
+    });
     assert!(is_reported(&world));
     change(&mut world, |spec| spec.backup = None);
     assert!(is_reported(&world));
@@ -36,9 +46,23 @@ fn volume_outside_every_policy_is_a_notice() {
 fn new_destination_or_volume_is_backed_up_at_once() {
     let mut world = world_with(None, &[], nightly);
     assert_eq!(change(&mut world, |_| ()), 1);
-    assert_eq!(change(&mut world, |spec| spec.backup.as_mut().unwrap().keep.last = 9), 0);
-    assert_eq!(change(&mut world, |spec| spec.backup.as_mut().unwrap().to = Some(BUCKET.into())), 1);
-    assert_eq!(change(&mut world, |spec| spec.placement.volumes.push(Name::new("uploads").unwrap())), 1);
+    assert_eq!(
+        change(&mut world, |spec| spec.backup.as_mut().unwrap().keep.last =
+            9),
+        0
+    );
+    assert_eq!(
+        change(&mut world, |spec| spec.backup.as_mut().unwrap().to =
+            Some(BUCKET.into())),
+        1
+    );
+    assert_eq!(
+        change(&mut world, |spec| spec
+            .placement
+            .volumes
+            .push(Name::new("uploads").unwrap())),
+        1
+    );
 }
 
 #[test]

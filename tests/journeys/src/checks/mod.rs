@@ -128,7 +128,11 @@ impl Checks {
         }
         if let Some(stored) = driver.append_row(serial) {
             if !stored.rows.is_disjoint(&discarded) {
-                self.report.add("j1-restore-not-applied", App::Store, "has rows that are newer than its restored backup");
+                self.report.add(
+                    "j1-restore-not-applied",
+                    App::Store,
+                    "has rows that are newer than its restored backup",
+                );
             }
             for (kind, what) in self.ledger.check(serial, &stored) {
                 self.report.add(kind, App::Store, &what);

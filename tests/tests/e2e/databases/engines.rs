@@ -133,7 +133,9 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
     assert_eq!(read(), "second");
 
     // A second database gets the backup's data, and accepts only its own password.
-    sandbox.run(&["backup", "restore", "db", "--as", "old"]).expect(0);
+    sandbox
+        .run(&["backup", "restore", "db", "--as", "old"])
+        .expect(0);
     let shell = sandbox.run(&[&["db", "shell", "old", "--"], dialect.shell].concat());
     assert_eq!(shell.expect(0).stdout.trim(), "first");
     let url = sandbox.run(&["db", "url", "old"]).expect(0).stdout;
@@ -145,7 +147,12 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
             dialect.client
         );
         let output = in_client(sandbox, &client, dialect.read);
-        assert_eq!(output.stdout.contains("first"), is_accepted, "{}", output.all());
+        assert_eq!(
+            output.stdout.contains("first"),
+            is_accepted,
+            "{}",
+            output.all()
+        );
     }
     assert_eq!(read(), "second");
     sandbox.run(&["rm", "old", "--yes"]).expect(0);

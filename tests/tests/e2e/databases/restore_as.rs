@@ -13,13 +13,22 @@ fn sql(sandbox: &Sandbox, database: &str, query: &str) -> String {
 
 /// Inserts a row, and returns a time after its commit.
 fn insert(sandbox: &Sandbox, database: &str, row: u32) -> String {
-    sql(sandbox, database, &format!("insert into orders values ({row})"));
-    let now = r#"select to_char(now() + '10 ms', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"') from pg_sleep(0.1)"#;
+    sql(
+        sandbox,
+        database,
+        &format!("insert into orders values ({row})"),
+    );
+    let now =
+        r#"select to_char(now() + '10 ms', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"') from pg_sleep(0.1)"#;
     sql(sandbox, database, now)
 }
 
 fn rows(sandbox: &Sandbox, database: &str) -> String {
-    sql(sandbox, database, "select string_agg(id::text, ' ' order by id) from orders")
+    sql(
+        sandbox,
+        database,
+        "select string_agg(id::text, ' ' order by id) from orders",
+    )
 }
 
 fn wait_for_backups(sandbox: &Sandbox, database: &str, count: usize) {
@@ -31,8 +40,12 @@ fn wait_for_backups(sandbox: &Sandbox, database: &str, count: usize) {
 
 /// Lists the system identifiers that have WAL in a database's archive.
 fn archived_systems(sandbox: &Sandbox, database: &str) -> Vec<String> {
-    let archive = sandbox.path("dev/agent/backups").join(database.replace("/db", "/wal/db"));
-    let names = fs::read_dir(archive).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let archive = sandbox
+        .path("dev/agent/backups")
+        .join(database.replace("/db", "/wal/db"));
+    let names = fs::read_dir(archive)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name.parse::<u64>().is_ok()).collect()
 }
 
@@ -41,7 +54,11 @@ fn copy_of_a_past_moment_runs_in_another_environment_with_its_own_archive() {
     let mut sandbox = Sandbox::new();
     dev(&mut sandbox);
     let run = |line: &str| sandbox.run(&line.split_whitespace().collect::<Vec<_>>());
-    deploy(&sandbox, "[database.db]\nengine = 'postgres'\nversion = 17\ndriver = 'process'").expect(0);
+    deploy(
+        &sandbox,
+        "[database.db]\nengine = 'postgres'\nversion = 17\ndriver = 'process'",
+    )
+    .expect(0);
     wait_for_backups(&sandbox, SOURCE, 1);
     sql(&sandbox, SOURCE, "create table orders (id int primary key)");
     let moments = [1, 2, 3].map(|row| insert(&sandbox, SOURCE, row));
@@ -50,15 +67,24 @@ fn copy_of_a_past_moment_runs_in_another_environment_with_its_own_archive() {
 
     // Each key lacks one of the rights: reading the source's backups, deploying, and the target environment.
     run("access users add ci --no-password --role admin").expect(0);
-    for (name, limits) in [("a", "--only view,deploy"), ("b", "--only view,backup"), ("c", "--in shop/dev")] {
-        let key = run(&format!("access keys add {name} --user ci {limits}")).expect(0).stdout;
+    for (name, limits) in [
+        ("a", "--only view,deploy"),
+        ("b", "--only view,backup"),
+        ("c", "--in shop/dev"),
+    ] {
+        let key = run(&format!("access keys add {name} --user ci {limits}"))
+            .expect(0)
+            .stdout;
         let body = r#"{"as": "db", "into": "staging"}"#;
         let path = "/v1/projects/shop/envs/dev/workloads/db:restore";
         let mut command = sandbox.command(&["api", "POST", path, body]);
         let output = command.env("OPTIMUS_TOKEN", key.trim()).output().unwrap();
         assert_fails(&CliOutput::from_output(output), "permission");
     }
-    assert_fails(&run(&format!("backup restore {SOURCE} --as db")), "already exists");
+    assert_fails(
+        &run(&format!("backup restore {SOURCE} --as db")),
+        "already exists",
+    );
 
     // The second copy reuses the name, and so the archive, of the first.
     for (round, expected) in [(1, "1"), (2, "1 2")] {
@@ -80,7 +106,14 @@ fn copy_of_a_past_moment_runs_in_another_environment_with_its_own_archive() {
     }
 
     assert_eq!(rows(&sandbox, SOURCE), "1 2 3");
-    assert_eq!(sql(&sandbox, SOURCE, "select pg_postmaster_start_time()"), started);
-    let system = sql(&sandbox, SOURCE, "select system_identifier from pg_control_system()");
+    assert_eq!(
+        sql(&sandbox, SOURCE, "select pg_postmaster_start_time()"),
+        started
+    );
+    let system = sql(
+        &sandbox,
+        SOURCE,
+        "select system_identifier from pg_control_system()",
+    );
     assert_eq!(archived_systems(&sandbox, SOURCE), [system]);
 }

@@ -99,7 +99,13 @@ volumes: {{ data: {{}}, first: {{}}, second: {{}} }}
             Action::Restart => return for_each_database("restart"),
             Action::RestartAgent => return,
             Action::BackUp => return drop(sandbox.run(&["backup", "run", DATABASES[0]]).expect(0)),
-            Action::Restore => return drop(sandbox.run(&["backup", "restore", DATABASES[0], "--yes"]).expect(0)),
+            Action::Restore => {
+                return drop(
+                    sandbox
+                        .run(&["backup", "restore", DATABASES[0], "--yes"])
+                        .expect(0),
+                );
+            }
         }
         self.deploy(sandbox).expect(0);
     }
@@ -147,7 +153,10 @@ fn script(seed: u64) -> Vec<Action> {
     }
     let backup = 1 + rng.below(script.len() as u64) as usize;
     script.insert(backup, BackUp);
-    script.insert(backup + 1 + rng.below((script.len() - backup) as u64) as usize, Restore);
+    script.insert(
+        backup + 1 + rng.below((script.len() - backup) as u64) as usize,
+        Restore,
+    );
     script
 }
 
@@ -189,8 +198,13 @@ fn stack_keeps_every_row_and_has_one_writer() {
         });
         if is_restore {
             client.ledgers[0].record_restore();
-            let query = format!("psql -h /tmp -U postgres -Atc 'select count(*) from ledger where n = {last_row}'");
-            assert_eq!(exec(&sandbox, DATABASES[0], &query).expect(0).stdout.trim(), "0");
+            let query = format!(
+                "psql -h /tmp -U postgres -Atc 'select count(*) from ledger where n = {last_row}'"
+            );
+            assert_eq!(
+                exec(&sandbox, DATABASES[0], &query).expect(0).stdout.trim(),
+                "0"
+            );
         }
         wait_for("both databases to accept a row", || {
             client.insert(&sandbox).then_some(())

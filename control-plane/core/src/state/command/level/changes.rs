@@ -115,9 +115,10 @@ impl Gated for BackupStep {
             | Self::Delete { .. } => Feature::FirstRelease,
             Self::WalStatus { .. } => Feature::WalStatus,
             Self::Request { task, .. } => task.feature(),
-            Self::RestoreAs { task, database, .. } => {
-                newest(Feature::RestoreAs, [task.feature(), database.spec.feature()])
-            }
+            Self::RestoreAs { task, database, .. } => newest(
+                Feature::RestoreAs,
+                [task.feature(), database.spec.feature()],
+            ),
         }
     }
 }
