@@ -168,6 +168,109 @@ fn shell(line: &str) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
+/// These statements remove files before their commit records.
+#[test]
+fn restore_keeps_what_was_dropped_or_moved_after_its_target() {
+    let db = Postgres::new();
+    db.sql("alter system set allow_in_place_tablespaces = on");
+    db.sql("select pg_reload_conf()");
+    db.sql("create table orders (id int)");
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    // A write shows that the files exist.
+    let assert_usable = |database: &str, tablespace: &str| {
+        let port = port_of(&db.ready());
+        shell(&format!(
+            "psql -h 127.0.0.1 -p {port} -U postgres -d {database} -c 'create table t tablespace {tablespace} as select 1'"
+        ));
+    };
+    db.sql("create database reports");
+    db.sql("create tablespace spare location ''");
+    let before_drop = db.recovery_target();
+    db.sql("drop tablespace spare");
+    db.restore(&["--at", &before_drop, "--yes"]);
+    assert_usable("postgres", "spare");
+    let before_move = db.recovery_target();
+    db.sql("alter database reports set tablespace spare");
+    db.restore(&["--at", &before_move, "--yes"]);
+    db.sql("alter database reports set tablespace spare");
+
+    // The drop waits for a checkpoint, while another client commits.
+    db.sql("insert into orders values (1)");
+    let checkpointer = db.sql("select pid from pg_stat_activity where backend_type = 'checkpointer'");
+    send_signal(checkpointer.parse().unwrap(), libc::SIGSTOP);
+    let during_drop = std::thread::scope(|threads| {
+        let port = port_of(&db.ready());
+        threads.spawn(move || shell(&format!("dropdb -h 127.0.0.1 -p {port} -U postgres reports")));
+        wait_for("the drop to begin", || {
+            let query = "select count(*) from pg_stat_activity where wait_event = 'CheckpointStart'";
+            (db.sql(query) == "1").then_some(())
+        });
+        db.sql("insert into orders values (2)");
+        let time = db.recovery_target();
+        send_signal(checkpointer.parse().unwrap(), libc::SIGCONT);
+        time
+    });
+    wait_for("a preview that reports the omitted commit", || {
+        let preview = db.restore(&["--at", &during_drop, "--dry-run"]);
+        preview
+            .contains("before the requested time will be lost")
+            .then_some(())
+    });
+    let output = db.restore(&["--at", &during_drop, "--yes"]);
+    assert!(output.contains("omitted to keep a dropped"), "{output}");
+    assert_eq!(db.sql("select string_agg(id::text, ' ') from orders"), "1");
+    assert_usable("reports", "spare");
+}
+
+#[test]
+fn restore_that_cannot_succeed_does_not_stop_the_database() {
+    let db = Postgres::new();
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    let started = db.sql("select pg_postmaster_start_time()");
+    let refusal = |time: &str| {
+        let output = db
+            .sandbox
+            .run(&["backup", "restore", "db", "--at", time, "--yes"]);
+        assert_ne!(output.code, 0, "{}", output.all());
+        assert_eq!(db.sql("select pg_postmaster_start_time()"), started);
+        output.all()
+    };
+    assert!(refusal("2200-01-01T00:00:00Z").contains("is in the future"));
+
+    db.sql("create table orders (id int)");
+    let segments = [1, 2, 3].map(|id| {
+        db.sql(&format!("insert into orders values ({id})"));
+        db.sql("select pg_walfile_name(pg_switch_wal())")
+    });
+    wait_for("the segments to be archived", || {
+        (db.sql("select last_archived_wal from pg_stat_archiver") >= segments[2]).then_some(())
+    });
+    let second = db.wal().join(&segments[1]).display().to_string();
+    shell(&format!("truncate -s -1 {second}.zst.age"));
+    assert!(refusal("0s").contains("point-in-time recovery failed"));
+    shell(&format!("rm {second}.*"));
+    let gap = refusal("0s");
+    assert!(gap.contains("nothing was stopped or changed"), "{gap}");
+    let volumes = db.sandbox.path("dev/agent/volumes/shop/prod");
+    assert!(!shell(&format!("ls -A {}", volumes.display())).contains(".restore-"));
+
+    let (_, hint) = gap.split_once("pass --at ").unwrap();
+    db.restore(&["--at", hint.split_whitespace().next().unwrap(), "--yes"]);
+    assert_eq!(db.sql("select string_agg(id::text, ' ') from orders"), "1");
+}
+
+/// A hot standby cannot replay the WAL of a server with higher limits.
+#[test]
+fn restore_passes_a_raised_connection_limit() {
+    let db = Postgres::new();
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    db.sql("alter system set max_connections = 150");
+    db.sandbox.run(&["restart", "db"]).expect(0);
+    db.sql("create table orders as select 1 as id");
+    db.restore(&["--at", &db.recovery_target(), "--yes"]);
+    assert_eq!(db.sql("select id from orders"), "1");
+}
+
 /// A node can be lost after a restore has archived the new timeline's history file, but none of its segments.
 #[test]
 fn timeline_without_segments_keeps_the_changes_before_it() {

@@ -56,6 +56,7 @@ mod recorded_images;
 mod release_checks;
 mod release_step;
 mod replication;
+mod restores;
 mod rollouts;
 mod routing;
 mod secrets;

@@ -157,6 +157,12 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
     assert_eq!(read(), "second");
     sandbox.run(&["rm", "old", "--yes"]).expect(0);
 
+    let preview = sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run"]);
+    let preview = preview.expect(0).all();
+    let has_wal = preview.contains("the WAL will be replayed");
+    assert!(preview.contains("will be lost"), "{preview}");
+    assert_ne!(preview.contains("has no point-in-time recovery"), has_wal);
+
     // The backup has the old password.
     sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
     assert_eq!(read(), "first");

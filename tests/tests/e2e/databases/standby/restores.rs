@@ -14,7 +14,7 @@ const TWO_HOSTS: &str = "standby = true\nconstraints = ['node.name != host-2']";
 
 impl Site {
     /// Waits until the primary on `host` has a backup, and its WAL is being archived. Returns the backup's ID.
-    fn wait_for_archive_of(&self, host: usize) -> String {
+    pub(super) fn wait_for_archive_of(&self, host: usize) -> String {
         self.wait_for_primary_on(host);
         wait_for(&format!("a backup and the WAL of host-{host}"), || {
             let output =
@@ -41,7 +41,7 @@ impl Site {
         self.sql("select left(pg_walfile_name(pg_current_wal_lsn()), 8)")
     }
 
-    fn restore(&self, moment: &str) -> CliOutput {
+    pub(super) fn restore(&self, moment: &str) -> CliOutput {
         self.cli(&["backup", "restore", DB, "--at", moment, "--yes"])
     }
 

@@ -1,0 +1,65 @@
+#!/usr/bin/env python3
+"""Checks that a database backup and the WAL of a release restore to a point in time after an upgrade.
+
+  old_backups.py RELEASED BINARIES
+"""
+
+import sys
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+import crm  # noqa: E402
+from hosts import Host, sandbox, until  # noqa: E402
+
+DATABASE = "crm/prod/db"
+
+
+def sql(host: Host, statement: str, database: str = "app") -> str:
+    return host.cli("db", "shell", DATABASE, "--admin", "--", "-d", database, "-qAtc", statement).strip()
+
+
+def moment(host: Host) -> str:
+    """Returns a time between the last commit and the next."""
+    return sql(host, """select to_char(now() + '2 ms', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"') from pg_sleep(0.01)""")
+
+
+def expect_restore(host: Host, time: str, rows: str) -> None:
+    host.cli("backup", "restore", DATABASE, "--at", time, "--yes")
+    found = sql(host, "select string_agg(n::text, ' ' order by n) from events", "reports")
+    assert found == rows, (time, found)
+
+
+def main() -> None:
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    released, binaries = (Path(arg).resolve() for arg in sys.argv[1:])
+    with sandbox(binaries) as hosts:
+        host = Host(1, released)
+        hosts.append(host)
+        host.start("server")
+        crm.configure_agent(host)
+        host.start("agent", "--join", host.cli("nodes", "join-token").strip())
+        until("the node is up", lambda: host.is_up(host.name))
+        host.cli("db", "create", "db", "--project", "crm", "--env", "prod", "--engine", "postgres", "--version", 17)
+        host.cli("backup", "run", DATABASE)
+        sql(host, "create database reports")
+        sql(host, "create table events as select 1 as n", "reports")
+        first = moment(host)
+        sql(host, "insert into events values (2)", "reports")
+        # The release starts the second timeline, so that its history file is covered too.
+        expect_restore(host, first, "1")
+        sql(host, "insert into events values (3)", "reports")
+        second = moment(host)
+        sql(host, "drop database reports")
+
+        host.install(binaries)
+        for role in ("server", "agent"):
+            host.stop(role)
+            host.start(role)
+        until("the database answers", lambda: sql(host, "select 1"))
+        expect_restore(host, second, "1 3")
+        expect_restore(host, first, "1")
+        print("the release's backup restores to a point in time")
+
+
+main()
