@@ -196,13 +196,19 @@ fn restore_keeps_what_was_dropped_or_moved_after_its_target() {
 
     // The drop waits for a checkpoint, while another client commits.
     db.sql("insert into orders values (1)");
-    let checkpointer = db.sql("select pid from pg_stat_activity where backend_type = 'checkpointer'");
+    let checkpointer =
+        db.sql("select pid from pg_stat_activity where backend_type = 'checkpointer'");
     send_signal(checkpointer.parse().unwrap(), libc::SIGSTOP);
     let during_drop = std::thread::scope(|threads| {
         let port = port_of(&db.ready());
-        threads.spawn(move || shell(&format!("dropdb -h 127.0.0.1 -p {port} -U postgres reports")));
+        threads.spawn(move || {
+            shell(&format!(
+                "dropdb -h 127.0.0.1 -p {port} -U postgres reports"
+            ))
+        });
         wait_for("the drop to begin", || {
-            let query = "select count(*) from pg_stat_activity where wait_event = 'CheckpointStart'";
+            let query =
+                "select count(*) from pg_stat_activity where wait_event = 'CheckpointStart'";
             (db.sql(query) == "1").then_some(())
         });
         db.sql("insert into orders values (2)");

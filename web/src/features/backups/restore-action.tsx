@@ -61,6 +61,15 @@ function Summary({ workload, point, body }: { workload: Key; point: RecoveryPoin
           {data.warning}
         </Banner>
       )}
+      {data?.loses && (
+        <Banner tone="warn" title="Changes that are not restored">
+          {data.loses.map((loss) => (
+            <p key={loss} className="first-letter:uppercase">
+              {loss}.
+            </p>
+          ))}
+        </Banner>
+      )}
       <input type="hidden" name="previewed" value={data?.reached?.last ?? ""} />
       {!data && <PreventSubmit reason="The restore needs a successful preview." />}
     </>

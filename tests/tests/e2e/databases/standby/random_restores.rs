@@ -128,7 +128,10 @@ impl History {
     fn create_database(&mut self) -> String {
         let name = format!("other{}", self.rng.next_u64());
         let strategy = self.rng.pick(&["wal_log", "file_copy"]);
-        self.change("app", &format!("create database {name} strategy {strategy}"));
+        self.change(
+            "app",
+            &format!("create database {name} strategy {strategy}"),
+        );
         self.change(&name, "create table events as select 42 as i");
         name
     }
@@ -268,7 +271,11 @@ fn restores_equal_dumps_on_the_newest_postgres() {
     site.version = NEWEST_VERSION.to_owned();
     for host in 0..2 {
         let config = site.hosts.cluster.agents[host].data().join("node.toml");
-        fs::write(config, format!("[toolchains]\ndirs = ['{NEWEST_INSTALLS}']\n")).unwrap();
+        fs::write(
+            config,
+            format!("[toolchains]\ndirs = ['{NEWEST_INSTALLS}']\n"),
+        )
+        .unwrap();
         site.hosts.inject(Fault::KillAgent(host));
     }
     site.hosts.heal();
