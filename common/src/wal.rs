@@ -14,7 +14,7 @@
 //! identifier:
 //! ```text
 //! recipient                                    the age recipient that files are encrypted to
-//! restored-12                                  empty; created when the data was restored to an earlier time
+//! restored-12                                  created by a restore; has its target time in ms (empty until 0.3)
 //! undone-12                                    empty; created when that restore was reverted before anything ran on it
 //! 7312345678901234567/
 //!   000000010000000000000003.zst.age           one WAL file, written once

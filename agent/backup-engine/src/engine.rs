@@ -68,9 +68,9 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
         }
         WorkerTask::Usage => engine.usage().map(BackupTaskOutput::Usage),
         WorkerTask::Copy(request) => engine.copy(request),
-        WorkerTask::CollectWal(_) => Err(BackupFailure::new(
+        WorkerTask::CollectWal(_) | WorkerTask::Inspect { .. } => Err(BackupFailure::new(
             FailureKind::Refused,
-            "WAL collection is not a repository task",
+            "the task does not run on an open repository",
         )),
     }
 }

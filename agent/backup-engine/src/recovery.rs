@@ -13,6 +13,7 @@ use rustic_core::repofile::{KeyFile, MasterKey};
 use scrypt::Params;
 use zeroize::Zeroizing;
 
+use crate::crypt::Cipher;
 use crate::keys;
 
 /// restic's scrypt parameters: N = 2^15, r = 8, p = 1.
@@ -23,6 +24,8 @@ const P: u32 = 1;
 const ALPHABET: &[u8; 32] = b"abcdefghjkmnpqrstuvwxyz023456789";
 const GROUPS: usize = 8;
 const GROUP_LEN: usize = 4;
+/// The user name in the recovery key's key files.
+const KEY_FILE_NAME: &str = "recovery key";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryKeyError {
@@ -101,13 +104,28 @@ pub(crate) fn key_file(
     let salt = STANDARD
         .decode(&derived_key.salt)
         .map_err(|_| RecoveryKeyError::Damaged)?;
-    let derived = STANDARD
-        .decode(derived_key.derived.reveal())
-        .ok()
-        .and_then(|key| key.try_into().ok())
-        .ok_or(RecoveryKeyError::Damaged)?;
-    keys::build_key_file("recovery key", master, derived, salt, &params())
+    let derived = decode(derived_key).ok_or(RecoveryKeyError::Damaged)?;
+    keys::build_key_file(KEY_FILE_NAME, master, derived, salt, &params())
         .map_err(|_| RecoveryKeyError::Damaged)
+}
+
+fn decode(derived_key: &DerivedRecoveryKey) -> Option<[u8; 64]> {
+    let bytes = STANDARD.decode(derived_key.derived.reveal()).ok()?;
+    bytes.try_into().ok()
+}
+
+/// Returns the salt of a recovery key's key file, or `None` for another key file.
+pub(crate) fn salt_of(file: &KeyFile) -> Option<String> {
+    let is_recovery_key = file.username.as_deref() == Some(KEY_FILE_NAME)
+        && (file.n, file.r, file.p) == (1 << LOG_N, R, P);
+    is_recovery_key.then(|| STANDARD.encode(&file.salt))
+}
+
+/// Returns the master key in a key file, if the recovery key opens it.
+pub(crate) fn open(derived_key: &DerivedRecoveryKey, file: &KeyFile) -> Option<MasterKey> {
+    salt_of(file).filter(|salt| *salt == derived_key.salt)?;
+    let json = Cipher::new(decode(derived_key)?).open(&file.data)?;
+    serde_json::from_slice(&json).ok()
 }
 
 #[cfg(test)]

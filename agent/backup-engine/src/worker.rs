@@ -174,6 +174,11 @@ fn with_progress(job: &WorkerJob) -> Result<BackupTaskOutput, BackupFailure> {
                     ),
                 )
             }),
+        WorkerTask::Inspect {
+            inspection,
+            scratch,
+        } => crate::restic::inspect(&job.repository, *inspection, scratch, counters)
+            .map(BackupTaskOutput::Inspected),
         task => {
             // Only a backup may create a repository.
             let create = matches!(task, WorkerTask::Backup(request) if request.may_create);

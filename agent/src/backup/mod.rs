@@ -12,6 +12,7 @@ mod drill;
 mod dump;
 mod fetch;
 mod freeze;
+mod inspect;
 mod new_database;
 mod post_hook;
 mod prefetch;
@@ -325,6 +326,11 @@ impl Backups {
                     )
                     .await;
             }
+            BackupOperation::Inspect(inspection) => {
+                return self
+                    .inspect(request, *inspection, repository, requester_handle)
+                    .await;
+            }
             BackupOperation::Fetch { .. } | BackupOperation::ShipWal { .. } => {
                 return failed(FailureKind::Refused, "this operation cannot be queued");
             }
@@ -579,8 +585,8 @@ impl Backups {
             *in_place,
         );
         if let Some(done) = place.completed_result() {
-            if *in_place && until.is_some() {
-                self.record_restore_in_wal(request); // the previous agent may have died before this
+            if *in_place && let Some(until) = until {
+                self.record_restore_in_wal(request, *until); // the previous agent may have died before this
             }
             return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
                 location: done,
@@ -694,8 +700,8 @@ impl Backups {
                                 "; changes that the database had not archived yet are not included: {reason}"
                             );
                         }
-                        if *in_place && until.is_some() {
-                            self.record_restore_in_wal(request);
+                        if *in_place && let Some(until) = until {
+                            self.record_restore_in_wal(request, *until);
                         }
                         BackupEvent::Done(BackupTaskOutput::Restored(restored))
                     }
@@ -717,10 +723,10 @@ impl Backups {
     }
 
     /// Marks the restore in the WAL archive: the database's later writes belong to a new timeline.
-    fn record_restore_in_wal(&self, order: &BackupRequest) {
+    fn record_restore_in_wal(&self, order: &BackupRequest, until: Timestamp) {
         let recorded = self
             .wal_dir(&order.workload, order.wal_destination.as_deref())
-            .map(|wal| wal::mark_restored(&wal, order.number));
+            .map(|wal| wal::mark_restored(&wal, order.number, until));
         if let Ok(Err(error)) = recorded {
             tracing::warn!(workload = %order.workload, %error, "failed to record the restore in the WAL archive; a later restore may choose the wrong timeline");
         }

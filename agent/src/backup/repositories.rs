@@ -51,6 +51,7 @@ impl Backups {
             password,
             previous_passwords,
             recovery,
+            attached,
             limits,
             abandoned_runs,
             ..
@@ -59,11 +60,15 @@ impl Backups {
         let previous_passwords = previous_passwords.clone();
         let recovery = recovery.clone();
         let abandoned_runs = abandoned_runs.clone();
+        let is_this =
+            |other: &String| to.is_some_and(|to| BackupDestination::is_same_repository(to, other));
         Ok(RepositoryConfig {
             storage,
             password,
             previous_passwords,
             recovery,
+            attached_keys: attached.keys.clone(),
+            read_only: attached.read_only.iter().any(is_this),
             limits: *limits,
             abandoned_runs,
         })

@@ -522,6 +522,7 @@ pub(super) mod tests {
             password: SecretValue::new("x".to_owned()).unwrap(),
             previous_passwords: vec![],
             recovery: None,
+            attached: Default::default(),
             limits: Default::default(),
             abandoned_runs: vec![],
             cancelled: false,

@@ -385,10 +385,18 @@ impl Drop for TempFile {
 }
 
 /// Marks a restore to an earlier time: the database's later writes belong to a new timeline.
-pub(super) fn mark_restored(dir: &Path, number: u64) -> io::Result<()> {
+/// The marker holds the target time, from which a new cluster learns which backups the restore abandoned.
+pub(super) fn mark_restored(
+    dir: &Path,
+    number: u64,
+    until: optimus_common::Timestamp,
+) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let _ = fs::remove_file(dir.join(POSITION_FILE)); // progress in the replaced data; usually absent
-    File::create(dir.join(format!("{RESTORED_PREFIX}{number}")))?;
+    let temp_path = dir.join(".restored");
+    fs::write(&temp_path, until.0.to_string())?;
+    File::open(&temp_path)?.sync_all()?;
+    fs::rename(temp_path, dir.join(format!("{RESTORED_PREFIX}{number}")))?;
     File::open(dir)?.sync_all()
 }
 

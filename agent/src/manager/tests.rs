@@ -671,6 +671,7 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         password: SecretValue::new("x".to_owned()).unwrap(),
         previous_passwords: vec![],
         recovery: None,
+        attached: Default::default(),
         limits: Default::default(),
         abandoned_runs: vec![],
         cancelled: true,

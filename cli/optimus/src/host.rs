@@ -12,7 +12,8 @@ use optimus_cli::ui::output::Terminal;
 
 use crate::commands::recovery::{archive, recover, restore, root_key, snapshot};
 use crate::commands::{
-    agent, dev, doctor, healthcheck, recovery_key, server, setup, teardown, verify_audit, wal,
+    agent, backup_attach, dev, doctor, healthcheck, recovery_key, server, setup, teardown,
+    verify_audit, wal,
 };
 use crate::daemon;
 
@@ -66,6 +67,9 @@ pub fn run(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(
         Command::Backup(backup::Args {
             what: Some(BackupCommand::VerifyRecoveryKey),
         }) => block_on(async { recovery_key::verify_key(&session()?).await }),
+        Command::Backup(backup::Args {
+            what: Some(BackupCommand::Attach(args)),
+        }) => block_on(async { backup_attach::run(&session()?, &args).await }),
         command => optimus_cli::run(global, command, terminal),
     }
 }

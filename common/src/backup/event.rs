@@ -66,6 +66,7 @@ pub enum BackupTaskOutput {
     Shipped {
         files: u64,
     },
+    Inspected(super::InspectionResult),
     /// The state of a WAL archive. Only the agent sends this.
     #[serde(rename = "logged")]
     WalStatus {

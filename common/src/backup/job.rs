@@ -34,6 +34,12 @@ pub struct RepositoryConfig {
     /// Gives the holder of the recovery key access. It is added to the repository if missing.
     #[serde(default)]
     pub recovery: Option<DerivedRecoveryKey>,
+    /// See [`AttachedAccess::keys`](super::AttachedAccess::keys).
+    #[serde(default)]
+    pub attached_keys: Vec<DerivedRecoveryKey>,
+    /// Nothing is written to the repository, not even a lock.
+    #[serde(default)]
+    pub read_only: bool,
     /// The resource limits of the operation.
     #[serde(rename = "share", default)]
     pub limits: BackupLimits,
@@ -49,6 +55,8 @@ impl RepositoryConfig {
             password,
             previous_passwords: vec![],
             recovery: None,
+            attached_keys: vec![],
+            read_only: false,
             limits: BackupLimits::default(),
             abandoned_runs: vec![],
         }
@@ -164,6 +172,11 @@ pub enum WorkerTask {
     /// Collects WAL files that have not been handed to the agent.
     #[serde(rename = "take")]
     CollectWal(CollectWalParams),
+    Inspect {
+        inspection: super::Inspection,
+        /// A directory for temporary files.
+        scratch: PathBuf,
+    },
 }
 
 /// Parameters for collecting WAL files that have not been handed to the agent.

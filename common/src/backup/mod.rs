@@ -6,9 +6,11 @@
 //! build, so their messages need no version compatibility. Secrets are passed only in the job.
 
 mod event;
+mod inspect;
 mod job;
 mod request;
 
 pub use event::*;
+pub use inspect::*;
 pub use job::*;
 pub use request::*;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{DataSubset, DerivedRecoveryKey};
+use super::{AttachedAccess, DataSubset, DerivedRecoveryKey, Inspection};
 use crate::ids::{Name, RunId, WorkloadKey};
 use crate::secret::SecretValue;
 use crate::spec::Io;
@@ -41,6 +41,8 @@ pub struct BackupRequest {
     pub previous_passwords: Vec<SecretValue>,
     #[serde(default)]
     pub recovery: Option<DerivedRecoveryKey>,
+    #[serde(default)]
+    pub attached: AttachedAccess,
     /// The resource limits of the operation.
     #[serde(rename = "share", default)]
     pub limits: BackupLimits,
@@ -203,6 +205,7 @@ pub enum BackupOperation {
         snapshot: String,
         path: String,
     },
+    Inspect(Inspection),
 }
 
 /// A destination for a database's WAL, which is stored next to the backups that it continues.

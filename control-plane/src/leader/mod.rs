@@ -78,6 +78,9 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
             backups::wal::WalTask::new(d.agents.clone(), d.backup_keys.clone())
         }),
         LeaderLoop::new(deps, |d| {
+            backups::recovery_key::RecoveryKeyTask::new(d.agents.clone(), d.backup_keys.clone())
+        }),
+        LeaderLoop::new(deps, |d| {
             webhooks::WebhookTask::new(d.webhooks.clone(), d.breakers.clone())
         }),
         LeaderLoop::new(deps, |d| {

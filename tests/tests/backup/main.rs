@@ -10,6 +10,7 @@ mod engine;
 mod failover;
 mod freeze;
 mod lifecycle;
+mod new_cluster;
 mod schedule;
 mod support;
 mod volume_moves;

@@ -1217,7 +1217,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 6] {
+fn stack_commands() -> [(&'static str, Command); 8] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,
@@ -1254,6 +1254,30 @@ fn stack_commands() -> [(&'static str, Command); 6] {
                     written: true,
                 }],
             },
+        ),
+        (
+            "attach_repository",
+            Command::AttachRepository {
+                environment: secret_key().scope,
+                repository: optimus_core::state::AttachedRepository {
+                    to: "s3://acme/optimus".into(),
+                    sealed_key: vec![3; 60],
+                    read_only: true,
+                },
+                data_key: vault(),
+            },
+        ),
+        (
+            "backup_import",
+            backup(BackupStep::Import(optimus_core::state::BackupImport {
+                to: "/mnt/backup".into(),
+                points: Vec::from_iter(backup_outcome(NodeId(uuid(2))).point),
+                rewinds: vec![optimus_core::state::Rewind {
+                    to: Timestamp(5),
+                    at: Timestamp(7),
+                }],
+                last_number: 12,
+            })),
         ),
         ("template_source_set", source(set)),
         ("template_source_fetched", fetched(Ok(catalog))),

@@ -5,6 +5,8 @@
 //! ([`crate::restore`]). The library does reading, copying, checking and pruning. ADR 20 lists the library defects
 //! that each of these modules works around.
 
+mod catalog;
+mod inspect;
 mod passes;
 mod replay;
 mod wal_key;
@@ -29,12 +31,14 @@ use rustic_core::{
     RusticError, RusticResult,
 };
 
+pub use self::inspect::inspect;
 use self::passes::SnapshotData;
 use crate::archive::{Archiver, BlobStore};
 use crate::crypt::Cipher;
 use crate::engine::Engine;
 use crate::lock::Lock;
 use crate::source::Counters;
+use crate::storage::read_only::ReadOnlyStorage;
 use crate::storage::{self, Kind, Storage, storage_failed};
 use crate::storage_guard::StorageGuard;
 use crate::{keys, recovery, restore, wal};
@@ -94,9 +98,16 @@ impl Restic {
         create: bool,
         counters: Arc<Counters>,
     ) -> Result<Self, BackupFailure> {
+        let storage = match repo_config.read_only {
+            true => ReadOnlyStorage::wrap(storage),
+            false => storage,
+        };
         let found = storage.list(Kind::Config).map_err(storage_failed)?;
         let master = if !found.is_empty() {
-            open_by_password(repo_config, &*storage)?
+            match inspect::open_attached(repo_config, &*storage)? {
+                Some(master) => master,
+                None => open_by_password(repo_config, &*storage)?,
+            }
         } else if create {
             init_repository(repo_config, &storage, &counters)?
         } else {
@@ -122,7 +133,11 @@ impl Restic {
             former_passwords: repo_config.previous_passwords.clone(),
             lost_labels: lost,
         };
-        if let Some(access) = &repo_config.recovery {
+        if let Some(access) = repo_config
+            .recovery
+            .as_ref()
+            .filter(|_| !repo_config.read_only)
+        {
             opened.add_recovery_key(access)?;
         }
         Ok(opened)
@@ -362,7 +377,9 @@ fn open_by_password(repo_config: &At, storage: &dyn Storage) -> Result<MasterKey
     }
     for password in &repo_config.previous_passwords {
         if let Some((_, master)) = keys::find(storage, password, Some(&config))? {
-            keys::add(storage, &repo_config.password, &master).map_err(storage_failed)?;
+            if !repo_config.read_only {
+                keys::add(storage, &repo_config.password, &master).map_err(storage_failed)?;
+            }
             return Ok(master);
         }
     }

@@ -5,8 +5,10 @@
 //! listing makes `prune` delete data that is needed.
 
 pub mod append_only_server;
+pub(crate) mod discovery;
 pub mod local;
 mod node;
+pub(crate) mod read_only;
 mod s3;
 pub mod ship;
 pub mod throttle;

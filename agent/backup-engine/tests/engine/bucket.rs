@@ -125,6 +125,20 @@ impl Server {
         text
     }
 
+    /// Lists the bucket's objects, one per line with its checksum.
+    pub fn objects(&self) -> String {
+        let script = "import sys, boto3; endpoint, bucket, key_id, key = sys.argv[1:]; \
+            s3 = boto3.client('s3', 'us-east-1', endpoint_url=endpoint, aws_access_key_id=key_id, aws_secret_access_key=key); \
+            [print(item['Key'], item['ETag']) for item in s3.list_objects_v2(Bucket=bucket).get('Contents', [])]";
+        let output = Command::new(python())
+            .args(["-c", script, &self.endpoint(), BUCKET, KEY_ID, KEY])
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
     /// Starts a proxy that injects a fault every few requests. Returns its endpoint and the fault counter.
     pub fn flaky_proxy(&self) -> (String, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -2,6 +2,7 @@
 //! variant in [`optimus_cli::commands::args::Command`], and an arm in `host::run`.
 
 pub mod agent;
+pub mod backup_attach;
 pub mod config_file;
 pub mod dev;
 pub mod doctor;

@@ -17,7 +17,8 @@ pub const EXAMPLES: &str = "Examples:
   optimus backup test-restore db              # Test the latest backup
   optimus backup cancel db                    # Cancel the current operation
   optimus backup rm db 4f1a09                 # Remove a backup
-  optimus backup keys create                  # Create a recovery key";
+  optimus backup keys create                  # Create a recovery key
+  optimus backup attach s3://acme/optimus     # Use a lost cluster's backups";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -45,6 +46,9 @@ pub enum BackupCommand {
             requires = "directories"
         )]
         on: Option<String>,
+        /// Back up the current data although attached backups have not been restored
+        #[arg(long, conflicts_with = "directories")]
+        force: bool,
         #[command(flatten)]
         scope: ScopeArgs,
         #[command(flatten)]
@@ -180,11 +184,16 @@ pub enum BackupCommand {
         #[command(subcommand)]
         what: Option<KeysCommand>,
     },
-    /// Verify a saved recovery key
+    /// Verify that a saved recovery key opens every repository
     #[command(
         after_help = "Examples:\n  optimus backup verify-recovery-key  # Prompts for the key\n  optimus backup verify-recovery-key < key.txt"
     )]
     VerifyRecoveryKey,
+    /// Attach a destination with another cluster's backups, so that they can be restored
+    #[command(
+        after_help = "The recovery key is read from a prompt or from standard input. A bucket's credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.\n\nExamples:\n  optimus backup attach s3://acme/optimus < key.txt\n  optimus backup attach s3://acme/optimus --read-only\n  optimus backup attach /mnt/backup --node host-1"
+    )]
+    Attach(AttachArgs),
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -205,6 +214,24 @@ pub enum KeysCommand {
         #[arg(long, short)]
         yes: bool,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct AttachArgs {
+    /// The destination, as in `backup.to`
+    pub destination: String,
+    /// Never write to the destination, not even after a restore. Use it while the other cluster still runs
+    #[arg(long)]
+    pub read_only: bool,
+    /// Node that reads the destination, and that host directories are restored on
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+    /// Attach only this project's backups
+    #[arg(long, short = 'p', value_name = "PROJECT")]
+    pub project: Option<Name>,
+    /// Attach only this environment's backups
+    #[arg(long = "env", short = 'e', value_name = "ENV")]
+    pub environment: Option<Name>,
 }
 
 #[derive(Debug, clap::Args)]

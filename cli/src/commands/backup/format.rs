@@ -9,7 +9,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use crate::ui::output::pluralize;
 
 /// Formats a byte count, such as `12.3 MiB`.
-pub(super) fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     let mut size = bytes as f64;
     let mut unit = "B";
     for next in ["KiB", "MiB", "GiB", "TiB"] {

@@ -28,7 +28,8 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
     let paint = terminal.stdout_paint();
     let row = |backups: &WorkloadBackups| {
         let (status, message) = match (&backups.last_run, &backups.concern) {
-            (None, _) => ("-".to_owned(), String::new()),
+            (None, None) => ("-".to_owned(), String::new()),
+            (None, Some(concern)) => (paint.bad("warning"), concern.clone()),
             (Some(run), concern) => match (run.phase, concern) {
                 (BackupPhase::Succeeded, Some(concern)) => (paint.bad("warning"), concern.clone()),
                 (BackupPhase::Succeeded, None)

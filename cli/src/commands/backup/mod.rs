@@ -11,7 +11,8 @@ mod rm;
 mod usage;
 mod wait;
 
-pub use args::{Args, BackupCommand, EXAMPLES, KeysCommand};
+pub use args::{Args, AttachArgs, BackupCommand, EXAMPLES, KeysCommand};
+pub use format::format_size;
 pub use keys::KEY_PATH;
 pub(super) use {args::parse_point_in_time, wait::wait_for_run};
 
@@ -70,6 +71,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             workload,
             directories,
             on,
+            force,
             wait,
             ..
         }) => {
@@ -78,6 +80,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let request = CreateBackupRequest {
                 directories: directories.clone(),
                 on: on.clone(),
+                force: *force,
             };
             let response = session
                 .client
@@ -213,7 +216,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             BackupCommand::Keys {
                 what: Some(KeysCommand::Create { .. }),
             }
-            | BackupCommand::VerifyRecoveryKey,
+            | BackupCommand::VerifyRecoveryKey
+            | BackupCommand::Attach(_),
         ) => Err(Failure::client_only()),
     }
 }

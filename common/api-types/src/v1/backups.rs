@@ -213,6 +213,9 @@ pub struct CreateBackupRequest {
     /// The ID or name of the node that has the `directories`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
+    /// Back up the current data although the workload has attached backups that were not restored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// The body of `POST …/workloads/{workload}:restore`.

@@ -115,6 +115,9 @@ pub struct ChangeReport {
     /// A sentence for each host path or engine volume that ties the workload to a node from this deploy on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ties: Vec<String>,
+    /// A sentence for each destination whose backups from another cluster the workload starts without.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backup_warnings: Vec<String>,
     /// The workload was stopped, and this change starts it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starts_stopped: bool,
@@ -157,6 +160,7 @@ impl ChangeReport {
             .cloned()
             .chain(lost)
             .chain(starts)
+            .chain(self.backup_warnings.iter().cloned())
             .collect()
     }
 

@@ -94,6 +94,16 @@ impl BackupDestination {
         Err("expected an absolute path without `..`, s3://BUCKET/PREFIX or node:NAME".into())
     }
 
+    /// Returns the short form of a destination for messages.
+    pub fn short(to: &str) -> String {
+        BackupDestination::parse(to).map_or_else(|_| to.to_owned(), |parsed| parsed.to_string())
+    }
+
+    /// Returns whether two destinations may be spellings of the same place. A bucket's options are ignored.
+    pub fn is_same_repository(a: &str, b: &str) -> bool {
+        a == b || Self::short(a).trim_end_matches('/') == Self::short(b).trim_end_matches('/')
+    }
+
     /// Returns whether the destination is on the same node as the data. `None` means the default directory next to the
     /// volumes.
     pub fn is_local(to: Option<&str>) -> bool {

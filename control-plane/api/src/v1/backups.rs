@@ -24,6 +24,7 @@ use optimus_common::spec::backup::destination::BackupDestination as BackupPlace;
 use optimus_common::spec::backup::directory::{self, DIRECTORIES_MAX};
 use optimus_common::{RunId, Timestamp, WorkloadKey};
 use optimus_control_plane::leader::backups::{self, BackupKeys, RepositoryLocation};
+use optimus_core::backups::{is_read_only_point, pause, read_only_pause};
 use optimus_core::state::{
     self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger,
 };
@@ -311,7 +312,11 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
-    let CreateBackupRequest { directories, on } = if bytes.is_empty() {
+    let CreateBackupRequest {
+        directories,
+        on,
+        force,
+    } = if bytes.is_empty() {
         CreateBackupRequest::default()
     } else {
         json::parse(&bytes)?
@@ -338,6 +343,10 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
         Some(node) => Ok(BackupTask::BackupDirectories { node: find_node(state, node)?.id, directories: directories.clone() }),
         None if state.workload(&key).is_none() => Err(CommandError::NoSuchWorkload(key.clone()).into()),
         None => {
+            let pause = if force { read_only_pause(state, &key) } else { pause(state, &key) };
+            if let Some(pause) = pause {
+                return Err(ApiError::conflict(pause.to_string()).hint(pause.next_step(&key)));
+            }
             let (volumes, directories) = optimus_core::backups::backup_sources(state, &key, &BackupTask::Backup);
             if volumes.is_empty() && directories.is_empty() && !optimus_core::backups::uses_dump_command(state, &key) {
                 return Err(
@@ -584,6 +593,15 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
         } else {
             original_ids(row, &key, &backups)?
         };
+        let mut points = row
+            .points
+            .iter()
+            .filter(|point| selected.contains(point.original()));
+        if points.any(|point| is_read_only_point(state, &key, point)) {
+            return Err(ApiError::conflict(
+                "the backups are in a destination that is attached read-only",
+            ));
+        }
         warnings = optimus_core::backups::deletion_warnings(state, &key, row, &selected);
         if !warnings.is_empty() && !anyway && !query.dry_run {
             return Err(ApiError::conflict(warnings.join("; "))

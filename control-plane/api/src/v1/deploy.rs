@@ -134,6 +134,17 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         .iter()
         .filter_map(|id| state.deployments.get(id))
         .collect();
+    let mut reports = reports(state, &committed.applied);
+    let deployed = rows.iter().map(|row| &row.key).collect();
+    for (workload, warning) in
+        super::backup_inspection::deploy_warnings(&ctx, state, deployed).await
+    {
+        reports
+            .entry(workload)
+            .or_default()
+            .backup_warnings
+            .push(warning);
+    }
     let changes = rows.iter().filter_map(|row| {
         let spec = |release| {
             state
@@ -159,7 +170,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
             unchanged,
             changes: changes.collect(),
             dropped: declared.dropped(state),
-            reports: reports(state, &committed.applied),
+            reports,
             index,
         },
     )?;

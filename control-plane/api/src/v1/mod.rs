@@ -9,6 +9,8 @@ pub(crate) mod analytics;
 pub(crate) mod artifacts;
 pub(crate) mod attach;
 pub mod audit;
+pub(crate) mod backup_attachments;
+mod backup_inspection;
 pub(crate) mod backup_keys;
 pub(crate) mod backups;
 pub(crate) mod batch;

@@ -23,7 +23,7 @@ use crate::state::{
 /// Maximum number of queued runs per workload.
 const WAITING_MAX: usize = 10;
 /// Number of in-place restores remembered per workload.
-const REWINDS_MAX: usize = 50;
+pub(super) const REWINDS_MAX: usize = 50;
 /// Maximum size of an encrypted repository key.
 const KEY_MAX: usize = 4096;
 
@@ -95,6 +95,14 @@ impl Applier<'_> {
             BackupStep::RestoreAs { id, task, database } => {
                 return self.request_new_database(key, id, task, database);
             }
+            BackupStep::Request {
+                trigger: Trigger::Schedule,
+                ..
+            } if crate::backups::pause(self.state, &key).is_some() => None,
+            BackupStep::Import(import) => match self.import_backups(&key, &mut row, import) {
+                Ok(done) => done,
+                Err(refusal) => return ApplyResult::Refused(refusal),
+            },
             BackupStep::Request { id, task, trigger } => {
                 // The restored data would stay on the old node.
                 if matches!(
@@ -224,6 +232,7 @@ impl Applier<'_> {
         if done.is_none() {
             return self.unchanged();
         }
+        self.resume_attached(&mut row);
         let stops = row.live().any(|run| run.phase == BackupPhase::Stopping);
         self.state.backups.insert(key.clone(), Arc::new(row));
         if had_deleted_backups && self.state.workload(&key).is_none() {
@@ -675,6 +684,7 @@ impl Applier<'_> {
             sealed,
             created_at: self.at,
             previous_passwords: vec![],
+            attached: vec![],
         };
         match environment {
             Some(environment) => {
@@ -682,6 +692,7 @@ impl Applier<'_> {
                     if !replace {
                         return self.unchanged();
                     }
+                    key.attached = previous.attached.clone();
                     key.previous_passwords = std::iter::once(&previous.sealed)
                         .chain(&previous.previous_passwords)
                         .take(FORMER_KEYS_MAX)

@@ -13,6 +13,7 @@ mod access;
 mod alerts;
 mod artifacts;
 mod attach;
+mod attached_backups;
 mod audit;
 mod autoscaling;
 mod backups;
@@ -349,6 +350,11 @@ impl Applier<'_> {
                 false => ApplyResult::Refused(CommandError::PreconditionFailed(row)),
             },
             Command::Backup { key, step } => self.backup_step(key, step),
+            Command::AttachRepository {
+                environment,
+                repository,
+                data_key,
+            } => self.attach_repository(environment, repository, data_key),
             Command::SetBackupKey {
                 environment,
                 sealed,

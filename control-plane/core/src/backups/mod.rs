@@ -4,10 +4,12 @@
 //! ID for its lifetime. An agent that receives the same request again only reports progress, so a new leader can simply
 //! resend it.
 
+mod attached;
 mod deletion;
 mod destinations;
 pub mod new_database;
 mod pairs;
+mod recovery_key;
 mod replication;
 mod restore_check;
 mod restores;
@@ -30,6 +32,9 @@ use crate::state::{
     RecoveryPoint, Release, SecretScope, State, Trigger, scheduled_run_id,
 };
 
+pub use attached::{
+    BackupPause, attach_command, attached_repositories, is_read_only_point, pause, read_only_pause,
+};
 pub use deletion::{PRUNE_GRACE_PERIOD, deletion_warnings};
 use destinations::can_forget_now;
 pub use destinations::{
@@ -37,6 +42,7 @@ pub use destinations::{
 };
 pub use pairs::check_restore;
 pub(crate) use pairs::{is_outdated_node, is_paired, is_primary_in_doubt, replaces_data};
+pub use recovery_key::{RepositoryId, UsedRepository, used_repositories};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
 pub use restores::{outdated_agent_warning, restore_losses, step_after_fetch};
@@ -204,6 +210,9 @@ fn schedule(
         ));
         return;
     }
+    if pause(state, key).is_some() {
+        return;
+    }
     if let Some(opens) = backup_schedule.window_opens_at {
         decision.wake(opens);
     }
@@ -278,7 +287,9 @@ fn schedule(
             Some(due) => decision.wake(due),
             None => {}
         }
-        if schedule::awaits_first_backup(state, key, row, now) {
+        if schedule::awaits_first_backup(state, key, row, now)
+            || attached::needs_first_backup(state, key, row)
+        {
             return decision
                 .steps
                 .push((key.clone(), wal::base_backup_step(key, row)));
@@ -291,7 +302,7 @@ fn schedule(
             }
             replication::ReplicationDue::Never => None,
         };
-        if let Some(task) = copy.or_else(|| due_retention_task(state, row, policy, now)) {
+        if let Some(task) = copy.or_else(|| due_retention_task(state, key, row, policy, now)) {
             decision.steps.push((
                 key.clone(),
                 BackupStep::Request {
@@ -309,6 +320,7 @@ fn schedule(
 /// Returns the retention task that is due, if any. One task covers a single repository.
 fn due_retention_task(
     state: &State,
+    key: &WorkloadKey,
     row: &BackupRow,
     policy: &BackupPolicy,
     now: Timestamp,
@@ -357,6 +369,7 @@ fn due_retention_task(
         let mut candidates = pairs::retention_candidates(row, &points);
         let protected = row.last_backups_of_removed_volumes(now);
         candidates.retain(|point| !protected.contains(&point.original()));
+        candidates.retain(|point| !attached::is_protected(state, key, row, point, now));
         let mut snapshots = expired_snapshots(&candidates, &policy.keep, drilled, now);
         if snapshots.is_empty() {
             let newest = points.last().map(|point| point.snapshot.as_str());

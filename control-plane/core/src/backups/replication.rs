@@ -60,7 +60,8 @@ fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<Rec
         .points
         .iter()
         .skip(last.map_or(0, |last| last + 1))
-        .filter(|point| point.copy_of.is_none() && !row.is_left_behind(point));
+        .filter(|point| point.copy_of.is_none() && !row.is_left_behind(point))
+        .filter(move |point| !(row.is_attached(point) && point.is_in(to)));
     later.filter(move |point| from.is_none_or(|from| point.reported_at > from))
 }
 

@@ -183,6 +183,10 @@ fn last_run(row: &BackupRow, is_match: impl Fn(&BackupTask) -> bool) -> Option<&
 pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     let row = state.backups.get(key)?;
     let (_, policy) = policy(state, key)?;
+    if let Some(pause) = super::pause(state, key) {
+        let what = pause.to_string();
+        return Some(Reason::Backups { what });
+    }
     let failed = |what: &str, is_match: fn(&BackupTask) -> bool| {
         let run = last_run(row, is_match).filter(|run| run.phase == BackupPhase::Failed)?;
         Some(format!("the last {what} failed: {}", run.message))

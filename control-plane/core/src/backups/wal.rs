@@ -56,7 +56,7 @@ pub fn wal_archive_config(
     Some(WalArchiveConfig {
         node: destinations::volume_node(state, key)?,
         destinations: remote
-            .filter(|to| has_key(to))
+            .filter(|to| has_key(to) && super::pause(state, key).is_none())
             .filter_map(|to| Some((to.clone(), from(to)?)))
             .collect(),
         rpo: policy.rpo.unwrap_or(DEFAULT_RPO),

@@ -20,6 +20,13 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
     let Some(((_, policy), row)) = backups::policy(state, key).zip(state.backups.get(key)) else {
         return vec![];
     };
+    if let Some(pause) = backups::pause(state, key) {
+        return vec![warning(
+            codes::BACKUP_OVERDUE,
+            pause.to_string(),
+            pause.next_step(key),
+        )];
+    }
     let mut found = vec![];
     found.extend(archiving_off(row).or_else(|| overdue(key, policy, row, now)));
     if let Some(error) = last_failure(row, |task| matches!(task, BackupTask::Drill { .. })) {

@@ -103,6 +103,7 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
         overrides: overrides(after),
         replaced: vec![],
         ties: vec![],
+        backup_warnings: vec![],
         starts_stopped: false,
         restored_from: None,
         removals: removed

@@ -93,6 +93,9 @@ pub struct BackupRow {
     /// The other workloads that a restore of a shared volume has stopped, and will start again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub stopped_users: BTreeSet<Name>,
+    /// Set if some of the points were attached from another cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attached: Option<super::AttachedBackups>,
 }
 
 /// A failover, a switchover, or a restore on another node than the primary's.
@@ -215,6 +218,11 @@ impl RecoveryPoint {
             BackupDestination::is_local(self.to.as_deref()).then_some(self.node),
             self.to.clone(),
         )
+    }
+    /// Returns whether the point may be in the destination `to`, however that is spelled.
+    pub fn is_in(&self, to: &str) -> bool {
+        let own = self.to.as_deref();
+        own.is_some_and(|own| BackupDestination::is_same_repository(own, to))
     }
     /// Returns whether both points are in the same repository.
     pub fn same_repository(&self, other: &RecoveryPoint) -> bool {
@@ -461,6 +469,8 @@ pub enum BackupStep {
         task: BackupTask,
         database: super::NewDatabase,
     },
+    /// Adds backups that another cluster created.
+    Import(super::BackupImport),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -488,13 +498,19 @@ pub struct BackupKey {
     /// Previous passwords, newest first. A repository switches to the new password at its next write.
     #[serde(rename = "former", default, skip_serializing_if = "Vec::is_empty")]
     pub previous_passwords: Vec<Vec<u8>>,
+    /// The environment's repositories that another cluster created.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attached: Vec<super::AttachedRepository>,
 }
 
 impl BackupRow {
     /// Returns the ID for the next automatic run. It is deterministic and cannot collide with the ID of a scheduled
     /// time. Agents identify runs by their ID.
     pub fn next_id(&self, key: &WorkloadKey) -> RunId {
-        scheduled_run_id(key, Timestamp(u64::MAX - self.created_index - self.newest))
+        // Snapshots are identified by these IDs, and another cluster has counted its runs in the same way.
+        let offset = self.attached.as_ref().map_or(0, |attached| attached.at.0);
+        let position = u64::MAX - self.created_index - self.newest;
+        scheduled_run_id(key, Timestamp(position.saturating_sub(offset)))
     }
     pub fn run(&self, number: u64) -> Option<&Arc<BackupRun>> {
         self.runs.iter().rev().find(|run| run.number == number)
@@ -526,10 +542,9 @@ impl BackupRow {
     /// Returns the newest point at or before `at` that is in the history of the data at that time. An original is
     /// preferred over its copies.
     pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
-        let before = self
-            .points
-            .iter()
-            .filter(|point| point.at <= at && !self.is_rewound(point, at));
+        let before = self.points.iter().filter(|point| {
+            point.at <= at && !self.is_rewound(point, at) && self.is_selectable(point)
+        });
         before.max_by_key(|point| (point.at, point.copy_of.is_none()))
     }
     /// Returns whether a restore before `at` removed the point from the data's history.

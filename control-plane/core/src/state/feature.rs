@@ -155,6 +155,8 @@ features! {
     DeploymentAlerts = 8;
     /// A release records the image of its tag, and a pull that advances extends a deployment's deadline.
     RecordedImages = 8;
+    /// The backups of another cluster can be attached.
+    AttachedBackups = 8;
     /// Receivers and webhooks can opt in to text from workloads.
     DeliveredLogs = 8;
     /// An in-place restore fetches its data before it stops the workload, and goes ahead of verifications.

@@ -62,7 +62,7 @@ impl BackupRow {
     pub fn current_points(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
         self.points
             .iter()
-            .filter(|point| self.covers(point, Timestamp(u64::MAX)))
+            .filter(|point| self.is_selectable(point) && self.covers(point, Timestamp(u64::MAX)))
     }
 
     fn last_before_removal(&self, volume: &Name, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {

@@ -23,6 +23,7 @@ mod alert_defaults;
 mod alert_recovery;
 mod alerts;
 mod artifacts;
+mod attached_backups;
 mod backup_destinations;
 mod backups;
 mod blame;

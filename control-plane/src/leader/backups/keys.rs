@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use optimus_common::backup::{
-    BackupLimits, BackupOperation, BackupRequest, DerivedRecoveryKey, RepositoryAccess,
+    AttachedAccess, BackupLimits, BackupOperation, BackupRequest, DerivedRecoveryKey,
+    RepositoryAccess,
 };
 use optimus_common::env::Entropy;
 use optimus_common::secret::SecretValue;
@@ -11,13 +12,17 @@ use optimus_common::spec::BackupPolicy;
 use optimus_common::spec::backup::destination;
 use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups;
-use optimus_core::state::{BackupRow, Command, SecretKey, SecretScope, SecretVersion, State};
+use optimus_core::state::{
+    AttachedRepository, BackupRow, Command, SecretKey, SecretScope, SecretVersion, State,
+    WrappedDataKey,
+};
 
 use crate::identity::SecretBox;
 
 /// Names under which the keys are sealed. The names of users' secrets cannot contain a dot.
 const REPOSITORY: &str = "backup.repository";
 const RECOVERY: &str = "backup.recovery";
+const ATTACHED: &str = "backup.attached";
 
 /// Seals and opens repository passwords, the recovery key and bucket credentials.
 #[derive(Clone)]
@@ -147,7 +152,7 @@ impl BackupKeys {
     }
 
     /// Builds the command that sets a random password for an environment's repositories if they have none.
-    pub(super) fn create_password(
+    pub fn create_password(
         &self,
         state: &State,
         environment: SecretScope,
@@ -183,6 +188,69 @@ impl BackupKeys {
         self.seal_command(state, None, RECOVERY, &text)
     }
 
+    /// Builds the command that lets an environment open the repository at `to` with another cluster's recovery key.
+    pub fn attach(
+        &self,
+        state: &State,
+        environment: &SecretScope,
+        to: &str,
+        key: &DerivedRecoveryKey,
+        read_only: bool,
+    ) -> Result<Command, String> {
+        let text = serde_json::to_string(key).map_err(|error| error.to_string())?;
+        let (sealed_key, data_key) = self.seal(state, environment.clone(), ATTACHED, &text)?;
+        Ok(Command::AttachRepository {
+            environment: environment.clone(),
+            repository: AttachedRepository {
+                to: to.to_owned(),
+                sealed_key,
+                read_only,
+            },
+            data_key,
+        })
+    }
+
+    /// Returns the keys of the environment's attached repositories, and those in which `task` must not write.
+    fn attached_access(
+        &self,
+        state: &State,
+        key: &WorkloadKey,
+        task: &BackupOperation,
+    ) -> Result<AttachedAccess, String> {
+        let environment = SecretScope::for_workload(key);
+        // Before a restore, these two run only if a user moves a volume or removes a backup.
+        let is_write = matches!(
+            task,
+            BackupOperation::Backup { .. } | BackupOperation::Forget { .. }
+        );
+        let awaiting = state.backups.get(key).filter(|row| row.awaits_restore());
+        let mut access = AttachedAccess::default();
+        for repository in backups::attached_repositories(state, &environment) {
+            let text = self.open(state, environment.clone(), ATTACHED, &repository.sealed_key)?;
+            let derived = serde_json::from_str(text.reveal())
+                .map_err(|_| format!("the stored key of {} is corrupt", repository.to))?;
+            access.keys.push(derived);
+            if repository.read_only || (awaiting.is_some() && !is_write) {
+                access.read_only.push(repository.to.clone());
+            }
+        }
+        Ok(access)
+    }
+
+    fn seal(
+        &self,
+        state: &State,
+        scope: SecretScope,
+        name: &str,
+        text: &str,
+    ) -> Result<(Vec<u8>, WrappedDataKey), String> {
+        let value = SecretValue::new(text.to_owned()).map_err(|error| error.to_string())?;
+        let name = name.to_owned();
+        self.0
+            .seal(state, &SecretKey { scope, name }, &value)
+            .map_err(|error| error.to_string())
+    }
+
     fn seal_command(
         &self,
         state: &State,
@@ -190,15 +258,8 @@ impl BackupKeys {
         name: &str,
         text: &str,
     ) -> Result<Command, String> {
-        let value = SecretValue::new(text.to_owned()).map_err(|error| error.to_string())?;
-        let scope = SecretKey {
-            scope: environment.clone().unwrap_or_else(SecretScope::cluster),
-            name: name.to_owned(),
-        };
-        let (sealed, data_key) = self
-            .0
-            .seal(state, &scope, &value)
-            .map_err(|error| error.to_string())?;
+        let scope = environment.clone().unwrap_or_else(SecretScope::cluster);
+        let (sealed, data_key) = self.seal(state, scope, name, text)?;
         Ok(Command::SetBackupKey {
             environment,
             sealed,
@@ -219,13 +280,17 @@ impl BackupKeys {
     ) -> Result<BackupRequest, String> {
         let RepositoryLocation { node, to } = location;
         let environment = SecretScope::for_workload(key);
-        let (password, previous_passwords) = match task {
+        let needs_password = match task {
             // WAL segments are already encrypted, even before the first backup creates a password.
-            BackupOperation::ShipWal { .. } => (
-                SecretValue::new("none".to_owned()).map_err(|error| error.to_string())?,
-                vec![],
-            ),
-            _ => self.passwords(state, &environment)?,
+            BackupOperation::ShipWal { .. } => false,
+            BackupOperation::Inspect(_) => state.backup_keys.contains_key(&environment),
+            _ => true,
+        };
+        let (password, previous_passwords) = if needs_password {
+            self.passwords(state, &environment)?
+        } else {
+            let none = SecretValue::new("none".to_owned()).map_err(|error| error.to_string())?;
+            (none, vec![])
         };
         Ok(BackupRequest {
             id,
@@ -240,6 +305,7 @@ impl BackupKeys {
             password,
             previous_passwords,
             recovery: self.recovery_access(state)?,
+            attached: self.attached_access(state, key, &task)?,
             limits: backups::policy(state, key)
                 .map_or_else(BackupLimits::default, |(_, policy)| limits_of(policy)),
             abandoned_runs: state

@@ -4,6 +4,7 @@
 //! agent identifies the run by its id, starts it only once and reports its progress.
 
 mod keys;
+pub mod recovery_key;
 mod requests;
 pub mod wal;
 
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::backup::{BackupEvent, BackupRequest, BackupTaskOutput};
+use optimus_common::backup::{BackupEvent, BackupRequest, BackupTaskOutput, FailureKind};
 use optimus_common::{DeploymentId, NodeId, RunId, WorkloadKey};
 use optimus_core::backups::{self, START_TIMEOUT};
 use optimus_core::state::{
@@ -329,6 +330,16 @@ async fn request_run(
             node,
             destination,
         ))),
+        BackupEvent::Failed(failure) if failure.kind == FailureKind::WrongKey => {
+            let to = match &run.task {
+                BackupTask::Copy { to } => to.as_str(),
+                _ => destination.as_deref().unwrap_or("DIRECTORY"),
+            };
+            Ok(Err(format!(
+                "{failure}: it has the backups of another cluster; run `{}`, or use another destination",
+                backups::attach_command(to)
+            )))
+        }
         BackupEvent::Failed(failure) => Ok(Err(failure.message)),
         BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(AgentCallError::TimedOut),
     }

@@ -148,10 +148,15 @@ pub fn request_for_run(
                 .flat_map(|row| &row.points)
                 .filter(|other| !snapshots.contains(&other.snapshot))
                 .collect();
+            // Backups under two spellings of a destination share one WAL archive.
+            let is_respelled = |other: &RecoveryPoint, point: &RecoveryPoint| {
+                other.repository().0 == point.repository().0
+                    && point.to.as_deref().is_some_and(|to| other.is_in(to))
+            };
             let oldest = |point: &Arc<RecoveryPoint>| {
                 let in_repository = remaining
                     .iter()
-                    .filter(|other| other.same_repository(point))
+                    .filter(|other| other.same_repository(point) || is_respelled(other, point))
                     .map(|other| other.at)
                     .min();
                 // A node's local disk also holds data that has yet to be shipped elsewhere.
@@ -415,6 +420,7 @@ pub(super) fn outcome(
         BackupTaskOutput::Snapshots(_)
         | BackupTaskOutput::Entries { .. }
         | BackupTaskOutput::Usage(_)
+        | BackupTaskOutput::Inspected(_)
         | BackupTaskOutput::Shipped { .. }
         | BackupTaskOutput::WalStatus { .. } => BackupOutcome::default(),
     }

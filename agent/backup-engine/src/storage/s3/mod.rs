@@ -21,7 +21,7 @@ use optimus_common::time::Timestamp;
 use optimus_common::wal::is_valid_path;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, header};
 use rustic_core::Id;
-use rusty_s3::actions::S3Action;
+use rusty_s3::actions::{ListObjectsV2Response, S3Action};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use tokio::runtime::Runtime;
 
@@ -287,21 +287,8 @@ impl S3Storage {
     fn list_prefix(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
         let full_prefix = format!("{}{path}", self.prefix);
         let mut found = Vec::new();
-        let mut next = None::<String>;
-        loop {
-            let request = |credentials: &Credentials| {
-                let mut list = self.bucket.list_objects_v2(Some(credentials));
-                list.with_prefix(full_prefix.as_str());
-                if let Some(next) = &next {
-                    list.with_continuation_token(next.as_str());
-                }
-                self.request(Method::GET, &list)
-            };
-            let body = self.send_ok(path, &request)?.body;
-            let page = parse_listing(&body).map_err(|error| {
-                io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error))
-            })?;
-            for object in page.contents {
+        self.list_pages(path, None, |page| {
+            for object in &page.contents {
                 let Some(rest) = object.key.strip_prefix(&full_prefix) else {
                     continue;
                 };
@@ -312,9 +299,52 @@ impl S3Storage {
                 })?;
                 found.push((rest.to_owned(), size));
             }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// Lists the names of the directories directly below the prefix.
+    pub fn list_directories(&self) -> io::Result<Vec<String>> {
+        let mut found = Vec::new();
+        self.list_pages("", Some("/"), |page| {
+            let prefixes = page.common_prefixes.iter();
+            let names = prefixes.filter_map(|common| common.prefix.strip_prefix(&self.prefix));
+            found.extend(names.map(|name| name.trim_end_matches('/').to_owned()));
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// Passes each page of the listing of `path` to `visit`.
+    fn list_pages(
+        &self,
+        path: &str,
+        delimiter: Option<&str>,
+        mut visit: impl FnMut(&ListObjectsV2Response) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let full_prefix = format!("{}{path}", self.prefix);
+        let mut next = None::<String>;
+        loop {
+            let request = |credentials: &Credentials| {
+                let mut list = self.bucket.list_objects_v2(Some(credentials));
+                list.with_prefix(full_prefix.as_str());
+                if let Some(delimiter) = delimiter {
+                    list.with_delimiter(delimiter);
+                }
+                if let Some(next) = &next {
+                    list.with_continuation_token(next.as_str());
+                }
+                self.request(Method::GET, &list)
+            };
+            let body = self.send_ok(path, &request)?.body;
+            let page = parse_listing(&body).map_err(|error| {
+                io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error))
+            })?;
+            visit(&page)?;
             next = page.next_continuation_token;
             if next.is_none() {
-                return Ok(found);
+                return Ok(());
             }
         }
     }

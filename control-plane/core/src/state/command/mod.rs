@@ -447,6 +447,12 @@ pub enum Command {
         environment: super::EnvironmentKey,
         sources: Vec<optimus_common::spec::VolumeSource>,
     },
+    /// Gives an environment access to a repository that another cluster created.
+    AttachRepository {
+        environment: SecretScope,
+        repository: super::AttachedRepository,
+        data_key: WrappedDataKey,
+    },
 }
 
 impl Command {

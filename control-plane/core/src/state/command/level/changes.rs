@@ -114,6 +114,7 @@ impl Gated for BackupStep {
             | Self::SetUnarchived { .. }
             | Self::Delete { .. } => Feature::FirstRelease,
             Self::WalStatus { .. } => Feature::WalStatus,
+            Self::Import(_) => Feature::AttachedBackups,
             Self::Request { task, .. } => task.feature(),
             Self::RestoreAs { task, database, .. } => newest(
                 Feature::RestoreAs,

@@ -118,6 +118,7 @@ impl Gated for Command {
             Self::StartOneOff { .. } => Feature::OneOffs,
             Self::GenerateSecret { .. } => Feature::Databases,
             Self::RecordVolumeSources { .. } => Feature::VolumeSources,
+            Self::AttachRepository { .. } => Feature::AttachedBackups,
             Self::Deploy { items } => newest(Feature::Base, items.iter().map(Gated::feature)),
             Self::DeployIf { items, .. } => {
                 newest(Feature::Orchestration, items.iter().map(Gated::feature))

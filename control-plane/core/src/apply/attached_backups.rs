@@ -1,0 +1,114 @@
+//! Records the repositories and backups that are attached from another cluster.
+
+use optimus_common::spec::backup::destination::BackupDestination;
+
+use super::*;
+use crate::backups::replaces_data;
+use crate::state::{
+    AttachedBackups, AttachedRepository, BackupImport, BackupPhase, BackupRow, BackupRun,
+    BackupTask, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, SecretScope, WrappedDataKey,
+};
+
+impl Applier<'_> {
+    pub(super) fn attach_repository(
+        &mut self,
+        environment: SecretScope,
+        repository: AttachedRepository,
+        data_key: WrappedDataKey,
+    ) -> ApplyResult {
+        if let Err(refused) = self.ensure_data_key(&environment, data_key) {
+            return refused;
+        }
+        // The proposer creates the environment's password first.
+        let Some(key) = self.state.backup_keys.get_mut(&environment) else {
+            return ApplyResult::Refused(CommandError::DataKeyChanged(environment));
+        };
+        let attached = &mut Arc::make_mut(key).attached;
+        attached.retain(|old| !BackupDestination::is_same_repository(&old.to, &repository.to));
+        if attached.len() >= REPOSITORIES_MAX {
+            return too_many("attached destinations", REPOSITORIES_MAX as u64);
+        }
+        attached.push(repository);
+        self.done()
+    }
+
+    /// Adds the unknown backups to the row. If they are the newest in their repository, the workload's own backups pause
+    /// until it is restored. Returns `None` if all are known.
+    pub(super) fn import_backups(
+        &self,
+        key: &WorkloadKey,
+        row: &mut BackupRow,
+        import: BackupImport,
+    ) -> Result<Option<()>, CommandError> {
+        let BackupImport {
+            to,
+            mut points,
+            rewinds,
+            last_number,
+        } = import;
+        points.retain(|point| row.known_point(&point.snapshot).is_none());
+        let Some(newest) = points.iter().map(|point| point.at).max() else {
+            return Ok(None);
+        };
+        let is_newer = |point: &Arc<RecoveryPoint>| {
+            point.at >= newest && (row.is_attached(point) || point.is_in(&to))
+        };
+        let pauses = !row.points.iter().any(is_newer);
+        if pauses {
+            let is_needed =
+                |run: &&Arc<BackupRun>| run.node.is_some() || run.trigger != Trigger::Schedule;
+            if let Some(run) = row.live().find(is_needed) {
+                return Err(CommandError::BackupInProgress {
+                    key: key.clone(),
+                    run: run.number,
+                });
+            }
+            // A backup removes the snapshots of failed runs by their IDs, which the other cluster may have used too.
+            row.runs.retain(|run| run.phase == BackupPhase::Succeeded);
+            row.removed_volumes.clear();
+        }
+        let attached = row.attached.get_or_insert_with(|| AttachedBackups {
+            destinations: Default::default(),
+            newest,
+            at: self.at,
+            resumed_at: Some(self.at),
+        });
+        attached.destinations.insert(to);
+        attached.newest = attached.newest.max(newest);
+        if pauses {
+            attached.at = self.at;
+            attached.resumed_at = None;
+        }
+        for mut point in points {
+            point.reported_at = point.at.min(self.at);
+            let order = |point: &RecoveryPoint| (point.reported_at, point.copy_of.is_none());
+            let position = row
+                .points
+                .partition_point(|other| order(other) < order(&point));
+            row.points.insert(position, Arc::new(point));
+        }
+        row.points
+            .drain(..row.points.len().saturating_sub(POINTS_MAX));
+        row.rewinds.extend(rewinds);
+        row.rewinds.sort_by_key(|rewind| rewind.at);
+        row.rewinds.dedup();
+        row.rewinds
+            .drain(..row.rewinds.len().saturating_sub(backups::REWINDS_MAX));
+        row.newest = row.newest.max(last_number);
+        Ok(Some(()))
+    }
+
+    /// Resumes the backups of a workload once it has been restored, or a user has requested a backup of its current data.
+    pub(super) fn resume_attached(&self, row: &mut BackupRow) {
+        let Some(attached) = row.attached.as_mut() else {
+            return;
+        };
+        let resumes = |run: &Arc<BackupRun>| {
+            let is_restored = replaces_data(&run.task) && run.phase == BackupPhase::Succeeded;
+            run.created_at >= attached.at && (is_restored || run.task == BackupTask::Backup)
+        };
+        if attached.resumed_at.is_none() && row.runs.iter().any(resumes) {
+            attached.resumed_at = Some(self.at);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Backups that were attached from another cluster: the pause until a restore, the choice of a backup, and retention.
+
+use super::backups::{BackupHarness, policy};
+use super::*;
+use crate::backups::{BackupPause, pause};
+
+const BUCKET: &str = "s3://acme/optimus";
+
+fn row(harness: &BackupHarness) -> &BackupRow {
+    &harness.world.state.backups[&key("db")]
+}
+
+fn attached_count(harness: &BackupHarness) -> usize {
+    let points = row(harness).points.iter();
+    points.filter(|point| point.is_in(BUCKET)).count()
+}
+
+/// Attaches three backups to a workload that already has a newer one of its empty volume.
+fn attached() -> BackupHarness {
+    let mut short = policy();
+    short.keep.last = 1;
+    let mut harness = BackupHarness::new(short);
+    harness.advance_hours(1);
+    harness.request(BackupTask::Backup);
+    let own = RecoveryPoint::clone(row(&harness).points.last().unwrap());
+    let old = |age: u64| RecoveryPoint {
+        snapshot: format!("old-{age}"),
+        at: own.at - Span::secs(age),
+        to: Some(BUCKET.into()),
+        volumes: vec![Name::new("data").unwrap()],
+        ..own.clone()
+    };
+    let import = BackupImport {
+        to: BUCKET.into(),
+        points: vec![old(10), old(20), old(30)],
+        rewinds: vec![],
+        last_number: 40,
+    };
+    let next_id = row(&harness).next_id(&key("db"));
+    harness.world.now = harness.world.now + Span::secs(1);
+    for _ in 0..2 {
+        let step = BackupStep::Import(import.clone());
+        harness.world.apply(Command::Backup {
+            key: key("db"),
+            step,
+        });
+    }
+    assert_eq!((attached_count(&harness), row(&harness).newest), (3, 40));
+    assert_ne!(row(&harness).next_id(&key("db")), next_id);
+    harness
+}
+
+#[test]
+fn nothing_runs_and_only_attached_backups_are_selected_until_a_restore() {
+    let mut harness = attached();
+    harness.advance_hours(72);
+    let row = row(&harness);
+    assert_eq!(row.newest, 40);
+    assert_eq!(
+        row.point_before(harness.world.now).unwrap().snapshot,
+        "old-10"
+    );
+    assert_eq!(row.current_points().next_back().unwrap().snapshot, "old-10");
+    let paused = pause(&harness.world.state, &key("db"));
+    assert_eq!(paused, Some(BackupPause::AwaitingRestore { has_wal: true }));
+}
+
+#[test]
+fn attached_backups_outlast_the_policy_for_thirty_days() {
+    let mut harness = attached();
+    harness.request(BackupTask::Backup);
+    assert_eq!(pause(&harness.world.state, &key("db")), None);
+    harness.advance_hours(29 * 24);
+    assert_eq!(attached_count(&harness), 3);
+    harness.advance_hours(7 * 24);
+    assert_eq!(attached_count(&harness), 0);
+}

@@ -1,0 +1,353 @@
+//! Recovery on a new cluster from a bucket and the recovery key, after every host was lost.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use optimus_tests::harness::*;
+
+use crate::bucket::{self, BUCKET, KEY, KEY_ID};
+
+/// Where `scripts/setup` puts the tutorial's Python packages, and its database servers.
+const WHEELS: &str = "/opt/optimus-test/django";
+const INSTALLS: &str = "/opt/optimus-test/databases/installs";
+/// The destination in the guide's commands.
+const EXAMPLE_DESTINATION: &str = "s3://acme/optimus";
+
+/// What survives the loss of the hosts: the bucket, and a directory with the project's source and the recovery key.
+struct Offsite {
+    bucket: bucket::Server,
+    dir: tempfile::TempDir,
+}
+
+impl Offsite {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("shop")).unwrap();
+        Offsite {
+            bucket: bucket::Server::new(),
+            dir,
+        }
+    }
+
+    fn destination(&self) -> String {
+        format!("s3://{BUCKET}/optimus?endpoint={}", self.bucket.endpoint())
+    }
+
+    fn write_project(&self, text: &str) {
+        fs::write(self.dir.path().join("shop/optimus.toml"), text).unwrap();
+    }
+
+    /// Runs shell commands in the project's directory, with the placeholders of the guide replaced.
+    fn sh(&self, cluster: &Sandbox, script: &str) -> CliOutput {
+        let script = script
+            .replace(EXAMPLE_DESTINATION, &format!("'{}'", self.destination()))
+            .replace("=ID", &format!("={KEY_ID}"))
+            .replace("=SECRET", &format!("={KEY}"));
+        let client = cluster.command(&[]);
+        let variables = client
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?)));
+        let path = format!(
+            "{}:{}",
+            cluster.bin.display(),
+            std::env::var("PATH").unwrap()
+        );
+        let output = Command::new("sh")
+            .args(["-ec", &script])
+            .current_dir(self.dir.path().join("shop"))
+            .env_clear()
+            .envs(variables)
+            .env("PATH", path)
+            .env("HOME", self.dir.path())
+            .output();
+        CliOutput::from_output(output.unwrap())
+    }
+
+    fn store_credentials(&self, cluster: &Sandbox) {
+        for (name, value) in [
+            ("AWS_ACCESS_KEY_ID", KEY_ID),
+            ("AWS_SECRET_ACCESS_KEY", KEY),
+        ] {
+            self.sh(
+                cluster,
+                &format!("printf %s {value} | optimus secret set shop/dev/{name}"),
+            )
+            .expect(0);
+        }
+    }
+
+    /// Creates the recovery key, which must open the existing repositories at once.
+    fn create_recovery_key(&self, cluster: &Sandbox) {
+        self.sh(cluster, "optimus backup keys create > ~/recovery-key.txt")
+            .expect(0);
+        let verified = self
+            .sh(
+                cluster,
+                "optimus backup verify-recovery-key < ~/recovery-key.txt",
+            )
+            .expect(0);
+        assert!(
+            verified.stderr.contains("it opens") && !verified.stderr.contains("opens 0"),
+            "{}",
+            verified.stderr
+        );
+    }
+}
+
+fn new_cluster() -> Sandbox {
+    let mut sandbox = Sandbox::new();
+    let config = format!(
+        "[toolchains]\ndirs = [\"{INSTALLS}\"]\n[build.env]\nPIP_NO_INDEX = \"1\"\nPIP_FIND_LINKS = \"{WHEELS}\"\n"
+    );
+    sandbox.project("dev/agent", &[("node.toml", &config)]);
+    sandbox.dev(&[]);
+    sandbox
+}
+
+/// Kills a cluster without a shutdown, and deletes its disks.
+fn destroy(mut cluster: Sandbox) {
+    cluster.process(0).kill();
+}
+
+/// Returns the first code block of a language below a heading of a page.
+fn code_block(page: &str, heading: &str, language: &str) -> String {
+    let text = fs::read_to_string(repo_root().join("docs").join(page)).unwrap();
+    let (_, section) = text.split_once(&format!("# {heading}\n")).unwrap();
+    let (_, block) = section.split_once(&format!("```{language}\n")).unwrap();
+    block.split_once("```").unwrap().0.to_owned()
+}
+
+fn backup_count(cluster: &Sandbox, workload: &str) -> usize {
+    let listed = cluster.run(&["backup", "ls", &format!("shop/dev/{workload}"), "--json"]);
+    listed.expect(0).json()["items"].as_array().unwrap().len()
+}
+
+fn wait_for_backups(cluster: &Sandbox, workload: &str, count: usize) {
+    wait_for(&format!("backup {count} of {workload}"), || {
+        (backup_count(cluster, workload) >= count).then_some(())
+    });
+}
+
+fn sql(cluster: &Sandbox, query: &str) -> String {
+    let output = cluster.run(&["db", "shell", "db", "--admin", "--", "-qAtc", query]);
+    output.expect(0).stdout.trim().to_owned()
+}
+
+/// Waits until the bucket has all commits so far.
+fn ship_wal(offsite: &Offsite, cluster: &Sandbox) {
+    let segment = sql(cluster, "select pg_walfile_name(pg_switch_wal())");
+    wait_for("the WAL to reach the bucket", || {
+        offsite
+            .bucket
+            .objects()
+            .contains(&format!("{segment}.zst.age"))
+            .then_some(())
+    });
+}
+
+/// Returns a time between the previous and the next commit.
+fn now(cluster: &Sandbox) -> String {
+    let query =
+        "select to_char(now() + '10 ms', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"') from pg_sleep(0.02)";
+    sql(cluster, query)
+}
+
+fn create_user(cluster: &Sandbox, name: &str) {
+    let command = format!(
+        "run web -- python manage.py createsuperuser --noinput --username {name} --email a@example.com"
+    );
+    cluster
+        .run(&command.split(' ').collect::<Vec<_>>())
+        .expect(0);
+}
+
+/// Returns the number of users that the application shows.
+fn users(cluster: &Sandbox) -> u64 {
+    let request = "import os, urllib.request as r; host = os.environ['SITE_URL'].split('/')[2]; \
+        print(r.urlopen(r.Request('http://127.0.0.1:' + os.environ['PORT'], headers={'Host': host})).read().decode())";
+    let page = wait_for("the application to respond", || {
+        Some(cluster.run(&["exec", "web", "--", "python3", "-c", request]))
+            .filter(|output| output.code == 0)
+    });
+    page.json()["users"].as_u64().unwrap()
+}
+
+fn upload(cluster: &Sandbox) -> std::path::PathBuf {
+    cluster.path("dev/agent/volumes/shop/dev/uploads/photo")
+}
+
+#[test]
+fn django_tutorial_and_its_files_are_recovered_with_the_commands_of_the_guide() {
+    assert!(Path::new(WHEELS).is_dir(), "run scripts/setup test");
+    let offsite = Offsite::new();
+    let to = offsite.destination();
+    let old = new_cluster();
+    let tutorial = "guides/databases.md";
+    let create =
+        code_block(tutorial, "Create the application", "sh").replace("mkdir shop && cd shop", "");
+    offsite
+        .sh(
+            &old,
+            &format!("export PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}\n{create}\nrm -r .venv"),
+        )
+        .expect(0);
+    let project = code_block(tutorial, "Deploy it", "toml").replace(
+        "version = 17",
+        &format!("version = 17, backup.to = \"{to}\""),
+    );
+    offsite.write_project(&format!(
+        "volumes = [\"uploads\"]\nbackup = {{ schedule = \"0 3 1 1 *\", to = \"{to}\" }}\n{project}"
+    ));
+    offsite.store_credentials(&old);
+    offsite.sh(&old, "optimus deploy").expect(0);
+    wait_for_backups(&old, "db", 1);
+    create_user(&old, "ana");
+    fs::write(upload(&old), "a photo").unwrap();
+    old.run(&["backup", "run", "web"]).expect(0);
+
+    // The newest backup has a mistake that a restore has undone. Only the cluster knows that it must not be used.
+    let before_mistake = now(&old);
+    sql(&old, "delete from auth_user");
+    old.run(&["backup", "run", "db"]).expect(0);
+    old.run(&["backup", "restore", "db", "--at", &before_mistake, "--yes"])
+        .expect(0);
+    let with_one_user = now(&old);
+    create_user(&old, "ben");
+    offsite.create_recovery_key(&old);
+    ship_wal(&offsite, &old);
+    destroy(old);
+
+    let new = new_cluster();
+    let guide = code_block(
+        "operations/disaster-recovery.md",
+        "Recovering data on a new cluster",
+        "sh",
+    );
+    let commands: Vec<&str> = guide.lines().collect();
+    assert!(commands.len() <= 5, "{guide}");
+    let (export, commands) = commands.split_first().unwrap();
+    let left_behind = offsite.bucket.objects();
+    let mut printed = String::new();
+    for command in commands {
+        printed += &offsite
+            .sh(&new, &format!("{export}\n{command}"))
+            .expect(0)
+            .all();
+        if !command.starts_with("optimus backup restore") {
+            assert_eq!(offsite.bucket.objects(), left_behind, "`{command}` wrote");
+        }
+    }
+    assert!(
+        printed.contains("optimus backup restore shop/dev/db --at 0s"),
+        "{printed}"
+    );
+    assert_eq!(users(&new), 2);
+    assert_eq!(fs::read_to_string(upload(&new)).unwrap(), "a photo");
+
+    // New backups and WAL go to the same repository, and both clusters' points restore.
+    wait_for("a backup by the new cluster", || {
+        let listed = new.run(&["backup", "ls", "db", "--json"]).expect(0).json();
+        let newest: optimus_common::Timestamp =
+            serde_json::from_value(listed["items"][0]["at"].clone()).unwrap();
+        let lost_at: optimus_common::Timestamp =
+            serde_json::from_value(with_one_user.clone().into()).unwrap();
+        (newest > lost_at).then_some(())
+    });
+    sql(&new, "delete from auth_user");
+    let without_users = now(&new);
+    ship_wal(&offsite, &new);
+    for (at, expected) in [(&with_one_user, 1), (&without_users, 0)] {
+        new.run(&["backup", "restore", "db", "--at", at, "--yes"])
+            .expect(0);
+        assert_eq!(users(&new), expected, "at {at}");
+    }
+    offsite
+        .sh(
+            &new,
+            "optimus backup verify-recovery-key < ~/recovery-key.txt",
+        )
+        .expect(0);
+}
+
+#[test]
+fn deploy_names_the_attach_command_and_a_read_only_attachment_writes_nothing() {
+    let offsite = Offsite::new();
+    let to = offsite.destination();
+    offsite.write_project(&format!(
+        "name = \"web\"\nrun = \"exec sleep 6000\"\nvolumes = [\"uploads\"]\nbackup = {{ schedule = \"0 3 1 1 *\", to = \"{to}\" }}\n"
+    ));
+    let old = new_cluster();
+    offsite.store_credentials(&old);
+    let first = offsite.sh(&old, "optimus deploy").expect(0);
+    assert!(!first.all().contains("backup attach"), "{}", first.all());
+    wait_for_backups(&old, "web", 1);
+    fs::write(upload(&old), "a photo").unwrap();
+    old.run(&["backup", "run", "web"]).expect(0);
+    offsite.create_recovery_key(&old);
+    destroy(old);
+
+    let new = new_cluster();
+    let left_behind = offsite.bucket.objects();
+    let fails = |script: &str, expected: &str| {
+        let output = offsite.sh(&new, script);
+        assert!(
+            output.code != 0 && output.all().contains(expected),
+            "{script}: {}",
+            output.all()
+        );
+    };
+    let attach = format!("optimus backup attach {EXAMPLE_DESTINATION}");
+    fails(
+        &format!("{attach} < ~/recovery-key.txt"),
+        "export AWS_ACCESS_KEY_ID",
+    );
+    offsite.store_credentials(&new);
+    let deployed = offsite.sh(&new, "optimus deploy").expect(0).all();
+    assert!(
+        deployed.contains("does not use the backups of another cluster")
+            && deployed.contains("optimus backup attach"),
+        "{deployed}"
+    );
+    fails("optimus backup run web", "optimus backup attach");
+    fails(&format!("echo abcd-efgh | {attach}"), "does not open");
+    assert_eq!(backup_count(&new, "web"), 0);
+
+    wait_for("the attachment", || {
+        (offsite
+            .sh(&new, &format!("{attach} --read-only < ~/recovery-key.txt"))
+            .code
+            == 0)
+            .then_some(())
+    });
+    fails("optimus backup run web", "has not been restored");
+    new.run(&["backup", "restore", "web", "--yes"]).expect(0);
+    assert_eq!(fs::read_to_string(upload(&new)).unwrap(), "a photo");
+    fails("optimus backup run web --force", "read-only");
+    fails("optimus backup rm web --all --yes", "read-only");
+    assert_eq!(offsite.bucket.objects(), left_behind);
+
+    offsite
+        .sh(&new, &format!("{attach} < ~/recovery-key.txt"))
+        .expect(0);
+    wait_for_backups(&new, "web", 3);
+    new.run(&["backup", "check", "web", "--read-data"])
+        .expect(0);
+    let objects = offsite.bucket.objects();
+    let mut kept = left_behind
+        .lines()
+        .filter(|object| !object.contains("/locks/"));
+    assert!(kept.all(|object| objects.contains(object)), "{objects}");
+
+    // Verification reads the bucket, and does not trust the cluster's record.
+    offsite
+        .sh(
+            &new,
+            "printf wrong | optimus secret set shop/dev/AWS_SECRET_ACCESS_KEY",
+        )
+        .expect(0);
+    fails(
+        "optimus backup verify-recovery-key < ~/recovery-key.txt",
+        "did not open 1 of 1",
+    );
+}
