@@ -214,6 +214,7 @@ impl Agent {
             })?;
         let container = ContainerConfig {
             socket: container_engine,
+            sealer: Some(sealer.clone()),
             address: node_info.address.clone(),
             settings: node_info.node_config.container.clone(),
             data_dir: data_dir.clone(),

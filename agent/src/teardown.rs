@@ -137,6 +137,7 @@ impl Teardown {
     ) -> Result<bool, TeardownError> {
         let config = ContainerConfig {
             socket,
+            sealer: None,
             data_dir: self.data_dir.clone(),
             allocs_dir: self.data_dir.join(ALLOCS),
             runner: PathBuf::new(), // nothing is started

@@ -16,6 +16,8 @@ use crate::time::{Span, Timestamp};
 pub const CALLBACK_PATH: &str = "/.optimus-login";
 /// The lifetime of a user's token. Proxies never contact a server, so it is also the delay of a revocation.
 pub const SITE_TOKEN_TTL: Span = Span::secs(3600);
+/// The variable that holds the token of a pipeline check. Nodes mask its value like a secret.
+pub const CHECK_TOKEN_VARIABLE: &str = "PIPELINE_SITE_TOKEN";
 const TOKEN_LENGTH_MAX: usize = 2048;
 
 /// The access rules of a private service.

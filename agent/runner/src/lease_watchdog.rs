@@ -52,7 +52,7 @@ pub fn run(
                     "commands in a container must be started through the container engine"
                         .to_owned(),
                 )),
-                Action::Handle(_) | Action::KillExec { .. } => {} // the engine handles everything else
+                Action::Handle(_) | Action::Mask(_) | Action::KillExec { .. } => {} // the engine handles everything else
             }
         }
         if kill_requested {

@@ -46,13 +46,14 @@ impl Output {
         age_ms: Option<u64>,
         masks: &[String],
     ) -> Self {
+        let masker = Masker::new(masks.to_vec());
         let stream = |fd, letter| Stream {
             fd: Some(fd),
             letter,
             partial: Vec::new(),
             was_split: false,
             poll_index: usize::MAX,
-            masker: Masker::new(masks.to_vec()),
+            masker: masker.clone(),
         };
         Output {
             streams: [stream(out, b'O'), stream(err, b'E')],
@@ -69,6 +70,12 @@ impl Output {
                 full_since: None,
             },
             buffer: vec![0; READ_SIZE].into_boxed_slice(),
+        }
+    }
+
+    pub fn add_masks(&mut self, secrets: &[String]) {
+        for stream in &mut self.streams {
+            stream.masker.add(secrets.to_vec());
         }
     }
 

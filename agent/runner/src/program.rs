@@ -261,6 +261,7 @@ impl Supervisor {
             for action in self.server.poll_actions(&set, &status) {
                 match action {
                     Action::Handle(request) => self.handle_request(request),
+                    Action::Mask(secrets) => self.output.add_masks(&secrets),
                     Action::Exec { files } => {
                         let started = self.exec(files);
                         self.server.reply_exec(started);
@@ -306,7 +307,7 @@ impl Supervisor {
     fn handle_request(&mut self, request: crate::Request) {
         use crate::Request::*;
         match request {
-            Status | Exec | ExecSignal { .. } => {} // handled by the socket server
+            Status | Exec | ExecSignal { .. } | Mask => {} // handled by the socket server
             Signal { signal } => sys::kill(self.child as i32, signal),
             Kill => self.group.kill_all(),
             Lease { until_ms } => {

@@ -27,6 +27,8 @@ pub enum Request {
     Exec,
     /// `exec-signal SIGNAL`: signals the process group of this connection's program.
     ExecSignal { signal: i32 },
+    /// `mask`: also masks the secrets in the [`MaskFile`](crate::MaskFile), which is read before the reply.
+    Mask,
 }
 
 /// Maximum size of an encoded [`ExecSpec`].
@@ -110,6 +112,7 @@ impl Request {
         match self {
             Request::Stop { signal, grace_ms } => format!("stop {signal} {grace_ms}\n"),
             Request::Signal { signal } => format!("signal {signal}\n"),
+            Request::Mask => "mask\n".into(),
             Request::Kill => "kill\n".into(),
             Request::Lease { until_ms } => format!("lease {until_ms}\n"),
             Request::Status => "status\n".into(),
@@ -132,6 +135,7 @@ impl Request {
                 signal: signal(words.next())?,
             },
             "kill" => Request::Kill,
+            "mask" => Request::Mask,
             "lease" => Request::Lease {
                 until_ms: words.next()?.parse().ok()?,
             },

@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 
 use crate::sys::{self, PollSet};
-use crate::{ExecExit, Request, SOCKET, Status};
+use crate::{ExecExit, MaskFile, Request, SOCKET, Status};
 
 /// Maximum number of connections, not counting `exec` ones. The oldest is evicted. The agent needs one, and a user at a
 /// terminal another.
@@ -57,6 +57,8 @@ impl Client {
 /// An action that a client has requested from the supervisor.
 pub enum Action {
     Handle(Request),
+    /// Mask these secrets too.
+    Mask(Vec<String>),
     /// Start an `exec` program. [`Server::reply_exec`] sends the reply.
     Exec {
         files: Vec<OwnedFd>,
@@ -221,6 +223,13 @@ impl Client {
                     }
                     "ok\n".to_owned()
                 }
+                Some(Request::Mask) => match MaskFile::read() {
+                    Ok(secrets) => {
+                        actions.push(Action::Mask(secrets));
+                        "ok\n".to_owned()
+                    }
+                    Err(error) => format!("error failed to read the secrets to mask: {error}\n"),
+                },
                 Some(request) => {
                     actions.push(Action::Handle(request));
                     "ok\n".to_owned()

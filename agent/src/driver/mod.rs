@@ -7,6 +7,7 @@ pub mod command;
 pub mod container;
 pub mod dynamic_user;
 pub mod environment;
+pub mod masks;
 pub mod mock;
 mod non_root;
 mod pause;
@@ -29,6 +30,7 @@ use optimus_common::spec::{ImageDeclarations, ResolvedImage, Resources, Workload
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
 use optimus_host::net::namespace::NetworkNamespace;
+use optimus_runner::Masker;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -151,7 +153,7 @@ pub struct Stats {
 pub struct ExecOutput {
     /// Exit status.
     pub code: i32,
-    /// The start of the output, with stdout and stderr interleaved.
+    /// The start of the output, with stdout and stderr interleaved and secrets masked.
     pub output: Vec<u8>,
 }
 
@@ -265,6 +267,14 @@ pub trait Run: Send + Sync + 'static {
     fn degraded_reason(&self) -> Option<Reason> {
         None
     }
+    /// Returns a masker for the run's secrets.
+    fn masker(&self) -> Masker {
+        Masker::default()
+    }
+    /// Masks further secrets from now on. The earlier ones stay masked, because the program may still hold them.
+    fn add_masks(&self, _secrets: Vec<String>) -> BoxFuture<'_, Result<(), RunError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Extends the lease of an exclusive run to `until`, on the agent's monotonic clock.
     fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>>;
     /// Sends a signal to the main process.
@@ -295,10 +305,20 @@ pub async fn exec_captured(
     });
     let collect = async {
         let mut output = Vec::new();
-        while let Some(Output { bytes, .. }) = output_rx.recv().await {
-            let remaining = OUTPUT_MAX.saturating_sub(output.len());
-            output.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
+        // Each stream is masked by itself, because the other can interrupt it in the middle of a secret.
+        let mut maskers = [run.masker(), run.masker()];
+        while let Some(chunk) = output_rx.recv().await {
+            if output.len() < OUTPUT_MAX {
+                let masker = &mut maskers[usize::from(chunk.is_stderr)];
+                output.extend_from_slice(&masker.mask(&chunk.bytes, false));
+            }
         }
+        if output.len() < OUTPUT_MAX {
+            for masker in &mut maskers {
+                output.extend_from_slice(&masker.mask(b"", true));
+            }
+        }
+        output.truncate(OUTPUT_MAX);
         output
     };
     match tokio::time::timeout(time_limit, async { tokio::join!(command, collect) }).await {

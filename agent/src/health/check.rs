@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use optimus_common::backoff::Backoff;
 use optimus_common::spec::{Check, Probe};
 use optimus_host::net::namespace::NetworkNamespace;
+use optimus_runner::Masker;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -67,6 +68,7 @@ pub async fn run_network_check(
     probe: &Probe,
     port: u16,
     private_pid: Option<u32>,
+    masker: Masker,
 ) -> Result<String, String> {
     let connect = |port| async move {
         match connect(port, private_pid).await {
@@ -77,19 +79,21 @@ pub async fn run_network_check(
     let host = probe.host.as_deref();
     let attempt = async {
         match &probe.check {
-            Check::Http { path } => http_get(connect(port).await?, port, path, host).await,
+            Check::Http { path } => http_get(connect(port).await?, port, path, host, masker).await,
             Check::Https { path } => {
                 http_get(
                     tls::handshake(connect(port).await?, host).await?,
                     port,
                     path,
                     host,
+                    masker,
                 )
                 .await
             }
             Check::Tcp => connect(port).await.map(|_| "connected".to_owned()),
             Check::Grpc { service } => {
-                grpc::check_health(connect(port).await?, port, service).await
+                let result = grpc::check_health(connect(port).await?, port, service).await;
+                result.map_err(|why| masker.mask_text(&why))
             }
             Check::Command { .. } => Err("a command check must run inside the replica".to_owned()),
         }
@@ -176,6 +180,7 @@ async fn http_get(
     port: u16,
     path: &str,
     host: Option<&str>,
+    mut masker: Masker,
 ) -> Result<String, String> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
@@ -199,18 +204,22 @@ async fn http_get(
             return Ok(format!("HTTP {}", status.as_u16()));
         }
         let mut body = Vec::new();
-        while body.len() < BODY_MAX {
+        let mut remaining = BODY_MAX;
+        // Secrets are masked before the body is shortened, which could leave the start of one.
+        while remaining > 0 && body.len() < EXCERPT_MAX * 4 {
             match response.body_mut().frame().await {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
-                        let remaining = BODY_MAX - body.len();
-                        body.extend_from_slice(&data[..data.len().min(remaining)]);
+                        let length = data.len().min(remaining);
+                        body.extend_from_slice(&masker.mask(&data[..length], false));
+                        remaining -= length;
                     }
                 }
-                Some(Err(_)) | None => break,
-            }
-            if body.len() >= EXCERPT_MAX * 4 {
-                break; // already more than the excerpt shows
+                Some(Err(_)) => break,
+                None => {
+                    body.extend_from_slice(&masker.mask(b"", true));
+                    break;
+                }
             }
         }
         let excerpt = excerpt(&body);
@@ -277,6 +286,8 @@ mod tests {
 
     use super::*;
 
+    const SECRET: &str = "zebra  4711";
+
     /// Builds a probe with a five-second timeout.
     fn probe_for(check: Check) -> Probe {
         Probe {
@@ -311,6 +322,7 @@ mod tests {
             }),
             port,
             None,
+            Masker::new(vec![SECRET.into()]),
         )
         .await
     }
@@ -364,12 +376,12 @@ mod tests {
         });
         let mut probe = probe_for(Check::Https { path: "/".into() });
         assert_eq!(
-            run_network_check(&probe, port, None).await,
+            run_network_check(&probe, port, None, Masker::default()).await,
             Err("HTTP 400".into())
         );
         probe.host = Some("shop.example".into());
         assert_eq!(
-            run_network_check(&probe, port, None).await,
+            run_network_check(&probe, port, None, Masker::default()).await,
             Ok("HTTP 204".into())
         );
         assert_eq!(
@@ -378,9 +390,17 @@ mod tests {
         );
         let plain = server(b"HTTP/1.1 400 Bad Request\r\n\r\n", false).await;
         assert_eq!(
-            run_network_check(&probe, plain, None).await,
+            run_network_check(&probe, plain, None, Masker::default()).await,
             Err("TLS handshake failed: the response is not TLS".into())
         );
+    }
+
+    #[tokio::test]
+    async fn secret_in_a_body_is_masked_before_the_body_is_shortened() {
+        let filler = "x".repeat(EXCERPT_MAX - 5);
+        let reply = format!("HTTP/1.1 500 Oops\r\n\r\n{filler}{SECRET}");
+        let port = server(reply.leak().as_bytes(), false).await;
+        assert_eq!(get(port).await, Err(format!("HTTP 500: {filler}***")));
     }
 
     #[tokio::test]
@@ -417,7 +437,7 @@ mod tests {
         };
         assert_eq!(get(free).await, Err("connection refused".into()));
         assert_eq!(
-            run_network_check(&probe_for(Check::Tcp), free, None).await,
+            run_network_check(&probe_for(Check::Tcp), free, None, Masker::default()).await,
             Err("connection refused".into())
         );
     }
@@ -453,7 +473,7 @@ mod tests {
             timeout: Span::millis(50),
             ..probe_for(Check::Http { path: "/".into() })
         };
-        let silent = run_network_check(&short, server(b"", true).await, None).await;
+        let silent = run_network_check(&short, server(b"", true).await, None, Masker::default()).await;
         assert_eq!(silent, Err("timed out after 50ms".into()));
         // A response that trickles in forever also times out.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -469,7 +489,7 @@ mod tests {
             }
         });
         assert_eq!(
-            run_network_check(&short, port, None).await,
+            run_network_check(&short, port, None, Masker::default()).await,
             Err("timed out after 50ms".into())
         );
     }

@@ -101,7 +101,8 @@ pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<
                 check::run_mapped_port_check(&probe, port, run.pid(), container_port).await
             }
             (_, None) => {
-                check::run_network_check(&probe, port, is_private.then(|| run.pid())).await
+                let private_pid = is_private.then(|| run.pid());
+                check::run_network_check(&probe, port, private_pid, run.masker()).await
             }
         };
         let up = clock.monotonic().saturating_sub(started);

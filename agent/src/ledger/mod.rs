@@ -41,6 +41,7 @@ pub(crate) const KIND_SERVICES: u16 = 0x0103;
 pub(crate) const KIND_ROUTING: u16 = 0x0104;
 pub(crate) const KIND_ADDRESSES: u16 = 0x0105;
 pub(crate) const KIND_OTLP: u16 = 0x0106;
+pub(crate) const KIND_MASKS: u16 = 0x0107;
 
 /// Number of damaged files kept for inspection. The oldest are deleted first.
 const DAMAGED_KEPT_MAX: usize = 3;

@@ -46,6 +46,12 @@ pub struct Sealer {
     entropy: Arc<dyn Entropy>,
 }
 
+impl std::fmt::Debug for Sealer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Sealer")
+    }
+}
+
 impl Sealer {
     /// Loads the key from `path`, or creates it with mode 0600 if it does not exist.
     pub fn from_file(path: &Path, entropy: Arc<dyn Entropy>) -> io::Result<Self> {

@@ -6,7 +6,8 @@ use optimus_agent::metrics::history::Subject;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Check, Port, VolumeMount, WorkloadSpec};
+use optimus_common::secret::SecretValue;
+use optimus_common::spec::{Check, ConfigFile, OnChange, Port, VolumeMount, WorkloadSpec};
 use optimus_common::time::Span;
 use optimus_common::units::{Bytes, Millicores};
 use optimus_common::{AllocId, ResourceStats};
@@ -66,6 +67,7 @@ impl Suite<'_> {
         self.oom_kill_is_reported_with_limit_and_peak();
         self.stop_sends_the_signal_and_kills_after_the_grace_period();
         self.volume_outlives_its_replica();
+        self.secrets_are_masked_in_logs_and_checks();
 
         let mut spec = (self.spec)("exec busybox httpd -f -p $PORT -h /");
         spec.ports = vec![Port {
@@ -167,6 +169,68 @@ impl Suite<'_> {
             stubborn.signal == Some(libc::SIGKILL) || stubborn.code == Some(128 + libc::SIGKILL),
             "{stubborn:?}"
         );
+        self.node.drop_all();
+    }
+
+    fn secrets_are_masked_in_logs_and_checks(&mut self) {
+        // The first secret is written in two parts. The program keeps printing the first version of its key.
+        let mut spec = (self.spec)(
+            "printf 'split zebra-'; sleep 0.2; echo \"${TOKEN#zebra-} $PIN\"; old=$(cat $OPTIMUS_FILES/key); i=0; \
+             while :; do i=$((i+1)); key=$(cat $OPTIMUS_FILES/key); echo \"${#key} $old $key $TOKEN #$i\" >&2; sleep 0.05; done",
+        );
+        let set = |spec: &mut WorkloadSpec, name: &str, value: &str| {
+            let value = SecretValue::new(value.to_owned()).unwrap();
+            spec.secret_values.insert(name.to_owned(), value);
+        };
+        set(&mut spec, "TOKEN", "zebra-4711");
+        set(&mut spec, "PIN", "12345");
+        set(&mut spec, "KEY", "zebra-one");
+        spec.secrets = vec!["PIN".into(), "TOKEN".into()];
+        let key_file = ConfigFile {
+            template: "{{ secret.KEY }}".into(),
+            secrets: vec!["KEY".into()],
+            on_change: OnChange::Nothing,
+            ..ConfigFile::default()
+        };
+        spec.runtime.files.insert("key".into(), key_file);
+        let shell = |line: &str| ["sh", "-c", line].map(str::to_owned).to_vec();
+        let argv = shell("echo bad $TOKEN; exit 1");
+        spec.health.readiness = Some(probe(Check::Command { argv }));
+        let id = desired(40, &spec).id;
+        self.node.add_desired([desired(40, &spec)]);
+        self.node.logged(id, "split *** 12345");
+        self.node.until(id, "failing its check", |status| {
+            format!("{:?}", status.reason).contains("bad ***")
+        });
+        let argv = shell("echo $TOKEN");
+        let request = AttachRequest::Exec {
+            argv,
+            terminal: None,
+        };
+        assert_eq!(self.node.attach(id, request, b"").1, b"zebra-4711\n");
+
+        set(&mut spec, "KEY", "zebra-second");
+        self.node.add_desired([desired(40, &spec)]);
+        let rotated_lines = |node: &Node| {
+            let lines = node.logs(id, None);
+            assert!(!lines.concat().contains("zebra"), "{lines:?}");
+            let is_rotated = |line: &&String| line.starts_with("12 *** *** *** #");
+            lines.iter().filter(is_rotated).count()
+        };
+        wait_for("the new key", || {
+            (rotated_lines(self.node) > 0).then_some(())
+        });
+        self.node.crash();
+        self.node.start();
+        let before = rotated_lines(self.node);
+        wait_for("lines after the agent's restart", || {
+            (rotated_lines(self.node) > before + 10).then_some(())
+        });
+
+        spec.logs.mask = false;
+        let unmasked = desired(41, &spec);
+        self.node.add_desired([unmasked.clone()]);
+        self.node.logged(unmasked.id, "split zebra-4711 12345");
         self.node.drop_all();
     }
 

@@ -259,6 +259,9 @@ fields! {
     "logs.size", "a size, at least 64K", "32M", "logs = { size = \"64M\" }", true, "The maximum log size per replica. The oldest logs are deleted first, and rotated logs are compressed.";
     "logs.age", "a duration, 1m to a year", "no age limit", "logs = { age = \"14d\" }", true,
         "The maximum age of logs. Deletion may lag by up to a quarter of this duration.";
+    "logs.mask", "true or false", "true", "logs = { mask = false }", true,
+        "Replaces the values of the workload's secrets with `***` in its logs and in the output of its health checks. Values shorter \
+         than 6 bytes are not masked.";
     "secrets", "a list of names, or \"all\"", "none", "secrets = [\"DATABASE_URL\"]", true,
         "Secrets of the environment, passed to the process as variables with the same names. A deploy is rejected until all of them \
          exist (`optimus secret set DATABASE_URL`). A release keeps the secret versions it was deployed with. \"all\" means all \

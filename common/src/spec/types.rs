@@ -354,6 +354,9 @@ pub struct Logs {
     /// The maximum age. If unset, logs are limited only by size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age: Option<Span>,
+    /// Whether the replica's secrets are masked in its logs and in the output of its health checks.
+    #[serde(default = "super::update::yes", skip_serializing_if = "super::update::is_yes")]
+    pub mask: bool,
 }
 
 /// A project file after parsing: several workloads of one project, resolved for one environment.

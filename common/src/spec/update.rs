@@ -118,10 +118,10 @@ fn hold() -> Span {
 fn is_hold(span: &Span) -> bool {
     *span == UpdatePolicy::DEFAULT_HOLD
 }
-fn yes() -> bool {
+pub(super) fn yes() -> bool {
     true
 }
-fn is_yes(value: &bool) -> bool {
+pub(super) fn is_yes(value: &bool) -> bool {
     *value
 }
 

@@ -660,7 +660,12 @@ impl SpecReader<'_> {
             .as_ref()
             .and_then(|f| f.get("age"))
             .and_then(|n| self.within("logs", |r| r.span("age", n)));
+        let mask = f
+            .as_ref()
+            .and_then(|f| f.get("mask"))
+            .and_then(|n| self.within("logs", |r| r.flag("mask", n)));
         Logs {
+            mask: mask.unwrap_or(true),
             size: size.unwrap_or(Bytes::mib(32)),
             age,
         }

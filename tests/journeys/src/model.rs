@@ -141,6 +141,8 @@ pub fn project_file(apps: impl Iterator<Item = App>, login: bool, canary: bool) 
             App::Web => format!(
                 r#"domain = "{DOMAIN}"
 secrets = ["{SECRET}"]
+# The secret must reach the log, or masking would hide a missing permission check from J5.
+logs.mask = false
 env.UPSTREAM = "http://api"
 ingress = {{ auth = "{auth}", timeout = "5s" }}
 {update}"#

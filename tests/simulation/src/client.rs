@@ -111,6 +111,7 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
         logs: Logs {
             size: Bytes::mib(1),
             age: None,
+            mask: true,
         },
         secrets: if WORKLOADS.contains(&workload) {
             vec![secret_name(workload)]

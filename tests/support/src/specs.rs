@@ -52,6 +52,7 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
         logs: Logs {
             size: Bytes::mib(8),
             age: None,
+            mask: true,
         },
         secrets: vec![],
         secret_values: BTreeMap::new(),

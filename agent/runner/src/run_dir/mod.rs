@@ -1,10 +1,12 @@
 //! The files in a run directory.
 
 mod exit_record;
+mod mask_file;
 mod run_record;
 mod start_file;
 
 pub use exit_record::{ExitRecord, RunOutcome, Step};
+pub use mask_file::MaskFile;
 pub use run_record::RunRecord;
 pub use start_file::{StartFile, User};
 

@@ -47,7 +47,7 @@ pub struct StartFile {
     pub log_segments: u32,
     /// Age after which a segment is rotated. `None` rotates only full segments.
     pub log_age_ms: Option<u64>,
-    /// Texts that are replaced before the output is written to the log.
+    /// Secrets that are masked, with their common encodings, before the output is written to the log.
     pub log_masks: Vec<String>,
     /// Soft limit on open files. The process may raise it to the runner's hard limit. `None` inherits the runner's
     /// limit.

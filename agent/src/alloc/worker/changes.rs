@@ -1,8 +1,9 @@
-//! In-place updates of a running allocation: release and resource limits.
+//! In-place updates of a running allocation: release, secrets and resource limits.
 
 use std::sync::Arc;
 
 use super::Worker;
+use crate::driver::masks;
 
 impl Worker {
     /// Moves the allocation to another release, applying the changes that need no restart.
@@ -18,6 +19,7 @@ impl Worker {
             Ok(spec) => {
                 self.alloc = next;
                 self.spec = Arc::new(spec);
+                self.update_masks().await;
                 self.update_scraper();
                 self.apply_limits().await;
                 self.refresh_files().await;
@@ -25,6 +27,14 @@ impl Worker {
             Err(error) => {
                 tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "failed to read the new spec")
             }
+        }
+    }
+
+    /// Makes the run mask the spec's secrets. It must precede a refresh of the config files, which may hand over new ones.
+    pub(super) async fn update_masks(&mut self) {
+        let Some(run) = self.run.clone() else { return };
+        if let Err(error) = run.add_masks(masks::secrets(&self.spec)).await {
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, error = %crate::ledger::error_chain(&error), "secrets may appear in the replica's logs until it restarts");
         }
     }
 

@@ -338,6 +338,9 @@ impl Worker {
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "recovered a running replica");
                 self.ctx.networks.adopt(&self.alloc, &self.spec, &run).await;
                 self.dispatch(Event::Recovered { attempt, up }).await;
+                // The health checks start with the adoption, and their output must already be masked.
+                self.run = Some(Arc::clone(&run));
+                self.update_masks().await;
                 self.adopt_run(run, ready);
                 self.apply_limits().await;
                 self.refresh_files().await;

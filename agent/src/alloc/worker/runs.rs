@@ -233,6 +233,7 @@ impl Worker {
                 self.adopt_run(run, false);
                 failpoint::hit("agent.running");
                 self.dispatch(Event::Started { attempt }).await;
+                self.update_masks().await;
                 self.apply_limits().await; // the limits may have changed during the start
                 self.refresh_files().await;
             }

@@ -71,7 +71,7 @@ impl Scanner {
         let mut patterns = Vec::new();
         let mut overlap = 0;
         for (name, secret) in secrets {
-            let texts = spellings(secret);
+            let texts = spellings(secret.reveal());
             let Some(longest) = texts.iter().map(String::len).max() else {
                 continue;
             };

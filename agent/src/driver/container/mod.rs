@@ -27,6 +27,7 @@ mod image_user;
 pub mod images;
 mod lease;
 mod login;
+mod mask_store;
 mod mounts;
 mod output;
 mod privileges;
@@ -69,6 +70,7 @@ use self::images::{ImageGcWatermarks, Images};
 use self::lease::LeaseWatchdog;
 pub(crate) use self::lease::WATCHDOG_DIR;
 pub(crate) use self::login::repository_and_tag;
+use self::mask_store::MaskStore;
 use self::output::OutputStore;
 pub(crate) use self::record::CONTAINER_FILE;
 use self::record::{ContainerRecord, END_FILE, EndRecord, container_name};
@@ -78,6 +80,7 @@ use super::process::limits::Enforcer;
 use super::{Driver, RecoveredRun, Run, RunEnd, StartError, StartRequest};
 use crate::data_dir::alloc_dir;
 use crate::isolation::{ControlGroup, cgroup_of};
+use crate::ledger::Sealer;
 use crate::logs::segments;
 use crate::node::container_config::ContainerSection;
 use crate::node::fingerprint::DriverFingerprint;
@@ -95,6 +98,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct ContainerConfig {
     /// Engine socket. If unset, the standard locations are tried.
     pub socket: Option<PathBuf>,
+    /// Seals the secrets that are masked in a container's logs. `None` if the driver only removes containers.
+    pub sealer: Option<Sealer>,
     /// The agent's data directory, which holds the image ledger, registry logins and the agent's id.
     pub data_dir: PathBuf,
     /// Holds `<alloc>/<attempt>/`; an absolute path.
@@ -313,6 +318,7 @@ impl Shared {
             up,
             volume_locks: locks,
             watchdog: lease_watchdog,
+            masks,
         } = run;
         let started = self.env.clock.monotonic().saturating_sub(up);
         let run = Arc::new(ContainerRun {
@@ -339,6 +345,7 @@ impl Shared {
             close: self.close.child_token(),
             volume_locks: Mutex::new(locks),
             watchdog: lease_watchdog,
+            masks: Arc::new(masks),
         });
         if run.watchdog.is_some() {
             self.spawn("container-keeper", Arc::clone(&run).kill_if_watchdog_dies());
@@ -529,8 +536,12 @@ impl Shared {
     ) -> AttemptRecovery {
         let run_dir = self.run_dir(alloc, attempt);
         let logs = record.logs;
-        let opened = run_blocking(move || OutputStore::open(&run_dir, logs));
-        let store = match opened.await {
+        let sealer = self.config.sealer.clone();
+        let opened = run_blocking(move || {
+            let masks = MaskStore::open(&run_dir, alloc, sealer);
+            Ok((OutputStore::open(&run_dir, logs)?, masks))
+        });
+        let (store, masks) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
                 tracing::error!(%alloc, %error, "failed to resume collecting a container's logs");
@@ -554,6 +565,7 @@ impl Shared {
                 up,
                 volume_locks: locks,
                 watchdog: lease_watchdog,
+                masks,
             },
             store,
         );
@@ -590,6 +602,7 @@ struct RunParts {
     up: Duration,
     volume_locks: Vec<File>,
     watchdog: Option<LeaseWatchdog>,
+    masks: MaskStore,
 }
 
 enum AttemptRecovery {

@@ -20,6 +20,7 @@ use optimus_common::reason::Reason;
 use optimus_common::spec::ResolvedImage;
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
+use optimus_runner::Masker;
 use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::Interest;
@@ -29,7 +30,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::engine::{CALL_TIMEOUT, Engine, EngineError, EngineState};
 use super::lease::{self, LeaseWatchdog};
-use super::output::OutputStore;
+use super::mask_store::MaskStore;
+use super::output::{LineEnd, OutputStore};
 use super::record::{self, END_FILE, EndRecord};
 use super::{cgroup, exec, exit_status};
 use crate::driver::command::{Command, CommandExit};
@@ -86,6 +88,7 @@ pub(super) struct ContainerRun {
     pub volume_locks: Mutex<Vec<File>>,
     /// Lease watchdog of an exclusive allocation.
     pub watchdog: Option<LeaseWatchdog>,
+    pub masks: Arc<MaskStore>,
 }
 
 impl ContainerRun {
@@ -137,7 +140,11 @@ impl ContainerRun {
         let end = EndRecord {
             reason: ended.reason.clone(),
         };
-        let written = run_blocking(move || record::write(&run_dir, END_FILE, &end)).await;
+        let masks = Arc::clone(&self.masks);
+        let written = run_blocking(move || {
+            record::write(&run_dir, END_FILE, &end).map(|()| masks.remove())
+        })
+        .await;
         if let Err(error) = written {
             tracing::warn!(alloc = %self.alloc, %error, "failed to record a container's exit");
         }
@@ -266,7 +273,7 @@ impl ContainerRun {
                 () = stop.cancelled() => return Some(store),
                 first = messages.next() => first,
                 () = self.env.clock.sleep(PARTIAL_LINE_WAIT), if store.has_partial_lines() => {
-                    store.end_partial_lines();
+                    store.end_partial_lines(LineEnd::Cut);
                     store = self.flush(store, stop).await?;
                     continue;
                 }
@@ -274,7 +281,7 @@ impl ContainerRun {
             let Some(first) = first else {
                 // A stream that is followed is opened again, and then has the rest of the line.
                 if !follow {
-                    store.end_partial_lines();
+                    store.end_partial_lines(LineEnd::EndOfOutput);
                 }
                 return self.flush(store, stop).await;
             };
@@ -290,6 +297,7 @@ impl ContainerRun {
                     () = &mut batch_timeout => break,
                 }
             }
+            store.set_masker(self.masks.masker());
             let mut broken = false;
             for message in batch {
                 match message {
@@ -588,6 +596,19 @@ impl Run for ContainerHandle {
     }
     fn degraded_reason(&self) -> Option<Reason> {
         self.0.degraded.lock().clone()
+    }
+    fn masker(&self) -> Masker {
+        self.0.masks.masker()
+    }
+    fn add_masks(&self, secrets: Vec<String>) -> BoxFuture<'_, Result<(), RunError>> {
+        let masks = Arc::clone(&self.0.masks);
+        Box::pin(async move {
+            let added = run_blocking(move || masks.add(secrets)).await;
+            added.map_err(|source| RunError {
+                step: "save the secrets to mask",
+                source,
+            })
+        })
     }
     fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>> {
         match &self.0.watchdog {

@@ -19,6 +19,7 @@ use optimus_host::bundle;
 
 use super::create::{self, CreateContext};
 use super::engine::{CALL_TIMEOUT, EngineError, EngineState};
+use super::mask_store::MaskStore;
 use super::output::OutputStore;
 use super::record::{self, CONTAINER_FILE, ContainerRecord, container_name};
 use super::run::run_blocking;
@@ -29,7 +30,7 @@ use super::{
 use crate::data_dir::{alloc_dir, create_wal_inbox, make_dir};
 use crate::driver::environment;
 use crate::driver::process::limits::Enforcement;
-use crate::driver::{Run, StartError, StartRequest, pause};
+use crate::driver::{Run, StartError, StartRequest, masks, pause};
 use crate::isolation::weights;
 use crate::logs::retention;
 use crate::storage::artifacts::ArtifactTree;
@@ -242,6 +243,7 @@ impl Shared {
             Err(join_error) if join_error.is_cancelled() => std::future::pending().await,
             Err(panicked) => return Err(StartError::step("prepare the container", panicked)),
         };
+        let masks = self.store_masks(request).await?;
         let user = Box::pin(self.checked_user(request, container, &image)).await?;
         let volume_owner =
             Box::pin(self.prepare_mounts(request, container, &image, uploads)).await?;
@@ -394,9 +396,24 @@ impl Shared {
                 up,
                 volume_locks: volume_lock_files,
                 watchdog: lease_watchdog,
+                masks,
             },
             store,
         ))
+    }
+
+    async fn store_masks(&self, request: &StartRequest) -> Result<MaskStore, StartError> {
+        let alloc = request.alloc.id;
+        let run_dir = self.run_dir(alloc, request.attempt);
+        let sealer = self.config.sealer.clone();
+        let secrets = masks::secrets(&request.spec);
+        let stored = run_blocking(move || {
+            let store = MaskStore::open(&run_dir, alloc, sealer);
+            store.add(secrets).map(|()| store)
+        });
+        stored
+            .await
+            .map_err(|e| StartError::step("record the secrets to mask", e))
     }
 
     async fn save_record(

@@ -25,7 +25,7 @@ use optimus_common::protocol::HostReserve;
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Resources, WorkloadSpec};
 use optimus_host::{failpoint, open_files};
-use optimus_runner::{StartFile, User as RunnerUser};
+use optimus_runner::{Masker, StartFile, User as RunnerUser};
 
 use self::limits::{Enforcement, Enforcer};
 use self::prepare::PreparedStart;
@@ -34,7 +34,7 @@ use self::sandbox::SandboxPolicy;
 use self::supervisor::{RunDirState, RunnerHandle};
 use super::container::remove_cgroup_dirs;
 use super::dynamic_user::WorkloadUser;
-use super::{Driver, RecoveredRun, Run, RunEnd, StartError, StartRequest};
+use super::{Driver, RecoveredRun, Run, RunEnd, StartError, StartRequest, masks};
 use crate::data_dir::alloc_dir;
 use crate::isolation::ControlGroup;
 use crate::logs::{retention, segments};
@@ -130,6 +130,7 @@ impl ProcessDriver {
         attempt: u32,
         runner_handle: RunnerHandle,
         enforced: Enforcement,
+        masker: Masker,
     ) -> io::Result<Arc<dyn Run>> {
         let Enforcement { group, unenforced } = enforced;
         let run = ProcessRun::new(
@@ -140,7 +141,7 @@ impl ProcessDriver {
             runner_handle,
             unenforced,
         )?;
-        Ok(Arc::new(run))
+        Ok(Arc::new(run.with_masker(masker)))
     }
 
     async fn start_run(self, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
@@ -157,6 +158,7 @@ impl ProcessDriver {
             ),
             None => None,
         };
+        let masker = masks::masker(&request.spec);
         let cancel = request.cancel.clone();
         let tools = tokio::select! {
             biased;
@@ -189,7 +191,7 @@ impl ProcessDriver {
             Err(panicked) => return Err(StartError::step("start the process", panicked)),
         };
         let group = enforced.group.clone();
-        self.make_run(alloc, attempt, runner_handle, enforced)
+        self.make_run(alloc, attempt, runner_handle, enforced, masker)
             .map_err(|error| {
                 // A run that cannot be supervised must not stay alive.
                 if let Some(group) = group {
@@ -311,7 +313,7 @@ impl ProcessDriver {
                     group,
                     unenforced: self.enforcer.unenforced(),
                 };
-                match self.make_run(alloc, attempt, runner_handle, enforced) {
+                match self.make_run(alloc, attempt, runner_handle, enforced, Masker::default()) {
                     Ok(run) => return Some(RecoveredRun::Alive(run)),
                     Err(error) => {
                         self.reap_run(alloc, attempt).await;
@@ -427,7 +429,7 @@ fn start_file(
         memory_limit: group.map(|_| spec.resources.memory_limit.0),
         log_segment: budget.0 / u64::from(LOG_SEGMENTS),
         log_segments: LOG_SEGMENTS,
-        log_masks: vec![],
+        log_masks: masks::masker(spec).secrets().to_vec(),
         log_age_ms: spec.logs.age.map(|age| age.0 / u64::from(LOG_SEGMENTS)),
         nofile: open_files::raise_limit(),
         umask: UMASK,

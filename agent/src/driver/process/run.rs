@@ -12,7 +12,8 @@ use optimus_common::reason::Reason;
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
 use optimus_host::safe_tar::ConfinedDir;
-use optimus_runner::{ExitRecord, Request};
+use optimus_runner::{ExitRecord, MaskFile, Masker, Request};
+use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -35,6 +36,8 @@ pub(super) struct ProcessRun {
     started: Duration,
     unenforced: Vec<String>,
     pidfd: AsyncFd<OwnedFd>,
+    /// The secrets that this agent has given to the runner.
+    masker: Mutex<Masker>,
 }
 
 impl ProcessRun {
@@ -66,6 +69,7 @@ impl ProcessRun {
             started,
             unenforced,
             pidfd,
+            masker: Mutex::default(),
         })
     }
 
@@ -94,6 +98,11 @@ impl ProcessRun {
             },
         };
         RunEnd { reason }
+    }
+
+    pub(super) fn with_masker(self, masker: Masker) -> Self {
+        *self.masker.lock() = masker;
+        self
     }
 
     async fn send_request(&self, request: Request) -> io::Result<()> {
@@ -211,6 +220,27 @@ impl Run for ProcessRun {
     }
     fn bind_address(&self) -> Option<std::net::IpAddr> {
         None
+    }
+    fn masker(&self) -> Masker {
+        self.masker.lock().clone()
+    }
+    fn add_masks(&self, secrets: Vec<String>) -> BoxFuture<'_, Result<(), RunError>> {
+        Box::pin(async move {
+            let mut masker = self.masker();
+            if !masker.add(secrets) {
+                return Ok(());
+            }
+            *self.masker.lock() = masker.clone();
+            let run_dir = self.run_dir.clone();
+            let sent = run_blocking(move || {
+                let _file = MaskFile::write(&run_dir, masker.secrets())?;
+                supervisor::send_request(&run_dir, Request::Mask)
+            });
+            sent.await.map_err(|source| RunError {
+                step: "send the secrets to the runner",
+                source,
+            })
+        })
     }
     fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {

@@ -230,7 +230,7 @@ fn limits(spec: &WorkloadSpec) -> Value {
         };
         without(json!(policy), json!(defaults))
     });
-    let logs = json!({ "size": spec.logs.size.to_string(), "age": spec.logs.age });
+    let logs = json!({ "size": spec.logs.size.to_string(), "age": spec.logs.age, "mask": spec.logs.mask });
     let all = json!({
         "replicas": replicas,
         "autoscale": autoscale,
@@ -238,7 +238,7 @@ fn limits(spec: &WorkloadSpec) -> Value {
         "memory": memory,
         "pids": resources.pids,
         "io": io(&resources.io),
-        "logs": without(logs, json!({ "size": "32M" })),
+        "logs": without(logs, json!({ "size": "32M", "mask": true })),
     });
     without(all, json!({ "pids": 512 }))
 }

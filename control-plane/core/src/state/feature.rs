@@ -149,6 +149,8 @@ features! {
     LocalData = 8;
     /// Containers are kept off the ports that a node's ingress holds.
     IngressPorts = 8;
+    /// A workload can turn off the masking of secrets in its logs.
+    UnmaskedLogs = 8;
     /// A build can carry the text of its Dockerfile.
     InlineDockerfiles = 8;
     /// Alerts report failed deployments, rejected requests and failing receivers, and a resolved alert says that it ended.

@@ -31,7 +31,7 @@ pub(crate) fn required_features(
         restart: _,
         stop: _,
         update: _,
-        logs: _,
+        logs,
         secrets,
         secret_values: _,
         runtime,
@@ -99,6 +99,7 @@ pub(crate) fn required_features(
             .is_some_and(|plan| plan.dockerfile_inline.is_some())
     });
     require(Feature::Compose, &|| spec.uses_compose_features());
+    require(Feature::UnmaskedLogs, &|| !logs.mask);
     require(Feature::Subpaths, &|| spec.subpaths().next().is_some());
     require(Feature::CpuRanges, &|| resources.cpu_request.is_some());
     require(Feature::Databases, &|| {

@@ -122,6 +122,7 @@ fn spec() -> WorkloadSpec {
         logs: Logs {
             size: Bytes::mib(1),
             age: None,
+            mask: true,
         },
         secrets: vec![],
         secret_values: Default::default(),

@@ -140,6 +140,7 @@ pub(super) fn missing_spec() -> optimus_common::spec::WorkloadSpec {
         logs: Logs {
             size: Bytes(0),
             age: None,
+            mask: true,
         },
         secrets: vec![],
         secret_values: BTreeMap::new(),

@@ -1,7 +1,7 @@
 //! Lets a `check` stage into a private site.
 
 use optimus_api_types::pipelines::StageStatus;
-use optimus_common::gate::SiteClaims;
+use optimus_common::gate::{CHECK_TOKEN_VARIABLE, SiteClaims};
 use optimus_core::ingress::gates::{find_route, gate_of};
 
 use super::context::Stage;
@@ -17,7 +17,7 @@ pub(super) fn variables(stage: &Stage, url: String) -> Vec<(String, String)> {
                 URL_VARIABLE.to_owned(),
                 url.replacen("://", &format!("://pipeline:{token}@"), 1),
             ),
-            ("PIPELINE_SITE_TOKEN".to_owned(), token),
+            (CHECK_TOKEN_VARIABLE.to_owned(), token),
         ]),
     }
     variables

@@ -415,6 +415,7 @@ fn default_spec() -> WorkloadSpec {
         logs: Logs {
             size: Bytes(1 << 20),
             age: None,
+            mask: true,
         },
         secrets: vec![],
         secret_values: BTreeMap::new(),

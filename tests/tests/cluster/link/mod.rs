@@ -53,6 +53,7 @@ pub fn spec() -> WorkloadSpec {
         logs: Logs {
             size: Bytes::mib(1),
             age: None,
+            mask: true,
         },
         secrets: vec![],
         secret_values: Default::default(),

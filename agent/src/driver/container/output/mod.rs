@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use bollard::container::LogOutput;
 use optimus_common::units::Bytes;
+use optimus_runner::Masker;
 use serde::{Deserialize, Serialize};
 
 use crate::logs::{retention, segments};
@@ -46,6 +47,15 @@ struct PartialLine {
     cursor: StreamCursor,
 }
 
+/// The reason why a line is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LineEnd {
+    Newline,
+    /// The line is too long, or its remainder is late.
+    Cut,
+    EndOfOutput,
+}
+
 /// The last line stored of one stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct StreamCursor {
@@ -73,8 +83,8 @@ struct CatchUp {
 }
 
 /// Writer for the log segments and checkpoint of one attempt.
-#[derive(Debug)]
 pub struct OutputStore {
+    masker: Masker,
     run_dir: PathBuf,
     segment_bytes: u64,
     file: File,
@@ -115,6 +125,7 @@ impl OutputStore {
         file.set_len(position.offset)?;
         let segment_bytes = (retention::attempt_budget(size).0 / SEGMENTS).max(4096);
         Ok(OutputStore {
+            masker: Masker::default(),
             run_dir: run_dir.to_owned(),
             segment_bytes,
             file,
@@ -126,6 +137,10 @@ impl OutputStore {
             next: position,
             pending: Vec::new(),
         })
+    }
+
+    pub fn set_masker(&mut self, masker: Masker) {
+        self.masker = masker;
     }
 
     /// Prepares for a new log request and returns its `since` time, in seconds. Lines that were already stored will be
@@ -189,13 +204,15 @@ impl OutputStore {
         });
         line.text.extend_from_slice(text);
         line.cursor = cursor;
-        if is_complete || line.text.len() >= FRAGMENT_MAX {
-            self.end_line(stream, is_complete);
+        if is_complete {
+            self.end_line(stream, LineEnd::Newline);
+        } else if line.text.len() >= FRAGMENT_MAX {
+            self.end_line(stream, LineEnd::Cut);
         }
         let other = 1 - stream;
         let is_old = |line: &PartialLine| ns.saturating_sub(line.ns) > PARTIAL_LINE_AGE_MAX_NS;
         if self.partial[other].as_ref().is_some_and(is_old) {
-            self.end_line(other, false);
+            self.end_line(other, LineEnd::Cut);
         }
     }
 
@@ -204,19 +221,34 @@ impl OutputStore {
     }
 
     /// Buffers the incomplete lines as they are, because their remainder is late or will never come.
-    pub fn end_partial_lines(&mut self) {
-        self.end_line(0, false);
-        self.end_line(1, false);
+    pub fn end_partial_lines(&mut self, end: LineEnd) {
+        self.end_line(0, end);
+        self.end_line(1, end);
     }
 
-    fn end_line(&mut self, stream: usize, is_complete: bool) {
+    fn end_line(&mut self, stream: usize, end: LineEnd) {
         let Some(PartialLine { ns, text, cursor }) = self.partial[stream].take() else {
             return;
         };
-        self.next.streams[stream] = cursor;
+        let text = self.masker.mask(&text, end != LineEnd::Cut);
+        let held = self.masker.take_pending();
+        if held.is_empty() {
+            self.next.streams[stream] = cursor;
+        } else {
+            // The cut may be inside a secret, so its possible start waits for the rest. The checkpoint waits too: after
+            // a crash, the first part of the line is stored twice, but the secret is still found.
+            self.partial[stream] = Some(PartialLine {
+                ns: cursor.ns,
+                text: held,
+                cursor,
+            });
+            if text.is_empty() {
+                return;
+            }
+        }
         // A lone newline after a line that was cut is not an additional line.
         let is_newline_after_cut = self.was_cut[stream] && text.is_empty();
-        self.was_cut[stream] = !is_complete;
+        self.was_cut[stream] = end != LineEnd::Newline;
         if is_newline_after_cut {
             return;
         }

@@ -178,12 +178,44 @@ fn fragments_are_joined_once_wherever_the_agent_dies() {
         push_all(&mut open(), &messages[..crash_after]);
         let mut store = open();
         push_all(&mut store, &messages);
-        store.end_partial_lines();
+        store.end_partial_lines(LineEnd::Cut);
         store.flush().unwrap();
         push_all(&mut open(), &messages);
         assert_eq!(
             lines(dir.path()),
             ["E error", "O {\"a\":1}", "O prompt> "].map(|line| format!("1700000000000 {line}"))
         );
+    }
+}
+
+#[test]
+fn secret_is_masked_across_a_cut_and_a_crash() {
+    let messages = [
+        log_message(false, 1_000_000, "key=zebra-"),
+        log_message(false, 2_000_000, "4711 and zeb"),
+    ];
+    for crashes in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || {
+            let mut store = OutputStore::open(dir.path(), SIZE).unwrap();
+            store.set_masker(Masker::new(vec!["zebra-4711".into()]));
+            store
+        };
+        let mut store = open();
+        push_all(&mut store, &messages[..1]);
+        store.end_partial_lines(LineEnd::Cut);
+        store.flush().unwrap();
+        assert_eq!(lines(dir.path()), ["1 O key="]);
+        if crashes {
+            store = open();
+            push_all(&mut store, &messages);
+        } else {
+            store.push(&messages[1]);
+        }
+        store.end_partial_lines(LineEnd::EndOfOutput);
+        store.flush().unwrap();
+        let repeated = if crashes { "key=" } else { "" };
+        let rest = format!("1 O {repeated}*** and zeb");
+        assert_eq!(lines(dir.path()), ["1 O key=", rest.as_str()]);
     }
 }

@@ -1,0 +1,5 @@
+//! The runner, as `scripts/bench logs` builds it.
+
+fn main() {
+    optimus_runner::main();
+}
