@@ -3,9 +3,13 @@
 //! Servers sign site tokens with Ed25519, and proxies verify them with the public key in [`LoginSettings`]. The key signs
 //! nothing else, so a site token is not valid at the API.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::ids::{Name, WorkloadKey};
 use crate::secret::SecretBytes;
@@ -14,7 +18,7 @@ use crate::time::{Span, Timestamp};
 
 /// The path under a private route at which the proxy exchanges a token for a cookie.
 pub const CALLBACK_PATH: &str = "/.optimus-login";
-/// The lifetime of a user's token. Proxies never contact a server, so it is also the delay of a revocation.
+/// The maximum lifetime of a user's token. It bounds the delay of a revocation on a node that has no server.
 pub const SITE_TOKEN_TTL: Span = Span::secs(3600);
 /// The variable that holds the token of a pipeline check. Nodes mask its value like a secret.
 pub const CHECK_TOKEN_VARIABLE: &str = "PIPELINE_SITE_TOKEN";
@@ -44,6 +48,48 @@ pub struct LoginSettings {
     pub console_url: Option<String>,
     #[serde(with = "serde_bytes")]
     pub public_key: Vec<u8>,
+    /// Set while any site requires login, unless the server is of release 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub visitors: Option<Arc<Visitors>>,
+}
+
+/// The sessions and API keys whose site tokens are still valid.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Visitors {
+    /// The state index that the list reflects. It advances with every change to users, roles, keys or sessions.
+    pub index: u64,
+    /// The scopes that each credential may view. A scope is empty for the cluster, or has a project and perhaps an
+    /// environment.
+    pub scopes: BTreeMap<Uuid, Vec<Vec<Name>>>,
+}
+
+impl Visitors {
+    /// Returns whether a token's credential has been removed, or may no longer view the token's environment.
+    pub fn has_revoked(&self, claims: &SiteClaims) -> bool {
+        // A list that is older than the token may lack its credential, which the issuing server has checked.
+        let TokenSource {
+            credential, index, ..
+        } = claims.source;
+        let Some(credential) = credential.filter(|_| index <= self.index) else {
+            return false;
+        };
+        let site = [&claims.project, &claims.environment];
+        let mut scopes = self.scopes.get(&credential).into_iter().flatten();
+        !scopes.any(|scope| scope.iter().zip(site).all(|(name, own)| name == own))
+    }
+}
+
+/// The credential with which a site token was requested. The default is never revoked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TokenSource {
+    /// The ID of a user's session or API key.
+    pub credential: Option<Uuid>,
+    /// The state index at which the credential was checked.
+    pub index: u64,
+    /// The expiry of the credential, which also ends the streams that the token has opened.
+    pub expires_at: Option<Timestamp>,
 }
 
 /// The contents of a site token.
@@ -57,12 +103,14 @@ pub struct SiteClaims {
     pub expires_at: Timestamp,
     /// For a browser, the [`login_state`] of its nonce. The token travels in a URL, and is useless without that nonce.
     pub state: Option<String>,
+    #[serde(default)]
+    pub source: TokenSource,
 }
 
 impl SiteClaims {
     /// Returns the token for these claims.
     pub fn encode(&self, sign: impl FnOnce(&[u8]) -> Vec<u8>) -> String {
-        let json = serde_json::to_vec(self).expect("the claims have only strings and a time");
+        let json = serde_json::to_vec(self).expect("the claims have only strings and numbers");
         let signature = URL_SAFE_NO_PAD.encode(sign(&json));
         format!("{}.{signature}", URL_SAFE_NO_PAD.encode(json))
     }

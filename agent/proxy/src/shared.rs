@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use optimus_common::gate::Visitors;
 use optimus_common::{NodeId, WorkloadKey};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -21,6 +22,8 @@ const HELD_MAX: usize = 10_000;
 pub struct Shared {
     pub table: ArcSwap<Table>,
     pub table_changed: Notify,
+    /// The table's visitors. A replaced proxy gets no more tables, and copies these from its successor.
+    pub visitors: ArcSwapOption<Visitors>,
     /// `None` until the proxy is configured.
     pub identity: ArcSwapOption<Identity>,
     pub addresses: ArcSwap<HashMap<Ipv4Addr, WorkloadKey>>,
@@ -34,6 +37,8 @@ pub struct Shared {
     pub unreachable_nodes: ArcSwap<Vec<NodeId>>,
     /// The port that HTTPS is served on, or 0.
     pub https_port: AtomicU16,
+    /// Whether an ingress port is open.
+    pub is_ingress_open: AtomicBool,
     /// The number of access log lines that wait to be collected.
     pub logged: AtomicUsize,
     pub held: Semaphore,
@@ -55,6 +60,7 @@ impl Shared {
         Arc::new(Shared {
             table: ArcSwap::default(),
             table_changed: Notify::new(),
+            visitors: ArcSwapOption::empty(),
             identity: ArcSwapOption::empty(),
             addresses: ArcSwap::default(),
             runs: Runs::default(),
@@ -63,6 +69,7 @@ impl Shared {
             allow_metadata: AtomicBool::new(false),
             unreachable_nodes: ArcSwap::default(),
             https_port: AtomicU16::new(0),
+            is_ingress_open: AtomicBool::new(false),
             logged: AtomicUsize::new(0),
             held: Semaphore::new(HELD_MAX),
             connections: TaskTracker::new(),

@@ -20,10 +20,10 @@ impl RoutingHandler for RoutingUpdates {
         }
     }
 
-    fn on_server_contact(&self) -> BoxFuture<'_, ()> {
+    fn on_server_contact(&self, may_be_cut_off: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(proxy) = &self.proxy {
-                proxy.report_server_contact().await;
+                proxy.report_server_contact(may_be_cut_off).await;
             }
         })
     }

@@ -97,8 +97,9 @@ pub trait RoutingHandler: Send + Sync {
     fn update_table(&self, update: TableUpdate);
     /// Waits until the proxy has applied a table or has served requests. Cancel-safe.
     fn next_proxy_report(&self) -> BoxFuture<'_, ProxyReport>;
-    /// Called periodically while the session shows that the node is not isolated.
-    fn on_server_contact(&self) -> BoxFuture<'_, ()> {
+    /// Called periodically during a session. With `may_be_cut_off`, the session does not show that the node can reach
+    /// the cluster.
+    fn on_server_contact(&self, _may_be_cut_off: bool) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 }

@@ -167,8 +167,12 @@ impl Proxy {
     }
 
     /// Reports to the proxy's health path that a server is reachable.
-    pub async fn report_server_contact(&self) {
-        if let Err(error) = self.client.report_server_contact().await {
+    pub async fn report_server_contact(&self, may_be_cut_off: bool) {
+        let reported = match may_be_cut_off {
+            true => self.client.report_local_server_contact().await,
+            false => self.client.report_server_contact().await,
+        };
+        if let Err(error) = reported {
             tracing::debug!(%error, "failed to report the server connection to the proxy");
         }
     }

@@ -94,6 +94,9 @@ pub struct ProxyFacts {
     /// Whether the proxy applies redirects, response headers, compression and custom pages.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub site_settings: bool,
+    /// Whether the proxy refuses the site tokens of revoked sessions, keys and roles.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub site_revocation: bool,
 }
 
 impl ProxyFacts {
@@ -143,6 +146,9 @@ impl NodeFingerprint {
             proxy.unreachable_nodes.clear();
             proxy.configured_ports.clear();
             proxy.site_settings = false;
+        }
+        if let Some(proxy) = self.proxy.as_mut().filter(|_| version < 8) {
+            proxy.site_revocation = false;
         }
         if version < toolchains::SINCE_VERSION {
             self.attributes

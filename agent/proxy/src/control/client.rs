@@ -2,8 +2,10 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_common::gate::Visitors;
 use optimus_common::routing::TableUpdate;
 use optimus_common::{AllocId, Span};
 
@@ -79,6 +81,18 @@ impl Client {
     pub async fn collect(&self) -> io::Result<Collected> {
         match self.call(Request::Collect).await? {
             Response::Collected(collected) => Ok(collected),
+            _ => Err(io::Error::other("unexpected response from the proxy")),
+        }
+    }
+
+    /// Like [`Self::report_server_contact`], for one of several servers that runs on this host and may be cut off with it.
+    pub async fn report_local_server_contact(&self) -> io::Result<Status> {
+        self.call_for_status(Request::LocalServerContact).await
+    }
+
+    pub(crate) async fn visitors(&self) -> io::Result<Option<Arc<Visitors>>> {
+        match self.call(Request::Visitors).await? {
+            Response::Visitors(visitors) => Ok(visitors),
             _ => Err(io::Error::other("unexpected response from the proxy")),
         }
     }

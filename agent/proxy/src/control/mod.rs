@@ -9,8 +9,10 @@ mod client;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 pub use client::Client;
+use optimus_common::gate::Visitors;
 use optimus_common::protocol::ProxyFacts;
 use optimus_common::routing::{SecretBytes, TableUpdate, Traffic};
 use optimus_common::{AllocId, Name, NodeId, Span, Timestamp, WorkloadKey};
@@ -143,6 +145,8 @@ pub(crate) enum Request {
     Handover,
     Shutdown,
     ServerContact,
+    LocalServerContact,
+    Visitors,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -152,6 +156,7 @@ pub(crate) enum Response {
     /// One file descriptor follows for each of the snapshot's listeners.
     Handover(Box<Snapshot>),
     Error(String),
+    Visitors(Option<Arc<Visitors>>),
 }
 
 /// Everything that a new proxy needs to serve in place of the old one.

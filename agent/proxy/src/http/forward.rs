@@ -118,6 +118,7 @@ pub async fn forward(
                     has_ended: false,
                     is_success,
                     upload,
+                    revocation: Default::default(),
                 }));
             }
             Err(error) => error,

@@ -15,7 +15,7 @@ use optimus_common::routing::PROXY_TOKEN_HEADER;
 
 use super::Connection;
 use super::forward::forward;
-use super::gate;
+use super::gate::{self, Revocation};
 use super::grpc;
 use super::headers::{self, Origin};
 use super::health;
@@ -291,13 +291,14 @@ async fn serve(
     };
     admission.rewrite_request(request.headers_mut());
 
-    let mut response = match forward(
-        shared,
-        Attempts::new(Arc::clone(backend), sticky_key, started),
-        request,
-    )
-    .await
-    {
+    let mut revocation = Revocation::watch(shared, &admission);
+    let attempts = Attempts::new(Arc::clone(backend), sticky_key, started);
+    let forwarded = tokio::select! {
+        biased;
+        forwarded = forward(shared, attempts, request) => forwarded,
+        () = &mut revocation => return finish(gate::revoked(), None),
+    };
+    let mut response = match forwarded {
         Ok(response) => response,
         Err(failure) => {
             return finish(
@@ -333,10 +334,16 @@ async fn serve(
         );
         shared.connections.spawn(async move {
             if let Ok((client, replica)) = tokio::try_join!(client_upgrade, replica_upgrade) {
-                super::upgrade::relay(client, socket, replica).await;
+                tokio::select! {
+                    biased;
+                    () = revocation => socket.abort(),
+                    () = super::upgrade::relay(client, socket.clone(), replica) => {}
+                }
             }
             drop(guards);
         });
+    } else {
+        response.body_mut().revocation = revocation;
     }
     if let (Some(key), None) = (sticky_key, known_key) {
         headers::set_sticky_key(response.headers_mut(), key, routed.origin.is_https);

@@ -1,29 +1,22 @@
 //! Answers the health checks of load balancers.
 
+use std::sync::Arc;
+
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 
 use super::response::{ResponseBody, error, text};
+use crate::connectivity::{self, Health};
 use crate::shared::Shared;
 
 pub const PATH: &str = "/.optimus/health";
 
-pub async fn respond(shared: &Shared) -> Response<ResponseBody> {
-    let peers = || {
-        let table = shared.table.load();
-        let others = table
-            .nodes
-            .values()
-            .filter(|node| !shared.is_local(node.peer.id));
-        others.cloned().collect()
-    };
-    let mut response = if shared.connectivity.is_isolated(peers).await {
-        error(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "this node can reach neither a server nor another node",
-        )
-    } else {
-        text(StatusCode::OK, "ok\n")
+pub async fn respond(shared: &Arc<Shared>) -> Response<ResponseBody> {
+    let unavailable = |reason| error(StatusCode::SERVICE_UNAVAILABLE, reason);
+    let mut response = match connectivity::health(shared).await {
+        Health::Good => text(StatusCode::OK, "ok\n"),
+        Health::Isolated => unavailable("this node can reach neither a server nor another node"),
+        Health::Stale => unavailable("this node's routing table is stale; check its agent"),
     };
     response
         .headers_mut()

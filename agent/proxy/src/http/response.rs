@@ -13,6 +13,7 @@ use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use super::compress::GzipBody;
+use super::gate::Revocation;
 use crate::table::backend::Lease;
 use crate::table::body::Upload;
 use crate::table::pool::Sender;
@@ -32,6 +33,16 @@ pub struct ReplicaBody {
     /// The response has been counted as a success, which a broken body revokes.
     pub is_success: bool,
     pub upload: Option<Arc<Upload>>,
+    pub revocation: Revocation,
+}
+
+/// The reason why a response ends early.
+#[derive(Debug, thiserror::Error)]
+pub enum BodyError {
+    #[error(transparent)]
+    Replica(#[from] hyper::Error),
+    #[error("the visitor's access was revoked")]
+    Revoked,
 }
 
 impl ReplicaBody {
@@ -64,16 +75,19 @@ pub fn error(status: StatusCode, reason: &str) -> Response<ResponseBody> {
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BodyError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self.get_mut() {
             ResponseBody::Text(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             ResponseBody::Gzip(body) => Pin::new(&mut **body).poll_frame(cx),
             ResponseBody::Replica(replica) => {
+                if Pin::new(&mut replica.revocation).poll(cx).is_ready() {
+                    return Poll::Ready(Some(Err(BodyError::Revoked)));
+                }
                 let frame = ready!(Pin::new(&mut replica.body).poll_frame(cx));
                 replica.has_ended = frame
                     .as_ref()
@@ -81,7 +95,7 @@ impl Body for ResponseBody {
                 if matches!(frame, Some(Err(_))) {
                     replica.report_broken();
                 }
-                Poll::Ready(frame)
+                Poll::Ready(frame.map(|frame| frame.map_err(BodyError::Replica)))
             }
         }
     }

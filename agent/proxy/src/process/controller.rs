@@ -65,6 +65,11 @@ impl Controller {
                 self.shared.connectivity.record_server_contact();
                 return Ok(Response::Status(self.status()));
             }
+            Request::LocalServerContact => {
+                self.shared.connectivity.record_session();
+                return Ok(Response::Status(self.status()));
+            }
+            Request::Visitors => return Ok(Response::Visitors(self.shared.visitors.load_full())),
             Request::Shutdown => self.settings = None,
             Request::Configure(settings) => self.configure(settings)?,
             Request::Update(update) => self.update(update),
@@ -180,10 +185,11 @@ impl Controller {
 
     fn update(&mut self, update: TableUpdate) {
         self.source.apply(update);
-        self.shared.table.store(Arc::new(Table::build(
-            &self.source,
-            &self.shared.table.load(),
-        )));
+        let table = Table::build(&self.source, &self.shared.table.load());
+        let login = table.settings.login.as_ref();
+        let visitors = login.and_then(|login| login.visitors.clone());
+        self.shared.visitors.store(visitors);
+        self.shared.table.store(Arc::new(table));
         self.shared.table_changed.notify_waiters();
     }
 
@@ -279,6 +285,10 @@ impl Controller {
             self.listeners.port(&Purpose::Https).unwrap_or(0),
             Ordering::Relaxed,
         );
+        let is_open = [Purpose::Http, Purpose::Https]
+            .iter()
+            .any(|purpose| self.listeners.port(purpose).is_some());
+        self.shared.is_ingress_open.store(is_open, Ordering::Relaxed);
         let unavailable = self
             .steering
             .iter()
@@ -364,6 +374,7 @@ impl Controller {
             .flat_map(|settings| [settings.http, settings.https, settings.tunnel]);
         let facts = ProxyFacts {
             site_settings: true,
+            site_revocation: true,
             tunnel_port: self.listeners.port(&Purpose::Tunnel),
             http_port: self.listeners.port(&Purpose::Http),
             https_port: self.listeners.port(&Purpose::Https),

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::controller::Controller;
 use crate::control::channel::{self, MESSAGE_MAX, SOCKET_FILE};
-use crate::control::{Request, Response};
+use crate::control::{Client, Request, Response};
 use crate::shared::Shared;
 use crate::upstream::reachability;
 
@@ -63,6 +63,7 @@ pub fn run(dir: PathBuf) -> std::pin::Pin<Box<dyn Future<Output = io::Result<()>
             () = reachability::monitor(&process.shared) => {}
             () = process.stop.cancelled() => {}
             () = process.finish_connections() => {}
+            () = process.follow_revocations(&dir) => {}
         }
         Ok(())
     })
@@ -183,6 +184,21 @@ impl Process {
             tokio::time::sleep(SWEEP_INTERVAL).await;
         }
         tracing::warn!("exiting, because the control socket has been deleted");
+    }
+
+    /// Keeps a replaced proxy informed of revocations, for the streams that it still relays. Never returns.
+    async fn follow_revocations(&self, dir: &Path) {
+        self.shared.replaced.cancelled().await;
+        let successor = Client::new(dir.to_owned());
+        loop {
+            let has_private_sites = self.shared.visitors.load().is_some();
+            if has_private_sites
+                && let Ok(Some(visitors)) = successor.visitors().await
+            {
+                self.shared.visitors.store(Some(visitors));
+            }
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+        }
     }
 
     async fn finish_connections(&self) {

@@ -26,6 +26,7 @@ use self::peer::Node;
 
 #[derive(Default)]
 pub struct Table {
+    pub generation: u64,
     pub settings: Settings,
     pub nodes: HashMap<NodeId, Arc<Node>>,
     pub services: HashMap<WorkloadKey, Arc<Backend>>,
@@ -44,7 +45,10 @@ pub struct Table {
 impl Table {
     /// Builds the table for `source`. An entry that cannot be used is logged and skipped.
     pub fn build(source: &RoutingTable, previous: &Table) -> Table {
-        let mut table = Table::default();
+        let mut table = Table {
+            generation: source.generation,
+            ..Table::default()
+        };
         for entry in source.entries.values() {
             if let Err(error) = table.add(entry, previous) {
                 tracing::error!(entry = ?entry.key(), %error, "skipping an invalid entry of the routing table");

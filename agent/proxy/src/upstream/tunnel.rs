@@ -1,7 +1,7 @@
 //! Tunnels between proxies. Each connection to a remote replica is one TCP connection with mutual TLS.
 //!
 //! The opener sends [`Open`]. The other proxy authorizes it, connects to the replica and replies with one byte. A failed
-//! attempt therefore never consumes any of the client's data.
+//! attempt therefore never consumes any of the client's data. An opener that sends nil instead gets a [`TableStatus`].
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -18,6 +18,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::tunnel_tls::peer_fingerprint;
 use super::{Caller, DIAL_TIMEOUT, Socket, Stream, Via, dial_local, liveness, refused, relay};
+use crate::connectivity;
 use crate::control::channel;
 use crate::shared::Shared;
 use crate::table::peer::Node;
@@ -32,6 +33,25 @@ pub struct Open {
     pub alloc: AllocId,
     pub port: Name,
     pub caller: Caller,
+}
+
+/// The state of a proxy's routing table, from which another proxy learns that its own is stale.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TableStatus {
+    pub generation: u64,
+    /// Whether the node has a server and serves the ingress.
+    pub is_current: bool,
+    /// Whether the table lists the querying node as down.
+    pub is_asker_down: bool,
+}
+
+/// Fails for a proxy of release 0.3.0, which closes the connection.
+pub async fn query_status(shared: &Shared, node: &Node) -> io::Result<TableStatus> {
+    let port = node.peer.tunnel_port.ok_or_else(refused)?;
+    let mut stream = handshake(shared, node, port).await?;
+    channel::send(&mut stream, &None::<Open>).await?;
+    channel::receive(&mut stream, OPEN_MAX).await
 }
 
 pub(super) async fn open(
@@ -89,7 +109,10 @@ pub async fn serve(shared: &Shared, stream: TcpStream) -> io::Result<()> {
             .find(|node| node.peer.key_fingerprint == fingerprint)
             .cloned()
             .ok_or_else(|| io::Error::other("the peer is not a node of this cluster"))?;
-        let request: Open = channel::receive(&mut stream, OPEN_MAX).await?;
+        let Some(request) = channel::receive::<Option<Open>>(&mut stream, OPEN_MAX).await? else {
+            let status = connectivity::table_status(shared, node.peer.id);
+            return channel::send(&mut stream, &status).await.map(|()| None);
+        };
         let host_port = authorize(shared, &request)
             .ok_or_else(|| io::Error::other(format!("not allowed: {request:?}")))?;
         let replica = dial_local(
@@ -103,10 +126,11 @@ pub async fn serve(shared: &Shared, stream: TcpStream) -> io::Result<()> {
         .await?;
         stream.write_u8(CONNECTED).await?;
         stream.flush().await?;
-        io::Result::Ok((established(stream.into(), node), replica))
+        io::Result::Ok(Some((established(stream.into(), node), replica)))
     };
-    let (stream, replica) = tokio::time::timeout(DIAL_TIMEOUT, accept).await??;
-    relay(stream, replica).await;
+    if let Some((stream, replica)) = tokio::time::timeout(DIAL_TIMEOUT, accept).await?? {
+        relay(stream, replica).await;
+    }
     Ok(())
 }
 

@@ -87,8 +87,12 @@ pub async fn expect_data(body: &mut Incoming, expected: &str) {
 
 /// Opens a WebSocket to [`HOST`].
 pub async fn websocket(address: SocketAddr) -> TokioIo<Upgraded> {
+    upgrade(address, request(HOST, "/")).await
+}
+
+pub async fn upgrade(address: SocketAddr, builder: http::request::Builder) -> TokioIo<Upgraded> {
     const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
-    let upgrade = request(HOST, "/")
+    let upgrade = builder
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, "websocket");
     let response = send(

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::Response;
 use optimus_common::Timestamp;
-use optimus_common::gate::{Gate, LoginSettings, SiteClaims, login_state, password_digests};
+use optimus_common::gate::{Gate, LoginSettings, SiteClaims, Visitors, login_state, password_digests};
 use optimus_common::routing::{Entry, Service, Settings};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
@@ -20,10 +20,15 @@ fn key(seed: u8) -> Ed25519KeyPair {
 }
 
 fn settings(seed: u8) -> Entry {
+    settings_with(seed, None)
+}
+
+pub fn settings_with(seed: u8, visitors: Option<Visitors>) -> Entry {
     Entry::Settings(Settings {
         login: Some(LoginSettings {
             console_url: Some("https://console.test".into()),
             public_key: key(seed).public_key().as_ref().to_vec(),
+            visitors: visitors.map(Into::into),
         }),
         trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()],
         ..Settings::default()
@@ -31,7 +36,7 @@ fn settings(seed: u8) -> Entry {
 }
 
 /// Returns a valid browser token after `change`.
-fn token(change: impl FnOnce(&mut SiteClaims)) -> String {
+pub fn token(change: impl FnOnce(&mut SiteClaims)) -> String {
     let mut claims = SiteClaims {
         host: HOST.into(),
         project: name("shop"),
@@ -39,6 +44,7 @@ fn token(change: impl FnOnce(&mut SiteClaims)) -> String {
         user: "ana".into(),
         expires_at: YEAR_2100,
         state: Some(login_state(NONCE)),
+        source: Default::default(),
     };
     change(&mut claims);
     claims.encode(|message| key(1).sign(message).as_ref().to_vec())

@@ -735,6 +735,14 @@ impl Auth {
         session.ok_or_else(|| LoginError::Auth(self.record_failure(attempt)))
     }
 
+    /// Returns the expiry of the admin token session with which a request authenticates, if it uses one.
+    pub(crate) fn admin_session_end(&self, headers: &HeaderMap) -> Option<Timestamp> {
+        match PresentedCredential::from_headers(headers)? {
+            PresentedCredential::Cookie(cookie) => self.sessions.expires_at(cookie),
+            _ => None,
+        }
+    }
+
     /// Ends the admin token session whose cookie the request carries.
     pub fn log_out(&self, headers: &HeaderMap, at: Timestamp) {
         if let Some(cookie) = session::cookie(headers) {

@@ -124,6 +124,10 @@ impl AdminSessions {
         })
     }
 
+    pub fn expires_at(&self, cookie: &str) -> Option<Timestamp> {
+        verify(&self.key, cookie).map(|(_, until)| until)
+    }
+
     /// Ends a session on this server. Other servers would still accept the cookie, but the browser has discarded it.
     pub fn end(&self, cookie: &str, now: Timestamp) {
         let Some((nonce, until)) = verify(&self.key, cookie) else {

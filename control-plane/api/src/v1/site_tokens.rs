@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use optimus_api_types::v1::{SiteToken, SiteTokenRequest};
-use optimus_common::gate::{CALLBACK_PATH, SITE_TOKEN_TTL, SiteClaims};
+use optimus_common::gate::{CALLBACK_PATH, SITE_TOKEN_TTL, SiteClaims, TokenSource};
 use optimus_common::spec::network::validate_host;
 use optimus_core::ingress::gates::{find_route, gate_of};
 use optimus_core::ingress::url_of;
@@ -10,13 +10,15 @@ use optimus_core::state::State;
 use reqwest::Url;
 
 use super::settings;
+use crate::auth::{AuthError, AuthMethod, Principal, PrincipalKind};
 use crate::problem::ApiError;
 use crate::request::context::{Ctx, Freshness};
 
 const URL_MAX: usize = 8192;
 const STATE_LENGTH: usize = 64;
 
-/// Create a token that opens a private site for one hour. The caller must be allowed to view the site's environment.
+/// Create a token that opens a private site for one hour, or until the caller's session or key ends. The caller
+/// must be allowed to view the site's environment.
 #[utoipa::path(post, path = "/v1/site-tokens", tag = "ingress", operation_id = "create_site_token",
     request_body = SiteTokenRequest, responses((status = 200, body = SiteToken)))]
 pub(crate) async fn create_site_token(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -32,8 +34,13 @@ pub(crate) async fn create_site_token(mut ctx: Ctx) -> Result<Response, ApiError
         return Err(ApiError::bad_request("`state` is invalid").hint("open the site again"));
     }
     let state = ctx.read(Freshness::default()).await?;
+    // Proxies trust the token up to this state's index, so the caller must still have access in this state.
+    let auth = &ctx.shared.deps.auth;
+    let principal = auth
+        .revalidate(ctx.principal(), &state, ctx.received_at)
+        .ok_or(AuthError::Invalid)?;
     let (prefix, key) = find_route(&state, &host, url.path())
-        .filter(|(_, key)| ctx.can_see(key))
+        .filter(|(_, key)| principal.can_see(&key.project, &key.environment))
         .ok_or_else(|| {
             ApiError::not_found(format!(
                 "site {host} not found, or you do not have access to it"
@@ -44,7 +51,8 @@ pub(crate) async fn create_site_token(mut ctx: Ctx) -> Result<Response, ApiError
         return Err(ApiError::conflict(format!("{key} does not use login"))
             .hint("open the site directly, or set `ingress.auth = \"login\"`"));
     }
-    let principal = ctx.principal();
+    let source = token_source(&ctx, &principal, &state);
+    let latest = ctx.received_at + SITE_TOKEN_TTL;
     let claims = SiteClaims {
         host,
         project: key.project,
@@ -53,7 +61,8 @@ pub(crate) async fn create_site_token(mut ctx: Ctx) -> Result<Response, ApiError
             || format!("optimus:{}", principal.name()),
             ToString::to_string,
         ),
-        expires_at: ctx.received_at + SITE_TOKEN_TTL,
+        expires_at: source.expires_at.map_or(latest, |end| end.min(latest)),
+        source,
         state: request.state,
     };
     let token = ctx.shared.deps.secrets.sign_site_token(&claims);
@@ -70,6 +79,24 @@ pub(crate) async fn create_site_token(mut ctx: Ctx) -> Result<Response, ApiError
             login_url,
         },
     )
+}
+
+fn token_source(ctx: &Ctx, principal: &Principal, state: &State) -> TokenSource {
+    let (credential, expires_at) = match principal.kind() {
+        PrincipalKind::User(_, AuthMethod::Key(id)) => {
+            (Some(id.0), principal.key().and_then(|key| key.expires_at))
+        }
+        PrincipalKind::User(_, AuthMethod::Session(id)) => {
+            let session = state.access.sessions.get(id);
+            (Some(id.0), session.map(|session| session.expires_at))
+        }
+        _ => (None, ctx.shared.deps.auth.admin_session_end(&ctx.parts.headers)),
+    };
+    TokenSource {
+        credential,
+        index: state.index,
+        expires_at,
+    }
 }
 
 /// Returns the URL and its host in the form that proxies compare.

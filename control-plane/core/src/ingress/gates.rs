@@ -1,9 +1,10 @@
 //! Decides which services are private.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
-use optimus_common::gate::{Gate, LoginSettings};
+use optimus_common::gate::{Gate, LoginSettings, Visitors};
 use optimus_common::{Name, WorkloadKey};
 
 use super::certificates::wildcard_for;
@@ -73,11 +74,16 @@ fn has_private_previews(state: &State, project: &Name) -> bool {
 }
 
 /// Returns the login settings for ingress nodes.
-pub fn login_settings(state: &State, public_key: Vec<u8>) -> LoginSettings {
+pub fn login_settings(
+    state: &State,
+    public_key: Vec<u8>,
+    visitors: Option<Arc<Visitors>>,
+) -> LoginSettings {
     let api_domain = state.ingress.settings.api_domain.as_ref();
     LoginSettings {
         console_url: api_domain.and_then(|host| url_of(state, host)),
         public_key,
+        visitors,
     }
 }
 

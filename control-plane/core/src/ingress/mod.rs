@@ -12,6 +12,7 @@ mod routes;
 mod settings;
 mod tunnels;
 mod urls;
+pub mod visitors;
 
 pub use acme_settings::{AcmeSecrets, update_acme_credentials};
 pub use certificates::{

@@ -14,7 +14,9 @@ pub(super) fn url_warning(state: &State, workload: &Workload, urls: &[String]) -
             workload.key
         ));
     }
-    closed_port(state, urls).or_else(|| outdated_proxy(state, workload))
+    closed_port(state, urls)
+        .or_else(|| outdated_proxy(state, workload))
+        .or_else(|| delayed_revocation(state, workload))
 }
 
 /// Returns a warning if an ingress node ignores the workload's site settings, which may include security headers.
@@ -37,6 +39,25 @@ fn outdated_proxy(state: &State, workload: &Workload) -> Option<String> {
     };
     Some(format!(
         "the ingress on {} {effect}; upgrade its agent",
+        node.facts.name
+    ))
+}
+
+/// Returns a warning if an ingress node keeps admitting the visitors of a private site after their access is revoked.
+fn delayed_revocation(state: &State, workload: &Workload) -> Option<String> {
+    let spec = &state.release(&workload.key, workload.release)?.spec;
+    if !spec.is_web_service() || !gate_of(state, &workload.key)?.login {
+        return None;
+    }
+    let node = state.nodes.values().find(|node| {
+        let proxy = node.facts.proxy.as_ref();
+        node.up
+            && proxy.is_some_and(|proxy| {
+                !proxy.site_revocation && proxy.http_port.or(proxy.https_port).is_some()
+            })
+    })?;
+    Some(format!(
+        "the ingress on {} may admit revoked users for up to an hour; finish upgrading the servers and agents",
         node.facts.name
     ))
 }

@@ -41,6 +41,7 @@ fn token(stage: &Stage, url: &str) -> Option<String> {
         environment: key.environment,
         expires_at: stage.record().deadline_at?,
         state: None,
+        source: Default::default(),
     };
     has_deployed.then(|| stage.deps.secrets.sign_site_token(&claims))
 }

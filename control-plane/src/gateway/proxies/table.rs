@@ -11,9 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_common::gate::Visitors;
 use optimus_common::routing::{Certificate, Entry, EntryKey, Peer, SecretBytes};
-use optimus_common::{NodeId, Timestamp};
+use optimus_common::{NodeId, Timestamp, WorkloadKey};
 use optimus_core::ingress::gates::login_settings;
+use optimus_core::ingress::visitors::visitors;
 use optimus_core::ingress::{CertificateInUse, certificates_in_use};
 use optimus_core::routing_table;
 use optimus_core::state::State;
@@ -106,6 +108,9 @@ struct Builder {
     challenges: usize,
     /// The public key for site tokens, which is too slow to derive for every update.
     site_key: Vec<u8>,
+    /// The services that require login. While there are none, a login does not change the table.
+    login_sites: BTreeSet<WorkloadKey>,
+    visitors: Option<Arc<Visitors>>,
     /// The names of the certificates in the table.
     certificates: BTreeSet<String>,
     /// The monotonic time of the next check of the inputs outside the state.
@@ -158,6 +163,12 @@ impl Builder {
         });
         for key in affected.services {
             let service = routing_table::service(&state, &key);
+            let gate = service.as_ref().and_then(|service| service.gate.as_ref());
+            if gate.is_some_and(|gate| gate.login) {
+                self.login_sites.insert(key.clone());
+            } else {
+                self.login_sites.remove(&key);
+            }
             let for_ingress = service
                 .as_ref()
                 .and_then(|service| with_passwords(&state, identity, service));
@@ -186,7 +197,8 @@ impl Builder {
         if recheck {
             self.site_key = identity.site_public_key();
         }
-        let login = login_settings(&state, self.site_key.clone());
+        self.update_visitors(&state, now);
+        let login = login_settings(&state, self.site_key.clone(), self.visitors.clone());
         for (entries, api, login) in [
             (&mut self.tables.ingress, api, Some(login)),
             (&mut self.tables.internal, None, None),
@@ -201,6 +213,16 @@ impl Builder {
         }
         self.state = state;
         changed
+    }
+
+    fn update_visitors(&mut self, state: &State, now: Timestamp) {
+        // Equal tables do not suffice: a session may have opened, got a token and ended since the last update.
+        let is_access_unchanged = Arc::ptr_eq(&self.state.access, &state.access);
+        if self.login_sites.is_empty() {
+            self.visitors = None;
+        } else if self.visitors.is_none() || !is_access_unchanged {
+            self.visitors = Some(Arc::new(visitors(state, now)));
+        }
     }
 
     /// Sets or removes a node's entry, and returns whether proxies need a new version at once.

@@ -6,8 +6,10 @@
 //! The session cookie holds the nonce and the token. A token that leaks from a URL therefore opens nothing, and nobody
 //! can log another browser in under their own name.
 
+use std::sync::Arc;
+
 use http::{Method, StatusCode, header};
-use optimus_common::gate::login_state;
+use optimus_common::gate::{SiteClaims, login_state};
 
 use super::cookies::Cookie;
 use super::{Reply, Visit, redirect, refuse};
@@ -15,8 +17,8 @@ use super::{Reply, Visit, redirect, refuse};
 const NONCE_LENGTH: usize = 32;
 
 impl Visit<'_> {
-    /// Returns the user of a valid session cookie.
-    pub(super) fn session_user(&self) -> Option<String> {
+    /// Returns the claims of a valid session cookie.
+    pub(super) fn session_user(&self) -> Option<Arc<SiteClaims>> {
         if !self.gate.login || self.is_cross_origin() {
             return None;
         }

@@ -2,7 +2,9 @@
 
 mod cookies;
 mod login;
+mod revocation;
 
+use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
@@ -10,10 +12,11 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode, Uri};
-use optimus_common::gate::{CALLBACK_PATH, Gate, LoginSettings, login_state, password_digest};
+use optimus_common::gate::{CALLBACK_PATH, Gate, LoginSettings, SiteClaims, login_state, password_digest};
 use optimus_common::spec::network::is_exempt_path;
 use optimus_common::{Timestamp, WorkloadKey};
 
+pub use self::revocation::Revocation;
 use super::headers::Origin;
 use super::response::{ResponseBody, error, text};
 use crate::shared::Shared;
@@ -46,10 +49,13 @@ pub struct Visitor {
     method: &'static str,
     /// Whether the `Authorization` header was meant for the gate, and not for the application.
     used_authorization: bool,
+    /// `None` for a guest.
+    claims: Option<Arc<SiteClaims>>,
 }
 
 /// A request to a private service.
 struct Visit<'a> {
+    shared: &'a Shared,
     gate: &'a Gate,
     service: &'a WorkloadKey,
     settings: Option<&'a LoginSettings>,
@@ -78,6 +84,7 @@ pub fn admit<B>(
     };
     let table = shared.table.load();
     let visit = Visit {
+        shared,
         gate,
         service,
         settings: table.settings.login.as_ref(),
@@ -164,35 +171,31 @@ impl Visit<'_> {
             .basic_credentials()
             .and_then(|credentials| self.token_user(credentials.split_once(':')?.1, None));
         let used_authorization = as_password.is_some();
-        let (name, method) =
+        let (claims, method) =
             match as_password.or_else(|| self.token_user(self.header(TOKEN_HEADER)?, None)) {
-                Some(name) => (name, "token"),
+                Some(claims) => (claims, "token"),
                 None => (self.session_user()?, "login"),
             };
         Some(Visitor {
-            name,
+            name: claims.user.clone(),
             method,
             used_authorization,
+            claims: Some(claims),
         })
     }
 
-    /// Returns the user of a token that is valid for this request. A browser's token needs its `nonce`.
-    fn token_user(&self, token: &str, nonce: Option<&str>) -> Option<String> {
+    /// Returns the claims of a token that is valid for this request. A browser's token needs its `nonce`.
+    fn token_user(&self, token: &str, nonce: Option<&str>) -> Option<Arc<SiteClaims>> {
         let claims = self.verifier.claims(&self.settings?.public_key, token)?;
         let host = self
             .authority
             .host()
             .trim_end_matches('.')
             .to_ascii_lowercase();
-        let now = Timestamp(
-            SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .ok()?
-                .as_millis() as u64,
-        );
-        let is_valid =
-            claims.admit(&host, self.service, now) && claims.state == nonce.map(login_state);
-        is_valid.then(|| claims.user.clone())
+        let is_valid = claims.admit(&host, self.service, now())
+            && claims.state == nonce.map(login_state)
+            && !revocation::is_revoked(self.shared, &claims);
+        is_valid.then_some(claims)
     }
 
     /// Identifies a visitor by a password from the service's secret.
@@ -213,6 +216,7 @@ impl Visit<'_> {
                 name: format!("guest:{user}"),
                 method: "basic",
                 used_authorization: true,
+                claims: None,
             })),
             Err(wait) => {
                 let mut response = refuse(
@@ -275,6 +279,17 @@ impl Visit<'_> {
         };
         format!("{scheme}://{}{target}", self.authority)
     }
+}
+
+/// Returns the response to a request whose visitor lost access before the replica answered.
+pub fn revoked() -> Response<ResponseBody> {
+    *refuse(StatusCode::FORBIDDEN, "your access to this site was revoked")
+}
+
+/// Returns the current time. If the clock is before 1970, every token counts as expired.
+fn now() -> Timestamp {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    Timestamp(elapsed.map_or(u64::MAX, |elapsed| elapsed.as_millis() as u64))
 }
 
 fn redirect(location: String) -> Reply {
