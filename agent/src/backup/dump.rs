@@ -225,7 +225,9 @@ async fn run_in_replica(
         tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(command, collect) })
             .await
             .map_err(|_| "timed out after 12 hours".to_owned())?;
-    let last = String::from_utf8_lossy(&diagnostics)
+    let last = run
+        .masker()
+        .mask_text(&String::from_utf8_lossy(&diagnostics))
         .lines()
         .last()
         .map(|line| format!(": {}", line.chars().take(200).collect::<String>()));
