@@ -81,10 +81,14 @@ fn check_health_path(fixture: &IngressCluster) {
     // In the network, host 0 is the server and host 3 is node 2.
     let network = fixture.network();
     wait_for_status(fixture, 2, "200");
+    // Node 1 misses changes that the others receive.
+    network.cut(0, 2).unwrap();
+    wait_for_status(fixture, 1, "503");
+    wait_for_status(fixture, 0, "200");
     network.isolate(0).unwrap();
     network.isolate(3).unwrap();
     wait_for_status(fixture, 2, "503");
-    // These nodes have also lost the server, but they reach each other.
+    // These nodes have also lost the server, but they reach each other, and neither has a current table.
     wait_for_status(fixture, 0, "200");
     wait_for_status(fixture, 1, "200");
 

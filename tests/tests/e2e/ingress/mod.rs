@@ -14,6 +14,7 @@ mod partitions;
 mod ports;
 mod postgres;
 mod relay;
+mod revocation;
 mod site;
 pub mod support;
 mod wildcard;

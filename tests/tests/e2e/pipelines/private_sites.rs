@@ -4,9 +4,10 @@ use optimus_api_types::pipelines::PipelineStatus;
 use optimus_tests::harness::wait_for;
 
 use super::git_host::GitHost;
-use super::support::{CHECK, Fixture, SERVICE, STAGING, main_branch, url_of};
+use super::support::{Fixture, SERVICE, STAGING, main_branch, url_of};
 
 const AUTH: &str = "ingress = { basic_auth = \"GUESTS\", auth_exempt = [\"/version\"] }\n";
+const CHECK: &str = "[[pipeline.stages]]\ncheck = \"echo checking $OPTIMUS_URL; sh smoke-test\"\n";
 
 #[test]
 fn required_login_overrules_the_project_file_and_admits_checks() {
@@ -37,6 +38,8 @@ fn required_login_overrules_the_project_file_and_admits_checks() {
         fixture.run_of(&main_branch(), &commit),
         PipelineStatus::Succeeded,
     );
+    let log = fixture.cli(&["pipelines", "logs", "shop/1"]).stdout;
+    assert!(log.contains("://pipeline:***@"), "{log}");
     expect("200", "/build", ":");
     expect("401", "/version", ":");
     let token = fixture
