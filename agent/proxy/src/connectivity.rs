@@ -97,7 +97,11 @@ pub fn table_status(shared: &Shared, asker: NodeId) -> TableStatus {
 /// Only a newer table makes another one stale, so the node with the newest table always stays in service.
 async fn is_stale(shared: &Arc<Shared>, peers: &[Arc<Node>]) -> bool {
     let mut queries = JoinSet::new();
-    for node in peers.iter().filter(|node| node.peer.ingress).take(PROBES_MAX) {
+    for node in peers
+        .iter()
+        .filter(|node| node.peer.ingress)
+        .take(PROBES_MAX)
+    {
         let shared = Arc::clone(shared);
         let node = Arc::clone(node);
         queries.spawn(async move {

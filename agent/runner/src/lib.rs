@@ -34,7 +34,7 @@ pub use process_info::{boot_id, is_in_container, oom_kills, start_time};
 pub use program::main;
 pub use protocol::{EXEC_MAX, ExecExit, ExecSpec, Request, Status};
 pub use run_dir::{
-    EXIT_FILE, ExitRecord, GATE_FILE, LINE_MAX, LOCK_FILE, LOG_PREFIX, MaskFile, RUN_FILE, RunOutcome,
-    RunRecord, SOCKET, START_FILE, StartFile, Step, User,
+    EXIT_FILE, ExitRecord, GATE_FILE, LINE_MAX, LOCK_FILE, LOG_PREFIX, MaskFile, RUN_FILE,
+    RunOutcome, RunRecord, SOCKET, START_FILE, StartFile, Step, User,
 };
 pub use systemd::{SUPERVISORS_CGROUP, WORKLOADS_UNIT_ENV, leave_service};

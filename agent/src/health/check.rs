@@ -473,7 +473,8 @@ mod tests {
             timeout: Span::millis(50),
             ..probe_for(Check::Http { path: "/".into() })
         };
-        let silent = run_network_check(&short, server(b"", true).await, None, Masker::default()).await;
+        let silent =
+            run_network_check(&short, server(b"", true).await, None, Masker::default()).await;
         assert_eq!(silent, Err("timed out after 50ms".into()));
         // A response that trickles in forever also times out.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -68,7 +68,10 @@ pub(super) async fn report_server_contact(link: &Link, server: SocketAddr) -> Se
         // One of several servers is no evidence if it runs on this host, because both are cut off together.
         let is_only_server = link.identity().learned.len() <= 1;
         let may_be_cut_off = is_on_this_host && !is_only_server;
-        link.handlers.routing.on_server_contact(may_be_cut_off).await;
+        link.handlers
+            .routing
+            .on_server_contact(may_be_cut_off)
+            .await;
         link.env.clock.sleep(CONTACT_INTERVAL).await;
     }
 }

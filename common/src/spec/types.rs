@@ -355,7 +355,10 @@ pub struct Logs {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age: Option<Span>,
     /// Whether the replica's secrets are masked in its logs and in the output of its health checks.
-    #[serde(default = "super::update::yes", skip_serializing_if = "super::update::is_yes")]
+    #[serde(
+        default = "super::update::yes",
+        skip_serializing_if = "super::update::is_yes"
+    )]
     pub mask: bool,
 }
 

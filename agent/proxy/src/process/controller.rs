@@ -288,7 +288,9 @@ impl Controller {
         let is_open = [Purpose::Http, Purpose::Https]
             .iter()
             .any(|purpose| self.listeners.port(purpose).is_some());
-        self.shared.is_ingress_open.store(is_open, Ordering::Relaxed);
+        self.shared
+            .is_ingress_open
+            .store(is_open, Ordering::Relaxed);
         let unavailable = self
             .steering
             .iter()

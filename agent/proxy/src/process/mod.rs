@@ -192,9 +192,7 @@ impl Process {
         let successor = Client::new(dir.to_owned());
         loop {
             let has_private_sites = self.shared.visitors.load().is_some();
-            if has_private_sites
-                && let Ok(Some(visitors)) = successor.visitors().await
-            {
+            if has_private_sites && let Ok(Some(visitors)) = successor.visitors().await {
                 self.shared.visitors.store(Some(visitors));
             }
             tokio::time::sleep(SWEEP_INTERVAL).await;

@@ -4,7 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::Response;
 use optimus_common::Timestamp;
-use optimus_common::gate::{Gate, LoginSettings, SiteClaims, Visitors, login_state, password_digests};
+use optimus_common::gate::{
+    Gate, LoginSettings, SiteClaims, Visitors, login_state, password_digests,
+};
 use optimus_common::routing::{Entry, Service, Settings};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 

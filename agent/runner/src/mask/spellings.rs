@@ -88,7 +88,9 @@ fn passwords(secret: &str) -> impl Iterator<Item = &str> {
         .collect();
     let in_parameter = starts.into_iter().filter_map(move |start| {
         let value = secret[start..].trim_start_matches(['"', '\'']);
-        value.split(|c: char| ends_url(c) || "&;'".contains(c)).next()
+        value
+            .split(|c: char| ends_url(c) || "&;'".contains(c))
+            .next()
     });
     in_authority.chain(in_parameter).take(PASSWORDS_MAX)
 }
@@ -112,7 +114,8 @@ fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::from(pieces.next().unwrap_or_default());
     for piece in pieces {
         let escape = piece.split_at_checked(2);
-        let decoded = escape.and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
+        let decoded =
+            escape.and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
         let (byte, rest) = decoded.unwrap_or((b'%', piece));
         bytes.push(byte);
         bytes.extend_from_slice(rest.as_bytes());

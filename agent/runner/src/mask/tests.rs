@@ -28,7 +28,9 @@ fn secrets_are_masked_however_the_output_is_split() {
 fn search_agrees_with_a_comparison_at_every_position() {
     let mut state = 1u64;
     let mut random = move |bound: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         (state >> 33) as usize % bound
     };
     for round in 0..2000 {
@@ -105,7 +107,10 @@ fn long_secret_is_masked_line_by_line() {
         "> ***\n> ***\n> }\n***"
     );
     let wrapped = format!("{}\n{}\n", "YWJj".repeat(19), "YWJj".repeat(11));
-    assert_eq!(masker(&[&"abc".repeat(30)]).mask_text(&wrapped), "***\n***\n");
+    assert_eq!(
+        masker(&[&"abc".repeat(30)]).mask_text(&wrapped),
+        "***\n***\n"
+    );
 }
 
 #[test]
@@ -114,7 +119,13 @@ fn added_secrets_keep_earlier_ones_until_the_bound() {
     assert_eq!(masker.mask(b"a first-", false), &b"a "[..]);
     assert!(masker.add(vec!["second-value".into()]));
     assert!(!masker.add(vec!["first-value".into()]));
-    assert_eq!(masker.mask(b"value second-value\n", false), &b"*** ***\n"[..]);
+    assert_eq!(
+        masker.mask(b"value second-value\n", false),
+        &b"*** ***\n"[..]
+    );
     assert!(masker.add(vec!["x".repeat(SECRETS_BYTES_MAX - 12)]));
-    assert_eq!(masker.mask_text("first-value second-value"), "first-value ***");
+    assert_eq!(
+        masker.mask_text("first-value second-value"),
+        "first-value ***"
+    );
 }

@@ -141,10 +141,9 @@ impl ContainerRun {
             reason: ended.reason.clone(),
         };
         let masks = Arc::clone(&self.masks);
-        let written = run_blocking(move || {
-            record::write(&run_dir, END_FILE, &end).map(|()| masks.remove())
-        })
-        .await;
+        let written =
+            run_blocking(move || record::write(&run_dir, END_FILE, &end).map(|()| masks.remove()))
+                .await;
         if let Err(error) = written {
             tracing::warn!(alloc = %self.alloc, %error, "failed to record a container's exit");
         }

@@ -90,7 +90,10 @@ fn token_source(ctx: &Ctx, principal: &Principal, state: &State) -> TokenSource 
             let session = state.access.sessions.get(id);
             (Some(id.0), session.map(|session| session.expires_at))
         }
-        _ => (None, ctx.shared.deps.auth.admin_session_end(&ctx.parts.headers)),
+        _ => (
+            None,
+            ctx.shared.deps.auth.admin_session_end(&ctx.parts.headers),
+        ),
     };
     TokenSource {
         credential,

@@ -230,7 +230,8 @@ fn limits(spec: &WorkloadSpec) -> Value {
         };
         without(json!(policy), json!(defaults))
     });
-    let logs = json!({ "size": spec.logs.size.to_string(), "age": spec.logs.age, "mask": spec.logs.mask });
+    let logs =
+        json!({ "size": spec.logs.size.to_string(), "age": spec.logs.age, "mask": spec.logs.mask });
     let all = json!({
         "replicas": replicas,
         "autoscale": autoscale,

@@ -41,7 +41,9 @@ impl Fixture {
         self.admin(&format!(
             "access users add {name} --no-password --role developer --in shop"
         ));
-        self.admin(&format!("access keys add {name} --user {name}{key_options}"))
+        self.admin(&format!(
+            "access keys add {name} --user {name}{key_options}"
+        ))
     }
 
     fn command_as(&self, key: &str, line: &str) -> Command {
@@ -100,7 +102,9 @@ impl Fixture {
 
     /// Logs in with a password, and returns a site token of that session.
     fn session_token(&self, name: &str) -> String {
-        let dir = self.sandbox.project(name, &[("password", "correct horse battery\n")]);
+        let dir = self
+            .sandbox
+            .project(name, &[("password", "correct horse battery\n")]);
         let run = |mut command: Command| {
             command.stdin(File::open(dir.join("password")).unwrap());
             let output = command.output().unwrap();
@@ -118,12 +122,23 @@ impl Fixture {
         let cluster = self.sandbox.run(&["api", "/v1/cluster"]).expect(0).json();
         let ca = dir.join("ca.pem");
         std::fs::write(&ca, cluster["ca_pem"].as_str().unwrap()).unwrap();
-        as_user(&["login", &url, "--user", name, "--ca-file", ca.to_str().unwrap()]);
+        as_user(&[
+            "login",
+            &url,
+            "--user",
+            name,
+            "--ca-file",
+            ca.to_str().unwrap(),
+        ]);
         as_user(&["domains", "token", "shop.localhost"])
     }
 
     fn only_id(&self, list: &str, user: &str) -> String {
-        let listed = self.sandbox.run(&["access", list, "--json"]).expect(0).json();
+        let listed = self
+            .sandbox
+            .run(&["access", list, "--json"])
+            .expect(0)
+            .json();
         let mut items = listed["items"].as_array().unwrap().iter();
         let item = items.find(|item| item["user"] == user).unwrap();
         item["id"].as_str().unwrap().to_owned()
@@ -135,8 +150,13 @@ fn removing_a_user_key_role_or_session_closes_sites_and_streams() {
     let mut fixture = Fixture::start();
     let brief_key = fixture.add_user("brief", " --ttl 10m");
     let mut command = fixture.command_as(&brief_key, "domains token shop.localhost --json");
-    let issued: serde_json::Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
-    let keys = fixture.sandbox.run(&["access", "keys", "--json"]).expect(0).json();
+    let issued: serde_json::Value =
+        serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
+    let keys = fixture
+        .sandbox
+        .run(&["access", "keys", "--json"])
+        .expect(0)
+        .json();
     assert_eq!(issued["expires_at"], keys["items"][0]["expires_at"]);
     let bystander = issued["token"].as_str().unwrap();
     let kept = fixture.open_http_stream(&fixture.url.clone(), bystander);
@@ -150,7 +170,10 @@ fn removing_a_user_key_role_or_session_closes_sites_and_streams() {
         tokens.push(token);
     }
     for line in [
-        format!("sessions rm {} --yes", fixture.only_id("sessions", "session")),
+        format!(
+            "sessions rm {} --yes",
+            fixture.only_id("sessions", "session")
+        ),
         format!("keys rm {} --yes", fixture.only_id("keys", "key")),
         "users rm user --yes".to_owned(),
         "revoke role developer --in shop".to_owned(),

@@ -12,7 +12,9 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode, Uri};
-use optimus_common::gate::{CALLBACK_PATH, Gate, LoginSettings, SiteClaims, login_state, password_digest};
+use optimus_common::gate::{
+    CALLBACK_PATH, Gate, LoginSettings, SiteClaims, login_state, password_digest,
+};
 use optimus_common::spec::network::is_exempt_path;
 use optimus_common::{Timestamp, WorkloadKey};
 
@@ -283,7 +285,10 @@ impl Visit<'_> {
 
 /// Returns the response to a request whose visitor lost access before the replica answered.
 pub fn revoked() -> Response<ResponseBody> {
-    *refuse(StatusCode::FORBIDDEN, "your access to this site was revoked")
+    *refuse(
+        StatusCode::FORBIDDEN,
+        "your access to this site was revoked",
+    )
 }
 
 /// Returns the current time. If the clock is before 1970, every token counts as expired.
