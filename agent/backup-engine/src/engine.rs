@@ -1,5 +1,6 @@
 //! The backup interface used by the rest of Optimus. Only [`crate::restic`] knows which library implements it.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use optimus_common::backup::{
@@ -38,6 +39,10 @@ pub trait Engine: Send {
     /// Copies snapshots to another repository, each one atomically. Skips those that the target already has and those
     /// that this repository lacks.
     fn copy(&self, order: &CopyParams) -> Result<BackupTaskOutput, BackupFailure>;
+    /// Enables archiving into `wal_dir` with the repository's WAL key, which is created if necessary.
+    fn start_wal(&self, wal_dir: &Path) -> Result<(), BackupFailure>;
+    /// See [`WorkerTask::CheckHandover`].
+    fn check_handover(&self, workload: &str, volume: &Path) -> Result<(), BackupFailure>;
     fn counters(&self) -> Arc<Counters>;
 }
 
@@ -68,6 +73,12 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
         }
         WorkerTask::Usage => engine.usage().map(BackupTaskOutput::Usage),
         WorkerTask::Copy(request) => engine.copy(request),
+        WorkerTask::StartWal { wal_dir, .. } => engine
+            .start_wal(wal_dir)
+            .map(|()| BackupTaskOutput::Shipped { files: 0 }),
+        WorkerTask::CheckHandover { workload, volume } => engine
+            .check_handover(workload, volume)
+            .map(|()| BackupTaskOutput::Shipped { files: 0 }),
         WorkerTask::CollectWal(_) | WorkerTask::Inspect { .. } => Err(BackupFailure::new(
             FailureKind::Refused,
             "the task does not run on an open repository",

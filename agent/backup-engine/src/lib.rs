@@ -21,6 +21,7 @@ mod lock;
 pub mod recovery;
 pub mod restic;
 mod restore;
+mod socket;
 pub mod source;
 pub mod sqlite;
 pub mod storage;

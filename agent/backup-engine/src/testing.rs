@@ -45,6 +45,7 @@ pub fn back_up(
         wal: None,
         tolerate: vec![],
         exclude: vec![],
+        online: None,
     })
 }
 

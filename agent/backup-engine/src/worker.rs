@@ -180,8 +180,11 @@ fn with_progress(job: &WorkerJob) -> Result<BackupTaskOutput, BackupFailure> {
         } => crate::restic::inspect(&job.repository, *inspection, scratch, counters)
             .map(BackupTaskOutput::Inspected),
         task => {
-            // Only a backup may create a repository.
-            let create = matches!(task, WorkerTask::Backup(request) if request.may_create);
+            let create = match task {
+                WorkerTask::Backup(request) => request.may_create,
+                WorkerTask::StartWal { may_create, .. } => *may_create,
+                _ => false,
+            };
             Restic::open_at(&job.repository, create, counters)
                 .and_then(|engine| perform(&engine, task))
         }

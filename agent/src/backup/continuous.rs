@@ -10,6 +10,7 @@ use optimus_common::backup::{
     BackupLimits, BackupSource, ContinuousTask, UnarchivedChanges, WORKER_SUBCOMMAND,
     WalWatchParams,
 };
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::{BackupPolicy, ContinuousDatabase, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
 use optimus_host::spawn::restart_on_panic;
@@ -121,11 +122,13 @@ impl Backups {
                 wal_dir: log,
                 volumes,
                 inbox: Some(wal_inbox(&self.data_dir, key)),
+                has_remote_key: !BackupDestination::is_local(policy.to.as_deref()),
             }),
             _ => ContinuousTask::Sqlite(WalWatchParams {
                 wal_dir: log,
                 volumes,
                 inbox: None,
+                has_remote_key: false,
             }),
         };
         let followed = self

@@ -7,13 +7,17 @@
 
 mod archive_settings;
 mod continuous;
+mod create;
 mod directories;
 mod drill;
 mod dump;
+mod external_data;
 mod fetch;
 mod freeze;
+mod handover;
 mod inspect;
 mod new_database;
+mod online;
 mod post_hook;
 mod prefetch;
 mod remote;
@@ -31,9 +35,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::backup::{
-    BackupEvent, BackupFailure, BackupOperation, BackupParams, BackupRequest, BackupSource,
-    BackupTaskOutput, CopyParams, DumpCommands, FailureKind, Progress, ReplayParams,
-    RepositoryConfig, RestoreParams, RestoreSummary, WorkerJob, WorkerTask,
+    BackupEvent, BackupFailure, BackupOperation, BackupRequest, BackupTaskOutput, CopyParams,
+    DumpCommands, FailureKind, Progress, ReplayParams, RepositoryConfig, RestoreParams,
+    RestoreSummary, WorkerJob, WorkerTask,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::backup::directory;
@@ -44,7 +48,6 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::dump::Spool;
-use self::freeze::FreezeCoordinator;
 use self::repositories::Tunnels;
 use self::staging::Staging;
 use crate::driver::registry::RunRegistry;
@@ -89,6 +92,8 @@ pub struct Backups {
     pending_hooks: post_hook::PendingHooks,
     /// Cancelled when the agent has stopped its replicas, so that no more WAL can arrive.
     wal_complete: CancellationToken,
+    /// Held while a local repository may get its WAL key, so that it gets only one.
+    wal_start: tokio::sync::Mutex<()>,
 }
 
 /// The parts of the agent that backup operations use to reach workloads.
@@ -195,6 +200,7 @@ impl Backups {
             wal_shippers: Mutex::default(),
             followers: Mutex::default(),
             wal_complete: CancellationToken::new(),
+            wal_start: tokio::sync::Mutex::default(),
         })
     }
 
@@ -294,7 +300,9 @@ impl Backups {
         };
         let task = match &request.task {
             BackupOperation::Backup { .. } => {
-                return self.back_up(request, repository, local, ctx).await;
+                let spec = drill_target.and_then(|target| target.alloc.spec().ok());
+                return Box::pin(self.back_up(request, repository, spec.as_ref(), local, ctx))
+                    .await;
             }
             BackupOperation::Restore {
                 snapshot,
@@ -397,165 +405,6 @@ impl Backups {
             Ok((directory::to_entry_name(path), real_path))
         };
         named.iter().map(find).collect()
-    }
-
-    async fn back_up(
-        &self,
-        order: &BackupRequest,
-        repository: RepositoryConfig,
-        LocalContext {
-            runs,
-            requester: requester_handle,
-        }: LocalContext<'_>,
-        ctx: &BackupContext,
-    ) -> BackupEvent {
-        let BackupOperation::Backup {
-            volumes: names,
-            directories,
-            pre,
-            post,
-            freeze,
-            continuous,
-            dump,
-            tolerate,
-            exclude,
-        } = &order.task
-        else {
-            return failed(FailureKind::Refused, "not a backup request");
-        };
-        let wal = match continuous
-            .then(|| self.wal_dir(&order.workload, order.wal_destination.as_deref()))
-            .transpose()
-        {
-            Ok(wal) => wal,
-            Err(why) => return failed(FailureKind::Storage, why),
-        };
-        let new_coordinator = |at_most| {
-            let query_spool =
-                freeze::query_dir(ctx.files.root(), &self.local_backups_dir, order.id)
-                    .map_err(|error| error.to_string())?;
-            FreezeCoordinator::new(query_spool, &order.workload, &ctx.run_registry, at_most)
-        };
-        let coordinator = match freeze.map(new_coordinator).transpose() {
-            Ok(coordinator) => coordinator,
-            Err(why) => return failed(FailureKind::Refused, why),
-        };
-        let volumes = self.volumes(&order.workload, None);
-        let mut sources: Vec<_> = names
-            .iter()
-            .map(|name| BackupSource {
-                name: name.to_string(),
-                path: volumes.join(name.as_str()),
-            })
-            .collect();
-        if sources.iter().any(standby::is_standby_source) {
-            return failed(
-                FailureKind::Refused,
-                "the volume has the files of a standby, and only a primary can be backed up",
-            );
-        }
-        let mut exclude = exclude.clone();
-        exclude.extend(sources.iter().flat_map(standby::instance_files));
-        match self.directories(order, directories) {
-            Ok(found) => sources.extend(
-                found
-                    .into_iter()
-                    .map(|(name, path)| BackupSource { name, path }),
-            ),
-            Err(why) => return failed(FailureKind::Refused, why),
-        }
-        let id = order.id.to_string();
-        let workload = order.workload.to_string();
-        let host = rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned();
-        let prepared = async {
-            self.record_post_hook(&order.workload, post).await;
-            run_hook(runs, pre)
-                .await
-                .map_err(|why| format!("the `backup.pre` command {why}"))?;
-            if dump.is_empty() {
-                return Ok(None);
-            }
-            let spool = Spool::new(self.local_backups_dir.join(format!(".dump-{}", order.id)))
-                .map_err(|error| error.to_string())?;
-            dump::checked_dump(runs, dump, &spool.0.join(dump::FILE))
-                .await
-                .map_err(|why| format!("the `backup.dump` command {why}"))?;
-            Ok::<_, String>(Some(spool))
-        };
-        let prepared = tokio::select! {
-            prepared = prepared => prepared.map_err(|why| BackupFailure::new(FailureKind::Refused, why)),
-            () = requester_handle.cancel.cancelled() => Err(cancelled()),
-        };
-        let mut outcome = match prepared {
-            Ok(spool) => {
-                sources.extend(spool.iter().map(|spool| BackupSource {
-                    name: dump::FILE.to_owned(),
-                    path: spool.0.clone(),
-                }));
-                let may_create = order.first;
-                let tolerate = tolerate.clone();
-                let freeze = coordinator.as_ref().map(FreezeCoordinator::initial_freeze);
-                let backup = BackupParams {
-                    id,
-                    workload,
-                    host,
-                    sources,
-                    may_create,
-                    freeze,
-                    wal,
-                    tolerate,
-                    exclude,
-                };
-                let serve_queries = async {
-                    match &coordinator {
-                        Some(coordinator) => {
-                            coordinator.serve_queries(&*ctx.runtime.env.clock).await
-                        }
-                        None => std::future::pending().await,
-                    }
-                };
-                tokio::select! {
-                    last = self.run_job(WorkerJob { repository, task: WorkerTask::Backup(backup) }, requester_handle) => last,
-                    never = serve_queries => never,
-                }
-            }
-            Err(failure) => BackupEvent::Failed(failure),
-        };
-        let missed_replica = match (&coordinator, &outcome) {
-            (Some(coordinator), BackupEvent::Done(BackupTaskOutput::Backup(snapshot))) => {
-                coordinator.missed_a_replica(snapshot)
-            }
-            _ => false,
-        };
-        if missed_replica {
-            // The next backup removes the snapshot, as for any failed run.
-            outcome = failed(
-                FailureKind::Incomplete,
-                "a replica started while the workload was being frozen and wrote data during the backup",
-            );
-        }
-        drop(coordinator);
-        if *continuous
-            && matches!(outcome, BackupEvent::Done(BackupTaskOutput::Backup(_)))
-            && let Err(error) =
-                self.mark_wal_started(&order.workload, order.wal_destination.as_deref())
-        {
-            tracing::warn!(workload = %order.workload, %error, "failed to record the start of the WAL archive; an unmounted archive disk will not be detected");
-        }
-        // Look up the runs again, because the earlier ones may have ended.
-        if let Err(why) = run_hook(&ctx.run_registry.replicas_of(&order.workload), post).await {
-            tracing::warn!(workload = %order.workload, why, "the `backup.post` command failed");
-            if let BackupEvent::Done(BackupTaskOutput::Backup(snapshot)) = &mut outcome {
-                snapshot.note += &format!("; but the `backup.post` command {why}");
-            }
-        }
-        if !post.is_empty() {
-            self.clear_post_hook(&order.workload);
-        }
-        outcome
     }
 
     /// Restores volumes and host directories, either in place or alongside the existing ones.

@@ -75,6 +75,11 @@ impl Tunnel {
         &self.path
     }
 
+    /// Waits for one connection, for a caller that serves it itself.
+    pub async fn accept(&self) -> io::Result<UnixStream> {
+        Ok(self.listener.accept().await?.0)
+    }
+
     /// Accepts and relays connections until the future is dropped. Each connection holds one of `permits`.
     pub async fn serve(
         self,

@@ -251,7 +251,7 @@ impl Backups {
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if paired_volume.is_some_and(|volume| standby::should_hold_wal(&volume)) {
-                    return Err(refused("archiving starts with the first backup of the new primary; PostgreSQL keeps the file until then".into()));
+                    return Err(refused("the new primary's node has no key for the archive yet; PostgreSQL keeps the file until then".into()));
                 }
                 Err(WalResponse::Unneeded)
             }

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, CollectWalParams, ContinuousTask, FailureKind,
-    RepositoryConfig, UnarchivedChanges, WalBacklog, WalDestination, WalShippingParams, WorkerJob,
-    WorkerTask,
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, CollectWalParams,
+    ContinuousTask, FailureKind, RepositoryConfig, UnarchivedChanges, WalBacklog, WalDestination,
+    WalShippingParams, WorkerJob, WorkerTask,
 };
 use optimus_common::env::Clock;
 use optimus_common::spec::backup::destination::BackupDestination;
@@ -69,35 +69,45 @@ impl Backups {
     pub async fn maintain_wal(
         self: &Arc<Self>,
         request: &BackupRequest,
-        volumes: &[Name],
-        destinations: &[WalDestination],
         runtime: &Runtime,
         out: mpsc::Sender<BackupEvent>,
     ) {
         tokio::select! {
             () = out.closed() => {}
-            final_event = self.maintain_wal_once(request, volumes, destinations, runtime) => drop(out.send(final_event).await), // the receiver may have just closed
+            final_event = self.maintain_wal_once(request, runtime) => drop(out.send(final_event).await), // the receiver may have just closed
         }
     }
 
     async fn maintain_wal_once(
         self: &Arc<Self>,
         request: &BackupRequest,
-        volumes: &[Name],
-        destinations: &[WalDestination],
         runtime: &Runtime,
     ) -> BackupEvent {
+        let BackupOperation::ShipWal {
+            volumes,
+            destinations,
+            handover,
+        } = &request.task
+        else {
+            return failed(FailureKind::Refused, "not a WAL shipping request");
+        };
         let log = match self.writable_wal_dir(&request.workload, request.wal_destination.as_deref())
         {
             Ok(log) => log,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
         let volumes = self.volume_paths(&request.workload, volumes);
+        if !handover.is_empty()
+            && let Err(failure) = self.start_archive(request, &log).await
+        {
+            return BackupEvent::Failed(failure);
+        }
         if let Err(reason) = self.collect_inbox(request, &log, &volumes).await {
             return failed(FailureKind::Storage, reason);
         }
         let status = {
             let log = log.clone();
+            let volumes = volumes.clone();
             tokio::task::spawn_blocking(move || {
                 let archived_at = last_archived_at(&log)?;
                 Ok::<_, io::Error>((
@@ -134,8 +144,15 @@ impl Backups {
                 self.ship(request, destination, runtime)?,
             ))
         };
-        let unshipped: BTreeMap<String, UnarchivedChanges> =
-            destinations.iter().filter_map(ship).collect();
+        let only_handover = handover
+            .iter()
+            .filter(|destination| !destinations.contains(destination));
+        let unshipped: BTreeMap<String, UnarchivedChanges> = destinations
+            .iter()
+            .chain(only_handover)
+            .filter_map(ship)
+            .collect();
+        let handed_over = self.check_handover(request, handover, &volumes).await;
         if unshipped.is_empty()
             && !destinations.is_empty()
             && !BackupDestination::is_local(request.wal_destination.as_deref())
@@ -154,6 +171,7 @@ impl Backups {
             backlog: Some(WalBacklog {
                 unarchived,
                 unshipped,
+                handed_over,
             }),
         })
     }
@@ -602,7 +620,7 @@ fn system_identifier(volume: &Path) -> Option<u64> {
 
 /// Finds the data directory in a volume. The workload controls its contents, so no symlink may lead outside the volume,
 /// and nothing that could block is opened.
-fn find_database(volume: &Path) -> Option<(ConfinedDir, PathBuf)> {
+pub(super) fn find_database(volume: &Path) -> Option<(ConfinedDir, PathBuf)> {
     let volume = ConfinedDir::open(volume).ok()?;
     let top = if standby::is_managed(&volume) {
         "data"

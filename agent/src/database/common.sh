@@ -40,6 +40,9 @@ before_start() { :; }
 # Runs before the first start of data that was restored from another database. It is repeated if it is interrupted.
 separate_copy() { :; }
 
+# Turns a restored online backup into a data directory, if the engine's backups have another form.
+unpack_backup() { :; }
+
 engine_command() { fail "unknown command $1"; }
 
 is_ready() { [ -e "$RUN/provisioned" ] && accepts_connections; }
@@ -112,6 +115,7 @@ lock_volume() {
 
 start() {
   lock_volume
+  unpack_backup
   [ -e "$DATA" ] || create_data
   rm -rf "$VOLUME"/*.tmp
   before_start
@@ -130,6 +134,7 @@ start() {
 # Opens restored data without a network port, and reads all of it.
 check() {
   unset PORT
+  unpack_backup
   launch
   run_or_stop dump
   stop_server

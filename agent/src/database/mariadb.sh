@@ -185,41 +185,53 @@ restore_previous() {
   return 1
 }
 
-trial_client() { mariadb --no-defaults --socket="$SOCKETS/trial" --default-character-set=utf8mb4 -u root "$@"; }
+temporary_client() { mariadb --no-defaults --socket="$SOCKETS/$name" --default-character-set=utf8mb4 -u root "$@"; }
+
+# Starts an empty server in the volume's directory $1.tmp, with the options in the other arguments. Both are gone when
+# the calling subshell exits.
+start_temporary_server() {
+  name=$1
+  shift
+  dir=$VOLUME/$name.tmp
+  rm -rf "$dir"
+  mkdir "$dir"
+  temporary_server=
+  trap '[ -z "$temporary_server" ] || { kill -s KILL "$temporary_server"; wait "$temporary_server"; } 2>/dev/null || true; rm -rf "$dir"' EXIT
+  trap 'exit 1' HUP INT TERM
+  # If memory runs out, the kernel should kill this server rather than the real one.
+  { echo 1000 >/proc/self/oom_score_adj; } 2>/dev/null || true
+  set -- --skip-log-bin --event-scheduler=OFF --innodb-flush-log-at-trx-commit=0 "$@"
+  mariadb-install-db --defaults-file="$OPTIMUS_FILES/settings" --datadir="$dir/data" --tmpdir="$dir" --skip-test-db \
+    --auth-root-authentication-method=normal --skip-name-resolve "$@" >&2 || exit
+  mariadbd --defaults-file="$OPTIMUS_FILES/settings" --datadir="$dir/data" --tmpdir="$dir" --socket="$SOCKETS/$name" \
+    --pid-file="$dir/pid" --skip-networking --max-allowed-packet=1G "$@" >"$dir/log" 2>&1 7>&- &
+  temporary_server=$!
+  until temporary_client -e 'do 1' 2>/dev/null; do
+    kill -0 "$temporary_server" 2>/dev/null || fail "ERROR: the temporary server did not start: $(grep -a -m 1 ERROR "$dir/log")"
+    sleep 0.1
+  done
+}
+
+# Starts a temporary server that fits into the memory beside the real one.
+start_small_server() {
+  start_temporary_server "$1" --innodb-buffer-pool-size=24M --innodb-log-file-size=32M --innodb-log-buffer-size=2M \
+    --aria-pagecache-buffer-size=2M --key-buffer-size=1M --skip-performance-schema
+}
 
 # Loads the dump in file $1 into a small temporary server. A second database in the real server would not do, because
 # defaults, views and triggers can name the database `app`.
 try_dump() (
-  dir=$VOLUME/trial.tmp
-  rm -rf "$dir"
-  mkdir "$dir"
-  trial=
-  trap '[ -z "$trial" ] || { kill -s KILL "$trial"; wait "$trial"; } 2>/dev/null || true; rm -rf "$dir"' EXIT
-  trap 'exit 1' HUP INT TERM
-  # If memory runs out, the kernel should kill this server rather than the real one.
-  { echo 1000 >/proc/self/oom_score_adj; } 2>/dev/null || true
-  small='--innodb-buffer-pool-size=24M --innodb-log-file-size=32M --innodb-log-buffer-size=2M --aria-pagecache-buffer-size=2M
-    --key-buffer-size=1M --skip-performance-schema --skip-log-bin --event-scheduler=OFF --innodb-flush-log-at-trx-commit=0'
-  # shellcheck disable=SC2086 # The options are separate words.
-  mariadb-install-db --defaults-file="$OPTIMUS_FILES/settings" --datadir="$dir/data" --tmpdir="$dir" --skip-test-db \
-    --auth-root-authentication-method=normal --skip-name-resolve $small >&2 || exit
-  # shellcheck disable=SC2086
-  mariadbd --defaults-file="$OPTIMUS_FILES/settings" --datadir="$dir/data" --tmpdir="$dir" --socket="$SOCKETS/trial" \
-    --pid-file="$dir/pid" --skip-networking --max-allowed-packet=1G $small >"$dir/log" 2>&1 7>&- &
-  trial=$!
-  until trial_client -e 'create database app' 2>/dev/null; do
-    kill -0 "$trial" 2>/dev/null || fail "ERROR: the temporary server did not start: $(grep -a -m 1 ERROR "$dir/log")"
-    sleep 0.1
-  done
+  start_small_server trial
+  temporary_client -e 'create database app'
   # A view cannot be created on top of another whose definer does not exist.
   admin --raw -e "select concat('grant all on *.* to ', quote(user), '@', quote(host), ' identified by ''trial'';')
-    from mysql.user where is_role = 'N' and user not in ('root', 'mariadb.sys')" | trial_client
+    from mysql.user where is_role = 'N' and user not in ('root', 'mariadb.sys')" | temporary_client
   # The dump can refer to tables and sequences of other databases. An error here matters only if the dump then fails.
   admin --raw -e "select schema_name from information_schema.schemata
     where schema_name not in ('app', 'mysql', 'sys', 'information_schema', 'performance_schema')" | tr '\n' '\0' |
     xargs -0 -r mariadb-dump --defaults-file="$RUN/admin.cnf" --force --no-data --routines --skip-lock-tables --databases -- 2>/dev/null |
-    trial_client --force >/dev/null 2>&1 || true
-  load_dump "$1" trial_client
+    temporary_client --force >/dev/null 2>&1 || true
+  load_dump "$1" temporary_client
 )
 
 # Saves the data in a dump that is known to load.

@@ -28,6 +28,18 @@ pub fn files(spec: &WorkloadSpec, volume_variable: &str) -> Vec<(&'static str, S
     files
 }
 
+/// Returns the command line that runs a subcommand of this agent's script. The file in a replica may be from the agent
+/// that started it.
+pub fn current_command(
+    spec: &WorkloadSpec,
+    volume_variable: &str,
+    subcommand: &str,
+) -> Option<Vec<String>> {
+    let script = script(spec, spec.database.as_deref()?, volume_variable);
+    let argv = ["/bin/sh", "-c", &script, SCRIPT_FILE, subcommand];
+    Some(argv.map(str::to_owned).to_vec())
+}
+
 /// Validation restricts the interpolated values to characters that need no quoting.
 fn script(spec: &WorkloadSpec, database: &Database, volume_variable: &str) -> String {
     let functions = match database.engine {
@@ -38,7 +50,10 @@ fn script(spec: &WorkloadSpec, database: &Database, volume_variable: &str) -> St
             include_str!("standby_watch.sh")
         ),
         Engine::Postgres => include_str!("postgres.sh"),
-        Engine::Mariadb => include_str!("mariadb.sh"),
+        Engine::Mariadb => concat!(
+            include_str!("mariadb.sh"),
+            include_str!("mariadb_backup.sh")
+        ),
         Engine::Valkey | Engine::Redis => include_str!("valkey.sh"),
     };
     let archives_wal = spec.backup.iter().any(|policy| policy.continuous.is_some());

@@ -43,14 +43,8 @@ impl BackupRequests {
         if let BackupOperation::Fetch { snapshot, path } = &request.task {
             return backups.fetch(&request, snapshot, path, out).await;
         }
-        if let BackupOperation::ShipWal {
-            volumes,
-            destinations,
-        } = &request.task
-        {
-            return backups
-                .maintain_wal(&request, volumes, destinations, &self.ctx.runtime, out)
-                .await;
+        if matches!(request.task, BackupOperation::ShipWal { .. }) {
+            return backups.maintain_wal(&request, &self.ctx.runtime, out).await;
         }
         let mut workload_allocs = self.manager.allocs_of(&request.workload);
         // Hooks, dumps and restore tests need the workload's own program.

@@ -1,6 +1,6 @@
 //! The progress, results and failures that a backup worker reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,9 @@ pub struct WalBacklog {
     pub unarchived: Option<UnarchivedChanges>,
     /// Archived changes that have not reached a destination, by destination.
     pub unshipped: BTreeMap<String, UnarchivedChanges>,
+    /// The destinations of a handover whose WAL was found to have no gap up to the promotion.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub handed_over: BTreeSet<String>,
 }
 
 /// Database changes that exist only on the database's own disk.

@@ -177,6 +177,18 @@ pub enum WorkerTask {
         /// A directory for temporary files.
         scratch: PathBuf,
     },
+    /// Enables archiving into `wal_dir` with the repository's WAL key, without a backup.
+    StartWal {
+        wal_dir: PathBuf,
+        /// See [`BackupParams::may_create`].
+        may_create: bool,
+    },
+    /// Fails unless the WAL beside the repository leads from the workload's newest backup through the promotion of the
+    /// primary in `volume`.
+    CheckHandover {
+        workload: String,
+        volume: PathBuf,
+    },
 }
 
 /// Parameters for collecting WAL files that have not been handed to the agent.
@@ -225,6 +237,9 @@ pub struct WalWatchParams {
     /// See [`CollectWalParams::inbox`].
     #[serde(default)]
     pub inbox: Option<PathBuf>,
+    /// Whether the archive's key belongs to a repository that is not on this node.
+    #[serde(default)]
+    pub has_remote_key: bool,
 }
 
 /// Parameters for shipping a WAL archive to a repository's location.
@@ -293,6 +308,20 @@ pub struct BackupParams {
     /// Files to exclude. An excluded directory is stored empty.
     #[serde(default)]
     pub exclude: Vec<String>,
+    /// Set if the first source is a managed database that keeps running.
+    #[serde(default)]
+    pub online: Option<OnlineMethod>,
+}
+
+/// How the backup of a running database becomes consistent without a freeze.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnlineMethod {
+    /// The files are read in PostgreSQL's backup mode. A connection to the socket `session` is a `psql` session.
+    Postgres { session: PathBuf },
+    /// MariaDB's own backup replaces the data directory. It is read from the socket `stream`, in chunks that each start
+    /// with their length (u32, little endian). An empty chunk ends a complete backup.
+    Mariadb { stream: PathBuf },
 }
 
 /// A directory to back up, and its top-level name in the snapshot.

@@ -198,6 +198,10 @@ pub enum BackupOperation {
         /// The destinations to ship the WAL to.
         #[serde(rename = "places")]
         destinations: Vec<WalDestination>,
+        /// The destinations that have no backup of the new primary yet. Its WAL continues their older backups, with the
+        /// key in the request's repository.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        handover: Vec<WalDestination>,
     },
     Drill(DrillParams),
     /// Streams an archive of `path` as [`BackupEvent::Piece`](super::BackupEvent::Chunk) events.

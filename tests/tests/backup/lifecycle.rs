@@ -790,6 +790,7 @@ fn backup_and_restore_memory_is_bounded() {
         wal: None,
         tolerate: vec![],
         exclude: vec![],
+        online: None,
     };
     let (created, peak) = run_worker_measuring_memory(
         &sandbox,
@@ -857,6 +858,7 @@ fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
             wal: None,
             tolerate: vec![],
             exclude: vec![],
+            online: None,
         }))
     };
     let restic_in = |directory: &std::path::Path, args: &[&str]| {

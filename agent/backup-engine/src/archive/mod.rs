@@ -7,6 +7,7 @@
 
 mod buffer_pool;
 mod chunker;
+mod graft;
 mod pack;
 mod seal;
 mod store;
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::iter::Peekable;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
@@ -31,6 +32,7 @@ use rustix::fs::{AtFlags, Dir, FileType, OFlags, Stat, statat};
 use rustix::io::Errno;
 
 use self::chunker::Chunker;
+pub use self::graft::AddedFile;
 pub use self::pack::{AddedBlobs, Packer};
 pub use self::seal::BlobOpener;
 pub use self::store::BlobStore;
@@ -58,7 +60,9 @@ pub struct Archiver {
     /// Snapshot paths below which missing files are tolerated.
     tolerated: Vec<PathBuf>,
     /// Snapshot paths of files to skip and of directories to store as empty.
-    excluded: BTreeSet<PathBuf>,
+    pub excluded: BTreeSet<PathBuf>,
+    /// Whether a file that shrinks while it is read is filled up with zeros. Otherwise it counts as changed.
+    pub pads_truncated_files: bool,
     counters: Arc<Counters>,
     /// Files changed after this time may change again undetectably: writing to an already dirty page of a mapped file
     /// does not update the file's timestamps. Such files are stored with a ctime that never matches, so that they are
@@ -208,6 +212,7 @@ impl Archiver {
             sources,
             tolerated: request.tolerate.iter().map(PathBuf::from).collect(),
             excluded: request.exclude.iter().map(PathBuf::from).collect(),
+            pads_truncated_files: false,
             counters,
             settled_before,
             dir_states: BTreeMap::new(),
@@ -608,14 +613,33 @@ impl Archiver {
             return Ok(node);
         }
         // Read only up to the size at open time. Data appended since belongs to the next backup.
+        let size = node.meta.size;
+        let padding = io::repeat(0).take(if self.pads_truncated_files { size } else { 0 });
+        let (content, length) =
+            self.store_content(file.chain(padding).take(size), size, context)?;
+        if length < size {
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the file was truncated while it was being read",
+            )
+            .into());
+        }
+        node.content = Some(content);
+        Ok(node)
+    }
+
+    /// Stores all of `source`, whose `size` is an estimate. Returns the IDs of its chunks and its length.
+    fn store_content(
+        &mut self,
+        source: impl Read,
+        size: u64,
+        context: &mut PassContext<'_>,
+    ) -> Result<(Vec<DataId>, u64), ArchiveError> {
         let mut content = Vec::new();
-        let mut remaining = node.meta.size;
-        for chunk in self
-            .chunker
-            .chunks(file.take(remaining), remaining, &context.packer.pool)
-        {
+        let mut length = 0;
+        for chunk in self.chunker.chunks(source, size, &context.packer.pool) {
             let chunk = chunk?;
-            remaining -= chunk.len() as u64;
+            length += chunk.len() as u64;
             self.counters
                 .bytes
                 .fetch_add(chunk.len() as u64, Ordering::Relaxed);
@@ -628,15 +652,7 @@ impl Archiver {
             }
             context.check(&self.counters)?;
         }
-        if remaining > 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the file was truncated while it was being read",
-            )
-            .into());
-        }
-        node.content = Some(content);
-        Ok(node)
+        Ok((content, length))
     }
 }
 

@@ -7,17 +7,19 @@
 
 mod catalog;
 mod inspect;
+mod online;
 mod passes;
 mod replay;
 mod wal_key;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use optimus_common::backup::{
     BackupFailure, BackupParams, BackupTaskOutput, CopiedSnapshot, CopyParams, CreatedSnapshot,
-    DataSubset, ENTRIES_MAX, FailureKind, RepositoryConfig as At, RepositoryUsage, RestoreParams,
-    RestoreSummary, SnapshotEntry, SnapshotInfo,
+    DataSubset, ENTRIES_MAX, FailureKind, OnlineMethod, RepositoryConfig as At, RepositoryUsage,
+    RestoreParams, RestoreSummary, SnapshotEntry, SnapshotInfo,
 };
 use optimus_common::secret::SecretValue;
 use optimus_common::time::{Span, Timestamp};
@@ -489,34 +491,46 @@ impl Engine for Restic {
                 ..CreatedSnapshot::default()
             });
         }
-        if let Some(dir) = &request.wal {
-            // Do this before reading, so that the WAL has every change made after this backup.
-            let key = self.wal_key(&existing_snapshots, true)?;
-            wal::set_recipient(dir, &key.recipient()).map_err(|error| {
-                BackupFailure::new(
-                    FailureKind::Storage,
-                    format!(
-                        "failed to set up the WAL archive in {}: {error}",
-                        dir.display()
-                    ),
-                )
-            })?;
-        }
+        // Do this before reading, so that the WAL has every change made after this backup.
+        let archive_key = request
+            .wal
+            .as_deref()
+            .map(|dir| self.enable_archiving(&existing_snapshots, dir))
+            .transpose()?;
         let parent_snapshot = existing_snapshots
             .iter()
             .filter(|s| s.tags.contains(&request.workload))
             .max_by(|a, b| a.time.cmp(&b.time));
         let store = self.open_blob_store(&guard)?;
         let mut summary = SnapshotSummary::default(); // records the start time
-        let settled_before = passes::sync_sources(&request.sources)?;
+        // A flush would delay the commits of a database, which does not need it because it maps no files.
+        let settled_before = if request.online.is_some() {
+            passes::last_settled_time()
+        } else {
+            passes::sync_sources(&request.sources)?
+        };
         let mut archive = Archiver::new(store, request, self.counters.clone(), settled_before);
+        let parent_tree = parent_snapshot.map(|s| s.tree);
         let SnapshotData {
             pass,
             at,
             bytes,
             stored_bytes,
             frozen,
-        } = passes::run_passes(request, &mut archive, parent_snapshot.map(|s| s.tree))?;
+        } = match &request.online {
+            Some(OnlineMethod::Postgres { session }) => {
+                let server = online::Server {
+                    session,
+                    archive: request.wal.as_deref().zip(archive_key.as_ref()),
+                    counters: &self.counters,
+                };
+                online::back_up_postgres(request, &server, &mut archive, parent_tree)?
+            }
+            Some(OnlineMethod::Mariadb { stream }) => {
+                online::back_up_mariadb(request, stream, &mut archive, parent_tree)?
+            }
+            None => passes::run_passes(request, &mut archive, parent_tree)?,
+        };
         summary.total_files_processed = pass.files;
         summary.total_dirs_processed = pass.dirs;
         summary.total_bytes_processed = pass.bytes;
@@ -842,6 +856,29 @@ impl Engine for Restic {
             snapshots: copied,
             usage: target.usage()?,
         })
+    }
+
+    fn start_wal(&self, wal_dir: &Path) -> Result<(), BackupFailure> {
+        let _lock = self.lock(false)?;
+        let snapshots = self.snapshot_files(&self.new_guard())?;
+        self.enable_archiving(&snapshots, wal_dir).map(drop)
+    }
+
+    fn check_handover(&self, workload: &str, volume: &Path) -> Result<(), BackupFailure> {
+        let snapshots = self.snapshot_files(&self.new_guard())?;
+        let newest = snapshots
+            .iter()
+            .filter(|s| s.tags.contains(workload))
+            .map(|s| to_timestamp(&s.time))
+            .max();
+        let newest = newest.ok_or_else(|| {
+            let message = format!("the repository has no backup of {workload}");
+            BackupFailure::new(FailureKind::NoSuchSnapshot, message)
+        })?;
+        let name = workload.rsplit('/').next().unwrap_or_default();
+        let files = self.storage.list_wal(name).map_err(storage_failed)?;
+        wal::handover::check(volume, &files, newest)
+            .map_err(|error| BackupFailure::new(FailureKind::Incomplete, error.to_string()))
     }
 
     fn counters(&self) -> Arc<Counters> {

@@ -19,6 +19,9 @@ const PASSES_MAX: u32 = 3;
 const LONG_PASS: Duration = Duration::from_secs(1);
 /// Granularity of file system timestamps.
 const MTIME_GRANULARITY: Duration = Duration::from_millis(20);
+/// The methods that work when a freeze takes too long.
+const ALTERNATIVES: &str = "set backup.consistency = \"stopped\" to stop the workload during its backups, or back up \
+    a dump without a pause with `backup.dump` and `backup.load`";
 
 /// Accumulated result of the passes for one snapshot.
 pub struct SnapshotData {
@@ -32,6 +35,22 @@ pub struct SnapshotData {
 }
 
 impl SnapshotData {
+    /// Runs the first pass, which reads the changes since the previous snapshot's tree.
+    pub fn first_pass(
+        archive: &mut Archiver,
+        before: Option<TreeId>,
+    ) -> Result<Self, BackupFailure> {
+        let mut data = SnapshotData {
+            pass: PassResult::default(),
+            at: Zoned::now(),
+            bytes: 0,
+            stored_bytes: 0,
+            frozen: None,
+        };
+        data.read(archive, before)?;
+        Ok(data)
+    }
+
     fn add(&mut self, mut pass: PassResult, added: &AddedBlobs) -> Result<(), BackupFailure> {
         self.bytes += added.bytes;
         self.stored_bytes += added.stored_bytes;
@@ -66,17 +85,21 @@ impl SnapshotData {
         let pass = archive.read(Some(self.pass.tree), &mut packer, &|| !frozen.is_expired());
         self.frozen = frozen.end().map(Span::from);
         if self.frozen.is_none() {
-            return Err(BackupFailure::new(
-                FailureKind::Incomplete,
-                "the freeze timed out and the workload was resumed before all files were read",
-            ));
+            let message = format!(
+                "the freeze timed out and the workload was resumed before all files were read; {ALTERNATIVES}"
+            );
+            return Err(BackupFailure::new(FailureKind::Incomplete, message));
         }
         self.add(pass?, &archive.store.finish(packer)?)
     }
 }
 
 fn freeze_failure(error: FreezeError) -> BackupFailure {
-    BackupFailure::new(FailureKind::Refused, error.to_string())
+    let message = match error {
+        FreezeError::TooSlow => format!("{error}; {ALTERNATIVES}"),
+        FreezeError::Write(_) => error.to_string(),
+    };
+    BackupFailure::new(FailureKind::Refused, message)
 }
 
 /// Runs passes until no file changes while it is read. The last pass runs with the workload frozen, if the request
@@ -86,15 +109,8 @@ pub fn run_passes(
     archive: &mut Archiver,
     before: Option<TreeId>,
 ) -> Result<SnapshotData, BackupFailure> {
-    let mut data = SnapshotData {
-        pass: PassResult::default(),
-        at: Zoned::now(),
-        bytes: 0,
-        stored_bytes: 0,
-        frozen: None,
-    };
     let mut pass_start = Instant::now();
-    data.read(archive, before)?;
+    let mut data = SnapshotData::first_pass(archive, before)?;
     let mut running = None;
     if let Some(freeze) = &request.freeze {
         for _ in 1..PASSES_MAX {
@@ -136,10 +152,14 @@ pub fn run_passes(
         .map_or(Ok(data), Err)
 }
 
-/// Flushes dirty pages, so that later changes update file timestamps. Returns the time of the flush, minus the
-/// timestamp granularity.
+/// Returns the newest file timestamp that a later write cannot also have.
+pub fn last_settled_time() -> Timestamp {
+    Timestamp::now() - MTIME_GRANULARITY
+}
+
+/// Flushes dirty pages, so that later changes update file timestamps. Returns the [`last_settled_time`] before the flush.
 pub fn sync_sources(sources: &[BackupSource]) -> Result<Timestamp, BackupFailure> {
-    let now = Timestamp::now();
+    let settled = last_settled_time();
     for source in sources {
         let written =
             SourceRoot::for_source(source).and_then(|root| Ok(rustix::fs::syncfs(&root.dir)?));
@@ -150,7 +170,7 @@ pub fn sync_sources(sources: &[BackupSource]) -> Result<Timestamp, BackupFailure
             )
         })?;
     }
-    Ok(now - MTIME_GRANULARITY)
+    Ok(settled)
 }
 
 #[cfg(test)]
@@ -227,6 +247,33 @@ mod tests {
         assert!(
             snapshot.frozen.is_some() && snapshot.bytes == 5,
             "{snapshot:?}"
+        );
+    }
+
+    #[test]
+    fn freeze_timeout_names_a_method_that_works() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, repository, file, state] =
+            ["data", "repository", "switch", "state"].map(|name| dir.path().join(name));
+        fs::create_dir(&data).unwrap();
+        fs::write(&state, "freezing").unwrap();
+        let switch = FreezeSwitch {
+            file,
+            frozen: "stop".into(),
+            thawed: "go".into(),
+            state,
+            reached: "frozen".into(),
+        };
+        let freeze = FreezeParams {
+            switches: vec![switch],
+            timeout: Span(0),
+            refresh_path: None,
+        };
+        let storage = hooked_storage(&repository, |_| ());
+        let failed = back_up(data, &repository, storage, Some(freeze)).unwrap_err();
+        assert!(
+            failed.message.contains("consistency = \"stopped\""),
+            "{failed}"
         );
     }
 

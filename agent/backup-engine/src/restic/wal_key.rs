@@ -3,6 +3,8 @@
 //! Anyone who can open the repository can read it, including by hand: `restic dump --tag wal-key latest
 //! /wal-key/key.txt`.
 
+use std::path::Path;
+
 use age::secrecy::ExposeSecret as _;
 use optimus_common::backup::{BackupFailure, FailureKind};
 use rustic_core::jiff::Zoned;
@@ -14,13 +16,30 @@ use super::{PROGRAM, Restic};
 use crate::crypt::sha256;
 use crate::restore;
 use crate::storage::Kind;
-use crate::wal::{KEY_DIR, KEY_FILE, KEY_TAG, WalKey};
+use crate::wal::{KEY_DIR, KEY_FILE, KEY_TAG, WalKey, set_recipient};
 
 pub(super) fn is_key_snapshot(snapshot: &SnapshotFile) -> bool {
     snapshot.tags.contains(KEY_TAG)
 }
 
 impl Restic {
+    /// Makes the archive in `dir` accept files, and returns the key for which they are encrypted.
+    pub(super) fn enable_archiving(
+        &self,
+        snapshots: &[SnapshotFile],
+        dir: &Path,
+    ) -> Result<WalKey, BackupFailure> {
+        let key = self.wal_key(snapshots, true)?;
+        set_recipient(dir, &key.recipient()).map_err(|error| {
+            let message = format!(
+                "failed to set up the WAL archive in {}: {error}",
+                dir.display()
+            );
+            BackupFailure::new(FailureKind::Storage, message)
+        })?;
+        Ok(key)
+    }
+
     /// Loads the WAL key, creating it if there is none and `create` is set. `snapshots` lists all snapshots.
     pub(super) fn wal_key(
         &self,

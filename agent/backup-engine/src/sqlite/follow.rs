@@ -934,6 +934,7 @@ mod tests {
         let mut connection = connect(dir.path());
         connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
         let request = WalWatchParams {
+            has_remote_key: false,
             wal_dir: log.clone(),
             volumes: vec![BackupSource {
                 name: "data".into(),
@@ -1126,6 +1127,7 @@ mod tests {
         let wal = dir.path().join(format!("{NAME}{WAL_SUFFIX}"));
         fs::write(&wal, "frames").unwrap();
         let request = WalWatchParams {
+            has_remote_key: false,
             wal_dir: log,
             volumes: vec![],
             inbox: None,

@@ -5,9 +5,7 @@
 //! byte of each connection. It is either [`OPEN`] or is followed by an error message, and [`REFUSED`] means that
 //! retrying is pointless.
 
-use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,15 +54,7 @@ impl NodeStorage {
     }
 
     fn connect(&self) -> io::Result<UnixStream> {
-        // Connect through the directory's descriptor, because socket paths are limited to 107 bytes.
-        let dir = self.socket.parent().unwrap_or(Path::new("/"));
-        let name = self.socket.file_name().unwrap_or_default();
-        let dir = File::open(dir)?;
-        let mut stream = UnixStream::connect(format!(
-            "/proc/self/fd/{}/{}",
-            dir.as_raw_fd(),
-            name.to_string_lossy()
-        ))?;
+        let mut stream = crate::socket::connect(&self.socket)?;
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let mut first = [0];

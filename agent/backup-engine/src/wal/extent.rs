@@ -8,6 +8,18 @@ pub const LABEL_FILE: &str = "backup_label";
 /// The file in the data directory that holds the [`BackupExtent`], as JSON.
 pub const EXTENT_FILE: &str = "optimus-backup";
 
+/// The size of a managed database's WAL segments.
+pub(super) const SEGMENT_SIZE: u64 = 16 << 20;
+/// The number of segments that share the middle part of their name.
+pub(super) const SEGMENTS_PER_GROUP: u64 = (1 << 32) / SEGMENT_SIZE;
+
+/// Returns the file name of a managed database's WAL segment.
+pub(super) fn segment_name(timeline: u32, number: u64) -> String {
+    let group = number / SEGMENTS_PER_GROUP;
+    let index = number % SEGMENTS_PER_GROUP;
+    format!("{timeline:08X}{group:08X}{index:08X}")
+}
+
 /// The WAL that was written during an online backup. The snapshot's `pg_wal` has all of it, in complete segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupExtent {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use optimus_common::backup::{CollectWalParams, UnarchivedChanges, WalWatchParams};
 use optimus_common::time::{Span, Timestamp};
-use optimus_common::wal::{DELTA_INFIX, ENCRYPTED_SUFFIX, UNFINISHED_INFIX};
+use optimus_common::wal::{DELTA_INFIX, ENCRYPTED_SUFFIX, RECIPIENT, UNFINISHED_INFIX};
 use rustix::fs::OFlags;
 
 use super::collect::{collect_pending, collect_ready, current_segment, last_part_time, read_file};
@@ -224,6 +224,23 @@ fn catch_up(archive_dir: &Path, root: &SourceRoot, data_dir: &Path) -> io::Resul
     collect_ready(&request, &recipient, root, data_dir).map(|_| true)
 }
 
+/// Removes a standby's copy of a remote repository's key. The destination may change before the next promotion, and
+/// WAL that is encrypted for the former one could not be restored.
+fn forget_remote_key(
+    request: &WalWatchParams,
+    root: &SourceRoot,
+    data_dir: &Path,
+) -> io::Result<()> {
+    let signal = data_dir.join("standby.signal");
+    if !request.has_remote_key || root.open(&signal, OFlags::PATH).is_err() {
+        return Ok(());
+    }
+    match fs::remove_file(request.wal_dir.join(RECIPIENT)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 /// Follows a workload's server until `stop` is set. Calls `report` when changes become at risk, and again when that
 /// ends.
 pub fn follow(
@@ -258,7 +275,7 @@ pub fn follow(
             let role = role(root, data_dir);
             if matches!(role, Role::Standby | Role::Demoted) {
                 has_caught_up = false;
-                return Ok(());
+                return forget_remote_key(request, root, data_dir);
             }
             let is_new_primary = role == Role::Primary && !has_caught_up;
             if is_new_primary {
@@ -378,6 +395,7 @@ mod tests {
         let mut at_risk = Vec::new();
         follow(
             &WalWatchParams {
+                has_remote_key: false,
                 wal_dir: archive_dir,
                 volumes,
                 inbox: None,
@@ -451,6 +469,7 @@ mod tests {
             path: data_dir.clone(),
         }];
         let request = WalWatchParams {
+            has_remote_key: false,
             wal_dir: archive_dir.clone(),
             volumes,
             inbox: None,

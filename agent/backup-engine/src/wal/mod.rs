@@ -7,8 +7,10 @@
 pub mod collect;
 pub mod extent;
 pub mod follow;
+pub(crate) mod handover;
 mod history;
 mod instance;
+pub(crate) mod online;
 pub(crate) mod plan;
 pub(crate) mod preview;
 pub mod push;

@@ -83,6 +83,7 @@ impl Fixture {
             wal: None,
             tolerate: vec![],
             exclude: vec![],
+            online: None,
         }
     }
 

@@ -328,6 +328,7 @@ pub fn authorize_repository_access(
         if !log.is_some_and(|log| {
             log.destinations
                 .iter()
+                .chain(&log.handover)
                 .any(|(destination, _)| destination == to)
         }) {
             return Err(format!(

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::destinations::{node_for_repository, select_node};
+use super::wal_status::has_wal_after;
 use crate::standby;
 use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupTask, PairPhase, PrimaryChange, RecoveryPoint, State,
+    BackupPhase, BackupRow, BackupRun, BackupTask, Feature, PairPhase, PrimaryChange,
+    RecoveryPoint, State,
 };
 
 /// The changes of this period before a failover may be archived only by the new primary.
@@ -111,6 +113,9 @@ pub fn check_restore(
         })
     };
     let is_local = point.repository().0.is_some();
+    let is_handed_over = |change: &PrimaryChange| {
+        state.supports(Feature::WalHandover) && has_wal_after(row, point.to.as_deref(), change.at)
+    };
     for change in row
         .primary_changes
         .iter()
@@ -136,7 +141,7 @@ pub fn check_restore(
                 change.at,
                 format!("the backups on {name} do not have its WAL"),
             )
-        } else if !row.has_backup_after(change, point.to.as_deref()) {
+        } else if !row.has_backup_after(change, point.to.as_deref()) && !is_handed_over(change) {
             (
                 change.at - HANDOVER_MARGIN,
                 "its WAL may not be archived yet".to_owned(),
@@ -147,7 +152,7 @@ pub fn check_restore(
         if until > limit {
             let next = row.points.iter().find(|next| next.at > until);
             let later = next.map_or_else(
-                || "wait for its first backup".to_owned(),
+                || "wait until `optimus db` shows a later recovery point".to_owned(),
                 |next| format!("from {} on", next.at),
             );
             return Err(format!(

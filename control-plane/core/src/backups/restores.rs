@@ -61,8 +61,12 @@ pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option
 }
 
 /// Returns whether a run is a restore test or a scheduled check, and a restore is waiting. The workloads of an
-/// environment share their repositories, so this applies to all of them.
+/// environment share their repositories, so this applies to all of them. The first backup of a new primary yields to a
+/// restore of its own database.
 pub(crate) fn yields_to_restore(state: &State, key: &WorkloadKey, run: &BackupRun) -> bool {
+    if run.task == BackupTask::Backup {
+        return run.trigger == Trigger::Schedule && delays_restore_after_failover(state, key);
+    }
     let is_verification = match run.task {
         BackupTask::Drill { .. } => true,
         BackupTask::Check { .. } => run.trigger == Trigger::Schedule,
@@ -79,6 +83,16 @@ pub(crate) fn yields_to_restore(state: &State, key: &WorkloadKey, run: &BackupRu
             .chain(later.take_while(|(other, _)| is_neighbour(other)))
             .flat_map(|(_, row)| row.live())
             .any(|run| is_waiting_restore(run))
+}
+
+/// Returns whether a restore is waiting while the primary has no backup. That backup is due again afterwards.
+fn delays_restore_after_failover(state: &State, key: &WorkloadKey) -> bool {
+    let Some((row, (_, policy))) = state.backups.get(key).zip(policy(state, key)) else {
+        return false;
+    };
+    state.supports(Feature::WalHandover)
+        && row.change_without_backup(policy.to.as_deref()).is_some()
+        && row.live().any(|run| is_waiting_restore(run))
 }
 
 fn is_waiting_restore(run: &BackupRun) -> bool {

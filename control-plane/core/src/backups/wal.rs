@@ -5,7 +5,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{destinations, policy, zero_if_future};
-use crate::state::{BackupRow, BackupStep, BackupTask, State, Trigger};
+use crate::state::{BackupRow, BackupStep, BackupTask, Feature, State, Trigger};
 
 /// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
 pub const DEFAULT_RPO: Span = Span::secs(15 * 60);
@@ -24,6 +24,8 @@ pub struct WalArchiveConfig {
     pub node: NodeId,
     /// Destinations other than the node's own directory, each with the time of its oldest base backup.
     pub destinations: Vec<(String, Timestamp)>,
+    /// The destinations, in the same form, whose backups a new primary continues until they have one of its own.
+    pub handover: Vec<(String, Timestamp)>,
     /// Maximum acceptable data loss.
     pub rpo: Span,
 }
@@ -53,12 +55,20 @@ pub fn wal_archive_config(
         !BackupDestination::is_local(policy.to.as_deref())
             || row.change_without_backup(Some(to)).is_none()
     };
+    // A forced promotion may have discarded changes that the earlier backups have.
+    let is_handover = |to: &str| {
+        let mut changes = row.primary_changes.iter();
+        state.supports(Feature::WalHandover)
+            && row.change_without_backup(Some(to)).is_some()
+            && changes.all(|change| !change.forced || row.has_backup_after(change, Some(to)))
+    };
+    let with_backups = remote
+        .filter(|_| super::pause(state, key).is_none())
+        .filter_map(|to| Some((to.clone(), from(to)?)));
     Some(WalArchiveConfig {
         node: destinations::volume_node(state, key)?,
-        destinations: remote
-            .filter(|to| has_key(to) && super::pause(state, key).is_none())
-            .filter_map(|to| Some((to.clone(), from(to)?)))
-            .collect(),
+        destinations: with_backups.clone().filter(|(to, _)| has_key(to)).collect(),
+        handover: with_backups.filter(|(to, _)| is_handover(to)).collect(),
         rpo: policy.rpo.unwrap_or(DEFAULT_RPO),
     })
 }

@@ -13,7 +13,8 @@ const SHIPPING_DELAY: Span = Span::secs(10);
 /// of the 30 seconds between checks, the shipping delay, and the 5 seconds until a silent node is down.
 const UNCONFIRMED_MAX: Span = Span::secs(45);
 const NODE_SILENT: &str = "the database's node is not responding";
-const NEW_PRIMARY: &str = "the destination has no backup of the new primary yet";
+const NEW_PRIMARY: &str =
+    "the destination has no backup of the new primary yet, and not all of its WAL";
 
 /// A destination of a continuous backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,7 +57,11 @@ pub fn update_wal_status(
     previous_report: Option<Timestamp>,
 ) -> Option<BackupStep> {
     let status = |target: &WalTarget| {
-        if let Some(change) = row.change_without_backup(target.to.as_deref()) {
+        let to = target.to.as_deref();
+        if let Some(change) = row.change_without_backup(to)
+            && !to.is_some_and(|to| backlog.handed_over.contains(to))
+            && !has_wal_after(row, to, change.at)
+        {
             return wal_status_of_new_primary(row, target.to.clone(), change.at);
         }
         let unshipped = target.to.as_ref().and_then(|to| backlog.unshipped.get(to));
@@ -96,7 +101,18 @@ pub fn update_wal_status(
     (statuses != row.wal).then_some(BackupStep::WalStatus { statuses })
 }
 
-/// Returns the status of a destination between a change of the primary and the next backup there.
+/// Returns whether the destination `to` is recorded as having all WAL until after `time`.
+pub(super) fn has_wal_after(row: &BackupRow, to: Option<&str>, time: Timestamp) -> bool {
+    let status = row.wal.iter().find(|status| status.to.as_deref() == to);
+    status.is_some_and(|status| {
+        status
+            .lag
+            .as_ref()
+            .is_none_or(|lag| lag.complete_until > time)
+    })
+}
+
+/// Returns the status of a destination from a change of the primary until it has that primary's WAL or backup.
 pub fn wal_status_of_new_primary(
     row: &BackupRow,
     to: Option<String>,

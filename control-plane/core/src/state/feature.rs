@@ -159,6 +159,8 @@ features! {
     RecordedImages = 8;
     /// The backups of another cluster can be attached.
     AttachedBackups = 8;
+    /// The WAL of a new primary continues the backups of its predecessor at once.
+    WalHandover = 8;
     /// Receivers and webhooks can opt in to text from workloads.
     DeliveredLogs = 8;
     /// An in-place restore fetches its data before it stops the workload, and goes ahead of verifications.

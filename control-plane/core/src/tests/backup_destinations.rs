@@ -528,8 +528,8 @@ fn each_wal_destination_shows_its_own_recovery_point() {
         why: "no route".into(),
     };
     let bucket_behind = |seconds| WalBacklog {
-        unarchived: None,
         unshipped: [(BUCKET.to_owned(), behind(seconds))].into(),
+        ..WalBacklog::default()
     };
     let report = |world: &mut World, backlog: WalBacklog, previous_report: u64| {
         let targets = backups::wal_targets(&world.state, &key("db"), &world.row());

@@ -280,9 +280,9 @@ impl BackupKeys {
     ) -> Result<BackupRequest, String> {
         let RepositoryLocation { node, to } = location;
         let environment = SecretScope::for_workload(key);
-        let needs_password = match task {
+        let needs_password = match &task {
             // WAL segments are already encrypted, even before the first backup creates a password.
-            BackupOperation::ShipWal { .. } => false,
+            BackupOperation::ShipWal { handover, .. } => !handover.is_empty(),
             BackupOperation::Inspect(_) => state.backup_keys.contains_key(&environment),
             _ => true,
         };
@@ -300,8 +300,10 @@ impl BackupKeys {
             access: self.repository_access(state, &environment, node, to.map(String::as_str))?,
             wal_destination: backups::policy(state, key)
                 .map_or_else(|| to.cloned(), |(_, policy)| policy.to.clone()),
-            first: matches!(task, BackupOperation::Backup { .. })
-                && is_empty_repository(state, &environment, location),
+            first: matches!(
+                task,
+                BackupOperation::Backup { .. } | BackupOperation::ShipWal { .. }
+            ) && is_empty_repository(state, &environment, location),
             password,
             previous_passwords,
             recovery: self.recovery_access(state)?,

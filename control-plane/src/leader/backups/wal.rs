@@ -38,6 +38,8 @@ const MAX_CONCURRENT: usize = 64;
 /// The result of a shipping request.
 pub enum WalReport {
     Received {
+        /// The node that reported.
+        node: NodeId,
         /// The oldest changes at risk.
         unsaved: Option<UnarchivedChanges>,
         /// The time since which the WAL has no gap.
@@ -183,10 +185,15 @@ impl LeaderTask for WalTask {
         let is_silent = matches!(report, WalReport::NoResponse);
         let backlog = match report {
             WalReport::Received {
+                node,
                 unsaved,
                 wal_start,
                 mut backlog,
             } => {
+                // The primary may have changed again during the request.
+                if archive_config(store, &key).is_none_or(|log| log.node != node) {
+                    backlog.handed_over.clear();
+                }
                 tracker.reported_at = Some(now);
                 tracker.failing_since = None;
                 let gap = handle_gap(store, &key, wal_start).await;
@@ -209,7 +216,10 @@ impl LeaderTask for WalTask {
             }
             WalReport::NoResponse => WalBacklog::default(),
         };
-        if !is_silent && backlog == WalBacklog::default() {
+        let awaits_handover = archive_config(store, &key)
+            .is_some_and(|log| log.handover.len() > backlog.handed_over.len());
+        let is_behind = backlog.unarchived.is_some() || !backlog.unshipped.is_empty();
+        if !is_silent && !is_behind && !awaits_handover {
             tracker.rechecks = 0;
         } else {
             let delay = RECHECK_DELAY.delay(tracker.rechecks);
@@ -231,6 +241,11 @@ impl LeaderTask for WalTask {
     }
 }
 
+fn archive_config(store: &Store, key: &WorkloadKey) -> Option<WalArchiveConfig> {
+    let state = store.state();
+    wal_archive_config(&state, key, state.backups.get(key)?)
+}
+
 async fn request_shipping(
     state: &State,
     agents: &dyn AgentCalls,
@@ -244,28 +259,24 @@ async fn request_shipping(
         let access = keys.repository_access(state, &environment, log.node, Some(&to))?;
         Ok::<_, String>(WalDestination { to, access, from })
     };
-    let request = log
-        .destinations
-        .into_iter()
-        .map(to_destination)
-        .collect::<Result<_, _>>()
-        .and_then(|wal_destinations| {
-            let operation = BackupOperation::ShipWal {
-                volumes: volumes_of(state, key),
-                destinations: wal_destinations,
-            };
-            keys.build_request(
-                state,
-                key,
-                id,
-                0,
-                RepositoryLocation {
-                    node: log.node,
-                    to: None,
-                },
-                operation,
-            )
-        });
+    let resolve = |list: &[(String, Timestamp)]| {
+        let resolved = list.iter().cloned().map(to_destination);
+        resolved.collect::<Result<Vec<_>, _>>()
+    };
+    let request = resolve(&log.destinations).and_then(|destinations| {
+        let handover = resolve(&log.handover)?;
+        // A new primary takes the WAL key from the repository of its future backups.
+        let to = policy(state, key)
+            .and_then(|(_, policy)| policy.to.as_ref())
+            .filter(|_| !handover.is_empty());
+        let operation = BackupOperation::ShipWal {
+            volumes: volumes_of(state, key),
+            destinations,
+            handover,
+        };
+        let location = RepositoryLocation { node: log.node, to };
+        keys.build_request(state, key, id, 0, location, operation)
+    });
     let request = match request {
         Ok(request) => request,
         Err(why) => return WalReport::Failed(why),
@@ -282,6 +293,7 @@ async fn request_shipping(
                 ..WalBacklog::default()
             });
             WalReport::Received {
+                node: log.node,
                 unsaved,
                 wal_start,
                 backlog,
