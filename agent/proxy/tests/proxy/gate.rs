@@ -220,6 +220,48 @@ async fn login_sets_a_host_only_cookie_and_stays_on_the_site() {
 }
 
 #[tokio::test]
+async fn login_of_a_second_tab_restarts_with_the_surviving_nonce() {
+    let proxy = start().await;
+    let first_tab = token(|claims| claims.state = Some(login_state("replaced")));
+    let callback = format!("/.optimus-login?token={first_tab}&next=/a");
+    let nonce = format!("optimus_site_nonce={NONCE}");
+    let headers = [("accept", "text/html"), ("cookie", nonce.as_str())];
+    let response = visit(&proxy, &callback, &headers).await;
+    assert_eq!(
+        response.headers()["location"],
+        format!(
+            "https://console.test/site-login?url=http%3A%2F%2Fweb.test%2Fa&state={}",
+            login_state(NONCE)
+        )
+    );
+    let cookie = response.headers()["set-cookie"].to_str().unwrap();
+    assert!(cookie.starts_with(&nonce), "{cookie}");
+    // A browser that rejects cookies would be redirected for ever.
+    assert_eq!(visit(&proxy, &callback, &headers[..1]).await.status(), 403);
+}
+
+#[tokio::test]
+async fn login_behind_a_load_balancer_stays_on_https() {
+    let mut proxy = start().await;
+    for (configured, scheme, expected) in [
+        ("http://console.test:7680", "https", "https://console.test/"),
+        ("https://console.test:7643", "https", "https://console.test/"),
+        ("https://console.test:7643", "http", "https://console.test:7643/"),
+        ("http://localhost:7680", "https", "http://localhost:7680/"),
+    ] {
+        let mut entry = settings(1);
+        if let Entry::Settings(settings) = &mut entry {
+            settings.login.as_mut().unwrap().console_url = Some(configured.into());
+        }
+        proxy.put([entry]).await;
+        let headers = [("accept", "text/html"), ("x-forwarded-proto", scheme)];
+        let response = visit(&proxy, "/", &headers).await;
+        let location = response.headers()["location"].to_str().unwrap();
+        assert!(location.starts_with(expected), "{configured}: {location}");
+    }
+}
+
+#[tokio::test]
 async fn application_sees_the_visitor_but_no_credential_or_forged_name() {
     let proxy = start().await;
     let cookie = format!("a=1; {}; b=2", session(&token(|_| {})));

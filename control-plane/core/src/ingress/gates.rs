@@ -9,7 +9,7 @@ use optimus_common::{Name, WorkloadKey};
 
 use super::certificates::wildcard_for;
 use super::routes::serving_specs;
-use super::{host_routes, url_of};
+use super::{api_url, host_routes};
 use crate::endpoints;
 use crate::state::{Feature, State};
 
@@ -79,9 +79,8 @@ pub fn login_settings(
     public_key: Vec<u8>,
     visitors: Option<Arc<Visitors>>,
 ) -> LoginSettings {
-    let api_domain = state.ingress.settings.api_domain.as_ref();
     LoginSettings {
-        console_url: api_domain.and_then(|host| url_of(state, host)),
+        console_url: api_url(state),
         public_key,
         visitors,
     }

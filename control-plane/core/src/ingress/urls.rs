@@ -45,6 +45,20 @@ pub fn url_of(state: &State, host: &str) -> Option<String> {
     })
 }
 
+/// Returns the URL of the API domain, if there is one.
+///
+/// Except at `localhost`, the API refuses plain HTTP. If the ingress has no certificate for the domain, a trusted proxy
+/// must therefore be terminating TLS.
+pub fn api_url(state: &State) -> Option<String> {
+    let settings = &state.ingress.settings;
+    let host = settings.api_domain.as_ref()?;
+    let is_behind_proxy = !settings.trusted_proxies.is_empty() && !is_localhost(host);
+    if is_behind_proxy && !uses_https(state, host) {
+        return Some(format!("https://{host}"));
+    }
+    url_of(state, host)
+}
+
 /// Returns whether a host has a certificate or can get one.
 fn uses_https(state: &State, host: &str) -> bool {
     let ingress = &state.ingress;

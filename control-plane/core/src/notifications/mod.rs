@@ -31,7 +31,7 @@ pub fn console_url(state: &State, settings: &ReceiverSettings, server: u64) -> S
         .console_url
         .as_ref()
         .map(|url| url.trim_end_matches('/').to_owned());
-    let api_domain = || crate::ingress::url_of(state, state.ingress.settings.api_domain.as_ref()?);
+    let api_domain = || crate::ingress::api_url(state);
     let api_address = || {
         state
             .servers

@@ -224,7 +224,7 @@ pub fn ingress(state: &State, now: Timestamp) -> api::IngressView {
         certificate_budget,
         certificate_usage: CertificateBudget::new(&state.ingress, now).map(|budget| budget.usage),
         fallback_certificate: Some(fallback_certificate.as_str().to_owned()),
-        api_url: api_domain.as_ref().and_then(|host| url_of(state, host)),
+        api_url: crate::ingress::api_url(state),
         api_domain,
         trusted_proxies,
         trusted_headers,

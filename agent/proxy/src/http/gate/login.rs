@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use http::{Method, StatusCode, header};
+use http::{Method, StatusCode, Uri, header};
 use optimus_common::gate::{SiteClaims, login_state};
 
 use super::cookies::Cookie;
@@ -38,6 +38,11 @@ impl Visit<'_> {
     }
 
     pub(super) fn start_login(&self) -> Reply {
+        let target = self.uri.path_and_query();
+        self.start_login_for(target.map_or("/", |target| target.as_str()))
+    }
+
+    fn start_login_for(&self, target: &str) -> Reply {
         let Some(console) = self.settings.and_then(|login| login.console_url.as_ref()) else {
             return refuse(
                 StatusCode::FORBIDDEN,
@@ -48,10 +53,7 @@ impl Visit<'_> {
         let nonce = self
             .nonce()
             .map_or_else(|| format!("{:032x}", rand::random::<u128>()), str::to_owned);
-        let target = self
-            .uri
-            .path_and_query()
-            .map_or("/", |target| target.as_str());
+        let console = self.console_url(console);
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("url", &self.url(target))
             .append_pair("state", &login_state(&nonce))
@@ -59,6 +61,20 @@ impl Visit<'_> {
         let mut response = redirect(format!("{console}/site-login?{query}"));
         self.nonce_cookie().set(response.headers_mut(), &nonce);
         response
+    }
+
+    /// The console shares this site's ingress, so an HTTPS visitor reaches it on the same port. Behind a load balancer,
+    /// neither that port nor the scheme is the ingress's own. A console at `localhost` is never behind one.
+    fn console_url(&self, configured: &str) -> String {
+        let uri = configured.parse::<Uri>().unwrap_or_default();
+        let is_remote = |host: &&str| host.rsplit('.').next() != Some("localhost");
+        match uri.host().filter(is_remote) {
+            Some(host) if self.origin.is_https => match self.authority.port_u16() {
+                Some(port) => format!("https://{host}:{port}"),
+                None => format!("https://{host}"),
+            },
+            _ => configured.to_owned(),
+        }
     }
 
     pub(super) fn finish_login(&self) -> Reply {
@@ -74,6 +90,14 @@ impl Visit<'_> {
             );
         };
         let session = self.nonce().zip(parameter("token"));
+        // Tabs that start without a cookie each get a nonce, and only the last one survives. The new login uses that
+        // nonce, so this cannot loop.
+        let is_superseded = session
+            .as_ref()
+            .is_some_and(|(nonce, token)| is_for_another_nonce(token, nonce));
+        if is_superseded && self.is_navigation() {
+            return self.start_login_for(&next);
+        }
         let Some((nonce, token)) =
             session.filter(|(nonce, token)| self.token_user(token, Some(*nonce)).is_some())
         else {
@@ -114,4 +138,10 @@ impl Visit<'_> {
             self.origin.is_https,
         )
     }
+}
+
+/// The signature is not checked, because the result only decides whether to start a login.
+fn is_for_another_nonce(token: &str, nonce: &str) -> bool {
+    let state = SiteClaims::decode(token, |_, _| true).and_then(|claims| claims.state);
+    state.is_some_and(|state| state != login_state(nonce))
 }

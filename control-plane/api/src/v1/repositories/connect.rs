@@ -205,7 +205,7 @@ impl Connector<'_> {
             .default_branch(&remote, request.default_branch, awaits_key, deadline)
             .await?;
 
-        let api_domain = || ingress::url_of(state, state.ingress.settings.api_domain.as_ref()?);
+        let api_domain = || ingress::api_url(state);
         let settings = RepositorySettings {
             url: remote.url.to_string(),
             host: remote.host,
