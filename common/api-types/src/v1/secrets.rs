@@ -32,6 +32,9 @@ pub struct Secret {
     /// All retained versions, oldest first.
     pub versions: Vec<SecretVersion>,
     pub readers: Vec<SecretReader>,
+    /// Send this in `If-Match` to write only if nobody else has changed the secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etag: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

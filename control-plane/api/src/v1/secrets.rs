@@ -213,8 +213,12 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
                 .is_ok_and(|stored| stored == value)
         })
     {
+        secret.etag = secret.etag.take().filter(|_| own.number == row.newest);
         secret.version = own.number;
         secret.versions.retain(|kept| kept.version <= own.number);
+    }
+    if query.dry_run {
+        secret.etag = None;
     }
     let index = committed.index();
     let changed = committed.has_changed();
