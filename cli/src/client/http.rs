@@ -878,8 +878,22 @@ pub async fn log_in(
     request: &TokenRequest,
     error_headline: &str,
 ) -> Result<AccessTokenResponse, Failure> {
+    post_login_step(http, base, "/v1/tokens", request, error_headline).await
+}
+
+/// Posts a request whose credential is in its body.
+///
+/// # Errors
+/// Exit code 4 if the credential is rejected.
+pub async fn post_login_step<T: DeserializeOwned>(
+    http: &reqwest::Client,
+    base: &Url,
+    path: &str,
+    request: &impl Serialize,
+    error_headline: &str,
+) -> Result<T, Failure> {
     let mut url = base.clone();
-    url.set_path(&format!("{}/v1/tokens", base.path().trim_end_matches('/')));
+    url.set_path(&format!("{}{path}", base.path().trim_end_matches('/')));
     let address = base.as_str().trim_end_matches('/');
     let mut notice = WaitNotice::start();
     let waiting = format!("waiting for {address} to issue an access token");

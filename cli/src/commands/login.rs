@@ -1,6 +1,6 @@
 //! `optimus login`, `logout` and `whoami`: start, end and inspect a user session.
 
-use std::io::Read;
+use std::io::{BufRead, Read};
 use std::path::PathBuf;
 
 use optimus_api_types::access::{CallerIdentity, RoleGrant, TokenRequest};
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::client;
 use crate::client::Session;
 use crate::client::context::{self, Context, ContextStore, Overrides};
-use crate::commands::{device_login, federated_login};
+use crate::commands::{device_login, federated_login, two_factor_login};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
@@ -21,6 +21,7 @@ use crate::ui::password_prompt;
 pub const LOGIN: &str = "Examples:
   optimus login                              # Log in with a browser
   optimus login --user ana                   # Log in with a password
+  optimus login --user ana --enable-2fa      # Set up two-factor login
   optimus login $URL --ca 1f4e...            # First login on this machine
   optimus login $URL --ca $CA --with github  # Log in from a CI pipeline
   pass show optimus | optimus login --user ana";
@@ -42,6 +43,12 @@ pub struct Args {
     /// Create the account --user with this invitation link
     #[arg(long, value_name = "LINK", requires = "user", conflicts_with = "with")]
     invitation: Option<String>,
+    /// Two-factor code from your authenticator app, or a recovery code [default: prompted for]
+    #[arg(long, value_name = "CODE", requires = "user", conflicts_with_all = ["with", "invitation"])]
+    otp: Option<String>,
+    /// Set up two-factor login with an authenticator app
+    #[arg(long, requires = "user", conflicts_with_all = ["with", "invitation", "otp"])]
+    enable_2fa: bool,
     /// Log in with a token from this identity provider, such as in a CI pipeline with no stored secret
     #[arg(long, value_name = "PROVIDER", conflicts_with = "user")]
     with: Option<Name>,
@@ -73,7 +80,7 @@ fn open_store() -> Result<ContextStore, Failure> {
     })
 }
 
-/// Reads a password or another secret from the terminal, or from the first line of standard input.
+/// Reads a password or another secret from the terminal, or from the next line of standard input.
 pub fn read_password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, Failure> {
     let typed = if terminal.stdin_tty {
         Zeroizing::new(password_prompt::prompt_hidden(prompt, terminal)?)
@@ -82,7 +89,7 @@ pub fn read_password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, F
         std::io::stdin()
             .lock()
             .take(PASSWORD_MAX)
-            .read_to_string(&mut text)?;
+            .read_line(&mut text)?;
         Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())
     };
     let label = prompt.trim_end_matches([':', ' ']);
@@ -162,9 +169,11 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
                 user: Some(user.clone()),
                 password: Some(password),
                 invitation,
+                otp: args.otp.as_deref().map(two_factor_login::parse_otp).transpose()?,
                 ..TokenRequest::default()
             };
-            client::log_in(&http, &base, &request, headline).await?
+            let login = two_factor_login::log_in(&http, &base, request, args.enable_2fa, &terminal);
+            Box::pin(login).await?
         }
         (None, None) => device_login::log_in(&http, &base, &terminal, headline).await?,
     };
@@ -177,9 +186,13 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
     store.write(&name, &context).map_err(io)?;
     context::set_current(&name).map_err(io)?;
     if terminal.json {
-        terminal.json_document(
-            &serde_json::json!({ "context": name, "user": tokens.user, "url": context.url }),
-        )?;
+        let mut document =
+            serde_json::json!({ "context": name, "user": tokens.user, "url": context.url });
+        if !tokens.recovery_codes.is_empty() {
+            let codes = tokens.recovery_codes.iter().map(SecretValue::reveal);
+            document["recovery_codes"] = codes.collect();
+        }
+        terminal.json_document(&document)?;
         return Ok(());
     }
     terminal.note(&format!(

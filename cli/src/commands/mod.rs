@@ -21,6 +21,7 @@ pub(crate) mod db;
 pub mod deploy;
 pub(crate) mod deployments;
 pub(crate) mod device_login;
+mod two_factor_login;
 pub(crate) mod diagnose;
 pub(crate) mod domains;
 pub(crate) mod env;

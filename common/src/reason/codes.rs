@@ -191,6 +191,12 @@ codes! {
      Free up space, or use another server. Writes resume automatically.";
     PROVIDER_UNREACHABLE = "OPT-1140", "identity provider not reachable", "The identity provider is not responding, or its response is not \
      valid OpenID Connect. Password logins, API keys and existing sessions still work.";
+    OTP_REQUIRED = "OPT-1141", "two-factor code required", "The password is correct, and the account uses two-factor login. Repeat the \
+     request with `otp`: the current code of the authenticator app, or a recovery code.";
+    TWO_FACTOR_SETUP_REQUIRED = "OPT-1142", "two-factor setup required", "The password is correct, but the cluster requires two-factor \
+     login and the account has not set it up. The console and `optimus login` guide the user through the setup.";
+    OTP_REJECTED = "OPT-1143", "two-factor code rejected", "The code is wrong or has already been used, or too many wrong codes were \
+     entered. Codes depend on the time, so check the clocks of the device and the server.";
     RATE_LIMITED = "OPT-1130", "too many requests", "The credential or client address has exceeded its per-minute rate limit. The \
      `RateLimit` header shows the remaining quota, and `Retry-After` shows when to retry.";
     PRECONDITION_FAILED = "OPT-1131", "precondition failed", "The object does not satisfy `If-Match` or `If-None-Match`. Fetch it again and check it before you retry.";

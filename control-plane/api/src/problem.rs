@@ -14,7 +14,8 @@ use optimus_common::spec::FieldError;
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_control_plane::store::ProposeError;
 use optimus_core::state::command::CommandError;
-use optimus_core::state::{IngressError, PipelineError};
+use optimus_core::state::two_factor::TwoFactorError;
+use optimus_core::state::{AccessChangeError, IngressError, PipelineError};
 
 use crate::auth::oidc::ProviderError;
 use crate::auth::{AuthError, LoginError, Permission};
@@ -360,6 +361,27 @@ impl From<LoginError> for ApiError {
     }
 }
 
+impl From<TwoFactorError> for ApiError {
+    fn from(error: TwoFactorError) -> Self {
+        let detail = error.to_string();
+        match error {
+            TwoFactorError::AlreadyEnabled(_) => ApiError::conflict(detail)
+                .hint("log in with a code; to use another app, run `optimus access 2fa disable` first"),
+            TwoFactorError::NotEnabled(_) => ApiError::conflict(detail)
+                .hint("`optimus login --user NAME --enable-2fa` sets it up"),
+            TwoFactorError::CodeUsed => {
+                ApiError::new(StatusCode::FORBIDDEN, code::OTP_REJECTED, detail)
+                    .hint("each code works once; wait for the next one")
+            }
+            TwoFactorError::Throttled(wait) => {
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OTP_REJECTED, detail)
+                    .retry(wait.as_duration())
+                    .hint("if you did not enter them, ask an administrator to reset your password, which also ends the wait")
+            }
+        }
+    }
+}
+
 impl From<ProviderError> for ApiError {
     fn from(error: ProviderError) -> Self {
         let detail = error.to_string();
@@ -437,6 +459,7 @@ impl From<CommandError> for ApiError {
                 _ => ApiError::conflict(detail),
             },
             CommandError::PreconditionFailed(_) => ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail),
+            CommandError::Access(AccessChangeError::TwoFactor(error)) => error.clone().into(),
             CommandError::Access(refusal) if refusal.is_not_found() => ApiError::not_found(detail),
             CommandError::Access(_) => ApiError::conflict(detail),
             CommandError::RequestReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::CONFLICT, detail)

@@ -343,6 +343,12 @@ pub fn table() -> &'static [Route] {
             route!(v1::invitations => revoke_invitation, Access, Normal, PerRow),
             route!(v1::invitations => inspect_invitation, Public, Normal),
             route!(v1::invitations => accept_invitation, Own, Normal),
+            route!(v1::two_factor => get_two_factor, Own, Normal),
+            route!(v1::two_factor => begin_two_factor, Public, Normal),
+            route!(v1::two_factor => disable_two_factor, Own, Normal),
+            route!(v1::two_factor => replace_recovery_codes, Own, Normal),
+            route!(v1::two_factor => require_two_factor, Admin, Normal),
+            route!(v1::two_factor => reset_two_factor, Access, Normal),
             route!(v1::keys => list_keys, Own, Normal),
             route!(v1::keys => get_key, Own, Normal),
             route!(v1::keys => create_key, Own, Normal),
@@ -451,6 +457,7 @@ mod tests {
             "/v1/login-options",
             "/v1/identity-providers/{provider}:begin",
             "/v1/invitations:inspect",
+            "/v1/two-factor:begin",
         ];
         let other_paths = [
             "/healthz",

@@ -33,6 +33,7 @@ pub fn commands() -> impl Iterator<Item = (&'static str, Command)> {
         ingress(),
         nodes(),
         others(),
+        two_factor(),
         volume_moves(),
     ]
     .into_iter()
@@ -282,6 +283,46 @@ fn access() -> Samples {
                     password: password(),
                 },
             ),
+        ],
+    )
+}
+
+fn two_factor() -> Samples {
+    use optimus_core::state::two_factor::CodeMatch;
+    use optimus_core::state::two_factor::TwoFactorChange::*;
+    let user = || UserName::new("ana").unwrap();
+    let use_code = |code| UseCode { user: user(), code };
+    wrap(
+        |change| Command::Access(AccessChange::TwoFactor(change)),
+        [
+            (
+                "two_factor_enable",
+                Enable {
+                    user: user(),
+                    sealed_secret: vec![1, 2],
+                    data_key: vault(),
+                    step: 7,
+                    recovery_hashes: vec![vec![3]],
+                },
+            ),
+            ("two_factor_use_step", use_code(CodeMatch::Step(8))),
+            ("two_factor_use_recovery", use_code(CodeMatch::Recovery(vec![3]))),
+            ("two_factor_use_wrong", use_code(CodeMatch::Wrong)),
+            (
+                "two_factor_replace_recovery_codes",
+                ReplaceRecoveryCodes {
+                    user: user(),
+                    recovery_hashes: vec![vec![4]],
+                },
+            ),
+            (
+                "two_factor_remove",
+                Remove {
+                    user: user(),
+                    keep: Some(SessionId(uuid(1))),
+                },
+            ),
+            ("two_factor_require", SetRequired(true)),
         ],
     )
 }

@@ -8,7 +8,7 @@ use crate::harness::TestEnv;
 const ID: &str = "0193f7a2-5c1e-7b3a-9d44-2f6e8a1b9c07";
 
 /// Each command, and the object that its warning must name.
-const IRREVERSIBLE: [(&str, &str); 25] = [
+const IRREVERSIBLE: [(&str, &str); 26] = [
     ("nodes rm host-7", "node host-7"),
     ("nodes join-token rm ID", "join token 8a1b9c07"),
     ("secret rm shop/prod/KEY", "secret shop/prod/KEY"),
@@ -24,6 +24,7 @@ const IRREVERSIBLE: [(&str, &str); 25] = [
     ("notifications rm chat", "receiver chat"),
     ("domains cert rm wildcard", "certificate wildcard"),
     ("access users rm ana", "user ana"),
+    ("access 2fa reset ana", "user ana"),
     ("access roles rm releaser", "role releaser"),
     ("access keys rm ID", "API key 8a1b9c07"),
     ("access invitations rm ID", "invitation 8a1b9c07"),

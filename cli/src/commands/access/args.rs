@@ -12,6 +12,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus access grant ana developer --in shop  # Grant a role in a project
   optimus access can ana deploy shop/prod       # Check a permission
   optimus access sessions                       # List active sessions
+  optimus access 2fa require                    # Require two-factor login
   optimus access keys add ci --only deploy,view --in shop/prod --ttl 90d";
 
 #[derive(Debug, clap::Args)]
@@ -124,7 +125,47 @@ pub(super) enum AccessCommand {
     },
     /// Change your own password
     #[command(after_help = "Examples:\n  optimus access passwd")]
-    Passwd,
+    Passwd(OtpArgs),
+    /// Show and manage two-factor login; `optimus login --enable-2fa` sets it up
+    #[command(
+        name = "2fa",
+        after_help = "Examples:\n  optimus access 2fa\n  optimus access 2fa require\n  optimus access 2fa reset ana"
+    )]
+    TwoFactor {
+        #[command(subcommand)]
+        what: Option<TwoFactorCommand>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct OtpArgs {
+    /// Two-factor code from your authenticator app, or a recovery code [default: prompted for]
+    #[arg(long, value_name = "CODE")]
+    pub(super) otp: Option<String>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum TwoFactorCommand {
+    /// Disable your own two-factor login
+    Disable(OtpArgs),
+    /// Replace your recovery codes
+    RecoveryCodes(OtpArgs),
+    /// Require two-factor login for every password login
+    Require {
+        /// Make it optional again
+        #[arg(long)]
+        off: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Remove the second factor of a user who has lost it, and end their sessions
+    Reset {
+        name: UserName,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, clap::Subcommand)]

@@ -2,6 +2,7 @@
 
 mod args;
 mod invitations;
+mod two_factor;
 
 pub use args::{Args, EXAMPLES};
 pub use invitations::invitation_token;
@@ -12,6 +13,7 @@ use optimus_api_types::access::{
 };
 use optimus_api_types::providers::{IdentityIssuer, IdentityIssuerRequest};
 use optimus_api_types::v1::{Page, RemoveResponse};
+use optimus_common::reason::code;
 use optimus_common::{Cidr, KeyId, Name, SessionId, UserName};
 
 use self::args::{
@@ -19,6 +21,7 @@ use self::args::{
 };
 use super::login::{format_role_binding, read_password};
 use super::providers;
+use super::two_factor_login::{has_code, parse_otp, read_otp};
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::confirm::confirm_if_interactive;
@@ -149,24 +152,29 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             permission,
             object,
         } => check_access(&session, user, permission, object.as_deref()).await,
-        AccessCommand::Passwd => {
-            let current = read_password("Current password: ", &terminal)?;
-            let new = read_new_password("New password: ", &terminal)?;
-            session
-                .client
-                .put::<User>(
-                    "/v1/me/password",
-                    &PasswordRequest {
-                        present: current,
-                        new,
-                    },
-                    "cannot change your password",
-                )
-                .await?;
-            terminal.note("changed your password and ended your other sessions");
-            Ok(())
-        }
+        AccessCommand::Passwd(args) => change_password(&session, args.otp.as_deref()).await,
+        AccessCommand::TwoFactor { what } => two_factor::run(&session, what.as_ref()).await,
     }
+}
+
+async fn change_password(session: &Session, otp: Option<&str>) -> Result<(), Failure> {
+    let terminal = &session.terminal;
+    let mut request = PasswordRequest {
+        present: read_password("Current password: ", terminal)?,
+        new: read_new_password("New password: ", terminal)?,
+        otp: otp.map(parse_otp).transpose()?,
+    };
+    let path = "/v1/me/password";
+    let headline = "cannot change your password";
+    match session.client.put::<User>(path, &request, headline).await {
+        Err(failure) if has_code(&failure, code::OTP_REQUIRED) => {
+            request.otp = Some(read_otp(None, terminal)?);
+            session.client.put::<User>(path, &request, headline).await?
+        }
+        result => result?,
+    };
+    terminal.note("changed your password and ended your other sessions");
+    Ok(())
 }
 
 /// Reads a new password. On a terminal it is entered twice, because typos in hidden input go unnoticed.
@@ -490,6 +498,7 @@ fn login_method(user: &User) -> String {
     match (user.disabled, &user.provider, user.password) {
         (true, ..) => "disabled".to_owned(),
         (_, Some(provider), _) => escape_control(provider),
+        (_, None, true) if user.two_factor => "password, 2FA".to_owned(),
         (_, None, true) => "password".to_owned(),
         (_, None, false) => "API keys".to_owned(),
     }

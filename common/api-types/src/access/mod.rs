@@ -5,6 +5,7 @@ mod invitations;
 mod keys;
 mod roles;
 mod sessions;
+mod two_factor;
 mod users;
 
 pub use audit::*;
@@ -12,4 +13,5 @@ pub use invitations::*;
 pub use keys::*;
 pub use roles::*;
 pub use sessions::*;
+pub use two_factor::*;
 pub use users::*;

@@ -44,6 +44,17 @@ pub struct TokenRequest {
     #[schema(value_type = Option<String>, format = Password)]
     #[serde(serialize_with = "optimus_common::secret::sent")]
     pub invitation: Option<SecretValue>,
+    /// The authenticator app's current code, or a recovery code. Required if the user has two-factor login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Password)]
+    #[serde(serialize_with = "optimus_common::secret::sent")]
+    pub otp: Option<SecretValue>,
+    /// Enables two-factor login with this secret from `POST /v1/two-factor:begin`, and ends the user's other sessions.
+    /// `otp` must be its current code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Password)]
+    #[serde(serialize_with = "optimus_common::secret::sent")]
+    pub totp_secret: Option<SecretValue>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -64,6 +75,11 @@ pub struct AccessTokenResponse {
     /// The CA certificates for verifying the cluster's servers, in PEM.
     #[serde(default)]
     pub ca_pem: String,
+    /// The recovery codes, if this login enabled two-factor login. They are returned only once.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    #[serde(serialize_with = "optimus_common::secret::sent")]
+    pub recovery_codes: Vec<SecretValue>,
 }
 
 /// The identity of the caller.

@@ -18,6 +18,11 @@ pub struct PasswordRequest {
     #[schema(value_type = String, format = Password)]
     #[serde(serialize_with = "optimus_common::secret::sent")]
     pub new: SecretValue,
+    /// The authenticator app's current code, or a recovery code. Required if the user has two-factor login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Password)]
+    #[serde(serialize_with = "optimus_common::secret::sent")]
+    pub otp: Option<SecretValue>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -26,6 +31,9 @@ pub struct User {
     pub disabled: bool,
     /// Whether the user can log in with a password.
     pub password: bool,
+    /// Whether a password login also needs a two-factor code.
+    #[serde(default)]
+    pub two_factor: bool,
     /// The identity provider that authenticates the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provider: Option<String>,

@@ -25,6 +25,7 @@ pub mod session;
 pub mod signing;
 pub mod state_freshness;
 pub mod throttle;
+pub mod totp;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;

@@ -319,7 +319,10 @@ const LONG_POLL_PARAMETERS: [(&str, &str); 2] = [
 ];
 
 /// Routes that produce a new result on every call, so an idempotency key has no effect.
-const NON_IDEMPOTENT_PATHS: [&str; 16] = [
+const NON_IDEMPOTENT_PATHS: [&str; 19] = [
+    "/v1/two-factor:begin",
+    "/v1/two-factor:disable",
+    "/v1/two-factor:replace-recovery-codes",
     "/v1/invitations",
     "/v1/invitations:inspect",
     "/v1/invitations:accept",
@@ -395,6 +398,7 @@ fn shared_responses(route: &Route, version: u8) -> Vec<(&'static str, &'static s
             "/v1/identity-providers/{provider}:begin",
             "/.well-known/openid-configuration",
             "/v1/invitations:inspect",
+            "/v1/two-factor:begin",
         ]
         .contains(&route.path)
     {

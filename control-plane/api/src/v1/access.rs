@@ -18,13 +18,13 @@ use optimus_common::{Name, UserName, codec};
 use optimus_core::access::BuiltinRole;
 use optimus_core::grants::{Grant, Grants};
 use optimus_core::state::access::{AccessChangeError, Subject};
-use optimus_core::state::{self, AccessChange, Command, CommandError, State};
+use optimus_core::state::{self, AccessChange, ApplyResult, Command, CommandError, State};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use utoipa::IntoParams;
 use zeroize::Zeroizing;
 
-use super::{ListQuery, ReadQuery, actions};
+use super::{ListQuery, ReadQuery, actions, two_factor};
 use crate::auth::{
     AuthMethod, AuthRequest, Permission, Permissions, Principal, PrincipalKind, Scope,
 };
@@ -86,6 +86,19 @@ pub(crate) async fn commit_change_with(
         change(state).map(Command::Access)
     })
     .await
+}
+
+/// Rejects all query parameters, so that `dry_run` is not silently ignored.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NoQuery {}
+
+/// Commits an access change that has no dry run and no idempotency key.
+pub(super) async fn propose(ctx: &Ctx, change: AccessChange) -> Result<(), ApiError> {
+    match ctx.store().propose(Command::Access(change)).await? {
+        ApplyResult::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Reads and parses a JSON body. The returned bytes are zeroized on drop.
@@ -204,7 +217,7 @@ pub(crate) async fn whoami(ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(put, path = "/v1/me/password", tag = "access", operation_id = "change_password", params(ChangeQuery),
     request_body = PasswordRequest, responses((status = 200, body = User)))]
 pub(crate) async fn change_password(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, PasswordRequest { present, new }) = read_body(&mut ctx).await?;
+    let (bytes, PasswordRequest { present, new, otp }) = read_body(&mut ctx).await?;
     let PrincipalKind::User(name, AuthMethod::Session(session)) = ctx.principal().kind().clone()
     else {
         return Err(ApiError::forbidden(
@@ -224,6 +237,7 @@ pub(crate) async fn change_password(mut ctx: Ctx) -> Result<Response, ApiError> 
         auth.hash_new_password(ctx.store(), reveal_secret(new))
             .await?,
     );
+    two_factor::verify(&ctx, &name, otp.as_ref()).await?;
     let committed = commit_change(
         &ctx,
         &bytes,
@@ -244,6 +258,7 @@ fn user_to_api(state: &State, name: &UserName, row: &state::access::User) -> Use
         name: name.clone(),
         disabled: row.disabled,
         password: row.password.is_some(),
+        two_factor: state.access.two_factor.contains_key(name),
         provider: row.identity.as_ref().map(|(issuer, _)| issuer.clone()),
         groups: row.groups.iter().cloned().collect(),
         roles: grants.0.iter().map(grant_to_api).collect(),

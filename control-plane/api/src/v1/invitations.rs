@@ -17,12 +17,12 @@ use optimus_common::{InvitationId, Span, UserName};
 use optimus_control_plane::store::AuditContext;
 use optimus_core::state::access::{Invitation as Row, TEXT_MAX};
 use optimus_core::state::{
-    AccessChange, AccessChangeError, Actor, ApplyResult, Command, Feature, State,
+    AccessChange, AccessChangeError, Actor, Feature, State,
 };
 use zeroize::Zeroizing;
 
 use super::access::{
-    auth_attempt, commit_change_with, find_role, parse_scope, read_body, require_all_permissions,
+    NoQuery, auth_attempt, commit_change_with, propose, find_role, parse_scope, read_body, require_all_permissions,
     scope_to_api,
 };
 use super::{ListQuery, actions};
@@ -36,11 +36,6 @@ use crate::request::context::{Ctx, Freshness};
 const TTL_DEFAULT: Span = Span::secs(7 * 24 * 3600);
 const TTL_MIN: Span = Span::secs(1);
 const TTL_MAX: Span = Span::secs(30 * 24 * 3600);
-
-/// Rejects all query parameters, so that `dry_run` is not silently ignored.
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NoQuery {}
 
 fn to_api(id: InvitationId, row: &Row) -> Invitation {
     let Row {
@@ -63,13 +58,6 @@ fn to_api(id: InvitationId, row: &Row) -> Invitation {
         allows_sign_up: *allows_sign_up,
         created_at: *created_at,
         expires_at: *expires_at,
-    }
-}
-
-async fn propose(ctx: &Ctx, change: AccessChange) -> Result<(), ApiError> {
-    match ctx.store().propose(Command::Access(change)).await? {
-        ApplyResult::Refused(refusal) => Err(refusal.into()),
-        _ => Ok(()),
     }
 }
 

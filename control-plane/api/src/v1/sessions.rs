@@ -20,8 +20,8 @@ use optimus_core::state::access::Session as Row;
 use optimus_core::state::{AccessChange, Actor, State};
 use zeroize::Zeroizing;
 
-use super::access::{auth_attempt, commit_change_with, read_body};
-use super::{ListQuery, ReadQuery, actions, invitations, providers};
+use super::access::{auth_attempt, commit_change_with, propose, read_body};
+use super::{ListQuery, ReadQuery, actions, invitations, providers, two_factor};
 use crate::auth::oidc::CallbackParams;
 use crate::auth::session::{COOKIE_NAME, SESSION_TTL};
 use crate::auth::{
@@ -119,66 +119,107 @@ async fn open_session(
     })
 }
 
-/// Rejects an invitation in a kind of login that would ignore it.
-fn check_invitation_use(
-    invitation: Option<&SecretValue>,
-    user: Option<&str>,
-) -> Result<(), ApiError> {
-    if invitation.is_some() && user.is_none() {
-        return Err(ApiError::bad_request(
-            "`invitation` requires `user` and `password`",
-        ));
-    }
-    Ok(())
+/// The fields that only a password login uses.
+struct PasswordOptions {
+    invitation: Option<SecretValue>,
+    otp: Option<SecretValue>,
+    totp_secret: Option<SecretValue>,
 }
 
-/// Checks a password and opens a session for its user. With an invitation, creates the user first.
-async fn log_in_with_password(
-    ctx: &Ctx,
-    user: String,
-    password: &SecretValue,
-    invitation: Option<SecretValue>,
-    browser: bool,
-) -> Result<(UserName, NewSession), ApiError> {
-    if let Some(token) = invitation {
-        let name = invitations::sign_up(ctx, &token, &user, password).await?;
-        let opened = open_session(ctx, &name, browser, None, None).await?;
-        return Ok((name, opened));
-    }
-    let typed = Zeroizing::new(password.reveal().to_owned());
-    match ctx
-        .shared
-        .deps
-        .auth
-        .check_password(ctx.store(), &user, typed, auth_attempt(ctx))
-        .await
-    {
-        Ok(name) => Ok((
-            name.clone(),
-            open_session(ctx, &name, browser, None, None).await?,
-        )),
-        Err(error) => {
-            if matches!(
-                error,
-                LoginError::WrongCredentials | LoginError::Auth(AuthError::Throttled { .. })
-            ) {
-                // Only log known user names, because the user may have typed a password into the name field.
-                let known_user = UserName::new(&user)
-                    .ok()
-                    .filter(|name| ctx.store().state().access.users.contains_key(name));
-                let who = known_user.map_or_else(
-                    || "nobody known".to_owned(),
-                    |name| format!("somebody as {name}"),
-                );
-                ctx.shared.audit_buffer.record_denial(
-                    ctx.store(),
-                    login_actor(ctx, who),
-                    error.to_string(),
-                );
-            }
-            Err(error.into())
+impl PasswordOptions {
+    /// Rejects the fields in a kind of login that would ignore them.
+    fn check_use(&self, user: Option<&str>) -> Result<(), ApiError> {
+        let fields = [
+            ("invitation", &self.invitation),
+            ("otp", &self.otp),
+            ("totp_secret", &self.totp_secret),
+        ];
+        match fields.iter().find(|(_, value)| value.is_some()) {
+            Some((name, _)) if user.is_none() => Err(ApiError::bad_request(format!(
+                "`{name}` requires `user` and `password`"
+            ))),
+            _ => Ok(()),
         }
     }
+}
+
+/// The result of a password login.
+struct PasswordLogin {
+    user: UserName,
+    opened: NewSession,
+    /// Set if the login enabled two-factor login.
+    recovery_codes: Vec<SecretValue>,
+}
+
+/// Checks a password and the second factor, and opens a session. With an invitation, creates the user first.
+async fn log_in_with_password(
+    ctx: &Ctx,
+    user: &str,
+    password: &SecretValue,
+    options: PasswordOptions,
+    browser: bool,
+) -> Result<PasswordLogin, ApiError> {
+    let user = match &options.invitation {
+        Some(token) => invitations::sign_up(ctx, token, user, password).await?,
+        None => check_password(ctx, user, password).await?,
+    };
+    let otp = options.otp.as_ref();
+    let mut recovery_codes = Vec::new();
+    let mut has_second_factor = true;
+    if let Some(secret) = &options.totp_secret {
+        let audit = Arc::new(AuditContext::new(Actor {
+            operation: "enable_two_factor".into(),
+            ..login_actor(ctx, format!("user {user}"))
+        }));
+        recovery_codes = audit.scope(two_factor::enable(ctx, &user, secret, otp)).await?;
+    } else {
+        has_second_factor = two_factor::verify(ctx, &user, otp).await?;
+    }
+    let opened = open_session(ctx, &user, browser, None, None).await?;
+    // A second factor may have been enabled or required since the check, which ended only the earlier sessions.
+    if !has_second_factor && let Err(error) = two_factor::verify(ctx, &user, None).await {
+        propose(ctx, AccessChange::EndSession { id: opened.session }).await?;
+        return Err(error);
+    }
+    Ok(PasswordLogin {
+        user,
+        opened,
+        recovery_codes,
+    })
+}
+
+/// Checks a password, and records a wrong one in the audit log.
+pub(super) async fn check_password(
+    ctx: &Ctx,
+    user: &str,
+    password: &SecretValue,
+) -> Result<UserName, ApiError> {
+    let typed = Zeroizing::new(password.reveal().to_owned());
+    let auth = &ctx.shared.deps.auth;
+    let checked = auth
+        .check_password(ctx.store(), user, typed, auth_attempt(ctx))
+        .await;
+    checked.map_err(|error| {
+        if matches!(
+            error,
+            LoginError::WrongCredentials | LoginError::Auth(AuthError::Throttled { .. })
+        ) {
+            // Only log known user names, because the user may have typed a password into the name field.
+            let known_user = UserName::new(user)
+                .ok()
+                .filter(|name| ctx.store().state().access.users.contains_key(name));
+            let who = known_user.map_or_else(
+                || "nobody known".to_owned(),
+                |name| format!("somebody as {name}"),
+            );
+            ctx.shared.audit_buffer.record_denial(
+                ctx.store(),
+                login_actor(ctx, who),
+                error.to_string(),
+            );
+        }
+        error.into()
+    })
 }
 
 /// Records a denied login in the audit log.
@@ -226,10 +267,18 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
             state,
             iss,
             invitation,
+            otp,
+            totp_secret,
         },
     ) = read_body(&mut ctx).await?;
-    check_invitation_use(invitation.as_ref(), user.as_deref())?;
-    let via_provider = state.is_some();
+    let options = PasswordOptions {
+        invitation,
+        otp,
+        totp_secret,
+    };
+    options.check_use(user.as_deref())?;
+    let mut recovery_codes = Vec::new();
+    let provider_state = state.clone();
     let (cookie, expires_at) = match (code, user, password, state) {
         (Some(code), None, None, None) => {
             let opened = ctx
@@ -251,8 +300,9 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
             (Zeroizing::new(cookie), expires_at)
         }
         (None, Some(user), Some(password), None) => {
-            let (_, opened) = log_in_with_password(&ctx, user, &password, invitation, true).await?;
-            (opened.credential, opened.expires_at)
+            let login = log_in_with_password(&ctx, &user, &password, options, true).await?;
+            recovery_codes = login.recovery_codes;
+            (login.opened.credential, login.opened.expires_at)
         }
         (Some(code), None, None, Some(state)) => {
             let opened = log_in_with_provider(
@@ -272,11 +322,15 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
             ));
         }
     };
-    let mut response = ctx.json(ctx.store().state().index, &SessionResponse { expires_at })?;
+    let body = SessionResponse {
+        expires_at,
+        recovery_codes,
+    };
+    let mut response = ctx.json(ctx.store().state().index, &body)?;
     *response.status_mut() = StatusCode::CREATED;
     set_cookie(&mut response, &cookie, SESSION_TTL.as_secs());
-    if via_provider {
-        providers::set_cookie(&mut response, "", 0);
+    if let Some(state) = provider_state {
+        providers::set_cookies(&mut response, &state, "", 0);
     }
     Ok(response)
 }
@@ -330,9 +384,17 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
             provider,
             identity_token,
             invitation,
+            otp,
+            totp_secret,
         },
     ) = read_body(&mut ctx).await?;
-    check_invitation_use(invitation.as_ref(), user.as_deref())?;
+    let options = PasswordOptions {
+        invitation,
+        otp,
+        totp_secret,
+    };
+    options.check_use(user.as_deref())?;
+    let mut recovery_codes = Vec::new();
     let auth = ctx.shared.deps.auth.clone();
     let provider_token = match (provider, identity_token) {
         (None, None) => None,
@@ -345,10 +407,10 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
     };
     let (user, tokens) = match (user, password, refresh_token, device_secret, provider_token) {
         (Some(user), Some(password), None, None, None) => {
-            let (user, opened) =
-                log_in_with_password(&ctx, user, &password, invitation, false).await?;
-            let tokens = auth.issue_tokens(ctx.store(), &user, opened).await?;
-            (user, tokens)
+            let login = log_in_with_password(&ctx, &user, &password, options, false).await?;
+            recovery_codes = login.recovery_codes;
+            let tokens = auth.issue_tokens(ctx.store(), &login.user, login.opened).await?;
+            (login.user, tokens)
         }
         (None, None, None, Some(secret), None) if secret.reveal().len() >= DEVICE_SECRET_MIN => {
             let user = auth.device_approver(ctx.store(), secret.reveal())?;
@@ -407,6 +469,7 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
         refresh_token: SecretValue::new(refresh).map_err(ApiError::internal)?,
         refresh_expires_at,
         ca_pem,
+        recovery_codes,
     };
     let mut response = ctx.json(state.index, &body)?;
     *response.status_mut() = StatusCode::CREATED;

@@ -31,6 +31,7 @@ async fn every_route_rejects_unauthenticated_requests() {
                 "/v1/sessions"
                 | "/v1/tokens"
                 | "/v1/join-tokens:exchange"
+                | "/v1/two-factor:begin"
                 | "/v1/invitations:inspect" => 415,
                 "/v1/identity-providers/{provider}:begin" | "/.well-known/openid-configuration" => {
                     404

@@ -45,6 +45,7 @@ mod site_tokens;
 mod stacks;
 mod streams;
 mod support;
+mod two_factor;
 mod users;
 mod webhooks;
 mod websockets;

@@ -602,3 +602,29 @@ async fn disabled_user_is_told_that_the_account_is_disabled() {
     assert_eq!(problem["detail"], "the account olga is disabled");
     server.stop().await;
 }
+
+#[tokio::test]
+async fn provider_logins_in_two_tabs_both_succeed() {
+    let server = start_upgraded().await;
+    let provider = FakeProvider::start().await;
+    assert_eq!(server.put(PATH, &settings(&provider)).await.status, 200);
+    let mut jar = BTreeMap::new();
+    let mut tabs = Vec::new();
+    for _ in 0..2 {
+        let request = server.anonymous("POST", &format!("{PATH}:begin"));
+        let response = TestResponse::read(request.send().await.unwrap()).await;
+        for cookie in response.headers.get_all("set-cookie") {
+            let pair = cookie.to_str().unwrap().split(';').next().unwrap();
+            jar.insert(pair.split('=').next().unwrap().to_owned(), pair.to_owned());
+        }
+        let url = reqwest::Url::parse(response.json()["url"].as_str().unwrap()).unwrap();
+        tabs.push(url.query_pairs().into_owned().collect::<BTreeMap<_, _>>());
+    }
+    let cookies = jar.into_values().collect::<Vec<_>>().join("; ");
+    for sent in tabs {
+        provider.set_next_token(json!({"nonce": sent["nonce"]}), json!({}), false);
+        let response = finish_login(&server, &cookies, &sent["state"]).await;
+        assert_eq!(response.status, 201, "{}", response.json());
+    }
+    server.stop().await;
+}

@@ -7,6 +7,7 @@ use optimus_common::{Cidr, InvitationId, KeyId, Name, SessionId, Span, Timestamp
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+use super::two_factor::{TwoFactor, TwoFactorChange, TwoFactorError};
 use super::{SecretKey, SecretScope, SecretVersion, WrappedDataKey};
 use crate::access::{Permission, Scope};
 
@@ -75,6 +76,12 @@ pub struct Access {
     pub changed: u64,
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     pub invitations: OrdMap<InvitationId, Arc<Invitation>>,
+    /// The second factors of the users who have one.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    pub two_factor: OrdMap<UserName, Arc<TwoFactor>>,
+    /// Whether every password login needs a second factor.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub two_factor_required: bool,
 }
 
 impl Access {
@@ -424,6 +431,7 @@ pub enum AccessChange {
         user: UserName,
         password: Option<PasswordHash>,
     },
+    TwoFactor(TwoFactorChange),
 }
 
 /// The reason why an [`AccessChange`] was rejected.
@@ -460,6 +468,8 @@ pub enum AccessChangeError {
     InvalidInvitation,
     #[error("this invitation cannot create an account; log in first, then accept it")]
     SignUpNotAllowed,
+    #[error("{0}")]
+    TwoFactor(TwoFactorError),
 }
 
 impl AccessChangeError {

@@ -188,11 +188,22 @@ fn access_change(error: &AccessChangeError) -> String {
         RoleInUse(first, second) => format!("the role {first} is in use: {second}"),
         NoSuchProvider(value) => format!("there is no identity provider {value}"),
         InvalidInvitation => "the invitation is not valid".into(),
+        TwoFactor(error) => two_factor(error),
         SignUpNotAllowed => "the invitation cannot create an account".into(),
         LoginNotApproved => "nobody has let this program in, or too long ago".into(),
         IdentityMismatch(value) => format!(
             "the user {value} was made by hand, or belongs to somebody else at the identity provider"
         ),
+    }
+}
+
+fn two_factor(error: &super::two_factor::TwoFactorError) -> String {
+    use super::two_factor::TwoFactorError::*;
+    match error {
+        AlreadyEnabled(user) => format!("the user {user} already has two-factor login"),
+        NotEnabled(user) => format!("the user {user} does not have two-factor login"),
+        CodeUsed => "the two-factor code has already been used".into(),
+        Throttled(_) => "too many wrong two-factor codes".into(),
     }
 }
 

@@ -306,6 +306,7 @@ pub enum EventDetail {
         password: bool,
         disabled: Option<bool>,
     },
+    TwoFactor(super::two_factor::TwoFactorEvent),
     RoleSet,
     RoleRemoved,
     Bound(Binding),
@@ -681,6 +682,7 @@ impl fmt::Display for EventDetail {
                 };
                 return write!(f, "{password}{comma}{disabled}");
             }
+            TwoFactor(event) => return write!(f, "{event}"),
             RoleSet => "the role was set",
             RoleRemoved => "the role was removed",
             Bound(binding) => return write!(f, "{binding:#}"),

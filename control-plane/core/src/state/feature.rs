@@ -167,6 +167,8 @@ features! {
     FetchFirst = 8;
     /// A backup can be restored as a new database.
     RestoreAs = 8;
+    /// Password logins can need a second factor.
+    TwoFactor = 8;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -55,6 +55,7 @@ mod subscribers;
 mod tables;
 mod template_sources;
 mod traffic;
+pub mod two_factor;
 mod verdicts;
 mod volume_moves;
 mod volume_placement;

@@ -39,7 +39,7 @@ pub use fetch::parse_certificates;
 
 /// Time limit for completing a login at the provider.
 pub const PENDING_LOGIN_TTL: Span = Span::secs(10 * 60);
-/// Name of the cookie that holds the seed of a pending login.
+/// Name of the cookie that holds the seed of the newest pending login. Servers before 0.4.0 read only this one.
 pub const COOKIE_NAME: &str = "__Host-optimus-login";
 /// Time for which a provider's discovery document and keys are cached.
 const DISCOVERY_TTL: Duration = Duration::from_secs(3600);
@@ -94,6 +94,8 @@ pub struct PendingLogin {
     pub url: String,
     /// Value of the cookie that the browser must return with.
     pub cookie: String,
+    /// The `state` parameter that the provider will return.
+    pub state: String,
 }
 
 /// A user identity asserted by a provider.
@@ -196,6 +198,16 @@ impl LoginSecrets {
     }
 }
 
+/// Returns the name of one login's own cookie, which a login in another tab does not overwrite.
+pub fn cookie_name(state: &str) -> String {
+    format!("{COOKIE_NAME}-{}", &blake3::hash(state.as_bytes()).to_hex()[..8])
+}
+
+fn login_cookie<'a>(headers: &'a HeaderMap, state: &str) -> Option<&'a str> {
+    let named = |name: &str| super::session::cookie_named(name, headers);
+    named(&cookie_name(state)).or_else(|| named(COOKIE_NAME))
+}
+
 /// Builds the login cookie: `provider.expiry.seed.mac`.
 fn encode_cookie(tokens: &dyn TokenBox, name: &Name, until: Timestamp, seed: &[u8]) -> String {
     let payload = format!("{name}.{}.{}", until.0, URL_SAFE_NO_PAD.encode(seed));
@@ -274,6 +286,7 @@ impl OidcClient {
         Ok(PendingLogin {
             url: url.into(),
             cookie: encode_cookie(tokens, name, env.clock.now() + PENDING_LOGIN_TTL, &seed),
+            state,
         })
     }
 
@@ -287,7 +300,7 @@ impl OidcClient {
         state: &str,
         now: Timestamp,
     ) -> Result<Name, ProviderError> {
-        let found = super::session::cookie_named(COOKIE_NAME, headers)
+        let found = login_cookie(headers, state)
             .and_then(|cookie| decode_cookie(tokens, cookie, now));
         // The state check prevents login CSRF, in which another page logs this browser in as a different user.
         let (name, _) = found
@@ -310,7 +323,7 @@ impl OidcClient {
         env: &Env,
     ) -> Result<VerifiedIdentity, ProviderError> {
         let clock = &*env.clock;
-        let found = super::session::cookie_named(COOKIE_NAME, headers)
+        let found = login_cookie(headers, callback.state)
             .and_then(|cookie| decode_cookie(tokens, cookie, clock.now()));
         let (_, flow) = found
             .filter(|(cookie_provider, flow)| {

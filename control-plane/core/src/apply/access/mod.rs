@@ -5,6 +5,7 @@ mod keys;
 mod providers;
 mod roles;
 mod sessions;
+mod two_factor;
 mod users;
 
 use optimus_common::UserName;
@@ -89,6 +90,7 @@ impl Applier<'_> {
             AccessChange::AcceptInvitation { id, user, password } => {
                 self.accept_invitation(id, user, password)
             }
+            AccessChange::TwoFactor(change) => self.change_two_factor(change),
             AccessChange::SetIssuer { url } => self.set_issuer(url),
             AccessChange::SetProvider {
                 name,

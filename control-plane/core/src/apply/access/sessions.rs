@@ -164,6 +164,21 @@ impl Applier<'_> {
         self.open_session(id, session)
     }
 
+    /// Ends the sessions and approved logins of the selected users, except the session `keep`.
+    pub(super) fn end_logins(
+        &mut self,
+        is_selected: impl Fn(&UserName) -> bool,
+        keep: Option<SessionId>,
+    ) {
+        let access = self.access();
+        retain(&mut access.sessions, |id, session| {
+            !is_selected(&session.user) || keep == Some(*id)
+        });
+        retain(&mut access.approved_logins, |_, login| {
+            !is_selected(&login.user)
+        });
+    }
+
     pub(super) fn end_session(&mut self, id: SessionId) -> ChangeResult {
         match self.access().sessions.remove(&id) {
             Some(_) => Ok(self.done()),

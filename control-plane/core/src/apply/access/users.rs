@@ -32,6 +32,7 @@ impl Applier<'_> {
         self.user(&name)?;
         let access = self.access();
         access.users.remove(&name);
+        access.two_factor.remove(&name);
         retain(&mut access.bindings, |binding, _| {
             binding.subject != Subject::User(name.clone())
         });
@@ -59,17 +60,17 @@ impl Applier<'_> {
             password: password.is_some(),
             disabled,
         };
+        // Whoever entered the wrong codes knew the old password.
+        if password.is_some()
+            && let Some(factor) = self.access().two_factor.get_mut(&name)
+        {
+            Arc::make_mut(factor).wrong_codes = 0;
+        }
         row.password = password.or(row.password);
         row.disabled = disabled.unwrap_or(row.disabled);
         let keep = keep.filter(|_| !row.disabled);
-        let access = self.access();
-        access.users.insert(name.clone(), Arc::new(row));
-        retain(&mut access.sessions, |id, session| {
-            session.user != name || keep == Some(*id)
-        });
-        retain(&mut access.approved_logins, |_, admission| {
-            admission.user != name
-        });
+        self.access().users.insert(name.clone(), Arc::new(row));
+        self.end_logins(|user| *user == name, keep);
         Ok(self.permissions_changed(&format!("user/{name}"), detail))
     }
 

@@ -467,6 +467,10 @@ impl Command {
         if let Command::Pipeline { change, .. } = self {
             return change.is_user_action();
         }
+        // A wrong code is applied successfully too, so the API audits it as a denial instead.
+        if let Command::Access(AccessChange::TwoFactor(change)) = self {
+            return !matches!(change, super::two_factor::TwoFactorChange::UseCode { .. });
+        }
         use AccessChange::{AddSigningKey, Refresh, Used};
         !matches!(
             self,

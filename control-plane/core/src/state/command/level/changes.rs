@@ -1,6 +1,7 @@
 //! The features that the changes and steps inside commands need.
 
 use super::{Gated, newest, newest_used};
+use crate::state::two_factor::TwoFactorChange;
 use crate::state::{
     AccessChange, AlertChange, AlertStep, AlertSubject, ArtifactChange, AutoscaleStep, BackupStep,
     BackupTask, BuildStep, CouncilChange, DatabaseChange, DeploymentAction, DeploymentStep,
@@ -179,6 +180,19 @@ impl Gated for AccessChange {
             Self::Invite { .. } | Self::RevokeInvitation { .. } | Self::AcceptInvitation { .. } => {
                 Feature::Invitations
             }
+            Self::TwoFactor(change) => change.feature(),
+        }
+    }
+}
+
+impl Gated for TwoFactorChange {
+    fn feature(&self) -> Feature {
+        match self {
+            Self::Enable { .. }
+            | Self::UseCode { .. }
+            | Self::ReplaceRecoveryCodes { .. }
+            | Self::Remove { .. }
+            | Self::SetRequired(_) => Feature::TwoFactor,
         }
     }
 }
