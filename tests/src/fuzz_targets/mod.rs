@@ -8,6 +8,7 @@ pub mod git;
 pub mod import;
 pub mod metrics;
 pub mod proxy;
+pub mod tokens;
 
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::join_token::JoinToken;
@@ -44,6 +45,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("procfile", import::procfile),
     ("env_file", import::env_file),
     ("git_webhook", git::git_webhook),
+    ("jwt", tokens::jwt),
 ];
 
 /// Decodes a network frame.
