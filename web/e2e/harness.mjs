@@ -248,6 +248,7 @@ export const PLAYED = [
   ["promotion-refused", "/environments?project=search&from=staging&to=prod"],
   ["recommendation", "/council?id=1"],
   ["login", "/login"],
+  ["two-factor", "/two-factor"],
   ["invite", "/invite#invitation=opt_invite_0"],
   ["admit", `/admit#${"0".repeat(32)}`],
 ];

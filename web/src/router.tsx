@@ -23,6 +23,7 @@ const login = createRoute({ getParentRoute: () => root, path: "/login", componen
 const admit = createRoute({ getParentRoute: () => root, path: "/admit", component: lazyRouteComponent(() => import("./features/auth/admit-page"), "AdmitPage") });
 const invite = createRoute({ getParentRoute: () => root, path: "/invite", component: lazyRouteComponent(() => import("./features/auth/invite-page"), "InvitePage") });
 const siteLogin = createRoute({ getParentRoute: () => root, path: "/site-login", component: lazyRouteComponent(() => import("./features/auth/site-login-page"), "SiteLoginPage") });
+const twoFactor = createRoute({ getParentRoute: () => root, path: "/two-factor", component: lazyRouteComponent(() => import("./features/auth/two-factor-page"), "TwoFactorPage") });
 const shell = createRoute({
   getParentRoute: () => root,
   id: "shell",
@@ -115,7 +116,7 @@ const pages = [
 /** Keeps a hexadecimal ID such as `1234567890e1` as text, although it is also a JSON number. */
 const parseSearch = parseSearchWith((value) => (/^\d+e\d+$/.test(value) ? value : JSON.parse(value)));
 
-export const router = createRouter({ routeTree: root.addChildren([login, admit, invite, siteLogin, shell.addChildren(pages)]), parseSearch, scrollRestoration: true, defaultPreload: "intent", defaultErrorComponent: PageError });
+export const router = createRouter({ routeTree: root.addChildren([login, admit, invite, siteLogin, twoFactor, shell.addChildren(pages)]), parseSearch, scrollRestoration: true, defaultPreload: "intent", defaultErrorComponent: PageError });
 
 declare module "@tanstack/react-router" {
   interface Register {

@@ -253,7 +253,10 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_two_factor", Command("access 2fa")),
     ("begin_two_factor", Command("login")),
     ("disable_two_factor", Command("access 2fa disable")),
-    ("replace_recovery_codes", Command("access 2fa recovery-codes")),
+    (
+        "replace_recovery_codes",
+        Command("access 2fa recovery-codes"),
+    ),
     ("require_two_factor", Command("access 2fa require")),
     ("reset_two_factor", Command("access 2fa reset")),
     ("check_access", Command("access can")),

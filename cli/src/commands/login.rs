@@ -169,7 +169,11 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
                 user: Some(user.clone()),
                 password: Some(password),
                 invitation,
-                otp: args.otp.as_deref().map(two_factor_login::parse_otp).transpose()?,
+                otp: args
+                    .otp
+                    .as_deref()
+                    .map(two_factor_login::parse_otp)
+                    .transpose()?,
                 ..TokenRequest::default()
             };
             let login = two_factor_login::log_in(&http, &base, request, args.enable_2fa, &terminal);

@@ -66,7 +66,11 @@ async fn set_up(
     let key = escape_control(setup.totp_secret.reveal());
     terminal.note_raw(&format!("add this key to your authenticator app: {key}\n"));
     request.totp_secret = Some(setup.totp_secret);
-    let mut attempts_left = if terminal.stdin_tty { SETUP_ATTEMPTS } else { 1 };
+    let mut attempts_left = if terminal.stdin_tty {
+        SETUP_ATTEMPTS
+    } else {
+        1
+    };
     let tokens = loop {
         attempts_left -= 1;
         request.otp = Some(read_password("Code from the app: ", terminal)?);
@@ -87,7 +91,8 @@ async fn set_up(
 /// Draws two rows of modules in each line, black on white, because scanners may not read an inverted code.
 fn draw_qr_code(rows: &[String]) -> String {
     let draw_line = |pair: &[String]| {
-        let is_dark = |y: usize, x: usize| pair.get(y).and_then(|row| row.as_bytes().get(x)) == Some(&b'1');
+        let is_dark =
+            |y: usize, x: usize| pair.get(y).and_then(|row| row.as_bytes().get(x)) == Some(&b'1');
         let block = |x| match (is_dark(0, x), is_dark(1, x)) {
             (true, true) => '█',
             (true, false) => '▀',

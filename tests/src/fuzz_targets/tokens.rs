@@ -29,7 +29,9 @@ pub fn jwt(data: &[u8]) {
         let accepted = verify_all(&String::from_utf8_lossy(data), &Value::Null, &Value::Null);
         return assert!(!accepted, "a token without our signature was accepted");
     };
-    let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+    let signed = [header, claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part))
+        .join(".");
     let signature = URL_SAFE_NO_PAD.encode(KEY.sign(signed.as_bytes()));
     let token = format!("{signed}.{signature}");
     let parse = |bytes| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
@@ -37,7 +39,10 @@ pub fn jwt(data: &[u8]) {
     if verify_all(&token, &parse(claims), &jwk) {
         // Unknown fields are skipped with fewer checks than `Value` applies.
         let header = parse(header);
-        assert!(header.is_null() || field(&header, "alg", 0) == "EdDSA", "{header}");
+        assert!(
+            header.is_null() || field(&header, "alg", 0) == "EdDSA",
+            "{header}"
+        );
     }
 }
 
@@ -49,7 +54,8 @@ fn field<'a>(value: &'a Value, name: &str, position: usize) -> &'a Value {
 /// Runs every verifier and checks the claims of an accepted token. Returns whether any verifier accepted it.
 fn verify_all(token: &str, claims: &Value, extra_jwk: &Value) -> bool {
     let public = KEY.public_key().as_ref();
-    let own_jwk = json!({"kty": "OKP", "crv": "Ed25519", "kid": "k1", "x": URL_SAFE_NO_PAD.encode(public)});
+    let own_jwk =
+        json!({"kty": "OKP", "crv": "Ed25519", "kid": "k1", "x": URL_SAFE_NO_PAD.encode(public)});
     let keys: Vec<Jwk> = [extra_jwk, &own_jwk]
         .into_iter()
         .filter_map(|key| serde_json::from_value(key.clone()).ok())
@@ -58,7 +64,10 @@ fn verify_all(token: &str, claims: &Value, extra_jwk: &Value) -> bool {
     let is_program = verify_id_token(token, &keys, None);
     let is_access = verify_access_token(token, claims);
     let is_head = jwt::verify_head(token, &json!({"keys": [extra_jwk, own_jwk]})).is_some();
-    assert!(is_program || !is_login, "a login's checks include a program's");
+    assert!(
+        is_program || !is_login,
+        "a login's checks include a program's"
+    );
     assert!(!(is_access && is_head), "a token has one type");
     is_program || is_access || is_head
 }

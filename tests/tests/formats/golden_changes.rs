@@ -306,7 +306,10 @@ fn two_factor() -> Samples {
                 },
             ),
             ("two_factor_use_step", use_code(CodeMatch::Step(8))),
-            ("two_factor_use_recovery", use_code(CodeMatch::Recovery(vec![3]))),
+            (
+                "two_factor_use_recovery",
+                use_code(CodeMatch::Recovery(vec![3])),
+            ),
             ("two_factor_use_wrong", use_code(CodeMatch::Wrong)),
             (
                 "two_factor_replace_recovery_codes",

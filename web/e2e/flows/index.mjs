@@ -22,6 +22,7 @@ import { rejectedRelease, rollBackCodeOnly, rollBackWholeDeploy } from "./rollba
 import { canaryReplica, lastExit, limitSliders, pendingReplicas, topology } from "./service.mjs";
 import { newFromComposeAndTemplate, stopAndStartStack } from "./stacks.mjs";
 import { invitedViewer } from "./team.mjs";
+import { concurrentSecretWrites, twoFactorLogin } from "./two-factor.mjs";
 
 const FLOWS = [
   settingsSurvivePush,
@@ -58,6 +59,8 @@ const FLOWS = [
   alertOnPhone,
   installableWithoutLogin,
   privatePreview,
+  twoFactorLogin,
+  concurrentSecretWrites,
   newFromGit,
   newFromImage,
   newFromComposeAndTemplate,
@@ -66,8 +69,8 @@ const FLOWS = [
   newFromFileWithoutBaseDomain,
 ];
 
-/** The browser logs an error for a preview that races with a new release, and for a deploy that waits for an image. */
-const isExpected = (fault) => /status of (409|503)/.test(fault);
+/** The browser logs an error for a preview that races with a new release, for a concurrent write of a secret, and for a deploy that waits for an image. */
+const isExpected = (fault) => /status of (409|412|503)/.test(fault);
 
 export async function flows(optimus, names = []) {
   const selected = names.map((name) => FLOWS.find((flow) => flow.name === name) ?? assert.fail(`unknown flow ${name}`));

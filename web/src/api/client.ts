@@ -40,14 +40,18 @@ export async function problemOf(response: Response): Promise<Problem> {
   }
 }
 
-async function ask<T>(method: string, path: string, body?: unknown, signal?: AbortSignal, once: string = crypto.randomUUID(), file?: string, ifMatch?: string): Promise<T> {
+/** Here, 401 means a wrong password and not an ended session. */
+const TAKES_PASSWORD = ["/v1/sessions", "/v1/me/password", "/v1/two-factor:begin"];
+
+async function ask<T>(method: string, path: string, body?: unknown, signal?: AbortSignal, once: string = crypto.randomUUID(), { file, ifMatch, createOnly }: Pick<Call, "file" | "ifMatch" | "createOnly"> = {}): Promise<T> {
   const headers: Record<string, string> = { accept: "application/json" };
   if (body !== undefined) headers["content-type"] = "application/json";
   if (method !== "GET") headers["idempotency-key"] = once;
   if (ifMatch) headers["if-match"] = ifMatch;
+  if (createOnly) headers["if-none-match"] = "*";
   const response = await fetch(path, { method, headers, body: body === undefined ? undefined : JSON.stringify(body), signal });
   if (!response.ok) {
-    if (response.status === 401 && path !== "/v1/sessions") onLoggedOut();
+    if (response.status === 401 && !TAKES_PASSWORD.includes(path)) onLoggedOut();
     throw new ApiError(await problemOf(response));
   }
   if (file) return save(await response.blob(), file) as T;
@@ -86,9 +90,11 @@ export interface Call {
   file?: string;
   /** The ETag that the object must still have. */
   ifMatch?: string;
+  /** The object must not exist yet. */
+  createOnly?: boolean;
 }
 
-export const send = <T>({ method = "POST", path, body, file, ifMatch }: Call) => ask<T>(method, path, body, undefined, undefined, file, ifMatch);
+export const send = <T>({ method = "POST", path, body, ...options }: Call) => ask<T>(method, path, body, undefined, undefined, options);
 
 /** A change that finds no server is tried again for so long. */
 const PATIENCE_MS = 120_000;
@@ -110,13 +116,13 @@ const passes = (error: unknown) => (error instanceof ApiError ? error.problem.st
  * Sends a change until a server takes it. All tries have one key, so that it has one effect, also if an answer was lost.
  * `waits` is called before each retry.
  */
-export async function sendSurely<T>({ method = "POST", path, body, file, ifMatch }: Call, stopped: AbortSignal, waits: (cause: Retrying) => void): Promise<T> {
+export async function sendSurely<T>({ method = "POST", path, body, ...options }: Call, stopped: AbortSignal, waits: (cause: Retrying) => void): Promise<T> {
   const once = crypto.randomUUID();
   const start = Date.now();
   let end = start + PATIENCE_MS;
   for (let failures = 1; ; failures++) {
     try {
-      return await ask<T>(method, path, body, stopped, once, file, ifMatch);
+      return await ask<T>(method, path, body, stopped, once, options);
     } catch (error) {
       const pull = error instanceof ApiError && error.problem.code === IMAGE_PENDING ? error.message : undefined;
       if (pull) end = Math.min(Date.now() + PATIENCE_MS, start + PULL_PATIENCE_MS);

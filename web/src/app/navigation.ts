@@ -74,6 +74,7 @@ export const SUBPAGES = [
   { label: "Roles", to: "/access", tab: "roles" },
   { label: "API keys", to: "/access", tab: "keys" },
   { label: "Sessions and password", to: "/access", tab: "sessions" },
+  { label: "Two-factor login", to: "/access", tab: "sessions" },
   { label: "Identity providers", to: "/access", tab: "providers" },
   { label: "Check permissions", to: "/access", tab: "check" },
   { label: "Servers", to: "/settings", tab: undefined },

@@ -14,6 +14,7 @@ const STYLES: Record<Tone, { box: string; colour: string; icon: IconName }> = {
 };
 
 const PERMISSION_DENIED = "OPT-1103";
+const PRECONDITION_FAILED = "OPT-1131";
 
 interface BannerProps {
   tone?: Tone;
@@ -67,7 +68,7 @@ export function ErrorBanner({ error, onRetry, className }: { error: unknown; onR
     <Banner tone="bad" role="alert" className={className} title={<Message>{problem ? problem.detail || problem.title : fallback}</Message>} actions={onRetry && <Button onClick={onRetry}>Retry</Button>}>
       {problem && (
         <>
-          <Message>{problem.hint}</Message>
+          <Message>{problem.code === PRECONDITION_FAILED ? "Another user or tab wrote it first, and that change was kept." : problem.hint}</Message>
           {problem.errors?.map(({ pointer, message }) => (
             <p key={`${pointer} ${message}`}>
               <Code>{pointer}</Code> {message}

@@ -245,8 +245,16 @@ async fn login_behind_a_load_balancer_stays_on_https() {
     let mut proxy = start().await;
     for (configured, scheme, expected) in [
         ("http://console.test:7680", "https", "https://console.test/"),
-        ("https://console.test:7643", "https", "https://console.test/"),
-        ("https://console.test:7643", "http", "https://console.test:7643/"),
+        (
+            "https://console.test:7643",
+            "https",
+            "https://console.test/",
+        ),
+        (
+            "https://console.test:7643",
+            "http",
+            "https://console.test:7643/",
+        ),
         ("http://localhost:7680", "https", "http://localhost:7680/"),
     ] {
         let mut entry = settings(1);

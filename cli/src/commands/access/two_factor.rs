@@ -10,7 +10,10 @@ use crate::commands::two_factor_login::{print_recovery_codes, read_otp};
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::Failure;
 
-pub(super) async fn run(session: &Session, command: Option<&TwoFactorCommand>) -> Result<(), Failure> {
+pub(super) async fn run(
+    session: &Session,
+    command: Option<&TwoFactorCommand>,
+) -> Result<(), Failure> {
     match command {
         None => show(session).await,
         Some(TwoFactorCommand::Disable(args)) => disable(session, args).await,
@@ -28,7 +31,11 @@ async fn show(session: &Session) -> Result<(), Failure> {
     if terminal.json {
         return Ok(terminal.json_document(&status)?);
     }
-    let policy = if status.required { "required" } else { "optional" };
+    let policy = if status.required {
+        "required"
+    } else {
+        "optional"
+    };
     terminal.line(&format!("cluster  {policy} for password logins"))?;
     if status.enabled {
         let left = status.recovery_codes_left;
@@ -49,7 +56,10 @@ async fn disable(session: &Session, args: &OtpArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
     let request = otp_request(session, args)?;
     let headline = "cannot disable two-factor login";
-    let response = session.client.post("/v1/two-factor:disable", &request, headline).await?;
+    let response = session
+        .client
+        .post("/v1/two-factor:disable", &request, headline)
+        .await?;
     let status: TwoFactorStatus = response.value;
     if terminal.json {
         return Ok(terminal.json_document(&status)?);
@@ -66,7 +76,10 @@ async fn replace_recovery_codes(session: &Session, args: &OtpArgs) -> Result<(),
     let terminal = session.terminal;
     let request = otp_request(session, args)?;
     let path = "/v1/two-factor:replace-recovery-codes";
-    let response = session.client.post(path, &request, "cannot replace the recovery codes").await?;
+    let response = session
+        .client
+        .post(path, &request, "cannot replace the recovery codes")
+        .await?;
     let codes: RecoveryCodes = response.value;
     if terminal.json {
         return Ok(terminal.json_document(&codes)?);
@@ -77,12 +90,16 @@ async fn replace_recovery_codes(session: &Session, args: &OtpArgs) -> Result<(),
 async fn require(session: &Session, required: bool, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     if required {
-        let warning = "This will end the sessions of all users who have a password but no second factor.";
+        let warning =
+            "This will end the sessions of all users who have a password but no second factor.";
         confirm_if_interactive(&terminal, yes, warning)?;
     }
     let policy = TwoFactorPolicy { required };
     let headline = "cannot change the two-factor policy";
-    let response = session.client.post("/v1/two-factor:require", &policy, headline).await?;
+    let response = session
+        .client
+        .post("/v1/two-factor:require", &policy, headline)
+        .await?;
     let status: TwoFactorStatus = response.value;
     if terminal.json {
         return Ok(terminal.json_document(&status)?);
@@ -98,11 +115,15 @@ async fn require(session: &Session, required: bool, yes: bool) -> Result<(), Fai
 
 async fn reset(session: &Session, name: &UserName, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let warning = format!("This will remove the second factor of user {name} and end their sessions.");
+    let warning =
+        format!("This will remove the second factor of user {name} and end their sessions.");
     confirm_if_interactive(&terminal, yes, &warning)?;
     let path = format!("/v1/users/{name}:reset-two-factor");
     let headline = format!("cannot reset the two-factor login of {name}");
-    let response = session.client.post(&path, &serde_json::json!({}), &headline).await?;
+    let response = session
+        .client
+        .post(&path, &serde_json::json!({}), &headline)
+        .await?;
     let removed: RemoveResponse = response.value;
     if terminal.json {
         return Ok(terminal.json_document(&removed)?);

@@ -69,7 +69,10 @@ pub fn new_recovery_codes(entropy: &dyn Entropy) -> (Vec<SecretValue>, Vec<Vec<u
         let text = random_base32(entropy, RECOVERY_CODE_BYTES).to_ascii_lowercase();
         let code = [&text[..4], &text[4..8], &text[8..12], &text[12..]].join("-");
         let hash = recovery_hash(&code);
-        (SecretValue::new(code).expect("base32 is a valid secret"), hash)
+        (
+            SecretValue::new(code).expect("base32 is a valid secret"),
+            hash,
+        )
     };
     (0..RECOVERY_CODES).map(generate).unzip()
 }
@@ -120,7 +123,10 @@ mod tests {
             .map(|now| rfc_secret().matching_step("081 804", Timestamp(now * STEP.0)));
         assert_eq!(found, [None, Some(step), Some(step), Some(step), None]);
         for wrong in ["", "81804", "0818040"] {
-            assert_eq!(rfc_secret().matching_step(wrong, Timestamp(step * STEP.0)), None);
+            assert_eq!(
+                rfc_secret().matching_step(wrong, Timestamp(step * STEP.0)),
+                None
+            );
         }
     }
 }

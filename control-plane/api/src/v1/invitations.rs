@@ -16,14 +16,12 @@ use optimus_common::secret::SecretValue;
 use optimus_common::{InvitationId, Span, UserName};
 use optimus_control_plane::store::AuditContext;
 use optimus_core::state::access::{Invitation as Row, TEXT_MAX};
-use optimus_core::state::{
-    AccessChange, AccessChangeError, Actor, Feature, State,
-};
+use optimus_core::state::{AccessChange, AccessChangeError, Actor, Feature, State};
 use zeroize::Zeroizing;
 
 use super::access::{
-    NoQuery, auth_attempt, commit_change_with, propose, find_role, parse_scope, read_body, require_all_permissions,
-    scope_to_api,
+    NoQuery, auth_attempt, commit_change_with, find_role, parse_scope, propose, read_body,
+    require_all_permissions, scope_to_api,
 };
 use super::{ListQuery, actions};
 use crate::auth::credential::{Credential, CredentialKind};

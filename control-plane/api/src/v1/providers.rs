@@ -139,7 +139,12 @@ pub(crate) async fn begin_login(ctx: Ctx) -> Result<Response, ApiError> {
         .begin(auth.tokens(), (&name, &provider), &redirect_uri(&ctx)?, env)
         .await?;
     let mut response = ctx.json(state.index, &LoginRedirect { url: login.url })?;
-    set_cookies(&mut response, &login.state, &login.cookie, PENDING_LOGIN_TTL.0 / 1000);
+    set_cookies(
+        &mut response,
+        &login.state,
+        &login.cookie,
+        PENDING_LOGIN_TTL.0 / 1000,
+    );
     Ok(response)
 }
 
@@ -150,7 +155,8 @@ pub(super) fn set_cookies(response: &mut Response, state: &str, value: &str, max
             format!("{name}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict");
         response.headers_mut().append(
             SET_COOKIE,
-            HeaderValue::try_from(text).expect("names, digits and base64url are a valid header value"),
+            HeaderValue::try_from(text)
+                .expect("names, digits and base64url are a valid header value"),
         );
     }
 }

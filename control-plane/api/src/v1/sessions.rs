@@ -171,7 +171,9 @@ async fn log_in_with_password(
             operation: "enable_two_factor".into(),
             ..login_actor(ctx, format!("user {user}"))
         }));
-        recovery_codes = audit.scope(two_factor::enable(ctx, &user, secret, otp)).await?;
+        recovery_codes = audit
+            .scope(two_factor::enable(ctx, &user, secret, otp))
+            .await?;
     } else {
         has_second_factor = two_factor::verify(ctx, &user, otp).await?;
     }
@@ -409,7 +411,9 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
         (Some(user), Some(password), None, None, None) => {
             let login = log_in_with_password(&ctx, &user, &password, options, false).await?;
             recovery_codes = login.recovery_codes;
-            let tokens = auth.issue_tokens(ctx.store(), &login.user, login.opened).await?;
+            let tokens = auth
+                .issue_tokens(ctx.store(), &login.user, login.opened)
+                .await?;
             (login.user, tokens)
         }
         (None, None, None, Some(secret), None) if secret.reveal().len() >= DEVICE_SECRET_MIN => {

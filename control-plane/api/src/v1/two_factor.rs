@@ -17,9 +17,7 @@ use optimus_core::state::two_factor::{CodeMatch, TwoFactor, TwoFactorChange, Two
 use optimus_core::state::{AccessChange, Feature, State};
 use qrcodegen::{QrCode, QrCodeEcc};
 
-use super::access::{
-    NoQuery, commit_change_with, propose, read_body, require_authority_over,
-};
+use super::access::{NoQuery, commit_change_with, propose, read_body, require_authority_over};
 use super::{actions, sessions};
 use crate::auth::totp::{self, Totp};
 use crate::auth::{AuthMethod, PrincipalKind};
@@ -77,7 +75,12 @@ pub(crate) async fn begin_two_factor(mut ctx: Ctx) -> Result<Response, ApiError>
 /// label.
 fn key_uri(state: &State, user: &UserName, secret: &SecretValue) -> String {
     let cluster_id = || Some(state.cluster.as_ref()?.id.short().to_string());
-    let cluster = state.ingress.settings.api_domain.clone().or_else(cluster_id);
+    let cluster = state
+        .ingress
+        .settings
+        .api_domain
+        .clone()
+        .or_else(cluster_id);
     let account = format!("{user}@{}", cluster.unwrap_or_default());
     let account: String = form_urlencoded::byte_serialize(account.as_bytes()).collect();
     format!(
@@ -143,7 +146,9 @@ pub(crate) async fn require_two_factor(mut ctx: Ctx) -> Result<Response, ApiErro
     let (bytes, TwoFactorPolicy { required }) = read_body(&mut ctx).await?;
     let change = |state: &State| {
         check_supported(state)?;
-        Ok(AccessChange::TwoFactor(TwoFactorChange::SetRequired(required)))
+        Ok(AccessChange::TwoFactor(TwoFactorChange::SetRequired(
+            required,
+        )))
     };
     let committed = commit_change_with(&ctx, &bytes, change).await?;
     committed.respond(&ctx, &status(&ctx, &committed.state))
@@ -285,7 +290,11 @@ async fn submit_code(
 }
 
 fn wrong_code() -> ApiError {
-    ApiError::new(StatusCode::FORBIDDEN, code::OTP_REJECTED, "incorrect two-factor code")
+    ApiError::new(
+        StatusCode::FORBIDDEN,
+        code::OTP_REJECTED,
+        "incorrect two-factor code",
+    )
 }
 
 async fn apply(ctx: &Ctx, change: TwoFactorChange) -> Result<(), ApiError> {

@@ -22,10 +22,24 @@ struct Enrolled {
 }
 
 async fn post_anonymously(server: &TestServer, path: &str, body: Value) -> TestResponse {
-    TestResponse::read(server.anonymous("POST", path).json(&body).send().await.unwrap()).await
+    TestResponse::read(
+        server
+            .anonymous("POST", path)
+            .json(&body)
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await
 }
 
-async fn send_as(server: &TestServer, token: &str, method: &str, path: &str, body: Value) -> TestResponse {
+async fn send_as(
+    server: &TestServer,
+    token: &str,
+    method: &str,
+    path: &str,
+    body: Value,
+) -> TestResponse {
     let request = server.anonymous(method, path).bearer_auth(token);
     TestResponse::read(request.json(&body).send().await.unwrap()).await
 }
@@ -46,7 +60,10 @@ async fn enroll(server: &TestServer, user: &str) -> Enrolled {
     let step = env().clock.now().0 / STEP.0;
     let mut body = login(user, Some(&totp.code(step - 5)));
     body["totp_secret"] = json!(secret);
-    server.request_tokens(body.clone()).await.assert_problem(403, CODE_REJECTED);
+    server
+        .request_tokens(body.clone())
+        .await
+        .assert_problem(403, CODE_REJECTED);
     body["otp"] = json!(totp.code(step));
     let response = server.request_tokens(body).await;
     assert_eq!(response.status, 201, "{}", response.json());
@@ -78,22 +95,37 @@ async fn every_password_path_needs_the_second_factor() {
     let begin = post_anonymously(&server, "/v1/two-factor:begin", login("ana", None)).await;
     assert_eq!(begin.status, 409);
     let own_secret = "A".repeat(32);
-    let mut body = login("ana", Some(&Totp::parse(&own_secret).unwrap().code(ana.step + 1)));
+    let mut body = login(
+        "ana",
+        Some(&Totp::parse(&own_secret).unwrap().code(ana.step + 1)),
+    );
     body["totp_secret"] = json!(own_secret);
     assert_eq!(server.request_tokens(body).await.status, 409);
     // Nor is a code enough without the password.
     let body = json!({"user": "ana", "password": "wrong", "otp": ana.recovery_codes[0]});
     assert_eq!(server.request_tokens(body).await.status, 401);
 
-    let change = async |body| send_as(&server, &ana.access_token, "PUT", "/v1/me/password", body).await;
+    let change =
+        async |body| send_as(&server, &ana.access_token, "PUT", "/v1/me/password", body).await;
     let mut body = json!({"present": PASSWORD, "new": PASSWORD});
-    change(body.clone()).await.assert_problem(403, CODE_REQUIRED);
+    change(body.clone())
+        .await
+        .assert_problem(403, CODE_REQUIRED);
     body["otp"] = json!(ana.recovery_codes[0]);
     assert_eq!(change(body).await.json()["two_factor"], true);
     // An administrator's password reset keeps the second factor, and a new user of the same name does not inherit it.
-    server.put("/v1/users/ana", &json!({"password": PASSWORD})).await;
-    server.request_tokens(login("ana", None)).await.assert_problem(403, CODE_REQUIRED);
-    server.request("DELETE", "/v1/users/ana").send().await.unwrap();
+    server
+        .put("/v1/users/ana", &json!({"password": PASSWORD}))
+        .await;
+    server
+        .request_tokens(login("ana", None))
+        .await
+        .assert_problem(403, CODE_REQUIRED);
+    server
+        .request("DELETE", "/v1/users/ana")
+        .send()
+        .await
+        .unwrap();
     server.add_user("ana", &[]).await;
     server.log_in("ana").await;
     server.stop().await;
@@ -105,21 +137,37 @@ async fn each_code_works_once_even_in_concurrent_logins() {
     server.add_user("ana", &[]).await;
     let ana = enroll(&server, "ana").await;
     let attempt = async |otp: &str| server.request_tokens(login("ana", Some(otp))).await;
-    attempt(&ana.totp.code(ana.step)).await.assert_problem(403, CODE_REJECTED);
-    for otp in [ana.totp.code(ana.step + 1), ana.recovery_codes[0].to_uppercase()] {
+    attempt(&ana.totp.code(ana.step))
+        .await
+        .assert_problem(403, CODE_REJECTED);
+    for otp in [
+        ana.totp.code(ana.step + 1),
+        ana.recovery_codes[0].to_uppercase(),
+    ] {
         let responses = join_all((0..4).map(|_| attempt(&otp))).await;
         let mut statuses: Vec<_> = responses.iter().map(|response| response.status).collect();
         statuses.sort_unstable();
         assert_eq!(statuses, [201, 403, 403, 403]);
     }
-    let status = server.request_as(&ana.access_token, "GET", "/v1/two-factor").await;
+    let status = server
+        .request_as(&ana.access_token, "GET", "/v1/two-factor")
+        .await;
     assert_eq!(status.json()["recovery_codes_left"], 9);
 
     let path = "/v1/two-factor:replace-recovery-codes";
     let body = json!({"otp": ana.recovery_codes[1]});
-    let replaced = send_as(&server, &ana.access_token, "POST", path, body).await.json();
-    attempt(&ana.recovery_codes[2]).await.assert_problem(403, CODE_REJECTED);
-    assert_eq!(attempt(replaced["recovery_codes"][0].as_str().unwrap()).await.status, 201);
+    let replaced = send_as(&server, &ana.access_token, "POST", path, body)
+        .await
+        .json();
+    attempt(&ana.recovery_codes[2])
+        .await
+        .assert_problem(403, CODE_REJECTED);
+    assert_eq!(
+        attempt(replaced["recovery_codes"][0].as_str().unwrap())
+            .await
+            .status,
+        201
+    );
     server.stop().await;
 }
 
@@ -136,8 +184,13 @@ async fn wrong_codes_are_throttled_until_the_password_changes() {
     correct.assert_problem(429, CODE_REJECTED);
     assert!(correct.headers.contains_key("retry-after"));
     let events = server.get("/v1/events").await.json().to_string();
-    assert!(events.contains("the password may be compromised"), "{events}");
-    server.put("/v1/users/ana", &json!({"password": PASSWORD})).await;
+    assert!(
+        events.contains("the password may be compromised"),
+        "{events}"
+    );
+    server
+        .put("/v1/users/ana", &json!({"password": PASSWORD}))
+        .await;
     assert_eq!(attempt(&ana.recovery_codes[0]).await.status, 201);
     server.stop().await;
 }
@@ -150,28 +203,50 @@ async fn required_second_factor_ends_password_only_sessions() {
     let ana = enroll(&server, "ana").await;
     let (ben, refresh_token) = server.log_in("ben").await;
     let key = server.create_api_key("ben", json!({})).await;
-    let required = server.post("/v1/two-factor:require", &json!({"required": true})).await;
+    let required = server
+        .post("/v1/two-factor:require", &json!({"required": true}))
+        .await;
     assert_eq!(required.json()["required"], true);
     assert!(!is_logged_in(&server, &ben).await);
-    let refreshed = server.request_tokens(json!({"refresh_token": refresh_token})).await;
+    let refreshed = server
+        .request_tokens(json!({"refresh_token": refresh_token}))
+        .await;
     assert_eq!(refreshed.status, 401);
     assert!(is_logged_in(&server, &ana.access_token).await && is_logged_in(&server, &key).await);
     for otp in [None, Some("123456")] {
-        server.request_tokens(login("ben", otp)).await.assert_problem(403, SETUP_REQUIRED);
+        server
+            .request_tokens(login("ben", otp))
+            .await
+            .assert_problem(403, SETUP_REQUIRED);
     }
 
-    let invitation = server.post("/v1/invitations", &json!({"role": "viewer"})).await;
+    let invitation = server
+        .post("/v1/invitations", &json!({"role": "viewer"}))
+        .await;
     let mut sign_up = login("cleo", None);
     sign_up["invitation"] = invitation.json()["token"].clone();
-    server.request_tokens(sign_up).await.assert_problem(403, SETUP_REQUIRED);
+    server
+        .request_tokens(sign_up)
+        .await
+        .assert_problem(403, SETUP_REQUIRED);
     let cleo = enroll(&server, "cleo").await;
 
     // Disabling is how a user changes the app. It leaves no session without a second factor.
     let body = json!({"otp": cleo.recovery_codes[0]});
-    let disabled = send_as(&server, &cleo.access_token, "POST", "/v1/two-factor:disable", body).await;
+    let disabled = send_as(
+        &server,
+        &cleo.access_token,
+        "POST",
+        "/v1/two-factor:disable",
+        body,
+    )
+    .await;
     assert_eq!(disabled.json()["enabled"], false);
     assert!(!is_logged_in(&server, &cleo.access_token).await);
-    server.request_tokens(login("cleo", None)).await.assert_problem(403, SETUP_REQUIRED);
+    server
+        .request_tokens(login("cleo", None))
+        .await
+        .assert_problem(403, SETUP_REQUIRED);
     server.stop().await;
 }
 
@@ -179,7 +254,9 @@ async fn required_second_factor_ends_password_only_sessions() {
 async fn reset_needs_authority_over_another_user() {
     let server = start_upgraded().await;
     server.add_user("ana", &[("admin", None, None)]).await;
-    server.put("/v1/roles/helpdesk", &json!({"permissions": ["access"]})).await;
+    server
+        .put("/v1/roles/helpdesk", &json!({"permissions": ["access"]}))
+        .await;
     server.add_user("ben", &[("helpdesk", None, None)]).await;
     let ana = enroll(&server, "ana").await;
     let (ben, _) = server.log_in("ben").await;
@@ -196,7 +273,9 @@ async fn reset_needs_authority_over_another_user() {
 #[tokio::test]
 async fn two_factor_login_waits_until_all_servers_enforce_it() {
     let server = start().await;
-    let response = server.post("/v1/two-factor:require", &json!({"required": true})).await;
+    let response = server
+        .post("/v1/two-factor:require", &json!({"required": true}))
+        .await;
     assert_eq!(response.status, 409);
     assert!(response.json_or_text().contains("cluster version 8"));
     server.stop().await;

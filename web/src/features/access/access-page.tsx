@@ -12,6 +12,7 @@ import { Providers, providerAction } from "./providers";
 import { Bindings } from "./role-bindings";
 import { CREATE_ROLE, Roles } from "./role-matrix";
 import { changePasswordAction, Sessions } from "./sessions";
+import { TwoFactorCard } from "./two-factor";
 import { ADD_USER, Users } from "./users";
 
 const TABS = [
@@ -46,7 +47,12 @@ export function AccessPage() {
         {tab === "invitations" && (managed ? <Invitations /> : <Permitted permission="access" />)}
         {tab === "roles" && <Roles />}
         {tab === "keys" && <ApiKeys />}
-        {tab === "sessions" && <Sessions />}
+        {tab === "sessions" && (
+          <>
+            <TwoFactorCard />
+            <Sessions />
+          </>
+        )}
         {tab === "providers" && <Permitted permission="access"><Providers /></Permitted>}
         {tab === "check" && <PermissionCheck />}
       </Tabs>

@@ -5,10 +5,14 @@ import { Tag } from "../../ui/badge";
 import { Card } from "../../ui/card";
 import type { Column } from "../../ui/columns";
 import { EmptyState } from "../../ui/empty-state";
-import { Field, formText, Input } from "../../ui/form";
+import { Field, formText, Input, optionalText } from "../../ui/form";
 import { Time } from "../../ui/time";
 import { List } from "../../ui/virtual-list";
+import { CodeField } from "../auth/second-factor";
 import { PasswordField } from "./fields";
+import { useTwoFactor } from "./two-factor";
+
+const CodeFieldIfEnabled = () => useTwoFactor().data?.enabled && <CodeField />;
 
 export const changePasswordAction = (me?: Me): Action => ({
   label: "Change password",
@@ -22,9 +26,10 @@ export const changePasswordAction = (me?: Me): Action => ({
         <Input type="password" name="present" required autoComplete="current-password" />
       </Field>
       <PasswordField label="New password" name="new" required hint="This will end your other sessions." />
+      <CodeFieldIfEnabled />
     </>
   ),
-  request: (form) => ({ method: "PUT", path: "/v1/me/password", body: { present: formText(form, "present"), new: formText(form, "new") }, cli: "optimus access passwd", secret: true }),
+  request: (form) => ({ method: "PUT", path: "/v1/me/password", body: { present: formText(form, "present"), new: formText(form, "new"), otp: optionalText(form, "otp") }, cli: "optimus access passwd", secret: true }),
   success: "Password changed.",
 });
 

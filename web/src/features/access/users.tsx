@@ -32,7 +32,7 @@ export const ADD_USER: Action = {
   success: "User added.",
 };
 
-function userActions({ name, disabled }: User): ActionList {
+function userActions({ name, disabled, two_factor }: User): ActionList {
   const path = `/v1/users/${encodeURIComponent(name)}`;
   const cli = (command: string) => optimus("access", "users", command, name);
   return [
@@ -46,6 +46,17 @@ function userActions({ name, disabled }: User): ActionList {
       dialog: <PasswordField label="New password" required hint={`This will end all sessions of ${name}.`} />,
       request: (form) => ({ method: "PUT", path, body: { password: formText(form, "password") }, cli: cli("passwd"), secret: true }),
       success: `Password of ${name} reset.`,
+    },
+    {
+      label: "Reset two-factor login",
+      title: `Reset two-factor login of ${name}`,
+      icon: "shield",
+      danger: true,
+      hidden: !two_factor,
+      needs: ["access"],
+      dialog: <p>This will remove the second factor of {name} and end their sessions. Their password alone will then log in or set up a new one, so make sure that the request came from {name}.</p>,
+      request: () => ({ path: `${path}:reset-two-factor`, cli: optimus("access", "2fa", "reset", name) }),
+      success: `Two-factor login of ${name} reset.`,
     },
     {
       label: "Enable user",
@@ -108,7 +119,7 @@ const COLUMNS: Column<User>[] = [
   },
   { header: "Status", showFrom: "md", width: "7.5rem", cell: ({ disabled }) => <StatusBadge status={disabled ? "disabled" : "enabled"} tone={disabled ? "idle" : "good"} /> },
   { header: "Roles", cell: ({ roles }) => <HeldRoles roles={roles} /> },
-  { header: "Login method", showFrom: "md", width: "11rem", cell: ({ password, provider }) => [password && "Password", provider].filter(Boolean).join(", ") || "API keys only" },
+  { header: "Login method", showFrom: "md", width: "11rem", cell: ({ password, two_factor, provider }) => [password && (two_factor ? "Password and 2FA" : "Password"), provider].filter(Boolean).join(", ") || "API keys only" },
 ];
 
 export function Users() {

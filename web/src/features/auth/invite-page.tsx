@@ -10,7 +10,9 @@ import { Field, formText, Input } from "../../ui/form";
 import { isMissing } from "../../ui/query";
 import { Skeleton } from "../../ui/skeleton";
 import { PasswordField, scopeArgument } from "../access/fields";
+import { type Account, secondFactorStep } from "./credentials";
 import { ProviderButtons } from "./provider-buttons";
+import { SecondFactor } from "./second-factor";
 import { invitationToken, rememberPage, sessionState } from "./session";
 
 /** Moves the link's token from the address bar to the tab's storage, where it survives a login. */
@@ -31,6 +33,17 @@ export function InvitePage() {
   const token = useToken();
   const invitation = useQuery({ queryKey: ["invitation", token], queryFn: () => post<Invitation>("/v1/invitations:inspect", { token }), enabled: !!token, refetchOnWindowFocus: false });
   const me = useQuery({ queryKey: ["invited-user"], queryFn: () => get<Me>("/v1/me").catch(() => null) });
+  const client = useQueryClient();
+  const navigate = useNavigate();
+  // Set if the account has been created, but needs a second factor before it can log in.
+  const [created, setCreated] = useState<Account>();
+  const enter = () => {
+    invitationToken.set(null);
+    sessionState.set("open");
+    client.removeQueries({ type: "inactive" });
+    return navigate({ to: "/", search: { project: invitation.data?.project ?? undefined, environment: invitation.data?.environment ?? undefined }, replace: true });
+  };
+  if (created) return <SecondFactor step="setup" account={created} onDone={enter} onCancel={() => void navigate({ to: "/login" })} />;
   if (!token || isMissing(invitation.error)) {
     return (
       <StandalonePage title="Invitation">
@@ -46,27 +59,24 @@ export function InvitePage() {
   return (
     <StandalonePage title="Invitation">
       {invitation.isError && <ErrorBanner error={invitation.error} onRetry={() => void invitation.refetch()} />}
-      {invitation.isPending || me.isPending ? <Skeleton lines={4} /> : invitation.data && <Offer token={token} invitation={invitation.data} user={me.data?.user} />}
+      {invitation.isPending || me.isPending ? <Skeleton lines={4} /> : invitation.data && <Offer token={token} invitation={invitation.data} user={me.data?.user} onAccepted={enter} onSetupRequired={setCreated} />}
     </StandalonePage>
   );
 }
 
-interface Account {
-  user: string;
-  password: string;
+interface OfferProps {
+  token: string;
+  invitation: Invitation;
+  user?: string | null;
+  onAccepted: () => Promise<void>;
+  onSetupRequired: (account?: Account) => void;
 }
 
-function Offer({ token, invitation, user }: { token: string; invitation: Invitation; user?: string | null }) {
-  const client = useQueryClient();
-  const navigate = useNavigate();
+function Offer({ token, invitation, user, onAccepted, onSetupRequired }: OfferProps) {
   const accept = useMutation({
     mutationFn: (account?: Account) => (account ? post("/v1/sessions", { ...account, invitation: token }) : post("/v1/invitations:accept", { token })),
-    onSuccess: () => {
-      invitationToken.set(null);
-      sessionState.set("open");
-      client.removeQueries({ type: "inactive" });
-      return navigate({ to: "/", search: { project: invitation.project ?? undefined, environment: invitation.environment ?? undefined }, replace: true });
-    },
+    onSuccess: onAccepted,
+    onError: (error, account) => secondFactorStep(error) && onSetupRequired(account),
   });
   return (
     <>

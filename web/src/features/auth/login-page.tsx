@@ -1,27 +1,31 @@
 import { useMutation, useQueryClient } from "@tanstack/react-query";
 import { useRouter } from "@tanstack/react-router";
-import { type SyntheticEvent, useEffect } from "react";
+import { lazy, Suspense, type SyntheticEvent, useCallback, useEffect } from "react";
 import { post } from "../../api/client";
 import { StandalonePage } from "../../app/standalone-page";
 import { Banner, ErrorBanner } from "../../ui/banner";
 import { Button } from "../../ui/button";
 import { CodeBlock } from "../../ui/code";
 import { Disclosure, Field, formText, Input } from "../../ui/form";
-import { type Credential, parseLoginCode, providerError, takeUrlCredential } from "./credentials";
+import { type Credential, parseLoginCode, providerError, secondFactorStep, takeUrlCredential } from "./credentials";
 import { ProviderButtons } from "./provider-buttons";
-import { sessionState, takeRequestedPage } from "./session";
+import { onLoginInAnotherTab, sessionState, takeRequestedPage } from "./session";
+
+const SecondFactor = lazy(() => import("./second-factor").then((module) => ({ default: module.SecondFactor })));
 
 export function LoginPage() {
   const { history } = useRouter();
   const client = useQueryClient();
-  const login = useMutation({
-    mutationFn: (credential: Credential) => post("/v1/sessions", credential),
-    onSuccess: () => {
-      sessionState.set("open");
-      client.removeQueries();
-      history.replace(takeRequestedPage());
-    },
-  });
+  const enter = useCallback(() => {
+    sessionState.set("open");
+    client.removeQueries();
+    history.replace(takeRequestedPage());
+  }, [client, history]);
+  const login = useMutation({ mutationFn: (credential: Credential) => post("/v1/sessions", credential), onSuccess: enter });
+  const step = secondFactorStep(login.error);
+  // A setup must stay open until the user has stored the recovery codes.
+  const isBusy = step === "setup" || login.isPending;
+  useEffect(() => (isBusy ? undefined : onLoginInAnotherTab(enter)), [isBusy, enter]);
   const { mutate } = login;
   useEffect(() => {
     const credential = takeUrlCredential();
@@ -31,6 +35,13 @@ export function LoginPage() {
     event.preventDefault();
     mutate(read(new FormData(event.currentTarget)));
   };
+  if (step && login.variables && "user" in login.variables) {
+    return (
+      <Suspense>
+        <SecondFactor step={step} account={login.variables} onDone={enter} onCancel={login.reset} />
+      </Suspense>
+    );
+  }
   return (
     <StandalonePage title="Log in">
       {providerError && <Banner tone="bad" role="alert" title={`The identity provider denied the login: ${providerError.replaceAll("_", " ")}`} />}

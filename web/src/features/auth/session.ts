@@ -31,8 +31,16 @@ function stored(area: "localStorage" | "sessionStorage", key: string) {
 
 const requestedPage = stored("sessionStorage", "optimus-requested-page");
 export const invitationToken = stored("sessionStorage", "optimus-invitation");
+const SESSION_KEY = "optimus-session";
 /** The session cookie is hidden from scripts, so this distinguishes an ended session from a first visit. */
-export const sessionState = stored("localStorage", "optimus-session");
+export const sessionState = stored("localStorage", SESSION_KEY);
+
+/** Calls `then` when another tab of this browser logs in. Returns a function that stops listening. */
+export function onLoginInAnotherTab(then: () => void) {
+  const listener = ({ key, newValue }: StorageEvent) => key === SESSION_KEY && newValue === "open" && then();
+  addEventListener("storage", listener);
+  return () => removeEventListener("storage", listener);
+}
 
 const currentPage = () => location.pathname + location.search + location.hash;
 

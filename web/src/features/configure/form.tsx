@@ -12,6 +12,7 @@ import { PreventSubmit } from "../../ui/prevent-submit";
 import { Loaded, useGet } from "../../ui/query";
 import { Skeleton } from "../../ui/skeleton";
 import { setSecretRequest } from "../secrets/actions";
+import type { WriteGuard } from "../secrets/write-guard";
 import { Outcome } from "./outcome";
 import { Conflict, Preview } from "./preview";
 import { type Change, changeRequest, isEmpty } from "./settings";
@@ -24,13 +25,13 @@ export interface FormProps {
 type RenderForm = (edit: Edit) => ReactNode;
 
 /** Ends a form. `change` is undefined while the form is incomplete. `secrets` are stored before the change is deployed. */
-export function ChangePreview({ edit, change, secrets = [] }: FormProps & { change?: Change; secrets?: EnvEntry[] }) {
+export function ChangePreview({ edit, change, secrets = [], guard }: FormProps & { change?: Change; secrets?: EnvEntry[]; guard?: WriteGuard }) {
   const { workload, latest } = edit;
   const preview = usePreview(edit, change, secrets.length > 0);
   const deniedSecrets = useDenied(["secrets", workload]);
   const denied = secrets.length > 0 && deniedSecrets;
-  const blocked = denied || preview.blocked;
-  const requests = change && !isEmpty(change) ? [...secrets.map(({ name, value }) => setSecretRequest({ ...workload, name }, value)), changeRequest(workload, change, latest.release)] : [];
+  const blocked = denied || guard?.blocked || preview.blocked;
+  const requests = change && !isEmpty(change) ? [...secrets.map(({ name, value }) => setSecretRequest({ ...workload, name }, value, guard?.precondition(name) ?? {})), changeRequest(workload, change, latest.release)] : [];
   const content = () => {
     if (denied) return <Banner tone="warn" title="You cannot store secrets">{denied}.</Banner>;
     if (!change) return <p className="text-sm text-soft">Complete the form to see its effect.</p>;
@@ -42,6 +43,7 @@ export function ChangePreview({ edit, change, secrets = [] }: FormProps & { chan
       <input type="hidden" name="requests" value={JSON.stringify(requests)} />
       {blocked && <PreventSubmit reason={blocked} />}
       <h3 className="text-xs font-semibold tracking-wide text-soft uppercase">Preview</h3>
+      {guard?.warning}
       {content()}
     </section>
   );

@@ -1,6 +1,6 @@
 /** The forms for variables and secrets. */
 import { useId, useState } from "react";
-import type { Key, Page, Secret } from "../../api/types";
+import type { Key } from "../../api/types";
 import { isReserved, looksSecret, parseEnvFile, VARIABLE_NAME, valueWarning } from "../../lib/env-file";
 import { count } from "../../lib/format";
 import { Tag } from "../../ui/badge";
@@ -8,21 +8,21 @@ import { Banner } from "../../ui/banner";
 import { Button } from "../../ui/button";
 import { Checkbox, Field, Input, Textarea } from "../../ui/form";
 import { Lines } from "../../ui/prose";
-import { useGet } from "../../ui/query";
+import { useSecretList, useWriteGuard } from "../secrets/write-guard";
 import { ChangePreview, confirmAction, type FormProps, settingsAction } from "./form";
 import { Warnings } from "./preview";
 import { type Variable, variablesChange, variablesOf } from "./variables";
 
-const MAX_SECRETS = 500;
 const MAX_ERRORS = 3;
 const MAX_IMPORTED = 500;
 
-export const useStoredSecrets = ({ project, environment }: Key) => useGet<Page<Secret>>("/v1/secrets", { project, environment, page_size: MAX_SECRETS }).data?.items ?? [];
+export const useStoredSecrets = (workload: Key) => useSecretList(workload).data?.items ?? [];
 
 /** A secret without a value keeps the one that the environment has. */
 function VariablesPreview({ edit, variables }: FormProps & { variables: Variable[] }) {
   const { project, environment, workload } = edit.workload;
   const secrets = variables.filter(({ secret, value }) => secret && value);
+  const guard = useWriteGuard(edit.workload, secrets.map(({ name }) => name));
   const replaced = useStoredSecrets(edit.workload).filter((stored) => secrets.some(({ name }) => name === stored.name));
   const lines = replaced.map(({ name, version, readers }) => {
     const others = readers.map((reader) => reader.workload).filter((reader) => reader !== workload);
@@ -37,7 +37,7 @@ function VariablesPreview({ edit, variables }: FormProps & { variables: Variable
           {lines.length > 0 && <Lines lines={lines} />}
         </Banner>
       )}
-      <ChangePreview edit={edit} change={variables.length > 0 ? variablesChange(edit.base.values, variables) : undefined} secrets={secrets} />
+      <ChangePreview edit={edit} change={variables.length > 0 ? variablesChange(edit.base.values, variables) : undefined} secrets={secrets} guard={guard} />
     </>
   );
 }

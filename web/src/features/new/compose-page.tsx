@@ -29,7 +29,7 @@ const isName = (text: string) => new RegExp(`^${PATTERNS.name}$`).test(text);
 async function deploy({ request, secrets = [] }: ReadFile, plan: Plan, form: FormData, send: Send) {
   const { project, environment } = request;
   const store = async (selected: typeof secrets) => {
-    for (const { name, value } of selected) await send({ method: "PUT", path: secretPath({ project, environment, name }), body: { value } });
+    for (const { name, value, exists } of selected) await send({ method: "PUT", path: secretPath({ project, environment, name }), body: { value }, createOnly: !exists });
   };
   await store(secrets.filter(({ exists }) => !exists));
   const replaced = secrets.filter(({ name }) => form.getAll("replace_secret").includes(name));

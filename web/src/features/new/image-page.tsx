@@ -35,7 +35,7 @@ async function deployImage(form: FormData, send: Send, ownSecrets: Set<string>) 
     if (items.length > 0) throw new Error(`Secret ${secret.name} already exists in ${project}/${environment}. To use its stored value, write \`${secret.name}=\`.`);
   }
   for (const { path, value } of provided) {
-    await send({ method: "PUT", path, body: { value } });
+    await send({ method: "PUT", path, body: { value }, createOnly: !ownSecrets.has(path) });
     ownSecrets.add(path);
   }
   // The server refuses the deploy if a workload of this name has been created since the plan.

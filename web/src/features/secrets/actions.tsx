@@ -1,8 +1,11 @@
 import { optimus } from "../../api/client";
 import type { Secret } from "../../api/types";
 import type { Scope } from "../../app/scope";
+import { is } from "../../lib/filter";
 import type { Action } from "../../ui/action";
 import { Checkbox, ConfirmName, Field, formText, Input, Textarea } from "../../ui/form";
+import { PreventSubmit } from "../../ui/prevent-submit";
+import { type Precondition, useWriteGuard } from "./write-guard";
 
 type SecretKey = Pick<Secret, "project" | "environment" | "name">;
 
@@ -10,11 +13,22 @@ export const secretAddress = ({ project, environment, name }: SecretKey) => `${p
 
 export const secretPath = ({ project, environment, name }: SecretKey) => `/v1/projects/${encodeURIComponent(project)}/envs/${encodeURIComponent(environment)}/secrets/${encodeURIComponent(name)}`;
 
-export function setSecretRequest(secret: SecretKey, value: string, restart = false) {
-  return { method: "PUT" as const, path: secretPath(secret), body: { value, restart }, cli: optimus("secret", "set", secretAddress(secret), restart && "--restart"), secret: true };
+export function setSecretRequest(secret: SecretKey, value: string, precondition: Precondition, restart = false) {
+  return { ...precondition, method: "PUT" as const, path: secretPath(secret), body: { value, restart }, cli: optimus("secret", "set", secretAddress(secret), restart && "--restart"), secret: true };
 }
 
-const setRequest = (secret: SecretKey, form: FormData) => setSecretRequest(secret, formText(form, "value"), form.has("restart"));
+const setRequest = (secret: SecretKey, form: FormData, precondition: Precondition) => setSecretRequest(secret, formText(form, "value"), precondition, form.has("restart"));
+
+function OverwriteGuard({ secret }: { secret: SecretKey }) {
+  const { precondition, warning, blocked } = useWriteGuard(secret, [secret.name], is("name", secret.name));
+  return (
+    <>
+      {blocked && <PreventSubmit reason={blocked} />}
+      {warning}
+      <input type="hidden" name="precondition" value={JSON.stringify(precondition(secret.name))} />
+    </>
+  );
+}
 
 function ValueFields() {
   return (
@@ -42,13 +56,13 @@ export function addSecretAction(scope: Scope): Action {
             <Input name="environment" defaultValue={scope.environment} required />
           </Field>
         </div>
-        <Field label="Name" hint="If a secret with this name exists, it will get a new version.">
+        <Field label="Name" hint="To change an existing secret, use Update value in its row.">
           <Input name="name" required placeholder="DATABASE_URL" className="font-mono" />
         </Field>
         <ValueFields />
       </>
     ),
-    request: (form) => setRequest({ project: formText(form, "project"), environment: formText(form, "environment"), name: formText(form, "name") }, form),
+    request: (form) => setRequest({ project: formText(form, "project"), environment: formText(form, "environment"), name: formText(form, "name") }, form, { createOnly: true }),
     success: "Secret saved.",
   };
 }
@@ -59,8 +73,13 @@ export function updateSecretAction(secret: SecretKey): Action {
     icon: "edit",
     title: `Update ${secretAddress(secret)}`,
     needs: ["secrets", secret],
-    dialog: <ValueFields />,
-    request: (form) => setRequest(secret, form),
+    dialog: (
+      <>
+        <OverwriteGuard secret={secret} />
+        <ValueFields />
+      </>
+    ),
+    request: (form) => setRequest(secret, form, JSON.parse(formText(form, "precondition")) as Precondition),
     success: `Saved a new version of ${secret.name}.`,
   };
 }

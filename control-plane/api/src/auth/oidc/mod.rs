@@ -200,7 +200,10 @@ impl LoginSecrets {
 
 /// Returns the name of one login's own cookie, which a login in another tab does not overwrite.
 pub fn cookie_name(state: &str) -> String {
-    format!("{COOKIE_NAME}-{}", &blake3::hash(state.as_bytes()).to_hex()[..8])
+    format!(
+        "{COOKIE_NAME}-{}",
+        &blake3::hash(state.as_bytes()).to_hex()[..8]
+    )
 }
 
 fn login_cookie<'a>(headers: &'a HeaderMap, state: &str) -> Option<&'a str> {
@@ -300,8 +303,8 @@ impl OidcClient {
         state: &str,
         now: Timestamp,
     ) -> Result<Name, ProviderError> {
-        let found = login_cookie(headers, state)
-            .and_then(|cookie| decode_cookie(tokens, cookie, now));
+        let found =
+            login_cookie(headers, state).and_then(|cookie| decode_cookie(tokens, cookie, now));
         // The state check prevents login CSRF, in which another page logs this browser in as a different user.
         let (name, _) = found
             .filter(|(_, flow)| flow.state.as_bytes().ct_eq(state.as_bytes()).into())

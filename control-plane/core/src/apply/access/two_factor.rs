@@ -55,7 +55,10 @@ impl Applier<'_> {
                 let mut factor = self.factor(&user)?;
                 factor.recovery_hashes = recovery_hashes;
                 self.store_factor(&user, factor);
-                (format!("user/{user}"), TwoFactorEvent::RecoveryCodesReplaced)
+                (
+                    format!("user/{user}"),
+                    TwoFactorEvent::RecoveryCodesReplaced,
+                )
             }
             TwoFactorChange::Remove { user, keep } => {
                 self.user(&user)?;
@@ -115,7 +118,12 @@ impl Applier<'_> {
         self.store_factor(&user, factor);
         if let Some(event) = event {
             let detail = EventDetail::TwoFactor(event);
-            self.event(EventKind::AccessChanged, &format!("user/{user}"), detail, None);
+            self.event(
+                EventKind::AccessChanged,
+                &format!("user/{user}"),
+                detail,
+                None,
+            );
         }
         Ok(self.done())
     }
@@ -127,6 +135,8 @@ impl Applier<'_> {
     }
 
     fn store_factor(&mut self, user: &UserName, factor: TwoFactor) {
-        self.access().two_factor.insert(user.clone(), Arc::new(factor));
+        self.access()
+            .two_factor
+            .insert(user.clone(), Arc::new(factor));
     }
 }
