@@ -3,7 +3,7 @@
 
 OPTIMUS_BIN names a directory with `optimus` to measure; unset, it is built.
 
-usage: scripts/bench backup [--json] [--size MIB] [--runs N] [--dir DIR]
+usage: scripts/bench files [--json] [--size MIB] [--runs N] [--dir DIR]
 
   first      all of it: text, random data, records and many small files
   changed    after 1000 bytes were inserted into a large file, 200 files changed and one was added
