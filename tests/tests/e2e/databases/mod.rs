@@ -2,6 +2,7 @@
 
 pub mod engines;
 mod imports;
+mod online;
 mod postgres;
 mod recreation;
 mod restore_as;

@@ -112,6 +112,42 @@ fn local_backups_restore_to_before_and_after_a_failover() {
     assert_eq!(site.wait_in_sync(), (second, first));
 }
 
+/// Fails over while the new primary's backup cannot finish, and restores to a time right after the promotion.
+fn restore_before_the_new_primarys_backup(destinations: &str, remote: usize) {
+    let mut site = Site::start(0);
+    let hold = r#"backup.pre = 'while [ -e "$OPTIMUS_VOLUME_DB_DATA/hold" ]; do sleep 0.2; done'"#;
+    site.deploy(&format!("{TWO_HOSTS}\n{destinations}\n{hold}"))
+        .expect(0);
+    let (first, second) = site.wait_in_sync();
+    let wait_for_wal = |site: &Site| {
+        wait_for("the WAL at the destination", || {
+            let output = site.cli(&["backup", "ls", "--json"]);
+            let backups = (output.code == 0).then(|| output.json()["items"][0].clone())?;
+            (backups["wal_destinations"][remote]["up_to_date"] == true).then_some(backups)
+        })
+    };
+    wait_for_wal(&site);
+    fs::write(site.volume(second).join("hold"), "").unwrap();
+    site.write_unarchived_orders();
+
+    site.inject(Fault::PowerOff, first);
+    site.wait_for_primary_on(second);
+    let after = site.order(4);
+    site.order(5);
+    assert_eq!(host_of(&wait_for_wal(&site)["newest"]), first);
+    site.assert_restores(&after, "1 2 3 4");
+}
+
+#[test]
+fn any_time_after_a_failover_restores_without_a_new_backup() {
+    restore_before_the_new_primarys_backup("backup.to = 'node:host-2'", 0);
+}
+
+#[test]
+fn secondary_destination_restores_after_a_failover_without_a_new_backup() {
+    restore_before_the_new_primarys_backup("backup.secondary_destinations = ['node:host-2']", 1);
+}
+
 #[test]
 fn standbys_node_restores_while_the_old_primary_is_down() {
     let mut site = Site::start(0);
