@@ -108,7 +108,10 @@ fn exercise_postgres(sandbox: &Sandbox, policy: &str) {
     psql(sandbox, "delete from accounts");
     sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
     assert_eq!(psql(sandbox, check), "0 20000 true");
-    assert_eq!(psql(sandbox, "select count(*) from pg_replication_slots"), "0");
+    assert_eq!(
+        psql(sandbox, "select count(*) from pg_replication_slots"),
+        "0"
+    );
 }
 
 #[test]
@@ -120,8 +123,14 @@ fn postgres_is_backed_up_under_writes_unless_it_has_data_elsewhere() {
     let create = r#"mkdir "$TMPDIR/space" && echo "$TMPDIR/space""#;
     let outside = sandbox.run(&["exec", "db", "--", "sh", "-c", create]);
     let outside = outside.expect(0).stdout;
-    psql(&sandbox, &format!("create tablespace s location '{}'", outside.trim()));
-    assert_fails(&sandbox.run(&["backup", "run", "db"]), "move that tablespace");
+    psql(
+        &sandbox,
+        &format!("create tablespace s location '{}'", outside.trim()),
+    );
+    assert_fails(
+        &sandbox.run(&["backup", "run", "db"]),
+        "move that tablespace",
+    );
     psql(&sandbox, "drop tablespace s");
     sandbox.run(&["backup", "run", "db"]).expect(0);
 }
@@ -164,11 +173,15 @@ fn start_mariadb(sandbox: &mut Sandbox) {
 fn exercise_mariadb(sandbox: &Sandbox, file: &str) {
     back_up_during(sandbox, || drop(mariadb(sandbox, MARIADB_WRITES)));
     let id = newest_backup(sandbox)["id"].as_str().unwrap().to_owned();
-    let listed = sandbox.run(&["backup", "show", "db", &id, "/db-data"]).expect(0).stdout;
+    let listed = sandbox
+        .run(&["backup", "show", "db", &id, "/db-data"])
+        .expect(0)
+        .stdout;
     assert!(listed.contains(file), "{listed}");
     mariadb(sandbox, "drop database app_other; drop user reader@'%'");
     sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
-    let check = "select sum(balance) > 0, sum(balance) + (select sum(balance) from app_other.accounts),
+    let check =
+        "select sum(balance) > 0, sum(balance) + (select sum(balance) from app_other.accounts),
         (select count(*) from mysql.user where user = 'reader') from balances";
     assert_eq!(mariadb(sandbox, check), "1\t0\t1");
 }
