@@ -51,10 +51,6 @@ impl Gated for DeploymentAction {
 impl Gated for RunStep {
     fn feature(&self) -> Feature {
         match self {
-            Self::EnterPhase {
-                phase: crate::state::BackupPhase::Fetching,
-                ..
-            } => Feature::FetchFirst,
             Self::Arm { .. }
             | Self::Due { .. }
             | Self::Deploy { .. }
@@ -106,6 +102,10 @@ impl Gated for BuildStep {
 impl Gated for BackupStep {
     fn feature(&self) -> Feature {
         match self {
+            Self::EnterPhase {
+                phase: crate::state::BackupPhase::Fetching,
+                ..
+            } => Feature::FetchFirst,
             Self::Arm { .. }
             | Self::Due { .. }
             | Self::EnterPhase { .. }
