@@ -517,7 +517,8 @@ impl Backups {
         let mut restored = self
             .run_restore_job(repository, restore, fetched, requester)
             .await;
-        if let Some(until) = until.filter(|_| request.fetch_only) {
+        let must_be_exact = request.fetch_only || request.new_database_volume.is_some();
+        if let Some(until) = until.filter(|_| must_be_exact) {
             restored = prefetch::refuse_gap(restored, until);
         }
         if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {

@@ -132,7 +132,7 @@ impl Backups {
     }
 }
 
-/// Fails a fetch whose WAL has a gap before `until`, and names a target that works.
+/// Fails a restore whose WAL has a gap before `until`, and names a target that works.
 pub(super) fn refuse_gap(result: BackupEvent, until: Timestamp) -> BackupEvent {
     let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
         replay_end: Some(reached),
