@@ -32,6 +32,8 @@ const LABELS: &[&str] = &[
     // Backup hooks, dumps and restore tests.
     r"exited with code -?\d+: ",
     "the check command failed: .*?: ",
+    // Online backups of databases.
+    "(?:the session with PostgreSQL ended|not an online backup|the online backup failed): ",
     // The events of `exec` and `run`.
     " ran `",
     // Release 0.1.0.
@@ -163,6 +165,8 @@ mod tests {
             "gRPC status 3 ",
             "a backup failed: the `pre` command exited with code 2: ",
             "its command ended with 2: ",
+            "a backup failed: the session with PostgreSQL ended: ",
+            "backed up: 3 files; not an online backup: ",
             "the data was restored, but the check command failed: exited with status 1 after 1s: ",
             "all was restored, but its check failed: killed by SIGKILL after 1s: ",
             "the image build engine did not become ready: timed out; output: ",
