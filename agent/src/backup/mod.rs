@@ -20,6 +20,7 @@ mod new_database;
 mod online;
 mod post_hook;
 mod prefetch;
+mod previous_data;
 mod remote;
 mod repositories;
 mod staging;

@@ -20,7 +20,7 @@ use optimus_host::failpoint::{self, RESTORE_STEP};
 use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, mkdirat, renameat_with, statat, syncfs};
 use rustix::io::Errno;
 
-use super::{directories, new_database};
+use super::{directories, new_database, previous_data};
 use crate::storage::volumes::{PRE_RESTORE_PREFIX, mounts};
 
 /// The journal in a staging directory: the inodes that are to leave it or, for a restore alongside, their new names. No
@@ -81,7 +81,7 @@ impl Staging {
         self.volumes.join(format!("{STAGING_PREFIX}{}", self.id))
     }
 
-    /// Directory for the workload's data from before the restore. Only the latest one is kept.
+    /// Directory for the workload's data from before the restore.
     fn previous_dir(&self) -> PathBuf {
         self.volumes
             .join(format!("{PRE_RESTORE_PREFIX}{}.{}", self.workload, self.id))
@@ -187,23 +187,13 @@ impl Staging {
         self.check_targets(names(&self.dir())?)?;
         self.swap(&self.dir(), &self.previous_dir())?;
         let workload_prefix = format!("{PRE_RESTORE_PREFIX}{}.", self.workload);
-        // The restore has succeeded, whether or not this cleanup does.
-        for entry in fs::read_dir(&self.volumes).into_iter().flatten().flatten() {
+        let earlier = fs::read_dir(&self.volumes).into_iter().flatten().flatten().filter(|entry| {
             // A directory with a journal belongs to an interrupted restore, and may hold the only copy of its data.
-            let is_obsolete =
-                entry.path() != self.previous_dir() && !entry.path().join(JOURNAL).exists();
-            if is_obsolete
-                && entry
-                    .file_name()
-                    .to_string_lossy()
-                    .starts_with(&workload_prefix)
-            {
-                let removed = optimus_host::tree::remove(entry.path());
-                if let Err(error) = removed {
-                    tracing::warn!(path = %entry.path().display(), %error, "failed to remove the leftovers of an earlier restore");
-                }
-            }
-        }
+            entry.file_name().to_string_lossy().starts_with(&workload_prefix)
+                && entry.path() != self.previous_dir()
+                && !entry.path().join(JOURNAL).exists()
+        });
+        previous_data::prune(earlier.map(|entry| entry.path()).collect(), &self.previous_dir());
         Ok(self.in_place_message())
     }
 
@@ -554,6 +544,9 @@ pub(super) mod tests {
                 fs::read_to_string(volumes.join("data/file")).unwrap(),
                 content
             );
+            let later = std::time::SystemTime::now() + Duration::from_secs(60);
+            let file = fs::File::open(volumes.join("data/file")).unwrap();
+            file.set_modified(later).unwrap();
         }
         let staging = Staging::new(volumes.clone(), &test_request(2), false);
         assert_eq!(
@@ -571,6 +564,29 @@ pub(super) mod tests {
         fs::create_dir_all(staging.dir().join("data")).unwrap();
         assert!(staging.commit().unwrap().contains("data-restored-7"));
         assert!(volumes.join("data-restored-7").is_dir());
+    }
+
+    #[test]
+    fn repeated_restore_keeps_the_data_from_before_the_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = dir.path().to_owned();
+        write(&volumes.join("data"), "live");
+        let attempts = [1, 2, 3].map(|id| Staging::new(volumes.clone(), &test_request(id), true));
+        for (staging, age) in attempts.iter().zip([30, 20, 10]) {
+            staging.clear().unwrap();
+            write(&staging.dir().join("data"), "restored");
+            let set_age = |path: PathBuf, seconds| {
+                let at = std::time::SystemTime::now() - Duration::from_secs(seconds);
+                fs::File::open(path).unwrap().set_modified(at).unwrap();
+            };
+            set_age(staging.dir().join("data/file"), 3600);
+            set_age(staging.dir().join("data"), 3600);
+            staging.commit().unwrap();
+            set_age(staging.previous_dir(), age);
+        }
+        let original = attempts[0].previous_dir().join("data/file");
+        assert_eq!(fs::read_to_string(original).unwrap(), "live");
+        assert!(!attempts[1].previous_dir().exists());
     }
 
     #[test]
