@@ -40,12 +40,25 @@ pub struct RestoreArgs {
 struct Member {
     key: WorkloadKey,
     spec: WorkloadSpec,
+    /// Whether only its backups are left. `spec` is then that of the workload which now has its volumes.
+    is_removed: bool,
 }
 
 /// The restore of one workload's backup.
 struct Restore<'m> {
     member: &'m Member,
     backup: RecoveryPoint,
+}
+
+impl Restore<'_> {
+    fn request(&self, at: Option<Timestamp>) -> RestoreRequest {
+        let at = at.filter(|_| self.backup.continuous);
+        RestoreRequest {
+            backup: at.is_none().then(|| self.backup.id.clone()),
+            at,
+            ..RestoreRequest::default()
+        }
+    }
 }
 
 impl Member {
@@ -91,7 +104,7 @@ async fn open(
             .get::<Workload>(&path(&key), &[], &headline)
             .await?;
         let spec = WorkloadSpec::clone(&found.value.spec);
-        members.push(Member { key, spec });
+        members.push(Member { key, spec, is_removed: false });
     }
     Ok((target, stack, members))
 }
@@ -222,12 +235,8 @@ fn select(mut restores: Vec<Restore<'_>>) -> Vec<Restore<'_>> {
     selected
 }
 
-/// Previews the restore of each workload that has a backup, so that an unreadable one is found before anything stops.
-async fn preview<'m>(
-    target: &Target,
-    members: &'m [Member],
-    at: Option<Timestamp>,
-) -> Result<Vec<Restore<'m>>, Failure> {
+/// Returns the workloads whose backups a restore can use. These include a workload's earlier names.
+async fn with_backups(target: &Target, members: &[Member]) -> Result<Vec<Member>, Failure> {
     let client = &target.session.client;
     let query = [
         ("project", target.project.to_string()),
@@ -237,18 +246,39 @@ async fn preview<'m>(
         .list::<WorkloadBackups>("/v1/backups", &query, "cannot list the backups")
         .await?
         .items;
+    let heir = |row: &WorkloadBackups| {
+        let volumes = &row.newest.as_ref()?.volumes;
+        members.iter().find(|member| {
+            let mounted = &member.spec.placement.volumes;
+            !member.has_own_data()
+                && !volumes.is_empty()
+                && volumes.iter().all(|volume| mounted.contains(volume))
+        })
+    };
+    let source = |row: &WorkloadBackups| {
+        let own = members.iter().find(|member| member.key == row.key);
+        Some(Member {
+            key: row.key.clone(),
+            spec: own.or_else(|| heir(row))?.spec.clone(),
+            is_removed: own.is_none(),
+        })
+    };
+    Ok(rows.iter().filter(|row| row.count > 0).filter_map(source).collect())
+}
+
+/// Previews each restore, so that one which would fail is found before anything stops.
+async fn preview<'m>(
+    target: &Target,
+    members: &'m [Member],
+    at: Option<Timestamp>,
+) -> Result<Vec<Restore<'m>>, Failure> {
+    let client = &target.session.client;
     let request = RestoreRequest {
         at,
         ..RestoreRequest::default()
     };
     let mut restores = Vec::new();
     for member in members {
-        if !rows
-            .iter()
-            .any(|row| row.key == member.key && row.count > 0)
-        {
-            continue;
-        }
         let url = format!("{}:preview-restore", path(&member.key));
         let headline = format!("cannot restore {}", member.key);
         let planned = match client
@@ -259,6 +289,12 @@ async fn preview<'m>(
             Err(failure) if failure.exit == Exit::NotFound && at.is_some() => continue,
             response => response?.value,
         };
+        if let Some(warning) = planned.warning.as_ref().filter(|_| at.is_none()) {
+            let origin = warning.split("; ").next().unwrap_or(warning);
+            return Err(Failure::new(Exit::Conflict, headline)
+                .because(format!("a volume was deleted: {origin}"))
+                .hint("choose its data with `--at`: a time before the deletion, or `--at 0s` for the newest backups"));
+        }
         let gap = planned.reached.filter(|reached| reached.missing.is_some());
         let gap = gap.map(|reached| {
             format!("the WAL has a gap, so the restore cannot reach that time: {reached}")
@@ -272,7 +308,19 @@ async fn preview<'m>(
         let backup = planned.backup;
         restores.push(Restore { member, backup });
     }
-    Ok(select(restores))
+    let restores = select(restores);
+    // The server would refuse the others only because the stack still runs, or does not run yet.
+    let can_check = |restore: &&Restore<'_>| !restore.member.is_removed && !restore.member.uses_dump();
+    for restore in restores.iter().filter(can_check) {
+        let key = &restore.member.key;
+        let url = format!("{}:restore", path(key));
+        let dry_run = [("dry_run", "true".to_owned())];
+        let headline = format!("cannot restore {key}, so nothing was changed");
+        client
+            .post_query::<serde_json::Value>(&url, &dry_run, &restore.request(at), &headline)
+            .await?;
+    }
+    Ok(restores)
 }
 
 async fn run_restore(
@@ -282,12 +330,7 @@ async fn run_restore(
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
     let key = &restore.member.key;
-    let at = at.filter(|_| restore.backup.continuous);
-    let request = RestoreRequest {
-        backup: at.is_none().then(|| restore.backup.id.clone()),
-        at,
-        ..RestoreRequest::default()
-    };
+    let request = restore.request(at);
     let url = format!("{}:restore", path(key));
     let headline = format!("cannot restore {key}");
     let response = target
@@ -339,7 +382,12 @@ pub(super) async fn restore(
         Failure::usage("--no-wait cannot be used, because this command runs several steps")
     })?;
     let (target, stack, members) = open(&args.target, global, terminal).await?;
-    let restores = preview(&target, &members, args.at).await?;
+    if members.is_empty() {
+        return Err(Failure::new(Exit::NotFound, format!("{target} has no workloads to restore"))
+            .hint("deploy it first, and then restore with `--at` and a time before its removal"));
+    }
+    let sources = with_backups(&target, &members).await?;
+    let restores = preview(&target, &sources, args.at).await?;
     if restores.is_empty() {
         return Err(Failure::new(
             Exit::NotFound,

@@ -273,8 +273,9 @@ fn restore_node(
                 }
             }
             Some(_) => {
+                let name = state.volume_node_name(node);
                 return Err(format!(
-                    "volume {volume} is not on the node that has its backups; restore with `--to-new-volume`"
+                    "volume {volume} is not on the node that has its backups; run `optimus volume move {volume} --to {name}` first, or restore with `--to-new-volume`"
                 ));
             }
             None => {

@@ -168,4 +168,12 @@ fn stack_is_backed_up_and_restored_as_a_whole() {
         .expect(0);
     sandbox.ready_replicas("app", 1);
     assert_eq!(read(), "later\nsaved\nsaved\n");
+
+    // The backups of a service's earlier name restore its volumes.
+    fs::write(dir.join("compose.yaml"), text.replace("  app:", "  api:")).unwrap();
+    let prune = ["deploy", dir.to_str().unwrap(), "--prune", "--yes"];
+    sandbox.run(&prune).expect(0);
+    let restore = ["stack", "restore", "site", "--yes"];
+    sandbox.run(&restore).expect(0);
+    assert_eq!(exec(&sandbox, "api", "cat /own/f"), "saved\n");
 }
