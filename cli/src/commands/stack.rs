@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use optimus_api_types::environments::Environment;
-use optimus_api_types::v1::{DeployResponse, RemoveResponse, Stack, StackActionResponse};
+use optimus_api_types::v1::{DeployResponse, RemoveResponse, Stack, StackActionResponse, StackWorkload};
 use optimus_common::text::counted;
 use optimus_common::{Name, WorkloadKey};
 use serde_json::json;
@@ -276,13 +276,7 @@ impl Target {
                 .iter()
                 .all(|workload| !workload.down_nodes.is_empty())
             {
-                let nodes: BTreeSet<&String> = pending
-                    .iter()
-                    .flat_map(|workload| &workload.down_nodes)
-                    .collect();
-                return Err(Failure::new(Exit::Conflict, format!("{remaining} may still be running"))
-                    .because(format!("these nodes are down: {}", escape_control(&join(nodes))))
-                    .hint("the replicas will stop when their nodes return; remove a node that will not return with `optimus nodes rm`"));
+                return check_reachable(&workloads);
             }
             if started.elapsed() >= limit {
                 return Err(Failure::new(
@@ -299,6 +293,19 @@ impl Target {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Fails if a node that is down may run a replica of the workloads.
+fn check_reachable(workloads: &[StackWorkload]) -> Result<(), Failure> {
+    let lost = || workloads.iter().filter(|workload| !workload.down_nodes.is_empty());
+    let nodes: BTreeSet<&String> = lost().flat_map(|workload| &workload.down_nodes).collect();
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    let names = join(lost().map(|workload| &workload.name));
+    Err(Failure::new(Exit::Conflict, format!("{names} may still be running"))
+        .because(format!("these nodes are down: {}", escape_control(&join(nodes))))
+        .hint("the replicas will stop when their nodes return; remove a node that will not return with `optimus nodes rm`"))
 }
 
 async fn only_environment(session: &Session, project: &Name) -> Result<Name, Failure> {
@@ -474,7 +481,21 @@ pub async fn remove(
         return Ok(());
     };
     target.wait_until_ended(true, limit).await?;
-    for (path, query, what) in volumes.chain(secrets) {
+    // A removal does not wait for a node that is down, so its workloads are gone although they may still run.
+    let mut outcome = check_reachable(&stack.workloads);
+    for (path, query, what) in volumes {
+        match target.delete(&path, &query, &what).await {
+            Ok(()) => terminal.note(&format!("deleted {what}")),
+            Err(failure) => {
+                if let Err(earlier) = std::mem::replace(&mut outcome, Err(failure)) {
+                    earlier.print(&terminal);
+                }
+            }
+        }
+    }
+    // A volume that is left may need its password.
+    outcome?;
+    for (path, query, what) in secrets {
         target.delete(&path, &query, &what).await?;
         terminal.note(&format!("deleted {what}"));
     }
