@@ -96,4 +96,12 @@ fn volume_moves_on_request_with_a_drain_and_from_a_backup() {
         .expect(0);
     assert_eq!(node(&sandbox), "host-b");
     assert_eq!(fs::read_to_string(on_b.join("orders")).unwrap(), "1 2 3");
+
+    // A new volume must not find the files that a move left behind.
+    sandbox.another_agent("host-c", 2, &ports_a);
+    let to_c = ["volume", "move", VOLUME, "--to", "host-c"];
+    sandbox.run(&to_c).expect(0);
+    let down = ["down", "shop/prod", "--volumes", "--yes"];
+    sandbox.run(&down).expect(0);
+    assert!(!on_b.exists());
 }

@@ -179,7 +179,7 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     // Delete the files last, when the volume can no longer be assigned to a replica.
     let (erased, mut leftovers) = tokio::join!(
         erase(&ctx, &key, volume.node),
-        erase_standbys(&ctx, &state, &key, volume.node)
+        erase_elsewhere(&ctx, &state, &key, volume.node)
     );
     // After a refusal the agent deletes nothing more, so the volume can safely be listed again.
     if let Err(AgentCallError::Refused(reason)) = &erased
@@ -232,8 +232,9 @@ async fn erase(ctx: &Ctx, key: &VolumeKey, node: NodeId) -> Result<(), AgentCall
         .unwrap_or(Err(AgentCallError::TimedOut))
 }
 
-/// Deletes a database's files on the other nodes that have had one of its instances. Returns the failures.
-async fn erase_standbys(
+/// Deletes the files on the other nodes that have had the volume, or an instance of its database. A new volume of the
+/// same name would start with them. Returns the failures.
+async fn erase_elsewhere(
     ctx: &Ctx,
     state: &state::State,
     key: &VolumeKey,
@@ -244,6 +245,8 @@ async fn erase_standbys(
     let mut nodes = history
         .map(|history| history.nodes.clone())
         .unwrap_or_default();
+    let left = state.volume_leftovers.get(key).into_iter();
+    nodes.extend(left.flat_map(|left| left.iter()).filter(|node| state.nodes.contains_key(*node)));
     nodes.remove(&own);
     let failures = join_all(nodes.into_iter().map(|node| async move {
         let cause = match state.nodes.get(&node) {

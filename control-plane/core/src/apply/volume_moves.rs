@@ -55,6 +55,7 @@ impl Applier<'_> {
             {
                 for key in row.keys(key) {
                     self.dissolve_pair_of(&key);
+                    self.record_leftovers(&key, &row);
                     self.state
                         .volumes
                         .insert(key.clone(), Arc::new(Volume { key, node: row.to }));
@@ -88,6 +89,15 @@ impl Applier<'_> {
             }
             _ => self.unchanged(), // The step was decided on an older state.
         }
+    }
+
+    /// Notes that the old node keeps its files. After an adoption they are no outdated copy, and may be the only one.
+    fn record_leftovers(&mut self, key: &VolumeKey, row: &VolumeMove) {
+        if row.source == VolumeSource::Target || !self.state.supports(Feature::LocalData) {
+            return;
+        }
+        let nodes = self.state.volume_leftovers.entry(key.clone()).or_default();
+        Arc::make_mut(nodes).insert(row.from);
     }
 
     /// Returns a volume of the workload that is being moved.

@@ -148,6 +148,9 @@ pub struct State {
     /// The nodes of each workload's host paths and engine volumes, including those of removed workloads.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub local_data: OrdMap<WorkloadKey, Arc<super::LocalData>>,
+    /// The nodes on which moves have left outdated files of a volume.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub volume_leftovers: OrdMap<VolumeKey, Arc<std::collections::BTreeSet<NodeId>>>,
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,
 }
