@@ -187,13 +187,23 @@ impl Staging {
         self.check_targets(names(&self.dir())?)?;
         self.swap(&self.dir(), &self.previous_dir())?;
         let workload_prefix = format!("{PRE_RESTORE_PREFIX}{}.", self.workload);
-        let earlier = fs::read_dir(&self.volumes).into_iter().flatten().flatten().filter(|entry| {
-            // A directory with a journal belongs to an interrupted restore, and may hold the only copy of its data.
-            entry.file_name().to_string_lossy().starts_with(&workload_prefix)
-                && entry.path() != self.previous_dir()
-                && !entry.path().join(JOURNAL).exists()
-        });
-        previous_data::prune(earlier.map(|entry| entry.path()).collect(), &self.previous_dir());
+        let earlier = fs::read_dir(&self.volumes)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| {
+                // A directory with a journal belongs to an interrupted restore, and may hold the only copy of its data.
+                entry
+                    .file_name()
+                    .to_string_lossy()
+                    .starts_with(&workload_prefix)
+                    && entry.path() != self.previous_dir()
+                    && !entry.path().join(JOURNAL).exists()
+            });
+        previous_data::prune(
+            earlier.map(|entry| entry.path()).collect(),
+            &self.previous_dir(),
+        );
         Ok(self.in_place_message())
     }
 

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use optimus_api_types::environments::Environment;
-use optimus_api_types::v1::{DeployResponse, RemoveResponse, Stack, StackActionResponse, StackWorkload};
+use optimus_api_types::v1::{
+    DeployResponse, RemoveResponse, Stack, StackActionResponse, StackWorkload,
+};
 use optimus_common::text::counted;
 use optimus_common::{Name, WorkloadKey};
 use serde_json::json;
@@ -297,7 +299,11 @@ impl Target {
 
 /// Fails if a node that is down may run a replica of the workloads.
 fn check_reachable(workloads: &[StackWorkload]) -> Result<(), Failure> {
-    let lost = || workloads.iter().filter(|workload| !workload.down_nodes.is_empty());
+    let lost = || {
+        workloads
+            .iter()
+            .filter(|workload| !workload.down_nodes.is_empty())
+    };
     let nodes: BTreeSet<&String> = lost().flat_map(|workload| &workload.down_nodes).collect();
     if nodes.is_empty() {
         return Ok(());

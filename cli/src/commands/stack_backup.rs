@@ -104,7 +104,11 @@ async fn open(
             .get::<Workload>(&path(&key), &[], &headline)
             .await?;
         let spec = WorkloadSpec::clone(&found.value.spec);
-        members.push(Member { key, spec, is_removed: false });
+        members.push(Member {
+            key,
+            spec,
+            is_removed: false,
+        });
     }
     Ok((target, stack, members))
 }
@@ -263,7 +267,11 @@ async fn with_backups(target: &Target, members: &[Member]) -> Result<Vec<Member>
             is_removed: own.is_none(),
         })
     };
-    Ok(rows.iter().filter(|row| row.count > 0).filter_map(source).collect())
+    Ok(rows
+        .iter()
+        .filter(|row| row.count > 0)
+        .filter_map(source)
+        .collect())
 }
 
 /// Previews each restore, so that one which would fail is found before anything stops.
@@ -310,7 +318,8 @@ async fn preview<'m>(
     }
     let restores = select(restores);
     // The server would refuse the others only because the stack still runs, or does not run yet.
-    let can_check = |restore: &&Restore<'_>| !restore.member.is_removed && !restore.member.uses_dump();
+    let can_check =
+        |restore: &&Restore<'_>| !restore.member.is_removed && !restore.member.uses_dump();
     for restore in restores.iter().filter(can_check) {
         let key = &restore.member.key;
         let url = format!("{}:restore", path(key));
@@ -383,8 +392,11 @@ pub(super) async fn restore(
     })?;
     let (target, stack, members) = open(&args.target, global, terminal).await?;
     if members.is_empty() {
-        return Err(Failure::new(Exit::NotFound, format!("{target} has no workloads to restore"))
-            .hint("deploy it first, and then restore with `--at` and a time before its removal"));
+        return Err(Failure::new(
+            Exit::NotFound,
+            format!("{target} has no workloads to restore"),
+        )
+        .hint("deploy it first, and then restore with `--at` and a time before its removal"));
     }
     let sources = with_backups(&target, &members).await?;
     let restores = preview(&target, &sources, args.at).await?;

@@ -246,7 +246,10 @@ async fn erase_elsewhere(
         .map(|history| history.nodes.clone())
         .unwrap_or_default();
     let left = state.volume_leftovers.get(key).into_iter();
-    nodes.extend(left.flat_map(|left| left.iter()).filter(|node| state.nodes.contains_key(*node)));
+    nodes.extend(
+        left.flat_map(|left| left.iter())
+            .filter(|node| state.nodes.contains_key(*node)),
+    );
     nodes.remove(&own);
     let failures = join_all(nodes.into_iter().map(|node| async move {
         let cause = match state.nodes.get(&node) {

@@ -13,6 +13,7 @@ mod failover;
 mod live_alerts;
 mod local_data;
 mod merge;
+mod own_proxy;
 mod private_sites;
 pub(crate) mod readiness;
 mod references;
@@ -166,6 +167,7 @@ impl<'a> Health<'a> {
         if !facts.is_idle() {
             found.extend(volumes::node_down(self, facts));
             found.extend(local_data::problem(facts));
+            found.extend(own_proxy::problem(facts));
             found.extend(volumes::not_kept(facts).or_else(|| volumes::not_backed_up(facts)));
             found.extend(crashes::problem(self, facts));
             found.extend(replicas::problems(self, facts));

@@ -32,6 +32,26 @@ pub(super) fn check(
     })
 }
 
+/// Returns the port of a replica on `node` that the ingress is waiting for, and will take when the replica restarts.
+pub(crate) fn contested(state: &State, node: &Node, spec: &WorkloadSpec) -> Option<u16> {
+    let proxy = node.facts.proxy.as_ref()?;
+    let is_awaited = |port: &u16| {
+        proxy.configured_ports.contains(port)
+            && ![proxy.http_port, proxy.https_port].contains(&Some(*port))
+    };
+    published_on_all_addresses(spec)
+        .find(is_awaited)
+        .filter(|_| is_ingress_node(state, node) && has_route(state))
+}
+
+fn has_route(state: &State) -> bool {
+    state.ingress.settings.api_domain.is_some()
+        || state
+            .workloads
+            .keys()
+            .any(|other| !routes_of(state, other).is_empty())
+}
+
 /// Returns the fixed TCP ports. One on a single address may coexist with an ingress on another.
 fn published_on_all_addresses(spec: &WorkloadSpec) -> impl Iterator<Item = u16> + '_ {
     let container = spec.container().filter(|container| {
@@ -73,12 +93,5 @@ fn is_held(state: &State, node: &Node, key: &WorkloadKey, port: u16) -> bool {
         });
     }
     // The ingress opens its ports with the first route, unless the workload had them first.
-    let has_route = || {
-        state.ingress.settings.api_domain.is_some()
-            || state
-                .workloads
-                .keys()
-                .any(|other| !routes_of(state, other).is_empty())
-    };
-    own.next().is_none() && has_route()
+    own.next().is_none() && has_route(state)
 }

@@ -18,7 +18,7 @@ mod device;
 mod explain;
 mod failed_checks;
 mod fit;
-mod ingress_ports;
+pub(crate) mod ingress_ports;
 mod preempt;
 mod quota;
 mod report;

@@ -258,6 +258,25 @@ fn own_proxy_avoids_the_nodes_whose_ingress_holds_its_port() {
 }
 
 #[test]
+fn own_proxy_is_warned_when_the_ingress_comes_to_need_its_port() {
+    let mut fleet = cluster();
+    let proxy = ProxyFacts {
+        configured_ports: vec![80, 443],
+        ..ProxyFacts::default()
+    };
+    (0..3).for_each(|n| bring_up(&mut fleet, n, Some(proxy.clone())));
+    fleet.deploy("caddy", container("", "port = 443\nall_ports = true"));
+    fleet.advance(10);
+    assert!(!problems(&fleet, "caddy").contains("port 443"));
+    fleet.deploy(
+        "web",
+        container("", "port = 'auto'\ndomain = 'example.com'"),
+    );
+    fleet.advance(10);
+    assert!(problems(&fleet, "caddy").contains("is waiting for port 443"));
+}
+
+#[test]
 fn name_leads_to_a_running_replica_only_while_none_is_ready() {
     let mut fleet = cluster();
     for (name, settings) in [("peer", "all_ports = true"), ("web", "port = 'auto'")] {
