@@ -78,7 +78,7 @@ pub fn provoke(sandbox: &Sandbox) {
     for name in ["update", "hook", "dump", "drill"] {
         wait_for(&format!("{name} to be deployed"), || {
             let list = sandbox.run(&["deployments", &format!("shop/prod/{name}"), "--json"]);
-            (list.expect(0).json()["items"][0]["phase"] == "succeeded").then_some(())
+            (list.expect(0).json()["items"][0]["phase"] == "done").then_some(())
         });
     }
     deploy(

@@ -149,11 +149,13 @@ fn received(endpoint: &Endpoint) -> String {
     json!(*endpoint.accepted.lock()).to_string()
 }
 
-/// Waits until every marker is stored in an event, a deployment or a run.
+/// Waits until every marker is stored in an event, a deployment, a replica or a run.
 async fn wait_for_markers(admin: &Reader<'_>) {
     let lists = [
         "events?page_size=1000",
         "deployments",
+        "allocations",
+        "projects/shop/envs/prod/workloads/job/allocations",
         "projects/shop/envs/prod/workloads/job/runs",
     ];
     let requests = lists.map(|list| (Method::GET, format!("/v1/{list}")));
