@@ -154,8 +154,7 @@ async fn wait_for_markers(admin: &Reader<'_>) {
     let lists = [
         "events?page_size=1000",
         "deployments",
-        "allocations",
-        "projects/shop/envs/prod/workloads/job/allocations",
+        "allocations?all=true",
         "projects/shop/envs/prod/workloads/job/runs",
     ];
     let requests = lists.map(|list| (Method::GET, format!("/v1/{list}")));

@@ -82,6 +82,7 @@ impl<'a> Reader<'a> {
             "events?fields=message,reason",
             "events?order_by=message",
             "alerts?resolved=true",
+            "allocations?all=true",
         ] {
             requests.push((Method::GET, format!("/v1/{query}")));
         }
@@ -106,7 +107,8 @@ impl<'a> Reader<'a> {
                     .map(|(name, _)| (*name).to_owned())
                     .collect(),
                 "number" => vec!["1".into(), "2".into()],
-                "id" | "allocation" | "alert" | "node" | "recommendation" => self.ids(list).await,
+                "allocation" => self.ids(&format!("{list}?all=true")).await,
+                "id" | "alert" | "node" | "recommendation" => self.ids(list).await,
                 _ => vec![],
             };
             if values.is_empty() {
