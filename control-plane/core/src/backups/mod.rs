@@ -264,7 +264,7 @@ fn schedule(
             }
         }
     }
-    // A new primary archives no WAL without a backup, so that one does not wait for the backup window.
+    // Earlier backups may not lead to the WAL of a new primary, so its first one does not wait for the backup window.
     match wal::new_primary_backup_due(state, key, row, now) {
         Some(due) if due <= now => {
             let step = BackupStep::Request {

@@ -65,7 +65,7 @@ pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option
 /// restore of its own database.
 pub(crate) fn yields_to_restore(state: &State, key: &WorkloadKey, run: &BackupRun) -> bool {
     if run.task == BackupTask::Backup {
-        return run.trigger == Trigger::Schedule && delays_restore_after_failover(state, key);
+        return delays_restore_after_failover(state, key);
     }
     let is_verification = match run.task {
         BackupTask::Drill { .. } => true,

@@ -148,9 +148,12 @@ fn start_mariadb(sandbox: &mut Sandbox) {
     let installs = sandbox.path("installs");
     let bin = installs.join(format!("mariadb/{version}/bin"));
     fs::create_dir_all(&bin).unwrap();
-    let server = "#!/bin/sh\nexec /usr/sbin/mariadbd \"$@\"\n";
+    // The agent prefers the highest release of a version.
+    let server = format!(
+        "#!/bin/sh\n[ \"$1\" != --version ] || exec echo 'mariadbd  Ver {version}.999-MariaDB'\nexec /usr/sbin/mariadbd \"$@\"\n"
+    );
     let tool = "#!/bin/sh\n[ ! -e \"$OPTIMUS_VOLUME_DB_DATA/no-tool\" ] && exec /usr/bin/mariadb-backup \"$@\"\n";
-    for (name, script) in [("mariadbd", server), ("mariadb-backup", tool)] {
+    for (name, script) in [("mariadbd", server.as_str()), ("mariadb-backup", tool)] {
         fs::write(bin.join(name), script).unwrap();
         fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755)).unwrap();
     }

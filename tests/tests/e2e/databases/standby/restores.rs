@@ -136,6 +136,11 @@ fn restore_before_the_new_primarys_backup(destinations: &str, remote: usize) {
     site.order(5);
     assert_eq!(host_of(&wait_for_wal(&site)["newest"]), first);
     site.assert_restores(&after, "1 2 3 4");
+    let events = site.events();
+    assert!(
+        !events.contains("`backup.pre`"),
+        "the restore waited for the backup: {events}"
+    );
 }
 
 #[test]
