@@ -146,7 +146,7 @@ fn postgres_without_an_archive_keeps_its_wal_for_the_backup() {
 fn start_mariadb(sandbox: &mut Sandbox) {
     let version = installed_version("/usr/sbin/mariadbd", "Ver ", 2);
     let installs = sandbox.path("installs");
-    let bin = installs.join(format!("mariadb/{version}/bin"));
+    let bin = installs.join("mariadb/bin");
     fs::create_dir_all(&bin).unwrap();
     // The agent prefers the highest release of a version.
     let server = format!(
