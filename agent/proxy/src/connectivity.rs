@@ -72,8 +72,9 @@ pub async fn health(shared: &Arc<Shared>) -> Health {
         return health;
     }
     let mut peers: Vec<Arc<Node>> = shared.table.load().nodes.values().cloned().collect();
-    peers.retain(|node| !node.peer.down && !shared.is_local(node.peer.id));
+    peers.retain(|node| node.peer.tunnel_port.is_some() && !shared.is_local(node.peer.id));
     peers.shuffle(&mut rand::rng());
+    peers.sort_by_key(|node| node.peer.down);
     let health = match tokio::join!(are_unreachable(&peers), is_stale(shared, &peers)) {
         (true, _) => Health::Isolated,
         (false, true) => Health::Stale,
@@ -99,7 +100,7 @@ async fn is_stale(shared: &Arc<Shared>, peers: &[Arc<Node>]) -> bool {
     let mut queries = JoinSet::new();
     for node in peers
         .iter()
-        .filter(|node| node.peer.ingress)
+        .filter(|node| node.peer.ingress && !node.peer.down)
         .take(PROBES_MAX)
     {
         let shared = Arc::clone(shared);
@@ -121,17 +122,18 @@ async fn is_stale(shared: &Arc<Shared>, peers: &[Arc<Node>]) -> bool {
     false
 }
 
+/// A node that the table lists as down is probed too, because it may have lost only the servers.
 async fn are_unreachable(peers: &[Arc<Node>]) -> bool {
+    // The only node that was up stays in service, because no other node could take its traffic.
+    if peers.iter().all(|node| node.peer.down) {
+        return false;
+    }
     let mut probes: JoinSet<bool> = peers
         .iter()
         .filter_map(|node| Some((node.peer.tunnel_port?, Arc::clone(node))))
         .take(PROBES_MAX)
         .map(|(port, node)| async move { node.connect(port).await.is_ok() })
         .collect();
-    // The only node of a cluster stays in service, because no other node could take its traffic.
-    if probes.is_empty() {
-        return false;
-    }
     while let Some(result) = probes.join_next().await {
         if matches!(result, Ok(true)) {
             return false;
