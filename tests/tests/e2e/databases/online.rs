@@ -37,6 +37,7 @@ fn mariadb(sandbox: &Sandbox, statements: &str) -> String {
 
 fn newest_backup(sandbox: &Sandbox) -> Value {
     let listed = sandbox.run(&["backup", "ls", "--json"]).expect(0).json();
+    // The list is sorted by name, and `db` is first.
     listed["items"][0]["newest"].clone()
 }
 
@@ -203,7 +204,7 @@ fn mariadb_without_its_tool_is_dumped_if_a_dump_is_exact() {
     let volume = sandbox.path("dev/agent/volumes/shop/dev/db-data");
     fs::write(volume.join("no-tool"), "").unwrap();
     exercise_mariadb(&sandbox, "optimus-backup.sql");
-    let copy = ["backup", "restore", "db", "--as", "copy", "--yes"];
+    let copy = ["backup", "restore", "db", "--as", "second", "--yes"];
     sandbox.run(&copy).expect(0);
 
     mariadb(&sandbox, "create table inexact (f float)");
