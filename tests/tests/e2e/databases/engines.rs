@@ -140,7 +140,8 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
     assert_eq!(shell.expect(0).stdout.trim(), "first");
     let url = sandbox.run(&["db", "url", "old"]).expect(0).stdout;
     let own = url.split([':', '@']).nth(2).unwrap();
-    for (password, is_accepted) in [(own, true), (old.as_str(), false), (new.as_str(), false)] {
+    // Events record a command's arguments, so the source's current password comes from the client's environment.
+    for (password, is_accepted) in [(own, true), (old.as_str(), false), ("${MYSQL_PWD}", false)] {
         let client = format!(
             "URL={} HOST=old MYSQL_PWD={password}; {}",
             url.trim().replace(own, password),
