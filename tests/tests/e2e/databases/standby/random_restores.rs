@@ -72,10 +72,12 @@ impl History {
         let lock = self.site.volume(self.primary).join("data/postmaster.pid");
         let lock = fs::read_to_string(lock).unwrap();
         let lines: Vec<&str> = lock.lines().collect();
+        // The server names its socket directory by a file descriptor.
+        let sockets = lines[4].replace("self", lines[0]);
         let mut command = Command::new(self.programs.join(program));
         command.envs([
             ("PGPORT", lines[3]),
-            ("PGHOST", lines[4]),
+            ("PGHOST", sockets.as_str()),
             ("PGUSER", "postgres"),
             ("PGTZ", "UTC"),
         ]);
