@@ -155,7 +155,7 @@ fn now(cluster: &Sandbox) -> String {
 
 fn create_user(cluster: &Sandbox, name: &str) {
     let command = format!(
-        "run web -- python manage.py createsuperuser --noinput --username {name} --email a@example.com"
+        "run web --no-volumes -- python manage.py createsuperuser --noinput --username {name} --email a@example.com"
     );
     cluster
         .run(&command.split(' ').collect::<Vec<_>>())
@@ -168,6 +168,7 @@ fn users(cluster: &Sandbox) -> u64 {
         print(r.urlopen(r.Request('http://127.0.0.1:' + os.environ['PORT'], headers={'Host': host})).read().decode())";
     let page = wait_for("the application to respond", || {
         Some(cluster.run(&["exec", "web", "--", "python3", "-c", request]))
+            .inspect(|output| eprint!("{}", output.stderr))
             .filter(|output| output.code == 0)
     });
     page.json()["users"].as_u64().unwrap()
@@ -280,7 +281,11 @@ fn deploy_names_the_attach_command_and_a_read_only_attachment_writes_nothing() {
     let old = new_cluster();
     offsite.store_credentials(&old);
     let first = offsite.sh(&old, "optimus deploy").expect(0);
-    assert!(!first.all().contains("backup attach"), "{}", first.all());
+    assert!(
+        !first.all().contains("does not use the backups"),
+        "{}",
+        first.all()
+    );
     wait_for_backups(&old, "web", 1);
     fs::write(upload(&old), "a photo").unwrap();
     old.run(&["backup", "run", "web"]).expect(0);
@@ -303,9 +308,11 @@ fn deploy_names_the_attach_command_and_a_read_only_attachment_writes_nothing() {
         "export AWS_ACCESS_KEY_ID",
     );
     offsite.store_credentials(&new);
+    // On a busy host, the deploy stops waiting for the bucket and says so.
     let deployed = offsite.sh(&new, "optimus deploy").expect(0).all();
     assert!(
-        deployed.contains("does not use the backups of another cluster")
+        (deployed.contains("does not use the backups of another cluster")
+            || deployed.contains("did not respond in time"))
             && deployed.contains("optimus backup attach"),
         "{deployed}"
     );

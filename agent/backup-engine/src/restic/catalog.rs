@@ -60,7 +60,14 @@ impl Restic {
         workload: &mut WorkloadCatalog,
     ) -> io::Result<()> {
         let files = self.storage.list_wal(name)?;
-        workload.wal_until = files.iter().map(|file| file.at).max();
+        let backup_at = workload
+            .snapshots
+            .first()
+            .map_or(Timestamp(0), |newest| newest.at);
+        let continuing = files
+            .iter()
+            .filter(|file| !is_of_later_database(&file.path, backup_at));
+        workload.wal_until = continuing.map(|file| file.at).max();
         for marker in &files {
             let number = marker.path.strip_prefix(RESTORED_PREFIX);
             let Some(number) = number.and_then(|number| number.parse::<u32>().ok()) else {
@@ -123,6 +130,16 @@ fn describe(file: &SnapshotFile) -> Option<(Name, CatalogSnapshot)> {
     Some((name, snapshot))
 }
 
+/// Returns whether a file is of a PostgreSQL database that was created after a backup, such as the empty one of a new
+/// cluster. The upper half of a system identifier is its creation time in seconds, and a file name starts with a timeline.
+fn is_of_later_database(path: &str, backup_at: Timestamp) -> bool {
+    path.split_once("/0000").is_some_and(|(system, _)| {
+        system
+            .parse::<u64>()
+            .is_ok_and(|id| (id >> 32) * 1000 > backup_at.0)
+    })
+}
+
 /// Returns the history file of the timeline that a restore started. `files` must be sorted oldest first.
 fn history_after<'a>(files: &'a [WalFile], marker: &WalFile) -> Option<&'a WalFile> {
     let suffix = format!(".history{ENCRYPTED_SUFFIX}");
@@ -144,6 +161,16 @@ fn branch_time(history: &str) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wal_of_a_later_database_does_not_continue_a_backup() {
+        let segment = "7724953988538466309/000000010000000000000001.zst.age";
+        let created_at = Timestamp((7_724_953_988_538_466_309 >> 32) * 1000);
+        assert!(is_of_later_database(segment, created_at - Span(1)));
+        assert!(!is_of_later_database(segment, created_at));
+        let sqlite = "8123456789012345678/1777897800250-1777897830251.zst.age";
+        assert!(!is_of_later_database(sqlite, Timestamp(0)));
+    }
 
     #[test]
     fn branch_time_is_just_before_the_first_excluded_commit_of_the_last_restore() {
