@@ -186,6 +186,8 @@ fn restore_keeps_what_was_dropped_or_moved_after_its_target() {
     db.sql("create database reports");
     db.sql("create tablespace spare location ''");
     let before_drop = db.recovery_target();
+    // The server reads the next segment during the recovery, but it is not part of the new timeline.
+    db.sql("select pg_switch_wal()");
     db.sql("drop tablespace spare");
     db.restore(&["--at", &before_drop, "--yes"]);
     assert_usable("postgres", "spare");

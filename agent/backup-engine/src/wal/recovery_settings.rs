@@ -32,6 +32,7 @@ pub(super) fn render(timeline: u32, stop: Option<u64>) -> String {
         .map(|stop| format!("{:X}/{:X}", stop >> 32, stop & 0xFFFF_FFFF))
         .unwrap_or_default();
     // The server accepts only one target, and a manual recovery may have left a time in its configuration.
+    // It also reads past the target. A recycled segment of that kind would pass for the new timeline's next one.
     format!(
         "restore_command = 'cp {RESTORE_DIR}/%f \"%p\"'\n\
          recovery_end_command = 'rm -rf {RESTORE_DIR}'\n\
@@ -39,7 +40,8 @@ pub(super) fn render(timeline: u32, stop: Option<u64>) -> String {
          recovery_target_lsn = '{stop}'\n\
          recovery_target_inclusive = off\n\
          recovery_target_timeline = '{timeline}'\n\
-         recovery_target_action = 'promote'\n"
+         recovery_target_action = 'promote'\n\
+         wal_recycle = off\n"
     )
 }
 
@@ -115,7 +117,7 @@ mod tests {
         for text in [
             "work_mem = '5MB'",
             expected,
-            &format!("{}work_mem = '5MB'\n", render(1, None)),
+            "restore_command = 'cp optimus_wal/%f \"%p\"'\nrecovery_target_time = ''\nwork_mem = '5MB'\n",
         ] {
             assert_eq!(included(text), expected);
         }
