@@ -184,8 +184,10 @@ fn release_is_not_blamed_for_an_outage_that_began_before_it() {
     shop.serve(40, 500);
     assert_eq!(shop.release(), 2);
     for report in shop.reports() {
-        let blames = ["LOG_LEVEL", "worked", "--to", "began with"];
+        let blames = ["LOG_LEVEL", "worked", "began with"];
         assert!(!blames.iter().any(|text| report.contains(text)), "{report}");
+        let is_conditional = report.contains("if the first cause has ended, run");
+        assert_eq!(report.contains("--to"), is_conditional, "{report}");
     }
     assert!(shop.reports()[1].contains("release 1 was failing too"));
 }

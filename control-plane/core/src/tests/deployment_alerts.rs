@@ -227,10 +227,14 @@ fn service_that_changed_just_before_its_client_failed_is_the_suspect() {
         monitor.watch(&mut world, 10);
         let next_step = |name| Some(entries(&world, &monitor, name).pop()?.next_step);
         assert_eq!(next_step("api").as_deref(), advice, "{changed:?} {delay}");
-        assert_eq!(
-            next_step("web").as_deref(),
-            advice.or(Some("optimus diagnose shop/dev/web"))
-        );
+        // After a late failure, `api` is only a guess: `web` has served no request since it changed.
+        let own_step = match changed {
+            ["api"] => {
+                "check `optimus logs shop/dev/web`; if the errors come from api, run `optimus rollback shop/dev/api --to 1`"
+            }
+            _ => "optimus diagnose shop/dev/web",
+        };
+        assert_eq!(next_step("web").as_deref(), advice.or(Some(own_step)));
         answer(&mut world, 200, 1);
         assert_eq!(list(&world, &monitor).problems, []);
     }

@@ -59,7 +59,10 @@ async fn broken_release_is_rolled_back_with_a_reason() {
             ..web(name, fault, update)
         })
         .collect();
-    cluster.deploy("all", &bad);
+    // The services of one deploy would be rolled back together, at the first failure.
+    for web in bad.chunks(1) {
+        cluster.deploy("all", web);
+    }
     for ((name, .., expected), pids) in cases.iter().zip(before) {
         let ended = cluster.wait_phase(name, &["rolled_back"]).await;
         let message = reason_message(&ended["reason"]);
