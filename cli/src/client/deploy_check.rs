@@ -14,7 +14,7 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::progress::Progress;
 use crate::ui::remote_text::plain_text;
 
-/// What a command has changed about a workload that it checks.
+/// The change that a command has made to a workload that it checks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
     Deployed,

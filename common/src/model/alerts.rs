@@ -57,7 +57,7 @@ pub struct Alert {
     /// What is wrong. The API returns current values for an active alert. Once the condition has cleared, the text
     /// says so before it gives the values from when the alert fired.
     pub summary: String,
-    /// What to do about the alert.
+    /// The suggested next step.
     pub next_step: String,
     /// The path of the alert's page in the console.
     pub console_path: String,

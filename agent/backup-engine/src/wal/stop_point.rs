@@ -18,7 +18,7 @@ const MARK_DISTANCE_MAX: u64 = 64 << 20;
 /// Maximum number of tracked drops, and of marks. The workload controls the WAL.
 const EFFECTS_MAX: usize = 1024;
 
-/// What a recovery includes if it stops at one position.
+/// The contents of a recovery that stops at one position.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Included {
     /// The records that start before this position.

@@ -1,7 +1,7 @@
 //! Shows the node's file systems to a monitoring agent, read-only and without Optimus's own directories.
 //!
 //! Before Docker 25, a read-only bind mount leaves the mounts below it writable. Each file system is therefore mounted
-//! by itself, and an empty directory covers each hidden one.
+//! separately, and an empty directory covers each hidden one.
 
 use std::collections::BTreeMap;
 use std::fs;

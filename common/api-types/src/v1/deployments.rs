@@ -304,7 +304,7 @@ pub struct DeploymentActionRequest {
     pub reject: Option<u64>,
 }
 
-/// What the rollback of a whole deploy does to another of its workloads.
+/// The effect of the rollback of a whole deploy on another of its workloads.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct OtherRollback {
     pub key: WorkloadKey,

@@ -59,7 +59,7 @@ fn report_image(world: &mut World, id: &str) {
     });
 }
 
-/// Returns the image that the agent of `web` is told to run, and whether its tag has moved since.
+/// Returns the image that is assigned to the agent of `web`, and whether its tag has moved since.
 fn desired_image(world: &World) -> Option<(String, bool)> {
     let number = world.replicas("web")[0].release;
     let release = world.state.release(&key("web"), number).unwrap();
