@@ -520,7 +520,7 @@ impl Backups {
             .await;
         let must_be_exact = request.fetch_only || request.new_database_volume.is_some();
         if let Some(until) = until.filter(|_| must_be_exact) {
-            restored = prefetch::refuse_gap(restored, until);
+            restored = prefetch::refuse_inexact(restored, until);
         }
         if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
             replay_end: Some(reached),

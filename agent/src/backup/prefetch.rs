@@ -132,8 +132,8 @@ impl Backups {
     }
 }
 
-/// Fails a restore whose WAL has a gap before `until`, and names a target that works.
-pub(super) fn refuse_gap(result: BackupEvent, until: Timestamp) -> BackupEvent {
+/// Fails a restore that cannot contain exactly the commits before `until`, and names a target that works.
+pub(super) fn refuse_inexact(result: BackupEvent, until: Timestamp) -> BackupEvent {
     let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
         replay_end: Some(reached),
         ..
@@ -141,6 +141,12 @@ pub(super) fn refuse_gap(result: BackupEvent, until: Timestamp) -> BackupEvent {
     else {
         return result;
     };
+    if reached.partial_drop {
+        return failed(
+            FailureKind::Incomplete,
+            "the backup has only part of a database or tablespace that was being dropped; choose a time before that backup to keep it, or a time after the drop",
+        );
+    }
     // The reported time is rounded down.
     let latest = reached.last.map(|last| last + Span(1));
     let Some(missing) = reached.missing.as_ref().filter(|_| latest < Some(until)) else {
@@ -173,9 +179,24 @@ mod tests {
         }));
         let hint = format!("--at {}", Timestamp(5001));
         assert!(matches!(
-            refuse_gap(fetched.clone(), Timestamp(9000)),
+            refuse_inexact(fetched.clone(), Timestamp(9000)),
             BackupEvent::Failed(failure) if failure.message.ends_with(&hint)
         ));
-        assert_eq!(refuse_gap(fetched.clone(), Timestamp(5001)), fetched);
+        assert_eq!(refuse_inexact(fetched.clone(), Timestamp(5001)), fetched);
+    }
+
+    #[test]
+    fn partly_dropped_database_fails_a_fetch() {
+        let fetched = BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+            replay_end: Some(WalReplayEnd {
+                partial_drop: true,
+                ..WalReplayEnd::default()
+            }),
+            ..RestoreSummary::default()
+        }));
+        assert!(matches!(
+            refuse_inexact(fetched, Timestamp(9000)),
+            BackupEvent::Failed(failure) if failure.message.contains("before that backup")
+        ));
     }
 }
