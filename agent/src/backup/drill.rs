@@ -20,7 +20,7 @@ use optimus_common::{AllocId, Name, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::dump::Spool;
-use super::{BackupContext, Backups, Requester, failed};
+use super::{BackupContext, Backups, Requester, failed, tablespaces};
 use crate::data_dir::alloc_dir;
 use crate::driver::{Driver, RunEnd, StartRequest};
 use crate::logs;
@@ -160,6 +160,12 @@ impl Backups {
                     "the data was restored, but the check command needs a replica on this node, and there is none",
                 );
             };
+            if let Err(error) = tablespaces::check(scratch.0.clone(), None).await {
+                return failed(
+                    FailureKind::Refused,
+                    format!("the data was restored, but the check command cannot run: {error}"),
+                );
+            }
             requester
                 .events
                 .send_replace(BackupEvent::Progress(Progress {

@@ -25,6 +25,7 @@ mod remote;
 mod repositories;
 mod staging;
 mod standby;
+mod tablespaces;
 pub mod wal;
 mod wal_shipping;
 mod worker;
@@ -521,6 +522,13 @@ impl Backups {
         let must_be_exact = request.fetch_only || request.new_database_volume.is_some();
         if let Some(until) = until.filter(|_| must_be_exact) {
             restored = prefetch::refuse_inexact(restored, until);
+        }
+        let will_run = *in_place || request.new_database_volume.is_some();
+        if will_run && !*dry_run && matches!(restored, BackupEvent::Done(_)) {
+            let replaced = in_place.then(|| self.volumes(&request.workload, None));
+            if let Err(error) = tablespaces::check(place.dir(), replaced).await {
+                restored = failed(FailureKind::Refused, error.to_string());
+            }
         }
         if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
             replay_end: Some(reached),

@@ -103,7 +103,7 @@ pub struct TupleId {
     pub offset: u16,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordKind {
     /// A commit, an abort or `PREPARE TRANSACTION`.
     TransactionEnd {
@@ -115,6 +115,8 @@ pub enum RecordKind {
     SharedRowDelete(TupleId),
     /// Removes the files of a database or a tablespace.
     DirectoryRemoval,
+    /// Creates a tablespace at this path, which ends with a zero byte.
+    TablespaceCreation(Vec<u8>),
     /// A shutdown, or the end of a recovery.
     Restart,
     /// The server started with other limits, such as `max_connections`.
@@ -123,7 +125,7 @@ pub enum RecordKind {
 }
 
 /// A complete and valid record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// The WAL position at which it starts.
     pub start: u64,
@@ -284,6 +286,11 @@ fn classify(record: &[u8], magic: u16) -> Option<RecordKind> {
             _ => None,
         },
         (RM_DATABASE, kind) if kind == database_drop => Some(RecordKind::DirectoryRemoval),
+        (RM_TABLESPACE, 0x00) => {
+            // The path follows the tablespace's ID.
+            let path = Payload::read(record, magic)?.data.get(4..)?;
+            Some(RecordKind::TablespaceCreation(path.to_vec()))
+        }
         (RM_TABLESPACE, 0x10) => Some(RecordKind::DirectoryRemoval),
         (RM_HEAP, 0x70) => shared_row(0).map(RecordKind::SharedRowOverwrite),
         (RM_HEAP, 0x10) => shared_row(4).map(RecordKind::SharedRowDelete),

@@ -29,6 +29,8 @@ use crate::source::SourceRoot;
 
 /// Exists until the server has started its new timeline.
 pub(super) const RECOVERY_SIGNAL: &str = "recovery.signal";
+/// Lists the paths of the tablespaces that a prepared recovery will create, each followed by a zero byte.
+pub const NEW_TABLESPACES: &str = "optimus_wal/tablespaces";
 const LOCK: &str = "postmaster.pid";
 /// A directory that has this file and [`VERSION`] is a data directory.
 pub const CONTROL: &str = "global/pg_control";
@@ -272,6 +274,8 @@ pub fn prepare(
     }
     create(RECOVERY_SETTINGS)?.write_all(settings.as_bytes())?;
     chown(&data.join(RECOVERY_SETTINGS))?;
+    create(NEW_TABLESPACES)?.write_all(&stop.tablespaces)?;
+    chown(&data.join(NEW_TABLESPACES))?;
     recovery_settings::include(&data)?;
     chown(&data.join(SETTINGS))?;
     if !data.join(RECOVERY_SIGNAL).exists() {

@@ -15,7 +15,7 @@ use super::records::{PAGE_SIZE, Record, RecordKind, RecordReader, TupleId, WalTi
 /// `DROP DATABASE` marks its catalog row as invalid, and deletes the row within this many bytes of WAL. `VACUUM` writes
 /// the same kind of record, but deletes nothing.
 const MARK_DISTANCE_MAX: u64 = 64 << 20;
-/// Maximum number of tracked drops, and of marks. The workload controls the WAL.
+/// Maximum number of tracked drops, of marks and of tablespaces. The workload controls the WAL.
 const EFFECTS_MAX: usize = 1024;
 
 /// The contents of a recovery that stops at one position.
@@ -44,6 +44,8 @@ pub(super) struct StopPoint {
     pub position: Option<u64>,
     /// The server's limits, such as `max_connections`, changed after the backup.
     pub has_changed_limits: bool,
+    /// The paths of the tablespaces that the recovery creates. Each ends with a zero byte.
+    pub tablespaces: Vec<u8>,
     pub reached: WalReplayEnd,
 }
 
@@ -66,6 +68,8 @@ pub(super) struct Scan {
     /// Recent in-place updates of `pg_database`, each of which may be the start of a drop.
     marks: BTreeMap<TupleId, Effect>,
     has_changed_limits: bool,
+    /// The position at which a tablespace was first created, by its path.
+    tablespaces: BTreeMap<Vec<u8>, u64>,
     previous_segment: Option<String>,
     /// A segment whose records end before those of the next one begin.
     truncated_segment: Option<String>,
@@ -86,6 +90,7 @@ impl Scan {
             drops: BTreeMap::new(),
             marks: BTreeMap::new(),
             has_changed_limits: false,
+            tablespaces: BTreeMap::new(),
             previous_segment: None,
             truncated_segment: None,
         }
@@ -184,7 +189,10 @@ impl Scan {
                 self.marks.clear();
             }
             RecordKind::LimitsChange => self.has_changed_limits |= self.backup_end.is_some(),
-            RecordKind::Other => {}
+            RecordKind::TablespaceCreation(path) if self.tablespaces.len() < EFFECTS_MAX => {
+                self.tablespaces.entry(path).or_insert(start);
+            }
+            RecordKind::TablespaceCreation(_) | RecordKind::Other => {}
         }
         // The new timeline must not begin before its parent does.
         if starts_timeline && self.next.is_none() {
@@ -240,8 +248,14 @@ impl Scan {
         // The server fails if no record follows its target.
         let has_later_record = self.position >= included.end;
         let last = included.last.filter(|last| *last >= self.from);
+        let position = (has_later_record && !needs_all).then_some(included.end);
+        let tablespaces = self
+            .tablespaces
+            .into_iter()
+            .filter(|(_, start)| position.is_none_or(|end| *start < end));
         StopPoint {
-            position: (has_later_record && !needs_all).then_some(included.end),
+            position,
+            tablespaces: tablespaces.flat_map(|(path, _)| path).collect(),
             has_changed_limits: self.has_changed_limits,
             reached: WalReplayEnd {
                 last: last.map(WalTime::timestamp),

@@ -134,6 +134,25 @@ fn postgres_is_backed_up_under_writes_unless_it_has_data_elsewhere() {
     );
     psql(&sandbox, "drop tablespace s");
     sandbox.run(&["backup", "run", "db"]).expect(0);
+
+    // A copy finds a tablespace in the WAL, and after the next backup in the data directory.
+    let inside = psql(&sandbox, "show data_directory") + "/../space";
+    psql(
+        &sandbox,
+        &format!("copy (select where false) to program 'mkdir {inside}'"),
+    );
+    psql(
+        &sandbox,
+        &format!("create tablespace s location '{inside}'"),
+    );
+    psql(&sandbox, "create table kept tablespace s as select 7 as id");
+    for _ in 0..2 {
+        let copy = sandbox.run(&["backup", "restore", "db", "--at", "0s", "--as", "old"]);
+        assert_fails(&copy, "would overwrite the current files");
+        sandbox.run(&["backup", "run", "db"]).expect(0);
+    }
+    sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
+    assert_eq!(psql(&sandbox, "select id from kept"), "7");
 }
 
 #[test]
