@@ -22,6 +22,10 @@ pub const CALLBACK_PATH: &str = "/.optimus-login";
 pub const SITE_TOKEN_TTL: Span = Span::secs(3600);
 /// The variable that holds the token of a pipeline check. Nodes mask its value like a secret.
 pub const CHECK_TOKEN_VARIABLE: &str = "PIPELINE_SITE_TOKEN";
+/// The start of the user name in the token of a pipeline check. The project follows.
+pub const CHECK_USER_PREFIX: &str = "pipeline:";
+/// The start of every token: `{"host":"` in base64.
+pub const TOKEN_PREFIX: &str = "eyJob3N0Ijoi";
 const TOKEN_LENGTH_MAX: usize = 2048;
 
 /// The access rules of a private service.
@@ -133,6 +137,20 @@ impl SiteClaims {
             && self.project == service.project
             && self.environment == service.environment
             && now < self.expires_at
+    }
+}
+
+/// Replaces the tokens of pipeline checks in `text` with `***`.
+pub fn mask_check_tokens(text: &mut String) {
+    if !text.contains(TOKEN_PREFIX) {
+        return;
+    }
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c);
+    for word in text.clone().split(is_separator) {
+        let claims = SiteClaims::decode(word, |_, _| true);
+        if claims.is_some_and(|claims| claims.user.starts_with(CHECK_USER_PREFIX)) {
+            *text = text.replace(word, "***");
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! that names a project.
 
 use optimus_common::Name;
+use optimus_common::gate;
 use optimus_common::workload_text::{self, HIDDEN, MARK};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -45,6 +46,16 @@ pub fn filter(value: &mut Value, is_readable: bool, may_read: &dyn Fn(Owner) -> 
                 }
             }
         }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// Masks the tokens of pipeline checks, which are in their jobs' variables and open the sites of other environments.
+pub fn mask_check_tokens(value: &mut Value) {
+    match value {
+        Value::String(text) => gate::mask_check_tokens(text),
+        Value::Array(items) => items.iter_mut().for_each(mask_check_tokens),
+        Value::Object(fields) => fields.values_mut().for_each(mask_check_tokens),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
@@ -120,6 +131,22 @@ mod tests {
             };
             assert_eq!(object["inner"], expected, "{object}");
         }
+    }
+
+    #[test]
+    fn only_the_tokens_of_checks_are_masked() {
+        let token = |user: &str| {
+            let claims = json!({"host": "a.test", "project": "shop", "environment": "prod", "user": user, "expires_at": optimus_common::Timestamp(5)});
+            let claims: gate::SiteClaims = serde_json::from_value(claims).unwrap();
+            claims.encode(|_| vec![255; 64])
+        };
+        let (check, own) = (token("pipeline:shop"), token("ana"));
+        let mut value = json!({"spec": {"env": [format!("https://pipeline:{check}@a.test"), check]}, "token": own});
+        mask_check_tokens(&mut value);
+        assert_eq!(
+            value,
+            json!({"spec": {"env": ["https://pipeline:***@a.test", "***"]}, "token": own})
+        );
     }
 
     #[test]

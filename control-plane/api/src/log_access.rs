@@ -4,6 +4,7 @@
 //! filters see only what the response would show.
 
 use optimus_api_types::log_filter::{self, Owner};
+use optimus_common::gate::TOKEN_PREFIX;
 use optimus_common::workload_text::{self, MARK};
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
@@ -75,7 +76,7 @@ impl LogAccess {
         else {
             return Ok(None);
         };
-        if !workload_text::may_contain(json) {
+        if !workload_text::may_contain(json) && !json.contains(TOKEN_PREFIX) {
             return Ok(None);
         }
         let may_read = |owner: Owner| {
@@ -84,6 +85,7 @@ impl LogAccess {
         };
         let mut value: Value = serde_json::from_str(json)?;
         log_filter::filter(&mut value, *covers_request, &may_read);
+        log_filter::mask_check_tokens(&mut value);
         Ok(Some(value))
     }
 }

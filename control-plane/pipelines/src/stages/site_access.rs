@@ -1,7 +1,7 @@
 //! Lets a `check` stage into a private site.
 
 use optimus_api_types::pipelines::StageStatus;
-use optimus_common::gate::{CHECK_TOKEN_VARIABLE, SiteClaims};
+use optimus_common::gate::{CHECK_TOKEN_VARIABLE, CHECK_USER_PREFIX, SiteClaims};
 use optimus_core::ingress::gates::{find_route, gate_of};
 
 use super::context::Stage;
@@ -36,7 +36,7 @@ fn token(stage: &Stage, url: &str) -> Option<String> {
         && key == stage.workload_key(deploy.spec.environment.as_ref()?, &key.workload);
     let claims = SiteClaims {
         host: host.to_owned(),
-        user: format!("pipeline:{}", key.project),
+        user: format!("{CHECK_USER_PREFIX}{}", key.project),
         project: key.project,
         environment: key.environment,
         expires_at: stage.record().deadline_at?,
