@@ -36,6 +36,8 @@ const LABELS: &[&str] = &[
     "(?:the session with PostgreSQL ended|not an online backup|the online backup failed): ",
     // The events of `exec` and `run`.
     " ran `",
+    // Database pairs, whose errors had no label in release 0.3.0.
+    r"the (?:standby failed|standby on \S+ has failed|primary on \S+ reports an error): ",
     // Release 0.1.0.
     "its last line: ",
     "; it said: ",
@@ -165,6 +167,9 @@ mod tests {
             "gRPC status 3 ",
             "a backup failed: the `pre` command exited with code 2: ",
             "its command ended with 2: ",
+            "the standby failed: ",
+            "db has no redundancy: the standby on b has failed: ",
+            "the primary on a reports an error: ",
             "a backup failed: the session with PostgreSQL ended: ",
             "backed up: 3 files; not an online backup: ",
             "the data was restored, but the check command failed: exited with status 1 after 1s: ",
