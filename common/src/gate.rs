@@ -3,7 +3,7 @@
 //! Servers sign site tokens with Ed25519, and proxies verify them with the public key in [`LoginSettings`]. The key signs
 //! nothing else, so a site token is not valid at the API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base64::Engine;
@@ -66,15 +66,23 @@ pub struct Visitors {
     /// The scopes that each credential may view. A scope is empty for the cluster, or has a project and perhaps an
     /// environment.
     pub scopes: BTreeMap<Uuid, Vec<Vec<Name>>>,
+    /// The admin token's sessions that have logged out. The servers have no list of the open ones.
+    pub ended_admin_sessions: BTreeSet<Uuid>,
 }
 
 impl Visitors {
     /// Returns whether a token's credential has been removed, or may no longer view the token's environment.
     pub fn has_revoked(&self, claims: &SiteClaims) -> bool {
-        // A list that is older than the token may lack its credential, which the issuing server has checked.
         let TokenSource {
-            credential, index, ..
+            credential,
+            admin_session,
+            index,
+            ..
         } = claims.source;
+        if let Some(session) = admin_session {
+            return self.ended_admin_sessions.contains(&session);
+        }
+        // A list that is older than the token may lack its credential, which the issuing server has checked.
         let Some(credential) = credential.filter(|_| index <= self.index) else {
             return false;
         };
@@ -90,6 +98,9 @@ impl Visitors {
 pub struct TokenSource {
     /// The ID of a user's session or API key.
     pub credential: Option<Uuid>,
+    /// The ID of a browser session of the admin token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admin_session: Option<Uuid>,
     /// The state index at which the credential was checked.
     pub index: u64,
     /// The expiry of the credential, which also ends the streams that the token has opened.

@@ -199,6 +199,13 @@ fn access() -> Samples {
             ),
             ("access_end_session", EndSession { id: session_id }),
             (
+                "access_end_admin_session",
+                EndAdminSession {
+                    id: session_id,
+                    expires_at: Timestamp(9),
+                },
+            ),
+            (
                 "access_used",
                 Used {
                     keys: vec![key_id],

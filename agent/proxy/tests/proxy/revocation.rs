@@ -26,7 +26,14 @@ fn visitors(index: u64, credentials: &[Uuid], scope: &[&str]) -> Entry {
     let scope: Vec<_> = scope.iter().copied().map(name).collect();
     let scopes = credentials.iter().map(|id| (*id, vec![scope.clone()]));
     let scopes = scopes.collect();
-    settings_with(1, Some(Visitors { index, scopes }))
+    settings_with(
+        1,
+        Some(Visitors {
+            index,
+            scopes,
+            ..Visitors::default()
+        }),
+    )
 }
 
 async fn start(port: u16) -> Proxy {
@@ -53,7 +60,7 @@ fn visit(credential: Uuid) -> Builder {
         claims.source = TokenSource {
             credential: Some(credential),
             index: ISSUED,
-            expires_at: None,
+            ..TokenSource::default()
         };
     });
     request(HOST, "/").header("x-optimus-site-token", token)

@@ -482,10 +482,12 @@ impl Auth {
             {
                 self.authenticate_cookie(text, attempt, state)
             }
-            PresentedCredential::Cookie(text) => self
-                .sessions
-                .is_valid(text, attempt.at)
-                .then(Principal::admin_token),
+            PresentedCredential::Cookie(text) => {
+                let ended = &state.access.ended_admin_sessions;
+                let session = self.sessions.identify(text);
+                let is_open = session.is_some_and(|(id, _)| !ended.contains_key(&id));
+                (is_open && self.sessions.is_valid(text, attempt.at)).then(Principal::admin_token)
+            }
             PresentedCredential::Bearer(text) if text.starts_with(CredentialKind::Key.prefix()) => {
                 self.authenticate_key(text, attempt, state)
             }
@@ -736,10 +738,10 @@ impl Auth {
         session.ok_or_else(|| LoginError::Auth(self.record_failure(attempt)))
     }
 
-    /// Returns the expiry of the admin token session with which a request authenticates, if it uses one.
-    pub(crate) fn admin_session_end(&self, headers: &HeaderMap) -> Option<Timestamp> {
+    /// Returns the ID and the expiry time of the admin token session whose cookie the request carries.
+    pub(crate) fn admin_session(&self, headers: &HeaderMap) -> Option<(SessionId, Timestamp)> {
         match PresentedCredential::from_headers(headers)? {
-            PresentedCredential::Cookie(cookie) => self.sessions.expires_at(cookie),
+            PresentedCredential::Cookie(cookie) => self.sessions.identify(cookie),
             _ => None,
         }
     }

@@ -17,8 +17,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::COOKIE;
-use optimus_common::Timestamp;
 use optimus_common::env::Entropy;
+use optimus_common::{SessionId, Timestamp};
 use optimus_control_plane::identity::admin_token::AdminToken;
 use parking_lot::Mutex;
 
@@ -124,11 +124,13 @@ impl AdminSessions {
         })
     }
 
-    pub fn expires_at(&self, cookie: &str) -> Option<Timestamp> {
-        verify(&self.key, cookie).map(|(_, until)| until)
+    /// Returns the ID and the expiry time of a cookie's session.
+    pub fn identify(&self, cookie: &str) -> Option<(SessionId, Timestamp)> {
+        let (nonce, until) = verify(&self.key, cookie)?;
+        Some((SessionId(uuid::Uuid::from_bytes(nonce)), until))
     }
 
-    /// Ends a session on this server. Other servers would still accept the cookie, but the browser has discarded it.
+    /// Ends a session on this server, which works without a quorum.
     pub fn end(&self, cookie: &str, now: Timestamp) {
         let Some((nonce, until)) = verify(&self.key, cookie) else {
             return;

@@ -350,11 +350,22 @@ pub(crate) async fn log_out(ctx: Ctx) -> Result<Response, ApiError> {
                 ))
                 .await?;
         }
-        _ => ctx
-            .shared
-            .deps
-            .auth
-            .log_out(&ctx.parts.headers, ctx.store().env.clock.now()),
+        _ => {
+            let (auth, store) = (&ctx.shared.deps.auth, ctx.store());
+            auth.log_out(&ctx.parts.headers, store.env.clock.now());
+            let command = auth
+                .admin_session(&ctx.parts.headers)
+                .map(|(id, expires_at)| {
+                    optimus_core::state::Command::Access(AccessChange::EndAdminSession {
+                        id,
+                        expires_at,
+                    })
+                });
+            if let Some(command) = command.filter(|command| store.state().supports_command(command))
+            {
+                store.propose(command).await?;
+            }
+        }
     }
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;

@@ -82,6 +82,7 @@ pub(crate) async fn create_site_token(mut ctx: Ctx) -> Result<Response, ApiError
 }
 
 fn token_source(ctx: &Ctx, principal: &Principal, state: &State) -> TokenSource {
+    let admin_session = ctx.shared.deps.auth.admin_session(&ctx.parts.headers);
     let (credential, expires_at) = match principal.kind() {
         PrincipalKind::User(_, AuthMethod::Key(id)) => {
             (Some(id.0), principal.key().and_then(|key| key.expires_at))
@@ -90,13 +91,11 @@ fn token_source(ctx: &Ctx, principal: &Principal, state: &State) -> TokenSource 
             let session = state.access.sessions.get(id);
             (Some(id.0), session.map(|session| session.expires_at))
         }
-        _ => (
-            None,
-            ctx.shared.deps.auth.admin_session_end(&ctx.parts.headers),
-        ),
+        _ => (None, admin_session.map(|(_, end)| end)),
     };
     TokenSource {
         credential,
+        admin_session: admin_session.map(|(id, _)| id.0),
         index: state.index,
         expires_at,
     }

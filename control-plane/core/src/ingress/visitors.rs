@@ -38,6 +38,7 @@ pub fn visitors(state: &State, now: Timestamp) -> Visitors {
     let mut visitors = Visitors {
         index: state.index,
         scopes: BTreeMap::new(),
+        ended_admin_sessions: access.ended_admin_sessions.keys().map(|id| id.0).collect(),
     };
     let mut size = 0;
     for (_, id, user, key) in credentials {

@@ -12,6 +12,7 @@ use super::{SecretKey, SecretScope, SecretVersion, WrappedDataKey};
 use crate::access::{Permission, Scope};
 
 pub const USERS_MAX: usize = 10_000;
+pub const ENDED_ADMIN_SESSIONS_MAX: usize = 4096;
 pub const ROLES_MAX: usize = 200;
 pub const BINDINGS_MAX: usize = 20_000;
 pub const KEYS_MAX: usize = 10_000;
@@ -82,6 +83,9 @@ pub struct Access {
     /// Whether every password login needs a second factor.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub two_factor_required: bool,
+    /// The admin token's sessions that have logged out, with the times at which they would have expired.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    pub ended_admin_sessions: OrdMap<SessionId, Timestamp>,
 }
 
 impl Access {
@@ -360,6 +364,11 @@ pub enum AccessChange {
     },
     EndSession {
         id: SessionId,
+    },
+    /// Records the logout of a browser session of the admin token. Such sessions are not stored.
+    EndAdminSession {
+        id: SessionId,
+        expires_at: Timestamp,
     },
     /// Updates the last-use time of these keys and sessions.
     Used {

@@ -169,6 +169,8 @@ features! {
     RestoreAs = 8;
     /// Password logins can need a second factor.
     TwoFactor = 8;
+    /// A logout of the admin token's session applies on every server, and to its site tokens.
+    AdminLogouts = 8;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

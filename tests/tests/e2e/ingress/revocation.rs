@@ -133,6 +133,40 @@ impl Fixture {
         as_user(&["domains", "token", "shop.localhost"])
     }
 
+    /// Calls the API as a browser does, with a cookie jar.
+    fn browse(&self, method: &str, path: &str, body: &str) -> String {
+        let origin = format!("https://127.0.0.1:{}", self.sandbox.api_port);
+        let jar = self.sandbox.path("cookies").display().to_string();
+        let header = format!("-Horigin:{origin}");
+        let args = [
+            "-kf", "-b", &jar, "-c", &jar, &header, "-X", method, "--json", body,
+        ];
+        curl(Ipv4Addr::LOCALHOST, &format!("{origin}{path}"), &args)
+            .expect(0)
+            .stdout
+    }
+
+    /// Opens a browser session of the admin token, and returns a site token of that session.
+    fn admin_session_token(&self) -> String {
+        let issued = self
+            .sandbox
+            .run(&["api", "POST", "/v1/login-codes"])
+            .expect(0)
+            .json();
+        self.browse(
+            "POST",
+            "/v1/sessions",
+            &format!(r#"{{"code":{}}}"#, issued["code"]),
+        );
+        let site = self.browse(
+            "POST",
+            "/v1/site-tokens",
+            &format!(r#"{{"url":"{}"}}"#, self.url),
+        );
+        let site: serde_json::Value = serde_json::from_str(&site).unwrap();
+        site["token"].as_str().unwrap().to_owned()
+    }
+
     fn only_id(&self, list: &str, user: &str) -> String {
         let listed = self
             .sandbox
@@ -169,6 +203,10 @@ fn removing_a_user_key_role_or_session_closes_sites_and_streams() {
         streams.extend(fixture.open_streams(&key, &token));
         tokens.push(token);
     }
+    let admin_token = fixture.admin_session_token();
+    streams.push(fixture.open_http_stream(&fixture.url.clone(), &admin_token));
+    tokens.push(admin_token);
+    fixture.browse("DELETE", "/v1/sessions", "");
     for line in [
         format!(
             "sessions rm {} --yes",

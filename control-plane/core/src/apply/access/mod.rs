@@ -73,6 +73,9 @@ impl Applier<'_> {
                 expires_at,
             } => Ok(self.refresh(id, &family, &presented, next, expires_at)),
             AccessChange::EndSession { id } => self.end_session(id),
+            AccessChange::EndAdminSession { id, expires_at } => {
+                Ok(self.end_admin_session(id, expires_at))
+            }
             AccessChange::Used { keys, sessions } => self.record_use(keys, sessions),
             AccessChange::AddSigningKey {
                 key,

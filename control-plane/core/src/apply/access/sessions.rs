@@ -179,6 +179,21 @@ impl Applier<'_> {
         });
     }
 
+    /// At the limit, the sessions that expire first are forgotten.
+    pub(super) fn end_admin_session(
+        &mut self,
+        id: SessionId,
+        expires_at: Timestamp,
+    ) -> ApplyResult {
+        let now = self.at;
+        let ended = &mut self.access().ended_admin_sessions;
+        let mut kept: Vec<_> = ended.update(id, expires_at).into_iter().collect();
+        kept.retain(|(_, until)| *until > now);
+        kept.sort_by_key(|(_, until)| std::cmp::Reverse(*until));
+        *ended = kept.into_iter().take(ENDED_ADMIN_SESSIONS_MAX).collect();
+        self.done()
+    }
+
     pub(super) fn end_session(&mut self, id: SessionId) -> ChangeResult {
         match self.access().sessions.remove(&id) {
             Some(_) => Ok(self.done()),

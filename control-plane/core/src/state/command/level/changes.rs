@@ -181,6 +181,7 @@ impl Gated for AccessChange {
                 Feature::Invitations
             }
             Self::TwoFactor(change) => change.feature(),
+            Self::EndAdminSession { .. } => Feature::AdminLogouts,
         }
     }
 }
