@@ -13,7 +13,7 @@ CACHE=${OPTIMUS_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/optimus}
 TOOLS=$CACHE/tools
 # The oldest glibc that the binaries run on: that of Debian 10 and RHEL 8.
 # shellcheck disable=SC2034
-GLIBC=2.28
+GLIBC=${OPTIMUS_GLIBC:-2.28}
 ZIGBUILD_VERSION=0.24.1
 ZIG_VERSION=0.15.2
 # The scripts take turns with apt, because they share one policy-rc.d and `apt-get update` does not wait for its own lock.
