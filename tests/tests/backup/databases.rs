@@ -508,12 +508,13 @@ fn disabled_archiving_is_reported_and_the_preview_stops_at_the_gap() {
         "{previewed}"
     );
 
-    let output = db.restore(&["--at", "0s", "--yes"]);
+    let past_gap = ["backup", "restore", "db", "--at", "0s", "--yes"];
+    let refusal = db.sandbox.run(&past_gap).expect(1).stderr;
+    assert_eq!(db.sql("select count(*) from orders"), "6");
+    let (_, advice) = refusal.split_once("pass --at ").unwrap();
+    let output = db.restore(&["--at", advice.trim(), "--yes"]);
     let result = output.split_once("done in").unwrap().1;
-    assert!(
-        result.contains(last) && result.contains("later changes are lost"),
-        "{output}"
-    );
+    assert!(result.contains(last), "{output}");
     assert_eq!(db.sql("select count(*) from orders"), "1");
 }
 
