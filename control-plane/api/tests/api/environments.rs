@@ -5,7 +5,7 @@ use optimus_core::state::{Command, DeploymentStep, Plan};
 use serde_json::{Value, json};
 
 use crate::jobs_and_nodes::upgraded;
-use crate::support::{TestResponse, TestServer, key, project};
+use crate::support::{TestResponse, TestServer, join_node, key, project};
 
 async fn put(server: &TestServer, path: &str, body: Value) -> TestResponse {
     TestResponse::read(
@@ -483,7 +483,11 @@ async fn all_secrets_resolves_in_the_workloads_environment() {
 #[tokio::test]
 async fn promotion_never_gives_a_mount_source_another_volume() {
     let server = upgraded().await;
+    join_node(&server.store).await;
     for (environment, source) in [("prod", "./data"), ("staging", "data")] {
+        let volume = format!("/v1/projects/shop/envs/{environment}/volumes/data");
+        let created = server.put(&volume, &json!({"node": "host-1"})).await;
+        assert!(created.status < 300, "{}", created.json());
         let mut request = staging_request("./app");
         request["environment"] = json!(environment);
         request["workloads"]["web"]["placement"]["volumes"] = json!(["data"]);
