@@ -23,8 +23,8 @@ use super::segments::{self, Segment, SegmentSource};
 pub const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// Maximum lines per chunk.
 pub const CHUNK_LINES_MAX: usize = 500;
-/// Maximum line length; longer lines are truncated. Runners split lines at a shorter length.
-pub const LINE_MAX: usize = 16 << 10;
+/// Maximum length of a stored line; longer ones are truncated. It is a runner's longest line, with its time and stream.
+pub const LINE_MAX: usize = (16 << 10) + 32;
 /// Interval between polls for new output while following.
 pub const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BLOCK: usize = 64 << 10;

@@ -210,3 +210,14 @@ fn search_tail_counts_matching_lines() {
     assert_eq!(search(Some(7))[..2], ["line 1899", "line 1999"]);
     assert_eq!(search(Some(0)), Vec::<String>::new());
 }
+
+#[test]
+fn longest_line_of_a_runner_is_read_whole() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = dir.path().join("1");
+    fs::create_dir(&run).unwrap();
+    let text = "y".repeat(optimus_runner::LINE_MAX);
+    fs::write(run.join("log.0"), format!("1798655474000 O {text}\n")).unwrap();
+    let mut reader = LogReader::new(dir.path(), None, None).unwrap();
+    assert_eq!(read_all(&mut reader), [text]);
+}
