@@ -87,10 +87,13 @@ fn passwords(secret: &str) -> impl Iterator<Item = &str> {
         .map(|(at, _)| at + PARAMETER.len())
         .collect();
     let in_parameter = starts.into_iter().filter_map(move |start| {
-        let value = secret[start..].trim_start_matches(['"', '\'']);
-        value
-            .split(|c: char| ends_url(c) || "&;'".contains(c))
-            .next()
+        let value = &secret[start..];
+        match value.chars().next()? {
+            quote @ ('"' | '\'') => value.split(quote).nth(1),
+            _ => value
+                .split(|c: char| ends_url(c) || "&;'".contains(c))
+                .next(),
+        }
     });
     in_authority.chain(in_parameter).take(PASSWORDS_MAX)
 }
@@ -152,4 +155,15 @@ fn base64(text: &str, offset: usize) -> String {
             char::from(BASE64_ALPHABET[(window >> (10 - bit % 8)) & 63])
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::passwords;
+
+    #[test]
+    fn quoted_password_ends_at_its_quote() {
+        let found: Vec<&str> = passwords("host=db password='a b;c' user=x").collect();
+        assert_eq!(found, ["a b;c"]);
+    }
 }
