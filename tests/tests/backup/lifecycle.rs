@@ -689,6 +689,34 @@ fn hooks_run_in_a_replica_and_a_failing_pre_hook_aborts_the_backup() {
     assert_eq!(bank.points().len(), 1);
 }
 
+#[test]
+fn backup_fails_after_a_check_found_corruption_until_the_destination_changes() {
+    let bank = Bank::new("");
+    bank.back_up();
+    let packs = bank.agent().join("backups/shop/prod/data");
+    let largest = fs::read_dir(packs)
+        .unwrap()
+        .flat_map(|dir| fs::read_dir(dir.unwrap().path()).unwrap())
+        .map(|pack| pack.unwrap().path())
+        .max_by_key(|pack| pack.metadata().unwrap().len())
+        .unwrap();
+    let mut bytes = fs::read(&largest).unwrap();
+    bytes[20] ^= 1;
+    fs::write(largest, bytes).unwrap();
+    let check = ["backup", "check", "db", "--read-data"];
+    bank.sandbox.run(&check).expect(1);
+    let refused = bank.sandbox.run(&["backup", "run", "db"]).expect(1).stderr;
+    assert!(refused.contains("may not restore"), "{refused}");
+
+    let fresh = bank.sandbox.path("fresh");
+    fs::create_dir(&fresh).unwrap();
+    bank.deploy(&format!("backup = {{ to = \"{}\" }}", fresh.display()))
+        .expect(0);
+    bank.sandbox.run(&["backup", "run", "db"]).expect(1);
+    bank.sandbox.run(&check).expect(0);
+    bank.back_up();
+}
+
 /// Runs a job in a new worker process, killing it after `kill_after` if set. Returns the worker's last event, if any.
 fn run_worker(
     sandbox: &Sandbox,

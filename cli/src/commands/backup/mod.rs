@@ -2,6 +2,7 @@
 
 mod args;
 mod cancel;
+mod corruption;
 mod format;
 mod get;
 mod keys;
@@ -87,7 +88,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 .post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}"))
                 .await?
                 .value;
-            wait_for_run(&session, &key, response, wait).await
+            wait_for_run(&session, &key, response, wait).await?;
+            match wait.limit() {
+                Some(_) => corruption::refuse_known(&session, &key).await,
+                None => Ok(()),
+            }
         }
         Some(BackupCommand::Check {
             workload,
