@@ -71,7 +71,18 @@ impl Session {
             .is_none()
             .then(project::compose_dir_scope)
             .flatten();
-        let defaults = project::current_dir_scope().or(&Scope {
+        let of_directory = project::current_dir_scope();
+        if let (None, Some(used), Some(ignored)) = (
+            &scope.environment,
+            &of_directory.environment,
+            &context.environment,
+        ) && used != ignored
+        {
+            terminal.note(&format!(
+                "warning: this directory's project file makes {used} the default environment, not the context's {ignored}; pass --env to choose"
+            ));
+        }
+        let defaults = of_directory.or(&Scope {
             project: context.project,
             environment: context.environment,
         });
