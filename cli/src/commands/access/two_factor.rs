@@ -105,7 +105,7 @@ async fn require(session: &Session, required: bool, yes: bool) -> Result<(), Fai
         return Ok(terminal.json_document(&status)?);
     }
     terminal.note(if required {
-        "two-factor login is required; users without it will set it up at their next login\n  \
+        "two-factor login is required; users without it are logged out, perhaps including you, and set it up at their next login\n  \
          API keys, single sign-on and the admin token are not affected"
     } else {
         "two-factor login is optional; users who have set it up keep it"
