@@ -14,6 +14,8 @@ fn nightly(policy: &mut BackupPolicy) {
 fn change(world: &mut World, edit: impl FnOnce(&mut WorkloadSpec)) -> usize {
     let mut spec = world.state.target_spec_of(&key("db")).unwrap().clone();
     edit(&mut spec);
+    // A backup with the same time as the release would count as that release's.
+    world.run(1);
     world.deploy("db", spec);
     world.run(30);
     let done = world.settle_backups(|_| false);
