@@ -12,6 +12,7 @@ mod headers;
 mod health;
 mod idle;
 mod limits;
+mod probes;
 pub mod proxy_protocol;
 mod response;
 mod scanner;

@@ -18,7 +18,6 @@ use tokio_rustls::client::TlsStream;
 
 use super::tunnel_tls::peer_fingerprint;
 use super::{Caller, DIAL_TIMEOUT, Socket, Stream, Via, dial_local, liveness, refused, relay};
-use crate::connectivity;
 use crate::control::channel;
 use crate::shared::Shared;
 use crate::table::peer::Node;
@@ -110,7 +109,7 @@ pub async fn serve(shared: &Shared, stream: TcpStream) -> io::Result<()> {
             .cloned()
             .ok_or_else(|| io::Error::other("the peer is not a node of this cluster"))?;
         let Some(request) = channel::receive::<Option<Open>>(&mut stream, OPEN_MAX).await? else {
-            let status = connectivity::table_status(shared, node.peer.id);
+            let status = table_status(shared, node.peer.id);
             return channel::send(&mut stream, &status).await.map(|()| None);
         };
         let host_port = authorize(shared, &request)
@@ -175,5 +174,18 @@ fn permits(service: &Service, request: &Open) -> bool {
             .iter()
             .any(|port| port.name == request.port),
         Caller::Workload(caller) => service.admits(caller),
+    }
+}
+
+/// Describes this node's table for the proxy of node `asker`.
+fn table_status(shared: &Shared, asker: optimus_common::NodeId) -> TableStatus {
+    let table = shared.table.load();
+    TableStatus {
+        generation: table.generation,
+        is_current: shared.connectivity.has_session()
+            && shared
+                .is_ingress_open
+                .load(std::sync::atomic::Ordering::Relaxed),
+        is_asker_down: table.nodes.get(&asker).is_some_and(|node| node.peer.down),
     }
 }
