@@ -207,10 +207,20 @@ fn nodes_are_labelled_cordoned_and_drained() {
 
 #[test]
 fn backup_cancel_prefers_the_active_run_over_queued_ones() {
+    assert_eq!(cancelled_runs("backup"), [false, true, false]);
+}
+
+#[test]
+fn backup_cancel_also_cancels_queued_restores() {
+    assert_eq!(cancelled_runs("restore"), [true, true, true]);
+}
+
+/// Runs `backup cancel` while the second of three operations is active, and returns which were cancelled.
+fn cancelled_runs(kind: &'static str) -> [bool; 3] {
     const RUNS: &str = "/v1/projects/shop/envs/dev/workloads/db/backup-runs";
-    let operation = |number: u64, state: &str| {
+    let operation = move |number: u64, state: &str| {
         json!({
-            "id": format!("backup-{number}"), "kind": "backup", "project": "shop", "environment": "dev", "workload": "db",
+            "id": format!("backup-{number}"), "kind": kind, "project": "shop", "environment": "dev", "workload": "db",
             "state": state, "stage": state, "created_at": "2026-01-01T00:00:00Z", "path": format!("{RUNS}/{number}"),
         })
     };
@@ -232,13 +242,10 @@ fn backup_cancel_prefers_the_active_run_over_queued_ones() {
     TestEnv::with(&fake)
         .run(&["backup", "cancel", "shop/dev/db"])
         .expect(0);
-    assert_eq!(
-        fake.requests_to("POST", "/v1/operations/backup-2:cancel")
-            .len(),
-        1,
-        "{:?}",
-        fake.requests()
-    );
+    [1, 2, 3].map(|number| {
+        let path = format!("/v1/operations/backup-{number}:cancel");
+        fake.requests_to("POST", &path).len() == 1
+    })
 }
 
 #[test]
