@@ -7,11 +7,12 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
 use optimus_common::backup::{
     BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind, Progress,
-    ReplayParams, RepositoryConfig, RestoreParams, WorkerJob, WorkerTask,
+    ReplayParams, RepositoryConfig, RestoreParams, RestoreSummary,
 };
 use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::spec::WorkloadSpec;
@@ -28,6 +29,8 @@ use crate::logs;
 /// Prefix of scratch environment names. No user's environment has it followed by `ID_DIGITS` hex digits.
 const SCRATCH_PREFIX: &str = "drill-";
 const ID_DIGITS: usize = 32;
+/// Time that a missing WAL segment gets to arrive.
+const SHIPPING_DELAY: Duration = Duration::from_secs(10);
 
 /// The allocation that a drill's check is modelled on, and its driver.
 pub struct DrillTarget {
@@ -140,19 +143,41 @@ impl Backups {
             replay,
             durable: false,
         };
-        let restored = match self
-            .run_job(
-                WorkerJob {
-                    repository,
-                    task: WorkerTask::Restore(restore),
-                },
-                requester,
-            )
-            .await
-        {
+        let job = self.run_restore_job(repository.clone(), restore.clone(), None, requester);
+        let mut restored = match job.await {
             BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
             other => return other,
         };
+        let spec = drill_target
+            .as_ref()
+            .and_then(|target| target.alloc.spec().ok());
+        let volumes = spec.map(|spec| spec.placement.volumes).unwrap_or_default();
+        if let Some(segment) = missing_segment(&restored)
+            && !self.awaits_archiving(request, &volumes, &segment).await
+        {
+            // The segment may have been on its way to the destination.
+            tokio::time::sleep(SHIPPING_DELAY).await;
+            let replay = restore.replay.map(|replay| ReplayParams {
+                is_data_restored: true,
+                ..replay
+            });
+            let restore = RestoreParams { replay, ..restore };
+            restored = match self
+                .run_restore_job(repository, restore, Some(restored), requester)
+                .await
+            {
+                BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
+                other => return other,
+            };
+            if missing_segment(&restored).as_ref() == Some(&segment) {
+                return failed(
+                    FailureKind::Incomplete,
+                    format!(
+                        "the changes from WAL segment {segment} on cannot be restored, because it is missing; take a new backup"
+                    ),
+                );
+            }
+        }
         if !drill.check.is_empty() {
             let Some(drill_target) = drill_target else {
                 return failed(
@@ -203,6 +228,10 @@ impl Backups {
             checked: !drill.check.is_empty(),
         }))
     }
+}
+
+fn missing_segment(restored: &RestoreSummary) -> Option<String> {
+    restored.replay_end.as_ref()?.missing.clone()
 }
 
 async fn run_check(

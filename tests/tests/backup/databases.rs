@@ -259,6 +259,12 @@ fn restore_that_cannot_succeed_does_not_stop_the_database() {
     shell(&format!("rm {second}.*"));
     let gap = refusal("0s");
     assert!(gap.contains("nothing was stopped or changed"), "{gap}");
+    let tested = db.sandbox.run(&["backup", "test-restore", "db"]).expect(1);
+    assert!(
+        tested.stderr.contains("take a new backup"),
+        "{}",
+        tested.stderr
+    );
     let volumes = db.sandbox.path("dev/agent/volumes/shop/prod");
     assert!(!shell(&format!("ls -A {}", volumes.display())).contains(".restore-"));
 
