@@ -77,7 +77,7 @@ def cpu_ns(runner: Path, argv: list[str], secrets: list[str]) -> int:
 
 def measure(runner: Path, argv: list[str], lines: int, secrets: list[str], rounds: int) -> str:
     """Returns the cells of a table row. The start of the runner is measured separately and subtracted."""
-    variants = ([], secrets)
+    variants: list[list[str]] = [[], secrets]
     startup = [statistics.median(cpu_ns(runner, ["true"], masked) for _ in range(5)) for masked in variants]
     costs: list[list[float]] = [[], []]
     for number in range(rounds):

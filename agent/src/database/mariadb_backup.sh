@@ -88,6 +88,7 @@ dump_without_ddl() {
 unpack_backup() {
   [ -e "$VOLUME/$FORMAT_FILE" ] || return 0
   if [ ! -e "$DATA/$FORMAT_FILE" ]; then
+    # shellcheck disable=SC2030
     (DATA=$VOLUME && require_format)
     echo "unpacking the restored backup"
     if [ -e "$BACKUP.sql" ]; then load_backup; else prepare_backup; fi
@@ -121,7 +122,9 @@ prepare_backup() {
 install_data() {
   data_format >"$1/$FORMAT_FILE"
   sync -f "$1"
+  # shellcheck disable=SC2031
   [ ! -e "$DATA" ] || rmdir "$DATA"
+  # shellcheck disable=SC2031
   mv "$1" "$DATA"
   sync "$VOLUME"
 }

@@ -75,6 +75,7 @@ separate_copy() {
       # A subscription would take changes from the source's slot on the publisher.
       PGOPTIONS='-c default_transaction_read_only=off' admin -c 'update pg_subscription set subenabled = false'
       stop_server
+      # shellcheck disable=SC2154 # `launch` sets it.
       wait "$server"
     )
     LC_ALL=C pg_controldata "$DATA" | grep -q 'cluster state: *shut down$' || fail "the recovery of the restored data did not finish"
