@@ -113,6 +113,12 @@ impl FastDriver {
         if self.bugs.contains(&Bug::VolumeShared) {
             text = text.replace("\"data\"", "\"shared data\"");
         }
+        if !self
+            .state
+            .supports(optimus_core::state::Feature::UnmaskedLogs)
+        {
+            text = text.replace("logs.mask = false\n", "");
+        }
         let context = ParseContext {
             default_project: None,
             base_dir: "/shop".into(),
