@@ -3,6 +3,7 @@
 //! The command changes nothing: it takes no lock, binds none of the service ports and opens no agent session. Each
 //! module gathers facts, and judges them in pure functions.
 
+mod apparmor;
 mod certificates;
 mod cluster;
 mod disk;
@@ -74,6 +75,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if let Some(agent) = &host.agent {
         checks.extend(kernel::check());
         checks.extend([selinux::check(), resolver::check()]);
+        checks.push(apparmor::check(&agent.instance.data_dir));
         checks.push(Box::pin(engine::check(agent)).await);
     } else {
         let reason = "not checked; if this host runs an agent, pass --agent-data-dir";
