@@ -13,14 +13,16 @@ pub const DURATION_MAX: Span = Span::secs(24 * 3600);
 /// Maximum length of a rule's `next_step`.
 pub const NEXT_STEP_MAX: usize = 500;
 /// The names of the rules that apply to every workload without configuration.
-pub const DEFAULT_WORKLOAD_RULES: [&str; 19] = [
+pub const DEFAULT_WORKLOAD_RULES: [&str; 21] = [
     "backup-overdue",
     "certificate-expiring",
     "cpu-throttled",
     "crash-loop",
     "database-failover",
+    "database-near-limit",
     "database-no-redundancy",
     "database-primary-down",
+    "database-refusing",
     "deployment-failed",
     "disk-nearly-full",
     "high-5xx-rate",
@@ -85,10 +87,12 @@ pub enum Condition {
     RequestsRejected,
     DeliveryFailing,
     VolumeFailover,
+    DatabaseRefusing,
+    DatabaseNearLimit,
 }
 
 impl Condition {
-    pub const ALL: [Condition; 20] = {
+    pub const ALL: [Condition; 22] = {
         use Condition::*;
         [
             NodeDown,
@@ -111,6 +115,8 @@ impl Condition {
             RequestsRejected,
             DeliveryFailing,
             VolumeFailover,
+            DatabaseRefusing,
+            DatabaseNearLimit,
         ]
     };
 
@@ -136,6 +142,8 @@ impl Condition {
             Condition::RequestsRejected => "requests_rejected",
             Condition::DeliveryFailing => "delivery_failing",
             Condition::VolumeFailover => "volume_failover",
+            Condition::DatabaseRefusing => "database_refusing",
+            Condition::DatabaseNearLimit => "database_near_limit",
         }
     }
 

@@ -54,7 +54,8 @@ pub(super) fn instance_files(source: &BackupSource) -> Vec<String> {
         return vec![];
     };
     let mut names = names_in(&volume, ".");
-    names.retain(|name| name.starts_with("diverged-"));
+    // An upgrade keeps the data of the other version as `data-VERSION`.
+    names.retain(|name| name.starts_with("diverged-") || name.starts_with("data-"));
     names.extend(
         [
             "role",
@@ -62,6 +63,8 @@ pub(super) fn instance_files(source: &BackupSource) -> Vec<String> {
             "data.new",
             "data.old",
             "data/optimus-copy",
+            "upgrade.tmp",
+            "next-data",
         ]
         .map(str::to_owned),
     );

@@ -1,9 +1,10 @@
 #!/bin/sh
 # Runs and administers a managed database inside its replica. The agent puts these variables before this text, and the
-# engine's functions after it: ENGINE, VERSION, VOLUME, EXTENSIONS and ARCHIVES_WAL.
+# engine's functions after it: ENGINE, VERSION, VOLUME, MEMORY_MIB, EXTENSIONS and ARCHIVES_WAL.
 #
-# An engine defines: initialize DIR, serve, accepts_connections, provision, set_password, info, open_shell, dump,
-# load_import and commit_import. It uses only its own programs, so that it works in an image and as a process.
+# An engine defines: initialize DIR, serve, accepts_connections, provision, set_password, server_version, info,
+# try_application, report_limits, open_shell, dump, load_import and commit_import. It uses only its own programs, so that
+# it works in an image and as a process.
 set -eu
 umask 077
 
@@ -43,9 +44,20 @@ separate_copy() { :; }
 # Turns a restored online backup into a data directory, if the engine's backups have another form.
 unpack_backup() { :; }
 
+# Puts the data of a finished upgrade in place.
+switch_data() { :; }
+
+# write_durably PATH, with the content on standard input.
+write_durably() { cat >"$1.new" && sync "$1.new" && mv "$1.new" "$1" && sync "${1%/*}"; }
+
 engine_command() { fail "unknown command $1"; }
 
 is_ready() { [ -e "$RUN/provisioned" ] && accepts_connections; }
+
+# The first images of PostgreSQL 18 had the link `data -> .`, which a new volume inherits.
+remove_image_link() {
+  if [ -L "$DATA" ] && [ "$(cd -P "$DATA" && pwd)" = "$(cd -P "$VOLUME" && pwd)" ]; then rm "$DATA"; fi
+}
 
 create_data() {
   for entry in "$VOLUME"/*; do
@@ -69,13 +81,14 @@ require_format() {
     fail "the data was written by $found and cannot be opened by $(data_format); move it with \`optimus db dump\` and \`optimus db import\`"
 }
 
-# Starts the server in the background, and waits until it has recovered. The shell stays as its parent, because
-# PostgreSQL would take the exit of an unknown child for a crash.
+# Starts the server in the background with these options, and waits until it has recovered. The shell stays as its
+# parent, because PostgreSQL would take the exit of an unknown child for a crash.
+# shellcheck disable=SC2120 # Only an upgrade passes options.
 launch() {
   require_format
   signalled=
   trap 'signalled=1' TERM INT
-  serve &
+  serve "$@" &
   server=$!
   trap 'signalled=1; stop_server' TERM INT
   [ -z "$signalled" ] || stop_server
@@ -107,14 +120,17 @@ run_or_stop() {
 }
 
 lock_volume() {
+  [ -w "$VOLUME" ] || fail "the volume is not writable: its disk is read-only, or the database is a container and its agent does not run as root"
   # The server's processes inherit the lock, so it also detects those of an earlier run.
   exec 8<"$VOLUME"
   flock -n 8 || fail "another server is using the volume"
   rm -f "$RUN/provisioned" "$NEEDS_REPAIR"
+  remove_image_link
 }
 
 start() {
   lock_volume
+  switch_data
   unpack_backup
   [ -e "$DATA" ] || create_data
   rm -rf "$VOLUME"/*.tmp
@@ -141,11 +157,32 @@ check() {
   wait "$server"
 }
 
+# Prints what the application gets when it logs in, and how close the server is to its limits. It writes nothing.
+# control-plane/core/src/databases/checkup.rs judges the line.
+checkup() {
+  limits=$(report_limits 2>/dev/null) || true
+  login=$(try_application)
+  [ -w "$DATA" ] || login=read-only
+  disk=$(df -Pk "$VOLUME" 2>/dev/null | awk 'NR == 2 { print "disk_used=" $3, "disk_free=" $4 }')
+  echo "checkup login=$login $disk $limits"
+}
+
+# The process of the previous step may still hold the lock. BusyBox's flock has no timeout.
+wait_for_import_lock() {
+  tries=0
+  until flock -n 7; do
+    tries=$((tries + 1))
+    [ "$tries" -lt 50 ] || fail "another import is in progress"
+    sleep 0.1
+  done
+}
+
 main() {
   command=$1
   shift
   case $command in
-    start | check | provision | info | dump) "$command" ;;
+    start | check | checkup | provision | dump) "$command" ;;
+    info) echo "version $(server_version)" && info ;;
     ready) is_ready ;;
     shell) open_shell "$@" ;;
     change-password)
@@ -163,7 +200,7 @@ main() {
       ;;
     import-commit)
       exec 7>"$RUN/import.lock"
-      flock -w 5 7 || fail "another import is in progress"
+      wait_for_import_lock
       [ "$(cat "$RUN/import" 2>/dev/null)" = "$1" ] || fail "the database restarted or another import began; import again"
       rm "$RUN/import"
       commit_import

@@ -29,7 +29,10 @@ serve() {
     --pid-file="$RUN/pid" --init-file="$RUN/init.sql" --skip-name-resolve "$@"
 }
 
-accepts_connections() { admin -e 'select 1' >/dev/null; }
+# The administrator has only one connection beyond the limit, which a shell or a backup may be using.
+accepts_connections() {
+  reply=$(admin -e 'select 1' 2>&1) || case $reply in *'Too many connections'*) ;; *) echo "$reply" >&2 && false ;; esac
+}
 
 is_ready() {
   [ -e "$RUN/provisioned" ] || return 1
@@ -90,6 +93,32 @@ as_application() {
   secret=$1
   shift
   MYSQL_PWD=$secret mariadb --no-defaults --socket="$SOCKETS/socket" --default-character-set=utf8mb4 -u app "$@" app
+}
+
+server_version() { admin -e "select substring_index(version(), '-', 1)"; }
+
+try_application() {
+  [ ! -e "$LOCKED_OUT" ] || return 0
+  grants=''
+  for level in user schema table column; do
+    grants="$grants or exists (select 1 from information_schema.${level}_privileges where privilege_type = 'INSERT')"
+  done
+  # PUBLIC and roles can give privileges that those tables do not list.
+  query="select if(current_role() is not null $grants, @@read_only, 'no INSERT')"
+  reply=$(as_application "$(password)" --connect-timeout=10 --batch --skip-column-names -e "$query" 2>&1 | tail -n 1)
+  case $reply in
+    'no INSERT') admin -e 'show grants for public' 2>/dev/null | grep -Eq 'INSERT|ALL PRIV' || echo read-only ;;
+    'ERROR 1045'*) echo password ;;
+    *'Too many connections'* | *max_user_connections*) echo connections ;;
+    'ERROR 2'*) ;;
+    ERROR*) echo refused ;;
+    1 | ON | NO_LOCK*) echo read-only ;;
+  esac
+}
+
+report_limits() {
+  admin -e "select concat('connections=', count(*), ' max_connections=', @@max_connections) from information_schema.processlist
+    where user not in ('system user', 'event_scheduler') and id <> connection_id()"
 }
 
 open_shell() {

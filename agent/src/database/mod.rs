@@ -45,11 +45,15 @@ fn script(spec: &WorkloadSpec, database: &Database, volume_variable: &str) -> St
     let functions = match database.engine {
         Engine::Postgres if spec.has_standby() => concat!(
             include_str!("postgres.sh"),
+            include_str!("postgres_upgrade.sh"),
             include_str!("standby.sh"),
             include_str!("standby_archive.sh"),
             include_str!("standby_watch.sh")
         ),
-        Engine::Postgres => include_str!("postgres.sh"),
+        Engine::Postgres => concat!(
+            include_str!("postgres.sh"),
+            include_str!("postgres_upgrade.sh")
+        ),
         Engine::Mariadb => concat!(
             include_str!("mariadb.sh"),
             include_str!("mariadb_backup.sh")
@@ -58,9 +62,10 @@ fn script(spec: &WorkloadSpec, database: &Database, volume_variable: &str) -> St
     };
     let archives_wal = spec.backup.iter().any(|policy| policy.continuous.is_some());
     format!(
-        "ENGINE={}\nVERSION={}\nVOLUME=${{{volume_variable}:?the replica has no volume}}\nEXTENSIONS='{}'\nARCHIVES_WAL={}\n{}{functions}main \"$@\"\n",
+        "ENGINE={}\nVERSION={}\nVOLUME=${{{volume_variable}:?the replica has no volume}}\nMEMORY_MIB={}\nEXTENSIONS='{}'\nARCHIVES_WAL={}\n{}{functions}main \"$@\"\n",
         database.engine,
         database.version,
+        spec.resources.memory_limit.0 >> 20,
         database.extensions.join(" "),
         if archives_wal { "1" } else { "" },
         include_str!("common.sh"),

@@ -2,6 +2,8 @@
 # PostgreSQL. The superuser can connect only through the socket. See common.sh.
 
 export PGHOST="$SOCKETS" PGPORT="${PORT:-5432}" PGTZ=UTC TZ=UTC
+# Debian's psql in /usr/bin is a Perl wrapper, which costs several times the CPU of a query.
+programs=$(command -v postgres) && PATH=${programs%/*}:$PATH
 
 admin() { psql -X -q -At -v ON_ERROR_STOP=1 -U postgres -d postgres "$@"; }
 
@@ -129,10 +131,96 @@ SQL
   for extension in $EXTENSIONS; do
     [ -n "$(admin -c "select 1 from pg_available_extensions where name = '$extension'")" ] ||
       fail "extension $extension is not installed with this PostgreSQL; remove it from \`extensions\`, or use an \`image\` that has it"
+    [ "$extension" != pg_cron ] || continue
     for database in app template1; do
       admin -d "$database" -c "create extension if not exists \"$extension\" cascade"
     done
   done
+  [ -z "$EXTENSIONS" ] || grant_extension_tables app
+  ! has_pg_cron || install_pg_cron
+}
+
+# Lets the application fill the configuration tables of the extensions in database $1, as its dumps do.
+grant_extension_tables() {
+  admin -d "$1" <<'SQL'
+select format('grant usage on schema %s to app; grant all on %s to app', relnamespace::regnamespace, pg_class.oid::regclass)
+  from pg_extension join pg_class on pg_class.oid = any (extconfig)
+  where extname <> 'pg_cron' and not has_table_privilege('app', pg_class.oid, 'update') \gexec
+SQL
+}
+
+has_pg_cron() {
+  case " $EXTENSIONS " in *' pg_cron '*) ;; *) false ;; esac
+}
+
+# pg_cron can exist only in the database `app`. An import has loaded its jobs into plain tables, which are moved here.
+# The application owns those tables, so the superuser does not read them.
+install_pg_cron() {
+  if [ "$(admin -d app -c "select to_regclass('cron.optimus_import') is null")" = t ]; then
+    admin -d app -c 'create extension if not exists pg_cron' -c 'grant usage on schema cron to app'
+    return
+  fi
+  admin -U app -d app -c 'copy cron.job_run_details to stdout' >"$RUN/cron-runs"
+  admin -U app -d app -c "copy (select jobid, schedule, command, coalesce(datname, 'app'), active, jobname, $PGPORT
+    from cron.job left join pg_database on datname = database and datname <> 'postgres') to stdout" >"$RUN/cron-jobs"
+  admin -1 -d app -f - <<SQL
+drop schema cron cascade;
+create extension pg_cron;
+grant usage on schema cron to app;
+\\copy cron.job (jobid, schedule, command, database, active, jobname, nodeport) from '$RUN/cron-jobs'
+\\copy cron.job_run_details from '$RUN/cron-runs'
+update cron.job set username = 'app';
+select setval('cron.jobid_seq', max(jobid)) from cron.job;
+select setval('cron.runid_seq', max(runid)) from cron.job_run_details;
+SQL
+  rm "$RUN/cron-jobs" "$RUN/cron-runs"
+}
+
+# An import ends the scheduler's connection, and the server starts only that of newer releases again.
+resume_pg_cron() {
+  install_pg_cron >/dev/null
+  for _ in 1 2 3 4 5; do
+    [ -z "$(admin -c "select 1 from pg_stat_activity where backend_type = 'pg_cron launcher'")" ] || return 0
+    sleep 1
+  done
+  echo "warning: this release of pg_cron runs no jobs until you restart the database with \`optimus restart\`" >&2
+}
+
+# Prints SQL that creates those plain tables.
+pg_cron_stand_ins() {
+  admin -d app <<'SQL'
+select 'create schema cron authorization app; set role app; create table cron.optimus_import ();
+  create sequence cron.jobid_seq; create sequence cron.runid_seq;';
+select format('create table %s (%s);', attrelid::regclass, string_agg(format('%I %s', attname, atttypid::regtype), ', ' order by attnum))
+  from pg_attribute where attrelid in ('cron.job'::regclass, 'cron.job_run_details'::regclass) and attnum > 0 and not attisdropped
+  group by attrelid;
+SQL
+}
+
+server_version() { admin -c "select split_part(current_setting('server_version'), ' ', 1)"; }
+
+try_application() {
+  case $(PGPASSWORD=$(password) PGCONNECT_TIMEOUT=10 psql -X -q -At -w -h 127.0.0.1 -U app -d app -c 'show transaction_read_only' 2>&1) in
+    *'password authentication failed'*) echo password ;;
+    *'too many '* | *'connection slots are reserved'*) echo connections ;;
+    *'the database system is'*) ;;
+    *FATAL:*) echo refused ;;
+    on) echo read-only ;;
+  esac
+}
+
+# The application cannot use the reserved connections, or more than the limit of its role or database.
+report_limits() {
+  admin -c "select format('connections=%s max_connections=%s xid_age=%s', used, total,
+      (select max(greatest(age(datfrozenxid), mxid_age(datminmxid))) from pg_database))
+    from (select count(*) as everyone, count(*) filter (where usename = 'app') as of_role, count(*) filter (where datname = 'app') as of_database
+      from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()) counts,
+    lateral (values
+      (everyone, current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+        - coalesce(current_setting('reserved_connections', true)::int, 0)),
+      (of_role, (select rolconnlimit from pg_roles where rolname = 'app')),
+      (of_database, (select datconnlimit from pg_database where datname = 'app'))) limits (used, total)
+    where total > 0 order by used::float / total desc limit 1"
 }
 
 # Prints nothing on a promoted server that cannot acknowledge commits yet.
@@ -163,8 +251,26 @@ where setdatabase = (select oid from pg_database where datname = 'app') and setr
 SQL
 }
 
+warn_of_omissions() {
+  admin -d app >&2 <<'SQL'
+select 'warning: the dump omits the other databases: ' || string_agg(datname, ', ' order by datname) from pg_database
+  where not datistemplate and datname not in ('app', 'app_import', 'app_before_import', 'postgres') having count(*) > 0;
+select 'warning: the dump omits the roles: ' || string_agg(rolname, ', ' order by rolname) from pg_roles
+  where rolname !~ '^pg_' and rolname not in ('app', 'postgres', 'optimus_standby') having count(*) > 0;
+select 'warning: the dump omits all privileges (GRANT and REVOKE); after an import, every role can run every function'
+  where exists (select from pg_default_acl) or exists (
+    select from (select tableoid, oid, relnamespace from pg_class where relacl is not null
+      union all select tableoid, oid, pronamespace from pg_proc where proacl is not null
+      union all select pg_class.tableoid, oid, relnamespace from pg_class join pg_attribute on attrelid = oid where attacl is not null
+    ) objects (class, id, namespace)
+    where namespace::regnamespace::text !~ '^(pg_|information_schema$)'
+      and not exists (select from pg_depend where classid = class and objid = id and deptype = 'e'));
+SQL
+}
+
 dump() {
-  export PGOPTIONS='-c statement_timeout=0'
+  export PGOPTIONS='-c statement_timeout=0 -c log_min_duration_statement=-1'
+  warn_of_omissions
   settings=$(database_settings)
   [ -z "$settings" ] || printf '%s\n' -- '-- PostgreSQL database dump' -- "$settings" ''
   pg_dump -U postgres --no-owner --no-privileges app
@@ -173,7 +279,9 @@ dump() {
 # Removes from a dump what refers to its origin: owners, privileges and the database itself. Fails if it is truncated.
 # Other SQL, data and everything in quotes pass unchanged.
 adapt_dump() {
-  LC_ALL=C awk '
+  # Extensions have created these, and the application cannot comment on them.
+  schemas=$(admin -d app_import -c "select string_agg(nspname, ' ') from pg_namespace where nspowner <> 'app'::regrole" </dev/null)
+  LC_ALL=C awk -v skips_cron="$(has_pg_cron && echo 1)" -v foreign_schemas=" $schemas " '
     # Sets `quote` to the quotation mark or dollar tag that is open at the end of the line.
     function scan(    parts, count, i, rest, at) {
       count = split(line, parts, "\047")
@@ -193,6 +301,8 @@ adapt_dump() {
         }
       }
     }
+    !/^(--|\\unrestrict |[ \t\r]*$)/ { ends_with_data = $0 == "\\." || $0 == "\\.\r" }
+    skips_cron && !copying && quote == "" && tolower($0) ~ /^create extension (if not exists )?"?pg_cron"?( with schema [^ ;]+)?;\r?$/ { next }
     copying { print; copying = $0 != "\\." && $0 != "\\.\r"; next }
     NR < 5 && /^-- PostgreSQL database cluster dump/ { error = "this is the output of pg_dumpall; dump one database with pg_dump"; exit }
     NR < 5 && /^-- PostgreSQL database dump/ { error = "the dump is truncated"; is_dump = 1; in_preamble = 1 }
@@ -210,7 +320,12 @@ adapt_dump() {
       in_preamble = 0
       skipping = /; Type: (ACL|DEFAULT ACL|DATABASE|DATABASE PROPERTIES);/ || /Name: public; Type: SCHEMA;/ ||
         /Name: (EXTENSION .*|DATABASE .*|SCHEMA "?public"?); Type: COMMENT;/
+      schema = $4
+      gsub(/[";]/, "", schema)
+      if (/^-- Name: SCHEMA [^ ]+; Type: COMMENT;/ && index(foreign_schemas, " " schema " ")) skipping = 1
     }
+    line ~ /^-- Name: .*; Type: SCHEMA;/ { in_schema = 1 }
+    in_schema && !skipping && quote == "" && sub(/^CREATE SCHEMA /, "", line) { in_schema = 0; print "CREATE SCHEMA IF NOT EXISTS " line; next }
     line ~ /^(RE)?SET SESSION AUTHORIZATION/ || line ~ /^SET transaction_timeout = / || line ~ /^\\(un)?restrict / { next }
     skipping && quote == "" && sub(/^ALTER DATABASE ("([^"]|"")*"|[^ ]+) SET /, "", line) {
       print "DO $optimus$BEGIN ALTER DATABASE app_import SET " line " EXCEPTION WHEN OTHERS THEN"
@@ -224,12 +339,18 @@ adapt_dump() {
     { print }
     END {
       if (error) { print error > "/dev/stderr"; exit 1 }
+      # After data, psql takes an empty statement for another COPY, and skips the rest of its input.
+      if (ends_with_data) print "select;"
       if (is_merged) print "warning: the input has several dumps, which are loaded into one database" > "/dev/stderr"
       if (!is_dump) print "warning: the input is not from pg_dump, so a truncated file cannot be detected" > "/dev/stderr"
     }'
 }
 
-count_tables() { admin -d "$1" -c 'select count(*) from pg_stat_user_tables'; }
+# The tables of extensions do not count, because every database has them.
+count_tables() {
+  admin -d "$1" -c "select count(*) from pg_stat_user_tables where schemaname <> 'cron'
+    and not exists (select from pg_depend where classid = 'pg_class'::regclass and objid = relid and deptype = 'e')"
+}
 
 discard_import() {
   admin -c 'drop database app_import with (force)'
@@ -249,6 +370,7 @@ declare
     '^\s*create\s+extension\s+if\s+not\s+exists\s+("[^"]+"|\w+)\s+(?:with\s+)?schema\s+((?:"[^"]*")+|[^\s;"]+)', 'i');
   target text := (parse_ident(names[2]))[1];
   installed record;
+  configuration regclass;
 begin
   select extname, extrelocatable into installed from pg_extension join pg_namespace n on n.oid = extnamespace
     where extname = (parse_ident(names[1]))[1] and nspname <> target and extname <> 'plpgsql' and extowner <> 'app'::regrole;
@@ -258,6 +380,9 @@ begin
     execute format('alter extension %I set schema %I', installed.extname, target);
   else
     execute format('drop extension %1$I; create extension %1$I schema %2$I', installed.extname, target);
+    for configuration in select unnest(extconfig) from pg_extension where extname = installed.extname loop
+      execute format('grant all on %s to app', configuration);
+    end loop;
   end if;
 end $$;
 create event trigger optimus_import on ddl_command_start when tag in ('CREATE EXTENSION')
@@ -285,6 +410,8 @@ import_hint() {
 load_import() {
   export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0'
   admin -c 'drop database if exists app_import with (force)' -c 'create database app_import owner app'
+  grant_extension_tables app_import
+  ! has_pg_cron || pg_cron_stand_ins | admin -d app_import
   create_extension_trigger
   database_settings | admin -d app_import
   rm -f "$RUN/import.failed"
@@ -312,7 +439,7 @@ load_import() {
 commit_import() {
   export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0'
   old=$(admin -c "select oid from pg_database where datname = 'app'")
-  tables=$(count_tables app)
+  tables=$(admin -d app -c 'select count(*) from pg_stat_user_tables')
   admin -c 'drop database if exists app_before_import with (force)'
   # The rename blocks new connections, and waits five seconds for the open ones to end.
   admin -1 -c 'alter database app rename to app_before_import' -c 'alter database app_import rename to app' &
@@ -322,6 +449,7 @@ commit_import() {
     sleep 0.1
   done
   wait "$rename"
+  ! has_pg_cron || resume_pg_cron
   if [ "$tables" = 0 ]; then
     admin -c 'drop database app_before_import with (force)'
   else

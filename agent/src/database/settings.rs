@@ -49,6 +49,11 @@ fn postgres(spec: &WorkloadSpec, database: &Database, mib: u64) -> String {
         Some(_) => "sysv",
         None => "posix",
     };
+    // Without background workers, its jobs would need a password.
+    let cron = match preloaded.contains(&"pg_cron") {
+        true => "cron.database_name = 'app'\ncron.use_background_workers = on\n",
+        false => "",
+    };
     format!(
         "shared_buffers = {}MB\n\
          effective_cache_size = {}MB\n\
@@ -61,8 +66,11 @@ fn postgres(spec: &WorkloadSpec, database: &Database, mib: u64) -> String {
          default_text_search_config = 'pg_catalog.english'\n\
          jit = off\n\
          log_checkpoints = off\n\
+         log_min_duration_statement = 1s\n\
+         log_parameter_max_length = 0\n\
          log_timezone = 'UTC'\n\
-         timezone = 'UTC'\n",
+         timezone = 'UTC'\n\
+         {cron}",
         mib / 4,
         mib * 3 / 4,
         (mib / 16).min(2048),

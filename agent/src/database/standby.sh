@@ -14,6 +14,8 @@ UPSTREAM="host=$OPTIMUS_WORKLOAD.$OPTIMUS_ENVIRONMENT.$OPTIMUS_PROJECT.internal 
 UPSTREAM="$UPSTREAM sslmode=disable gssencmode=disable connect_timeout=10"
 # The last failure, for the leader and the health check.
 ERROR=$RUN/error
+# Exists while the server runs as a hot standby, which it does only to copy logical replication slots.
+HOT=$RUN/hot-standby
 # Protects the script's own sessions from the user's settings. They must work while commits wait for a lost standby.
 OWN_OPTIONS='-c synchronous_commit=local -c client_min_messages=error -c statement_timeout=0 -c log_statement=none'
 OWN_OPTIONS="$OWN_OPTIONS -c log_min_duration_statement=-1 -c default_transaction_read_only=off"
@@ -30,9 +32,6 @@ has_role() { [ "$owner" = "$OPTIMUS_ALLOC" ]; }
 is_primary() {
   case $action in adopt | alone | verify | sync | flush) ;; *) false ;; esac
 }
-
-# write_durably PATH, with the content on standard input.
-write_durably() { cat >"$1.new" && sync "$1.new" && mv "$1.new" "$1" && sync "${1%/*}"; }
 
 report_error() {
   [ "$1" != "$(cat "$ERROR" 2>/dev/null)" ] || return 0
@@ -57,6 +56,8 @@ pause() {
 start() {
   lock_volume
   require_safe_release
+  switch_data
+  rm -rf "$UPGRADE"
   rm -f "$ERROR" "$DATA/postmaster.pid"
   signalled='' woken=''
   trap 'signalled=1' TERM INT
@@ -96,6 +97,16 @@ run_step() {
   return "$result"
 }
 
+# PostgreSQL 17 and later copy logical slots to a hot standby, which cannot run with lower limits than its primary.
+can_sync_slots() {
+  [ "$VERSION" -ge 17 ] && [ -e "$DATA/standby.signal" ] && grep -qi "^wal_level = 'logical'" "$OPTIMUS_FILES/settings" || return 1
+  control=$(LC_ALL=C pg_controldata "$DATA") || return 1
+  for limit in max_connections max_worker_processes max_wal_senders max_prepared_transactions max_locks_per_transaction; do
+    required=$(echo "$control" | sed -n "s/xact/transaction/; s/^$limit setting: *//p")
+    [ "$(postgres -C "$limit" -D "$DATA" -c config_file="$OPTIMUS_FILES/settings")" -ge "$required" ] || return 1
+  done
+}
+
 # Runs the server until it exits, the replica stops, or the instance needs other data.
 supervise() {
   running=$copy
@@ -103,7 +114,15 @@ supervise() {
   release_timelines
   # shellcheck disable=SC2016 # PostgreSQL's shell expands $ROLE.
   ARCHIVE_GUARD='until grep -qx "# primary" "$ROLE"; do sleep 1; done; '
-  serve -c synchronous_commit=on &
+  rm -f "$HOT"
+  if can_sync_slots; then
+    : >"$HOT"
+    set -- -c hot_standby=on -c hot_standby_feedback=on -c sync_replication_slots=on
+  elif [ -e "$DATA/standby.signal" ]; then
+    # Any other standby refuses to start with a logical slot.
+    rm -rf "$DATA"/pg_replslot/*
+  fi
+  serve -c synchronous_commit=on "$@" &
   server=$!
   while [ -z "$signalled" ] && [ "$copy" = "$running" ] && kill -0 "$server" 2>/dev/null; do
     if ! is_primary || [ -e "$RUN/provisioned" ]; then
@@ -248,7 +267,7 @@ save_diverged() {
 
 # Undoes the changes of a former primary. If this is interrupted, the data is useless, and the marker stays.
 rewind() {
-  if [ ! -e "$DATA" ] || [ -e "$DATA/standby.signal" ] || [ -e "$VOLUME/rewinding" ]; then return 1; fi
+  if [ "$(version_of "$DATA")" != "$VERSION" ] || [ -e "$DATA/standby.signal" ] || [ -e "$VOLUME/rewinding" ]; then return 1; fi
   echo "rewinding the data to the primary's timeline"
   # pg_rewind would run the crash recovery too, but discard WAL that it needs.
   postgres --single -D "$DATA" -c config_file="$OPTIMUS_FILES/settings" -c wal_keep_size=1TB -c shared_preload_libraries= \
@@ -266,6 +285,6 @@ engine_command() {
     watch) watch ;;
     get-data) get_data ;;
     provision-primary) provision_primary >/dev/null ;;
-    *) fail "unknown command $1" ;;
+    *) upgrade_command "$1" ;;
   esac
 }

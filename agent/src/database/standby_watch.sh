@@ -9,7 +9,7 @@ PROBE="pg_logical_emit_message(true, 'optimus', '')"
 watch() {
   export PGOPTIONS="$OWN_OPTIONS" PGCONNECT_TIMEOUT=3 PGAPPNAME=optimus
   exec 6>"$RUN/role.lock"
-  completed='' polls=0
+  completed='' polls=0 committer=''
   while read -r probe instruction; do
     error=''
     # shellcheck disable=SC2086 # The instruction is a list of words.
@@ -22,10 +22,36 @@ watch() {
     if [ "$probe" = true ]; then
       if pg_isready -q -d "$UPSTREAM dbname=postgres connect_timeout=2" -t 2; then reaches=t; else reaches=f; fi
       report="$report reaches=$reaches"
+      [ "$action" != follow ] || probe_commit
+    elif [ -n "$committer" ]; then
+      kill "$committer" 2>/dev/null || true
+      committer=''
     fi
     [ -n "$error" ] || read -r error 2>/dev/null <"$ERROR" || true
     printf 'report %s | %s\n' "$report" "$error"
   done
+}
+
+# Reports on a commit that the standby makes on the primary, and starts one if none is pending. The connection is one
+# for replication, because waiting clients use up the ordinary ones when a disk hangs. The file has the time at which
+# the connection began, and then the time at which it was established.
+# shellcheck disable=SC2016 # The shell of psql expands the variables.
+probe_commit() {
+  export CLOCK="$RUN/commit-probe"
+  read -r now _ </proc/uptime
+  if [ -z "$committer" ]; then
+    echo "$now connecting" >"$CLOCK"
+    PGOPTIONS='-c synchronous_commit=local -c statement_timeout=0' PGPASSWORD=$(cat "$OPTIMUS_FILES/standby-password") \
+      psql -X -q -d "$UPSTREAM dbname=postgres replication=database connect_timeout=0" \
+      -c '\! read -r now _ </proc/uptime && echo "$now committing" >"$CLOCK"' -c "select $PROBE" </dev/null >/dev/null 2>&1 &
+    committer=$!
+    report="$report connecting=0"
+  elif kill -0 "$committer" 2>/dev/null; then
+    read -r began stage <"$CLOCK" && [ "${began%.*}" -le "${now%.*}" ] || began=$now stage=committing
+    report="$report $stage=$((${now%.*} - ${began%.*}))"
+  else
+    committer=''
+  fi
 }
 
 is_newer() {
@@ -51,7 +77,11 @@ role_file() {
   choose_standby_name
   echo "synchronous_standby_names = '$standby_name'"
   case $action in
-    rebuild | follow) printf '%s\n' "primary_conninfo = '$UPSTREAM application_name=optimus_$copy'" "primary_slot_name = 'optimus_$copy'" ;;
+    rebuild | follow)
+      printf '%s\n' "primary_conninfo = '$UPSTREAM dbname=postgres application_name=optimus_$copy'" "primary_slot_name = 'optimus_$copy'"
+      ;;
+    # A consumer of a failover slot must not get changes that the standby lacks.
+    verify | sync | flush) [ "$VERSION" -lt 17 ] || echo "synchronized_standby_slots = '$standby_name'" ;;
   esac
 }
 
@@ -66,7 +96,14 @@ choose_standby_name() {
 
 # Carries out the stored instruction, and adds the server's state to the report.
 act() {
-  case $action in rebuild | follow) return 0 ;; esac
+  case $action in
+    rebuild) return 0 ;;
+    follow)
+      [ ! -e "$HOT" ] || report="$report slots=$(admin -c "select count(*) from pg_replication_slots
+        where synced and not temporary and invalidation_reason is null" 2>/dev/null || true)"
+      return 0
+      ;;
+  esac
   if [ "$completed" != "$version" ] && complete_action >/dev/null; then completed=$version; fi
   is_open && state=$(server_state) || return 0
   [ $((polls % 30)) != 0 ] || find_unlogged_tables
@@ -76,7 +113,9 @@ act() {
   [ "$completed" != "$version" ] || report="$report done=t"
 }
 
-is_open() { grep -qs '^ready' "$DATA/postmaster.pid"; }
+is_open() {
+  grep -qs '^ready' "$DATA/postmaster.pid" && { [ ! -e "$HOT" ] || [ "$(admin -c 'select pg_is_in_recovery()')" = f ]; }
+}
 
 complete_action() {
   # The stored action may wait forever for a standby that has left, and a restored cluster needs the reply.
@@ -92,12 +131,15 @@ complete_action() {
 }
 
 server_state() {
-  admin -c "select format('position=%s timeline=%s flushed=%s replayed=%s lost=%s async=%s drifted=%s',
+  admin -c "select format('position=%s timeline=%s flushed=%s replayed=%s lost=%s async=%s drifted=%s blocked=%s slots=%s',
       pg_current_wal_flush_lsn() - '0/0', left(pg_walfile_name(pg_current_wal_lsn()), 8), flush_lsn - '0/0', replay_lsn - '0/0',
       coalesce(wal_status, 'lost') = 'lost',
       exists (select from pg_db_role_setting, unnest(setconfig) setting
         where setting ~* '^synchronous_commit=(off|local|remote_write|false|no|0)'),
-      current_setting('synchronous_standby_names') <> '$standby_name')
+      current_setting('synchronous_standby_names') <> '$standby_name',
+      exists (select from pg_stat_activity where wait_event_type = 'IO' or wait_event_type = 'LWLock' and wait_event like 'WAL%'
+        or backend_type = 'client backend' and state = 'active' and wait_event is null and state_change < now() - interval '2 s'),
+      (select count(*) from pg_replication_slots where slot_type = 'logical' and not temporary))
     from (select) one left join pg_replication_slots on slot_name = 'optimus_$standby_copy'
       left join pg_stat_replication on pid = active_pid and application_name = slot_name and state in ('catchup', 'streaming')"
 }
@@ -154,7 +196,7 @@ flush_to_standby() {
 # The server stops receiving, and replays all that it has flushed. The role file has no upstream, so a crash in between
 # does not make it follow the old primary again.
 promote() {
-  if grep -qs '^standby' "$DATA/postmaster.pid" && [ -e "$DATA/standby.signal" ]; then
+  if grep -qs -e '^standby' -e '^ready' "$DATA/postmaster.pid" && [ -e "$DATA/standby.signal" ]; then
     # The server takes the first number without a history file. Those up to $timeline may be in the WAL archive.
     number=$timeline
     while history=$DATA/pg_wal/$(printf %08X "$number").history && [ "$number" -gt 1 ] && [ ! -s "$history" ]; do

@@ -40,6 +40,15 @@ before_start() {
   sync "$VOLUME"
 }
 
+# Loads the modules that come with the server, as the entrypoint of Redis's image does, unless memory is short.
+list_modules() {
+  [ "$MEMORY_MIB" -ge 128 ] || return 0
+  program=$(command -v "$ENGINE-server")
+  for module in "${program%/*}/../lib/$ENGINE/modules"/*.so; do
+    [ ! -x "$module" ] || grep -q "^loadmodule .*/${module##*/}" "$OPTIMUS_FILES/settings" || echo "loadmodule \"$module\""
+  done
+}
+
 serve() {
   random_password >"$RUN/admin"
   cat "$OPTIMUS_FILES/settings" - >"$RUN/server.conf" <<CONF
@@ -52,10 +61,23 @@ enable-debug-command yes
 user admin on >$(cat "$RUN/admin") ~* &* +@all
 user default on >$(password) ~* &* +@all -acl +acl|whoami -debug -module -replicaof -slaveof -shutdown
 CONF
+  list_modules >>"$RUN/server.conf"
   exec "$ENGINE-server" "$RUN/server.conf"
 }
 
-accepts_connections() { [ "$(admin ping)" = PONG ]; }
+# A server without a free connection closes a new one, often before the client has read the reason.
+is_turned_away() {
+  case $1 in *'max number of clients'* | *'closed the connection'* | *'Broken pipe'* | *'reset by peer'*) ;; *) false ;; esac
+}
+
+# A server with a full disk, or without a free connection, rejects even the administrator. A restart would not help.
+accepts_connections() {
+  reply=$(admin ping 2>&1) || true
+  case $reply in
+    PONG | *MISCONF*) ;;
+    *) is_turned_away "$reply" || { echo "$reply" >&2 && false; } ;;
+  esac
+}
 
 is_ready() {
   [ -e "$RUN/provisioned" ] || return 1
@@ -75,6 +97,29 @@ set_password() {
 }
 
 info() { echo "$(statistic used_memory) $(($(statistic connected_clients) - 1)) $(statistic maxclients)"; }
+
+server_version() { statistic "${ENGINE}_version"; }
+
+# The command counts as a write, but changes nothing, because the key does not exist.
+try_application() {
+  [ ! -e "$PAUSED" ] || return 0
+  reply=$(REDISCLI_AUTH=$(password) client set optimus:checkup '' xx 2>&1) || true
+  case $reply in
+    *WRONGPASS*) echo password ;;
+    *NOPERM*) echo refused ;;
+    *OOM*) echo memory ;;
+    *MISCONF* | *READONLY* | *NOREPLICAS*) echo read-only ;;
+    *) ! is_turned_away "$reply" || echo connections ;;
+  esac
+}
+
+# A server that evicts keys is meant to be full.
+report_limits() {
+  admin -e info | tr -d '\r' | awk -F : '{ value[$1] = $2 } END {
+    printf "connections=%d max_connections=%s", value["connected_clients"] - 1, value["maxclients"]
+    if (value["maxmemory_policy"] == "noeviction") printf " memory=%s max_memory=%s", value["used_memory"], value["maxmemory"]
+  }'
+}
 
 as_role() {
   if [ "$role" = app ]; then REDISCLI_AUTH=$(password) client -e "$@"; else admin -e "$@"; fi
@@ -142,7 +187,7 @@ load_import() {
 
 wait_for_rewrite() {
   until [ "$(statistic aof_rewrite_in_progress)$(statistic aof_rewrite_scheduled)$(statistic rdb_bgsave_in_progress)" = 000 ]; do
-    accepts_connections || fail "the server has stopped"
+    [ "$(admin ping)" = PONG ] || fail "the server has stopped"
     sleep 0.1
   done
 }

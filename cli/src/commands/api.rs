@@ -186,6 +186,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_database", Command("db ls")),
     ("reveal_database_url", Command("db url")),
     ("rotate_database_password", Command("db rotate-password")),
+    ("upgrade_database", Command("db upgrade")),
     ("switch_over_database", Command("db switchover")),
     ("promote_database_standby", Command("db promote")),
     ("list_backups", Command("backup ls")),

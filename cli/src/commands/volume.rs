@@ -108,7 +108,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
 }
 
-fn volume_path(volume: &str) -> Result<String, Failure> {
+pub(super) fn volume_path(volume: &str) -> Result<String, Failure> {
     let names: Vec<Name> = volume
         .split('/')
         .filter_map(|part| Name::new(part).ok())

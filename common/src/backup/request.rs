@@ -11,6 +11,10 @@ use crate::units::Millicores;
 
 /// Node attribute of an agent that honours [`BackupRequest::fetch_only`], and stops a recovery at a WAL position.
 pub const EXACT_RESTORES_ATTRIBUTE: &str = "agent.exact_restores";
+/// The start of the error of a check that has found corrupt data.
+pub const CORRUPT_REPOSITORY: &str = "the repository is corrupt";
+/// The start of the result of a backup in such a repository.
+pub const MAY_NOT_RESTORE: &str = "it may not restore, because its repository is corrupt; ";
 
 /// A server's request to an agent to perform a backup operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

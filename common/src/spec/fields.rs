@@ -512,7 +512,7 @@ fields! {
     "database.engine", "postgres, mariadb, valkey or redis", "required", "database.db = { engine = \"postgres\", version = 17 }", true,
         "The database server. It cannot change once the database has data.";
     "database.version", "a major version, such as 17 or \"11.8\"", "required", "database.db = { engine = \"postgres\", version = 17 }", true,
-        "The major version of the engine. It cannot change once the database has data.";
+        "The major version of the engine. Once the database has data, only `optimus db upgrade` changes it.";
     "database.settings", "a table of values", "derived from the memory limit", "database.db = { engine = \"postgres\", version = 17, settings = { work_mem = \"16MB\" } }", true,
         "Settings for the engine's configuration file. A change restarts the database.";
     "database.extensions", "a list of names", "none", "database.db = { engine = \"postgres\", version = 17, extensions = [\"pg_trgm\"] }", true,

@@ -138,6 +138,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::databases => rotate_password, Secrets, Normal),
             route!(v1::databases => switch_over, Restart, Normal),
             route!(v1::databases => promote_standby, Backup, Normal),
+            route!(v1::database_upgrades => upgrade_database, Backup, Normal),
             route!(v1::maintenance => get_maintenance, View, Normal),
             route!(v1::maintenance => set_maintenance, Stop, Normal),
             route!(v1::deployment_actions => promote, Deploy, Normal),

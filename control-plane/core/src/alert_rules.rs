@@ -106,6 +106,13 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
         ),
         (
             AlertScope::WORKLOADS,
+            "database-near-limit",
+            when(Condition::DatabaseNearLimit),
+            5,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
             "database-no-redundancy",
             when(Condition::NoRedundancy),
             5,
@@ -115,6 +122,13 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
             AlertScope::WORKLOADS,
             "database-primary-down",
             when(Condition::PrimaryDown),
+            0,
+            Critical,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "database-refusing",
+            when(Condition::DatabaseRefusing),
             0,
             Critical,
         ),

@@ -27,11 +27,11 @@ pub fn event_scope(event: &Event) -> Scope {
         AlertFiring | AlertResolved => {}
         DeploymentStarted | DeploymentEnded | WorkloadScaled | AutoscaleLimited
         | SettingsDropped | MaintenanceChanged | DatabaseFailover | DatabaseStandby
-        | WorkloadStopped | WorkloadRemoved | ReplicaPlaced | ReplicaStarted | ReplicaReady
-        | ReplicaNotReady | ReplicaExited | ReplicaStopped | ReplicaFailed | DeploymentShifted
-        | DeploymentPromoted | DeploymentPaused | ReplicaUpdated | ReplicaOomKill | RunStarted
-        | RunEnded | RunSkipped | SecretSet | ReplicaAttached | Backup | EnvironmentChanged
-        | DeploymentHeld | DeploymentApproved | Council | Build => {}
+        | DatabaseUpgrade | WorkloadStopped | WorkloadRemoved | ReplicaPlaced | ReplicaStarted
+        | ReplicaReady | ReplicaNotReady | ReplicaExited | ReplicaStopped | ReplicaFailed
+        | DeploymentShifted | DeploymentPromoted | DeploymentPaused | ReplicaUpdated
+        | ReplicaOomKill | RunStarted | RunEnded | RunSkipped | SecretSet | ReplicaAttached
+        | Backup | EnvironmentChanged | DeploymentHeld | DeploymentApproved | Council | Build => {}
     }
     // Subjects look like `shop/prod/web-0` or `shop/prod`.
     let mut names = event.subject.split('/').map(|name| Name::new(name).ok());

@@ -13,6 +13,9 @@ pub(crate) const ASYNC_COMMITS: &str = "a database or role has a `synchronous_co
 pub(crate) const UNLOGGED_TABLES: &str =
     "unlogged tables are not replicated, so a switchover or a failover will empty them";
 
+pub(crate) const UNSYNCED_SLOTS: &str =
+    "the standby lacks a logical replication slot, so a switchover or a failover will lose it";
+
 /// The pair of a database that should be running.
 #[derive(Clone, Copy)]
 pub struct Replication<'a> {
@@ -110,6 +113,7 @@ impl<'a> Replication<'a> {
                 health
                     .has_unlogged_tables
                     .then(|| UNLOGGED_TABLES.to_owned()),
+                health.has_unsynced_slots.then(|| UNSYNCED_SLOTS.to_owned()),
             ],
         };
         let outage = health

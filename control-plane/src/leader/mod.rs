@@ -10,7 +10,9 @@ pub mod backups;
 pub mod builds;
 pub mod ca_rotation;
 mod council;
+mod database_checkups;
 mod database_passwords;
+mod database_upgrades;
 pub mod delivery;
 pub mod driver;
 mod exports;
@@ -92,6 +94,10 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
         LeaderLoop::new(deps, |d| {
             database_passwords::PasswordTask::new(d.agents.clone(), d.identity.clone())
         }),
+        LeaderLoop::new(deps, |d| {
+            database_checkups::CheckupTask::new(d.agents.clone())
+        }),
+        LeaderLoop::new(deps, |_| database_upgrades::UpgradeTask),
         LeaderLoop::new(deps, |d| {
             standby::StandbyTask::new(d.agents.clone(), d.metrics.standby_lag())
         }),

@@ -16,7 +16,7 @@ const SEEDS: u64 = 4;
 /// The model of a database with a standby is cheaper, and runs this many times as many seeds.
 const STANDBY_SEED_FACTOR: u64 = 100;
 /// The number of seeds in which to search for the replacement of an outdated one.
-const STANDBY_SEARCH_MAX: u64 = 10_000;
+const STANDBY_SEARCH_MAX: u64 = 100_000;
 const SIMULATE: &str = env!("CARGO_BIN_EXE_simulate");
 
 fn seed_count() -> u64 {
@@ -196,6 +196,8 @@ fn standby_protocol_is_safe_and_recovers() {
             "replaced standby still runs",
             "rewind",
             "switchover",
+            "switchover without the primary",
+            "the primary is useless",
         ] {
             assert!(
                 reached.contains_key(situation),

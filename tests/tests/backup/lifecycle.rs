@@ -707,14 +707,20 @@ fn backup_fails_after_a_check_found_corruption_until_the_destination_changes() {
     bank.sandbox.run(&check).expect(1);
     let refused = bank.sandbox.run(&["backup", "run", "db"]).expect(1).stderr;
     assert!(refused.contains("may not restore"), "{refused}");
+    // A check that reads no data does not find the damage, and must not clear it.
+    bank.sandbox.run(&["backup", "check", "db"]).expect(0);
+    bank.sandbox.run(&["backup", "run", "db"]).expect(1);
+    let status = bank.sandbox.run(&["status"]).all();
+    assert!(status.contains("the backups may not restore"), "{status}");
 
     let fresh = bank.sandbox.path("fresh");
     fs::create_dir(&fresh).unwrap();
     bank.deploy(&format!("backup = {{ to = \"{}\" }}", fresh.display()))
         .expect(0);
-    bank.sandbox.run(&["backup", "run", "db"]).expect(1);
-    bank.sandbox.run(&check).expect(0);
     bank.back_up();
+    bank.sandbox.run(&check).expect(0);
+    let status = bank.sandbox.run(&["status"]).all();
+    assert!(!status.contains("corrupt"), "{status}");
 }
 
 /// Runs a job in a new worker process, killing it after `kill_after` if set. Returns the worker's last event, if any.

@@ -691,6 +691,15 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         (
+            "database_checkup",
+            Command::Database {
+                key: key(),
+                change: optimus_core::state::DatabaseChange::Checkup {
+                    faults: [optimus_core::state::DatabaseFault::DiskLow].into(),
+                },
+            },
+        ),
+        (
             "reveal_database_url",
             Command::Database {
                 key: key(),
@@ -1159,6 +1168,33 @@ fn ingress_commands() -> Vec<(&'static str, Command)> {
         .collect()
 }
 
+fn upgrade_commands() -> impl Iterator<Item = (&'static str, Command)> {
+    use optimus_core::state::UpgradeChange::*;
+    let deployment = DeploymentId(uuid(9));
+    let start = Start {
+        version: "18".into(),
+        image: Some("postgres:18-trixie".into()),
+    };
+    let advance = Advance {
+        phase: optimus_core::state::UpgradePhase::Loading,
+        release: 3,
+        error: Some(optimus_common::Reason::Cancelled),
+        deployment,
+    };
+    [
+        ("database_upgrade_start", start),
+        ("database_upgrade_revert", Revert { deployment }),
+        ("database_upgrade_advance", advance),
+        ("database_upgrade_old_data_removed", OldDataRemoved),
+        ("database_upgrade_update", Update { deployment }),
+    ]
+    .into_iter()
+    .map(|(name, change)| {
+        let change = optimus_core::state::DatabaseChange::Upgrade(change);
+        (name, Command::Database { key: key(), change })
+    })
+}
+
 fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
     use optimus_core::state::HandoverCause::*;
     use optimus_core::state::Transition::*;
@@ -1193,6 +1229,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         standby_error: Some("its server exited".into()),
         has_async_commits: true,
         has_unlogged_tables: true,
+        has_unsynced_slots: false,
     };
     let request = |request| PairChange::Request(Some(request));
     let others = [
@@ -1715,6 +1752,7 @@ pub fn all_commands() -> impl Iterator<Item = (&'static str, Command)> {
         .into_iter()
         .chain(ingress_commands())
         .chain(pair_commands())
+        .chain(upgrade_commands())
         .chain(stack_commands())
         .chain(crate::golden_pipelines::commands())
         .chain(crate::golden_changes::commands())

@@ -9,7 +9,7 @@ use optimus_core::state::{
     AccessChange, AlertChange, ArtifactChange, AutoscaleStep, BackupStep, BackupTask, BuildStep,
     Command, CouncilChange, DatabaseChange, DeploymentAction, DeploymentStep, IngressChange,
     NodeChange, OtlpChange, PairChange, PipelineChange, ReceiverChange, RunStep, StageStep,
-    TemplateSourceChange, Transition, VolumeMoveStep, WebhookChange,
+    TemplateSourceChange, Transition, UpgradeChange, VolumeMoveStep, WebhookChange,
 };
 use optimus_tests::harness::repo_root;
 use serde::Serialize;
@@ -109,6 +109,7 @@ fn every_command_variant_has_a_golden_file() {
         Transition: Command::Database {
             change: DatabaseChange::Pair { change: PairChange::Transition(transition), .. }, ..
         } => [transition];
+        UpgradeChange: Command::Database { change: DatabaseChange::Upgrade(change), .. } => [change];
         VolumeMoveStep: Command::MoveVolume { step, .. } => [step];
         WebhookChange: Command::Webhook(change) => [change];
     }

@@ -351,7 +351,8 @@ impl Restic {
                     })
                     .collect();
                 let message = format!(
-                    "the repository is corrupt (errors: {}); first error: {first}",
+                    "{} (errors: {}); first error: {first}",
+                    optimus_common::backup::CORRUPT_REPOSITORY,
                     bad.len()
                 );
                 Err(BackupFailure {

@@ -39,9 +39,11 @@ pub(super) fn role(volume: &SourceRoot, data: &Path) -> Role {
     }
 }
 
-/// Returns whether a directory is one in which a managed database builds or discards a copy of its data.
+/// Returns whether a directory is one in which a managed database builds, keeps or discards a copy of its data.
 pub(super) fn is_scratch_dir(dir: &Path) -> bool {
-    (dir.ends_with("data.new") || dir.ends_with("data.old"))
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let is_of_upgrade = name.starts_with("data-") || name.ends_with(".tmp");
+    (name == "data.new" || name == "data.old" || is_of_upgrade)
         && (dir.with_file_name("role").is_file()
             || dir.with_file_name("data").join(FORMAT_FILE).is_file())
 }

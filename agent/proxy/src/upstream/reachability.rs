@@ -14,10 +14,11 @@ use optimus_common::NodeId;
 use optimus_common::protocol::ProxyFacts;
 use tokio::task::JoinSet;
 
-use super::{DIAL_TIMEOUT, refused, tunnel};
+use super::{refused, tunnel};
 use crate::shared::Shared;
 use crate::table::peer::Node;
 
+/// The time between the starts of two rounds, and the timeout of a probe. A database's failover can wait for three rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 /// Number of nodes that each round probes in turn.
 const ROUTINE_PROBES: usize = 3;
@@ -29,8 +30,10 @@ const TRACKED_MAX: usize = ProxyFacts::UNREACHABLE_NODES_MAX;
 /// Keeps [`Shared::unreachable_nodes`] current. Never returns.
 pub async fn monitor(shared: &Arc<Shared>) {
     let mut schedule = Schedule::default();
+    let mut began = tokio::time::Instant::now();
     loop {
-        tokio::time::sleep(ROUND_INTERVAL).await;
+        tokio::time::sleep_until(began + ROUND_INTERVAL).await;
+        began = tokio::time::Instant::now();
         let Some(identity) = shared
             .identity
             .load_full()
@@ -76,7 +79,7 @@ fn next_targets(shared: &Shared, own: NodeId, schedule: &mut Schedule) -> Vec<Ar
 
 async fn probe(shared: &Shared, node: &Node) -> io::Result<()> {
     let port = node.peer.tunnel_port.ok_or_else(refused)?;
-    tokio::time::timeout(DIAL_TIMEOUT, tunnel::handshake(shared, node, port))
+    tokio::time::timeout(ROUND_INTERVAL, tunnel::handshake(shared, node, port))
         .await?
         .map(drop)
 }

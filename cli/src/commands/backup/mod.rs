@@ -2,7 +2,6 @@
 
 mod args;
 mod cancel;
-mod corruption;
 mod format;
 mod get;
 mod keys;
@@ -15,7 +14,7 @@ mod wait;
 pub use args::{Args, AttachArgs, BackupCommand, EXAMPLES, KeysCommand};
 pub use format::format_size;
 pub use keys::KEY_PATH;
-pub(super) use {args::parse_point_in_time, wait::wait_for_run};
+pub(super) use {args::parse_point_in_time, wait::wait_for_result, wait::wait_for_run};
 
 use optimus_api_types::v1::{
     BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest,
@@ -88,11 +87,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 .post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}"))
                 .await?
                 .value;
-            wait_for_run(&session, &key, response, wait).await?;
-            match wait.limit() {
-                Some(_) => corruption::refuse_known(&session, &key).await,
-                None => Ok(()),
-            }
+            wait_for_run(&session, &key, response, wait).await
         }
         Some(BackupCommand::Check {
             workload,

@@ -23,6 +23,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         paths: args.paths.clone(),
         beside: args.beside,
         new_database: args.new_database.clone(),
+        rehearsal: false,
         into: args.into.clone(),
         on: args.on.clone(),
     };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use optimus_api_types::v1::{BackupPhase, BackupProgress, BackupRun, BackupRunResponse};
 use optimus_common::WorkloadKey;
+use optimus_common::backup::MAY_NOT_RESTORE;
 
 use super::format::{format_progress, task_label};
 use crate::client::{Session, target};
@@ -71,13 +72,21 @@ pub async fn wait_for_run(
     response: BackupRunResponse,
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
-    wait_for_result(session, key, response, wait)
-        .await
-        .map(drop)
+    let message = wait_for_result(session, key, response, wait).await?;
+    match message.is_some_and(|message| message.starts_with(MAY_NOT_RESTORE)) {
+        true => Err(
+            Failure::new(Exit::Failed, format!("the backup of {key} may not restore"))
+                .because(
+                    "a check has found corrupt data in its repository, which new backups reuse",
+                )
+                .hint("set `backup.to` to a new destination, deploy, and back up again"),
+        ),
+        false => Ok(()),
+    }
 }
 
 /// Like [`wait_for_run`], but returns the run's message, unless the user chose not to wait.
-pub(super) async fn wait_for_result(
+pub async fn wait_for_result(
     session: &Session,
     key: &WorkloadKey,
     response: BackupRunResponse,

@@ -1,9 +1,11 @@
 //! `optimus db`: lists, creates and administers managed databases.
 
 mod create;
+mod rehearsal;
 mod rotate;
 mod standby;
 mod transfer;
+mod upgrade;
 
 use futures_util::{StreamExt, stream};
 use optimus_api_types::v1::{Database, DatabaseUrl};
@@ -25,6 +27,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus db dump db --file shop.sql
   optimus db import db shop.sql
   optimus db rotate-password db
+  optimus db upgrade db --to 18
   optimus db switchover db                  # Make the standby the primary";
 
 /// Number of databases that are asked for their size at the same time.
@@ -76,6 +79,11 @@ enum Action {
     /// Change the password in the database, then restart the workloads that use it
     #[command(after_help = "Examples:\n  optimus db rotate-password db")]
     RotatePassword(rotate::Args),
+    /// Move PostgreSQL to a new major version, or any database to its newest minor release
+    #[command(
+        after_help = "Examples:\n  optimus db upgrade db                    # The newest minor release\n  optimus db upgrade db --to 18 --dry-run  # Check, and rehearse on a copy\n  optimus db upgrade db --to 18\n  optimus db upgrade db --revert"
+    )]
+    Upgrade(upgrade::Args),
     /// Make the standby the primary, without losing a commit
     #[command(after_help = "Examples:\n  optimus db switchover db")]
     Switchover(standby::SwitchoverArgs),
@@ -143,6 +151,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(Action::Dump(args)) => transfer::dump(args, global, terminal).await,
         Some(Action::Import(args)) => transfer::import(args, global, terminal).await,
         Some(Action::RotatePassword(args)) => rotate::run(args, global, terminal).await,
+        Some(Action::Upgrade(args)) => Box::pin(upgrade::run(args, global, terminal)).await,
         Some(Action::Switchover(args)) => standby::switch_over(args, global, terminal).await,
         Some(Action::Promote(args)) => standby::promote(args, global, terminal).await,
     }
@@ -208,7 +217,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     terminal.table(&header, page.items.iter().map(row).collect())?;
     standby::print_roles(terminal, &page.items)?;
     for database in &page.items {
-        if let Some(concern) = &database.backup_concern {
+        for concern in database.faults.iter().chain(&database.backup_concern) {
             change_report::warn(terminal, &format!("{}: {concern}", database.key));
         }
     }
@@ -238,10 +247,20 @@ fn row(database: &Database) -> Vec<String> {
         Some(at) => format!("{}{location}", ago(at, now())),
     };
     let clients: Vec<&str> = database.clients.iter().map(Name::as_str).collect();
+    let version = database.running_version.as_ref();
+    let status = match upgrade::in_progress(database) {
+        Some(_) => "upgrading".to_owned(),
+        None if database.refuses_clients => "failing".to_owned(),
+        None => format!("{:?}", database.phase).to_lowercase(),
+    };
     vec![
         database.key.to_string(),
-        format!("{} {}", database.engine, database.version),
-        format!("{:?}", database.phase).to_lowercase(),
+        format!(
+            "{} {}",
+            database.engine,
+            version.unwrap_or(&database.version)
+        ),
+        status,
         or_dash(database.usage.map(|usage| Bytes(usage.bytes).human())),
         or_dash(
             database

@@ -54,6 +54,12 @@ pub async fn switch_over(
         },
     ) = args.database.open(global, terminal, "switchover").await?;
     let headline = format!("cannot switch over {key}");
+    let replication = replication.as_ref();
+    if replication.is_some_and(|replication| replication.has_unsynced_slots) {
+        let warning =
+            format!("{key} will lose the logical replication slots that its standby lacks");
+        change_report::warn(&terminal, &warning);
+    }
     if replication.is_some_and(|replication| replication.has_unlogged_tables) {
         post(&session, &key, "switchover", true, &headline).await?;
         let warning = format!(

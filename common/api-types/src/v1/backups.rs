@@ -241,6 +241,9 @@ pub struct RestoreRequest {
     /// when its deployment is held.
     #[serde(rename = "as", default, skip_serializing_if = "Option::is_none")]
     pub new_database: Option<Name>,
+    /// With `as`, the new database is for rehearsing an upgrade, and gets no backups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearsal: bool,
     /// With `to_new_volume`, the environment of the same project to restore into.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<Name>,

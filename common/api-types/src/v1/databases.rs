@@ -37,6 +37,69 @@ pub struct Database {
     /// The roles of the instances. Set only for a database with a standby, unless it is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<DatabaseReplication>,
+    /// The release that the server reports, such as `17.5`. Set together with `usage`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running_version: Option<String>,
+    /// Whether the application cannot log in or write, although the server may be ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_clients: bool,
+    /// What keeps the application from writing, or soon will. The workload's problems have the next steps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<String>,
+    /// The current or the last change of the major version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<DatabaseUpgrade>,
+    /// Whether this is a temporary copy on which an upgrade is rehearsed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rehearsal: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseUpgrade {
+    pub phase: DatabaseUpgradePhase,
+    /// The start of the phase.
+    pub since: Timestamp,
+    pub from: String,
+    /// The new major version. For a revert, it is lower than `from`.
+    pub to: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The other major version whose data is still in the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_data: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DatabaseUpgradePhase {
+    /// The database still serves, until its backup operations have ended.
+    Waiting,
+    Dumping,
+    /// The new version loads the dump, and the result is compared with the old data.
+    Loading,
+    Reverting,
+    /// The new version is deployed.
+    Succeeded,
+    /// The previous version is deployed again, on unchanged data.
+    Failed,
+}
+
+/// The body of `POST …/databases/{workload}:upgrade`. Without a field, the database gets the newest minor release.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct UpgradeDatabaseRequest {
+    /// A later major version of PostgreSQL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// The image of that version. It is needed unless the database runs the default image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// With `to`, also require the disk space for a rehearsal on a copy.
+    pub rehearse: bool,
+    /// Cancel an upgrade that is in progress. Otherwise return to the old data, which lacks all writes since the upgrade.
+    pub revert: bool,
+    /// Delete the data of the other version, after which a revert is not possible.
+    pub remove_old_data: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -73,6 +136,9 @@ pub struct DatabaseReplication {
     pub concern: Option<String>,
     /// Whether there are unlogged tables, which a switchover or a failover empties.
     pub has_unlogged_tables: bool,
+    /// Whether the standby lacks a logical replication slot, which a switchover or a failover loses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unsynced_slots: bool,
     /// What a forced promotion would lose. Set only while one is possible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion_risk: Option<String>,

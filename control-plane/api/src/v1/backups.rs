@@ -25,6 +25,7 @@ use optimus_common::spec::backup::directory::{self, DIRECTORIES_MAX};
 use optimus_common::{RunId, Timestamp, WorkloadKey};
 use optimus_control_plane::leader::backups::{self, BackupKeys, RepositoryLocation};
 use optimus_core::backups::{is_read_only_point, pause, read_only_pause};
+use optimus_core::databases::upgrade;
 use optimus_core::state::{
     self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger,
 };
@@ -253,7 +254,7 @@ async fn request_run_for(
     ctx: &Ctx,
     bytes: &[u8],
     key: &WorkloadKey,
-    new_database: Option<WorkloadKey>,
+    new_database: Option<restore_as::Target>,
     task: impl FnOnce(&State) -> Result<BackupTask, ApiError>,
 ) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
@@ -408,12 +409,14 @@ fn select_point<'a>(
             .map(or_copy)
             .ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
     }?;
+    upgrade::check_restore(state, key, point, request.at, !request.beside)
+        .map_err(|error| ApiError::conflict(error.to_string()))?;
     // A new database gets the data of a removed one only on an explicit request.
     if request.backup.is_none()
         && !request.beside
         && optimus_core::databases::release(state, key).is_some()
         && !row.covers(point, request.at.unwrap_or(Timestamp(u64::MAX)))
-        && let Some(choices) = row.describe_removal(point)
+        && let Some(choices) = describe_removal(state, key, point)
     {
         return Err(ApiError::conflict(format!(
             "the current data of {key} has no backup for that time"
@@ -422,6 +425,27 @@ fn select_point<'a>(
     }
     check(point).map_err(ApiError::conflict)?;
     Ok(point)
+}
+
+/// Explains whether a backup is from before its volume was removed, or before its database changed its version.
+fn describe_removal(
+    state: &State,
+    key: &WorkloadKey,
+    point: &state::RecoveryPoint,
+) -> Option<String> {
+    if state
+        .databases
+        .upgrades
+        .get(key)
+        .is_none_or(|row| row.former.is_empty())
+    {
+        return state.backups.get(key)?.describe_removal(point);
+    }
+    let former = upgrade::former_server(state, key, point)?;
+    Some(format!(
+        "backup {:.8} has the data of PostgreSQL {} from before the change of the version at {}; `--backup` selects it",
+        point.snapshot, former.server.version, former.until
+    ))
 }
 
 async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest), ApiError> {
@@ -495,6 +519,7 @@ fn restore_task(
         into,
         on: _,
         new_database: _,
+        rehearsal: _,
     } = request.clone();
     Ok(BackupTask::Restore {
         snapshot,
@@ -761,7 +786,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             ctx.json(
                 state.index,
                 &RestorePreview {
-                    warning: backup_row(&state, &key)?.describe_removal(&point),
+                    warning: describe_removal(&state, &key, &point),
                     backup,
                     files: preview.files,
                     bytes: preview.bytes,

@@ -24,7 +24,7 @@ use crate::request::commit::{ChangeQuery, commit};
 use crate::request::context::Ctx;
 use crate::request::idempotency::RequestFingerprint;
 
-fn find(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Result<Database, ApiError> {
+pub(super) fn find(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Result<Database, ApiError> {
     view::database(state, key, ctx.store().env.clock.now()).ok_or_else(|| {
         ApiError::not_found(format!("there is no database {key}"))
             .hint("`optimus db` lists the databases")
@@ -64,11 +64,17 @@ pub(crate) async fn get_database(ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
     let mut database = find(&ctx, &state, &key)?;
-    database.usage = usage(&ctx, &state, &key).await;
+    if let Some(output) = info(&ctx, &state, &key).await {
+        let mut lines = output.lines();
+        let version = lines.find_map(|line| line.strip_prefix("version "));
+        database.running_version = version.filter(|text| is_version(text)).map(str::to_owned);
+        database.usage = usage(&output);
+    }
     ctx.json(state.index, &database)
 }
 
-async fn usage(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Option<DatabaseUsage> {
+/// Returns the output of the script's `info`: a line with the version, and one with numbers.
+async fn info(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Option<String> {
     let request = AttachRequest::Exec {
         argv: command(&["info"]),
         terminal: None,
@@ -76,9 +82,17 @@ async fn usage(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Option<DatabaseUs
     let (exit, output) = call_agent(ctx, databases::ready_replica(state, key)?, &request)
         .await
         .ok()?;
-    let output = String::from_utf8(output)
+    String::from_utf8(output)
         .ok()
-        .filter(|_| exit == AttachExit::Code(0))?;
+        .filter(|_| exit == AttachExit::Code(0))
+}
+
+/// A viewer must get no other text from the replica.
+fn is_version(text: &str) -> bool {
+    (1..=16).contains(&text.len()) && text.chars().all(|c| c.is_ascii_digit() || c == '.')
+}
+
+fn usage(output: &str) -> Option<DatabaseUsage> {
     let mut numbers = output
         .lines()
         .last()?

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use optimus_common::WorkloadKey;
@@ -113,10 +114,71 @@ pub(super) async fn record(
         0 => format!("pulling image {first}"),
         more => format!("pulling image {first} and {more} more"),
     };
-    Err(
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::IMAGE_PENDING, detail)
-            .retry(RETRY_AFTER),
-    )
+    Err(self::pending(detail))
+}
+
+/// Pulls the image of a database again, on each node that runs it.
+///
+/// # Errors
+/// Fails with a retryable error while the image is being pulled, and if it cannot be.
+pub(super) async fn pull_newest(
+    ctx: &Ctx,
+    state: &State,
+    key: &WorkloadKey,
+) -> Result<(), ApiError> {
+    let Some(release) = optimus_core::databases::release(state, key) else {
+        return Ok(());
+    };
+    let mut spec = WorkloadSpec::clone(&release.spec);
+    let tag = match &mut spec.driver {
+        Driver::Container(container) if container.pull != PullPolicy::Never => {
+            container.pull = PullPolicy::Always;
+            container.image.clone()
+        }
+        _ => return Ok(()),
+    };
+    add_login(ctx, state, key, &mut spec);
+    let pulls = state.allocs_of(key).filter(|alloc| alloc.run).map(|alloc| {
+        tokio::time::timeout(
+            DEADLINE,
+            ctx.shared.deps.agents.inspect_image(alloc.node, &spec),
+        )
+    });
+    for result in join_all(pulls).await {
+        let why = match result {
+            Ok(Ok(ImageInspection::Found(_))) => continue,
+            Ok(Ok(ImageInspection::Pulling)) | Err(_) => {
+                return Err(pending(format!("pulling image {tag}")));
+            }
+            Ok(Ok(ImageInspection::Unavailable(why))) => why,
+            Ok(Err(error)) => error.to_string(),
+        };
+        let detail = format!("image {tag} cannot be pulled: {why}");
+        return Err(
+            ApiError::new(StatusCode::CONFLICT, code::MISSING_DEPENDENCY, detail)
+                .hint(pull_fix(&why)),
+        );
+    }
+    Ok(())
+}
+
+/// Adds the value of the secret with which the image is pulled.
+fn add_login(ctx: &Ctx, state: &State, key: &WorkloadKey, spec: &mut WorkloadSpec) {
+    let login = spec
+        .container()
+        .and_then(|container| container.auth_secret.clone());
+    spec.secret_values.extend(login.and_then(|name| {
+        let secret = SecretKey::for_workload(key, &name);
+        let version = state.secrets.get(&secret)?.versions.last()?;
+        Some((
+            name,
+            ctx.shared.deps.secrets.open(state, &secret, version).ok()?,
+        ))
+    }));
+}
+
+fn pending(detail: String) -> ApiError {
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::IMAGE_PENDING, detail).retry(RETRY_AFTER)
 }
 
 /// Returns whether the deploy records the image. A single replica of a new tag records it when it starts, because only
@@ -142,13 +204,9 @@ async fn inspect(
 ) -> Option<ImageInspection> {
     let deps = &ctx.shared.deps;
     let nodes = inspecting_nodes(state, key, &spec);
-    let login = spec.container()?.auth_secret.clone();
-    spec.secret_values
-        .extend(login.filter(|_| may_pull).and_then(|name| {
-            let secret = SecretKey::for_workload(key, &name);
-            let version = state.secrets.get(&secret)?.versions.last()?;
-            Some((name, deps.secrets.open(state, &secret, version).ok()?))
-        }));
+    if may_pull {
+        add_login(ctx, state, key, &mut spec);
+    }
     for (index, node) in nodes.into_iter().take(NODES_MAX).enumerate() {
         if let Driver::Container(container) = &mut spec.driver {
             // One failed pull is enough.

@@ -19,6 +19,7 @@ mod built_images;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod council;
+pub(crate) mod database_upgrades;
 pub(crate) mod databases;
 pub(crate) mod deploy;
 pub(crate) mod deployment_actions;

@@ -9,7 +9,7 @@ use optimus_common::spec::{
 };
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::backups::new_database;
-use optimus_core::databases;
+use optimus_core::databases::{self, upgrade};
 use optimus_core::state::{BackupTask, CommandError, NewDatabase, State};
 
 use super::deploy::{apply_defaults_to_workload, check_dependencies, check_spec};
@@ -17,13 +17,19 @@ use crate::auth::{Permission, Scope};
 use crate::problem::ApiError;
 use crate::request::context::Ctx;
 
+/// The database that a restore creates.
+pub(super) struct Target {
+    key: WorkloadKey,
+    is_rehearsal: bool,
+}
+
 /// Returns the database that the request creates, if any, and checks the caller's rights in its environment. The route's
 /// own permission allows reading the source's backups.
 pub(super) fn authorize(
     ctx: &Ctx,
     source: &WorkloadKey,
     request: &RestoreRequest,
-) -> Result<Option<WorkloadKey>, ApiError> {
+) -> Result<Option<Target>, ApiError> {
     let Some(name) = &request.new_database else {
         return Ok(None);
     };
@@ -40,7 +46,10 @@ pub(super) fn authorize(
     let scope = Scope::Environment(key.project.clone(), key.environment.clone());
     ctx.require(Permission::Backup, &scope)?;
     ctx.require(Permission::Deploy, &scope)?;
-    Ok(Some(key))
+    Ok(Some(Target {
+        key,
+        is_rehearsal: request.rehearsal,
+    }))
 }
 
 /// Returns the database to deploy after `task`, or the reason why it could not run.
@@ -48,15 +57,24 @@ pub(super) fn plan(
     ctx: &Ctx,
     state: &State,
     source: &WorkloadKey,
-    key: &WorkloadKey,
+    Target { key, is_rehearsal }: &Target,
     task: &BackupTask,
 ) -> Result<NewDatabase, ApiError> {
-    let spec = spec_like(state, source, key)?;
+    let mut spec = spec_like(state, source, key)?;
     new_database::check_name(state, key).map_err(CommandError::from)?;
     let row = state
         .backups
         .get(source)
         .ok_or_else(|| CommandError::NoBackups(source.clone()))?;
+    let point = optimus_core::backups::point_of(row, task);
+    if let Some(former) = point.and_then(|point| upgrade::former_server(state, source, point)) {
+        upgrade::set_server(&mut spec, &former.server);
+    }
+    if *is_rehearsal {
+        spec.backup = None;
+        let label = upgrade::REHEARSAL_LABEL.to_owned();
+        spec.labels.insert(label, source.workload.to_string());
+    }
     let env = &ctx.store().env;
     new_database::check_task(state, source, row, task, &spec, env.clock.now())
         .map_err(|error| ApiError::conflict(error.to_string()))?;

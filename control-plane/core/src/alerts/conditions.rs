@@ -100,7 +100,15 @@ impl<'a> Checker<'a> {
             {
                 Reading::Borderline
             }
-            (_, Some(PrimaryDown), Reading::Clear) if !workload.is_serving() => Reading::Borderline,
+            (_, Some(PrimaryDown | DatabaseRefusing), Reading::Clear) if !workload.is_serving() => {
+                Reading::Borderline
+            }
+            // Reaching the limit does not end the warning.
+            (_, Some(DatabaseNearLimit), Reading::Clear)
+                if self.problem(codes::DATABASE_REFUSING).is_some() =>
+            {
+                Reading::Borderline
+            }
             (_, Some(ReplicasNotReady), _)
                 if self
                     .problem(codes::CRASH_LOOP)

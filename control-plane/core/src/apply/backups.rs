@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::backup::UnarchivedChanges;
+use optimus_common::backup::{MAY_NOT_RESTORE, UnarchivedChanges};
 use optimus_common::spec::backup::directory;
 use optimus_common::{Name, NodeId, RunId, Span};
 
 use super::*;
 use crate::backups::{
-    CHECK_PARTS, is_outdated_node, is_primary_in_doubt, point_of, policy, restore_start_result,
-    snapshots_to_copy,
+    CHECK_PARTS, corruption, is_outdated_node, is_primary_in_doubt, point_of, policy,
+    restore_start_result, snapshots_to_copy,
 };
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
@@ -92,6 +92,11 @@ impl Applier<'_> {
             }
             BackupStep::Due { .. } => None, // Each scheduled time is decided only once.
             BackupStep::Request { id, .. } if row.runs.iter().any(|run| run.id == id) => None,
+            BackupStep::Request { .. } | BackupStep::RestoreAs { .. }
+                if crate::databases::upgrade::in_progress(self.state, &key).is_some() =>
+            {
+                return ApplyResult::Refused(DatabaseError::Upgrading(key).into());
+            }
             BackupStep::RestoreAs { id, task, database } => {
                 return self.request_new_database(key, id, task, database);
             }
@@ -439,7 +444,17 @@ impl Applier<'_> {
             repository,
             drill,
         } = outcome;
-        let message: String = message.chars().take(BACKUP_MESSAGE_MAX).collect();
+        self.record_check(key, row, &task, phase, &message);
+        let reuses_corrupt_data = point
+            .as_ref()
+            .is_some_and(|point| corruption::find(self.state, key, point).is_some());
+        let warning = if reuses_corrupt_data {
+            MAY_NOT_RESTORE
+        } else {
+            ""
+        };
+        let message = warning.chars().chain(message.chars());
+        let message: String = message.take(BACKUP_MESSAGE_MAX).collect();
         self.change_run(row, number, |run, at| {
             run.phase = phase;
             run.since = at;
@@ -618,6 +633,28 @@ impl Applier<'_> {
         Some(())
     }
 
+    /// Records what the result of a check shows about its repository.
+    fn record_check(
+        &mut self,
+        key: &WorkloadKey,
+        row: &BackupRow,
+        task: &BackupTask,
+        phase: BackupPhase,
+        message: &str,
+    ) -> Option<()> {
+        let BackupTask::Check { part, .. } = task else {
+            return None;
+        };
+        let point = point_of(row, task)?;
+        if !self.state.supports(Feature::CorruptRepositories) {
+            return None;
+        }
+        let environment = SecretScope::for_workload(key);
+        let known = &mut Arc::make_mut(self.state.backup_keys.get_mut(&environment)?).corrupt;
+        corruption::record(known, point, *part, phase, message);
+        Some(())
+    }
+
     /// Registers the data of a side-by-side restore as new volumes.
     fn register_restored_volumes(
         &mut self,
@@ -685,6 +722,7 @@ impl Applier<'_> {
             created_at: self.at,
             previous_passwords: vec![],
             attached: vec![],
+            corrupt: vec![],
         };
         match environment {
             Some(environment) => {
@@ -693,6 +731,7 @@ impl Applier<'_> {
                         return self.unchanged();
                     }
                     key.attached = previous.attached.clone();
+                    key.corrupt = previous.corrupt.clone();
                     key.previous_passwords = std::iter::once(&previous.sealed)
                         .chain(&previous.previous_passwords)
                         .take(FORMER_KEYS_MAX)

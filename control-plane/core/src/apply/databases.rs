@@ -31,6 +31,14 @@ impl Applier<'_> {
             } => self.finish_rotation(&key, version, &deployments),
             DatabaseChange::RevealUrl => self.done(),
             DatabaseChange::Pair { version, change } => self.change_pair(&key, version, change),
+            DatabaseChange::Checkup { faults } => {
+                match faults.is_empty() {
+                    true => self.state.databases.faults.remove(&key),
+                    false => self.state.databases.faults.insert(key, faults),
+                };
+                self.done()
+            }
+            DatabaseChange::Upgrade(change) => self.change_version(key, change),
         }
     }
 
@@ -43,6 +51,9 @@ impl Applier<'_> {
     ) -> ApplyResult {
         if self.state.databases.rotations.contains_key(&key) {
             return self.unchanged();
+        }
+        if databases::upgrade::in_progress(self.state, &key).is_some() {
+            return ApplyResult::Refused(DatabaseError::Upgrading(key).into());
         }
         let is_settled = self
             .state
@@ -78,6 +89,7 @@ impl Applier<'_> {
             return self.unchanged();
         }
         self.state.databases.rotations.remove(key);
+        self.state.databases.faults.remove(key);
         let message = "the database accepts its new password".to_owned();
         self.event(EventKind::SecretSet, &key.to_string(), &message, None);
         let secret = password_secret(&key.workload);
@@ -128,6 +140,13 @@ impl Applier<'_> {
         if let Some(format) = databases::data_format(self.state, key) {
             self.state.databases.retained.insert(key.clone(), format);
         }
+        self.state.databases.faults.remove(key);
+        let upgrade = self.state.databases.upgrades.get_mut(key);
+        if let Some(upgrade) = upgrade.filter(|upgrade| !upgrade.phase.is_final()) {
+            let upgrade = Arc::make_mut(upgrade);
+            upgrade.phase = UpgradePhase::Failed;
+            upgrade.error = Some(Reason::Cancelled);
+        }
         // The next start applies the newest password, so only the clients still need it.
         if let Some(rotation) = self.state.databases.rotations.get(key).copied() {
             self.finish_rotation(key, rotation.version, &[]);
@@ -140,6 +159,7 @@ impl Applier<'_> {
             self.state.databases.retained.remove(&key);
             self.state.databases.pairs.remove(&key);
             self.state.databases.pair_histories.remove(&key);
+            self.state.databases.upgrades.remove(&key);
         }
     }
 

@@ -281,6 +281,9 @@ impl Applier<'_> {
         let Some(mut row) = self.state.release(&key, release).cloned() else {
             return ApplyResult::Refused(CommandError::NoSuchRelease { key, release });
         };
+        if !crate::databases::upgrade::can_run(self.state, &key, &row.spec) {
+            return ApplyResult::Refused(DatabaseError::OtherVersion { key, release }.into());
+        }
         let current = self.state.release(&key, workload.release);
         if let Some((kept, current)) = kept.zip(current) {
             row = Arc::new(restored(self.state, current, &row, kept));

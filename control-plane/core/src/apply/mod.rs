@@ -21,6 +21,7 @@ mod blue_green;
 mod builds;
 mod ca_rotation;
 mod council;
+mod database_upgrades;
 mod databases;
 mod deployment_actions;
 mod deployments;

@@ -52,6 +52,16 @@ impl Applier<'_> {
                 self.abort_deployment(&newest, workload, Reason::Aborted { why }, false);
                 self.done()
             }
+            None if self
+                .state
+                .databases
+                .upgrades
+                .get(&workload.key)
+                .is_some_and(|row| row.phase == UpgradePhase::Succeeded && !row.is_revert()) =>
+            {
+                let (key, release) = (workload.key, newest.replaces.unwrap_or(newest.release));
+                ApplyResult::Refused(DatabaseError::OtherVersion { key, release }.into())
+            }
             None if kept == Kept::Settings => refuse(DeploymentActionError::NoOtherCode),
             None => refuse(DeploymentActionError::NoOtherRelease),
         }
@@ -155,6 +165,7 @@ impl Applier<'_> {
                     })
                 })
                 .filter(|r| !self.state.has_only_failed_runs(&r.key, r.number))
+                .filter(|r| crate::databases::upgrade::can_run(self.state, &r.key, &r.spec))
                 .filter(|r| kept != Kept::Settings || !self.has_left_code(r))
                 .map(|r| r.number)
         };

@@ -119,10 +119,12 @@ impl Applier<'_> {
         };
         let message = match (ended, old.phase, new.phase) {
             (Some((HandoverCause::NodeLost, true)), ..) => {
-                return Some(failover("the node stopped responding"));
+                return Some(failover(
+                    "the node stopped responding, or the others could not reach it",
+                ));
             }
             (Some((HandoverCause::ServerDown, true)), ..) => {
-                return Some(failover("the server stayed down"));
+                return Some(failover("the server stayed down, or could not commit"));
             }
             (Some((HandoverCause::Forced, true)), ..) => {
                 return Some(failover(

@@ -120,6 +120,12 @@ impl Applier<'_> {
             else {
                 return ApplyResult::Refused(CommandError::NoSuchVolume(volume));
             };
+            let upgrading = crate::databases::owner_of(&volume).filter(|owner| {
+                crate::databases::upgrade::in_progress(self.state, owner).is_some()
+            });
+            if let Some(database) = upgrading {
+                return ApplyResult::Refused(DatabaseError::Upgrading(database).into());
+            }
             if node != row.from || self.state.locking_move(&volume).is_some() {
                 return ApplyResult::Refused(CommandError::VolumeMoving(volume));
             }

@@ -67,7 +67,7 @@ impl Applier<'_> {
     }
 
     /// Ensures that the backups of an existing volume will not count for a later one of the same name.
-    fn record_removal(&mut self, volume: &VolumeKey) {
+    pub(super) fn record_removal(&mut self, volume: &VolumeKey) {
         if !self.state.supports(Feature::Failover) || !self.state.volumes.contains_key(volume) {
             return;
         }

@@ -784,11 +784,14 @@ impl Applier<'_> {
             .map(|r| r.spec.kind)
     }
 
-    /// Returns the workload, unless it does not exist or is being removed.
+    /// Returns the workload, unless it does not exist, is being removed, or is a database that changes its version.
     pub(super) fn workload_for_update(&self, key: &WorkloadKey) -> Result<Workload, CommandError> {
         match self.state.workloads.get(key) {
             None => Err(CommandError::NoSuchWorkload(key.clone())),
             Some(w) if w.removing => Err(CommandError::BeingRemoved(key.clone())),
+            Some(_) if databases::upgrade::in_progress(self.state, key).is_some() => {
+                Err(DatabaseError::Upgrading(key.clone()).into())
+            }
             Some(w) => Ok(Workload::clone(w)),
         }
     }

@@ -112,10 +112,8 @@ pub(super) fn volume_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
 
 /// Returns a node on which a replica of the workload is running.
 fn running_replica_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
-    state
-        .allocs_of(key)
-        .filter(|alloc| !crate::standby::is_standby(state, alloc))
-        .find(|alloc| alloc.run && alloc.phase() == Phase::Running)
+    crate::standby::serving_allocs(state, key)
+        .find(|alloc| alloc.phase() == Phase::Running)
         .map(|alloc| alloc.node)
 }
 

@@ -5,6 +5,7 @@
 //! resend it.
 
 mod attached;
+pub mod corruption;
 mod deletion;
 mod destinations;
 pub mod new_database;
@@ -210,7 +211,7 @@ fn schedule(
         ));
         return;
     }
-    if pause(state, key).is_some() {
+    if pause(state, key).is_some() || crate::databases::upgrade::in_progress(state, key).is_some() {
         return;
     }
     if let Some(opens) = backup_schedule.window_opens_at {

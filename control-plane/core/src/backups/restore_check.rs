@@ -31,10 +31,7 @@ pub fn restore_start_result(
         _ => return deployment.paused.is_some().then_some(Ok(())),
     }
     // A database may have to replay a long WAL before it is ready, so keep waiting as long as it does not exit.
-    let replicas: Vec<&Arc<Alloc>> = state
-        .allocs_of(key)
-        .filter(|alloc| alloc.run && !crate::standby::is_standby(state, alloc))
-        .collect();
+    let replicas: Vec<&Arc<Alloc>> = crate::standby::serving_allocs(state, key).collect();
     let fails = |alloc: &&Arc<Alloc>| {
         matches!(alloc.phase(), Phase::Backoff | Phase::Failed)
             || alloc

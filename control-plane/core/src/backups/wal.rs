@@ -127,10 +127,8 @@ pub(super) fn first_backup_due(
     let has_base = row
         .current_points()
         .any(|point| (point.continuous || !is_continuous) && point.to == policy.to);
-    let is_ready = state
-        .allocs_of(key)
-        .filter(|alloc| !crate::standby::is_standby(state, alloc))
-        .any(|alloc| alloc.run && alloc.release == release.number && alloc.is_ready());
+    let is_ready = crate::standby::serving_allocs(state, key)
+        .any(|alloc| alloc.release == release.number && alloc.is_ready());
     if has_base || !is_ready {
         return None;
     }

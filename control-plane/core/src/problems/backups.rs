@@ -17,8 +17,11 @@ const BACKUP_WAIT_MAX: Span = Span::secs(3600);
 const WAL_LAG_MAX: Span = Span::secs(60);
 
 pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<Problem> {
-    let Some(((_, policy), row)) = backups::policy(state, key).zip(state.backups.get(key)) else {
+    let Some(row) = state.backups.get(key) else {
         return vec![];
+    };
+    let Some((_, policy)) = backups::policy(state, key) else {
+        return Vec::from_iter(corrupt(state, key, &[], row));
     };
     if let Some(pause) = backups::pause(state, key) {
         return vec![warning(
@@ -28,7 +31,11 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
         )];
     }
     let mut found = vec![];
-    found.extend(archiving_off(row).or_else(|| overdue(key, policy, row, now)));
+    found.extend(
+        archiving_off(row)
+            .or_else(|| corrupt(state, key, &policy.secondary_destinations, row))
+            .or_else(|| overdue(key, policy, row, now)),
+    );
     if let Some(error) = last_failure(row, |task| matches!(task, BackupTask::Drill { .. })) {
         found.push(warning(
             codes::RESTORE_TEST_FAILED,
@@ -64,6 +71,27 @@ fn archiving_off(row: &BackupRow) -> Option<Problem> {
         codes::BACKUP_OVERDUE,
         format!("point-in-time recovery does not work: {}", lag.why),
         next_step.to_owned(),
+    ))
+}
+
+fn corrupt(
+    state: &State,
+    key: &WorkloadKey,
+    copies: &[String],
+    row: &BackupRow,
+) -> Option<Problem> {
+    let destinations = std::iter::once(None).chain(copies.iter().map(|to| Some(to.as_str())));
+    let point = destinations
+        .filter_map(|destination| row.newest_in(destination))
+        .find(|point| backups::corruption::find(state, key, point).is_some())?;
+    let setting = match point.copy_of {
+        Some(_) => "backup.secondary_destinations",
+        None => "backup.to",
+    };
+    Some(warning(
+        codes::BACKUP_OVERDUE,
+        "the backups may not restore: a check has found corrupt data in their repository, which new backups reuse".to_owned(),
+        format!("deploy with a new destination in `{setting}`; if you have repaired the repository, run `optimus backup check {key} --read-data`"),
     ))
 }
 

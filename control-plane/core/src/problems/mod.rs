@@ -8,6 +8,7 @@ mod certificates;
 mod cluster;
 pub mod codes;
 mod crashes;
+mod databases;
 mod deliveries;
 mod failover;
 mod live_alerts;
@@ -172,6 +173,7 @@ impl<'a> Health<'a> {
             found.extend(crashes::problem(self, facts));
             found.extend(replicas::problems(self, facts));
             standbys::add(self, facts, &mut found);
+            found.extend(databases::problems(self.state, key));
             found.extend(crashes::out_of_memory(self, facts));
         }
         if !facts.is_idle() || facts.is_asleep() {

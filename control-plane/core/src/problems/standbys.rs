@@ -8,7 +8,7 @@ use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{Health, WorkloadFacts, codes, diagnose_command};
 use crate::databases;
-use crate::replication::{ASYNC_COMMITS, Replication, UNLOGGED_TABLES};
+use crate::replication::{ASYNC_COMMITS, Replication, UNLOGGED_TABLES, UNSYNCED_SLOTS};
 use crate::state::{Event, EventKind, HandoverCause, PairPhase, State};
 
 /// Time after which a promotion, or the search for the primary, counts as stuck.
@@ -235,6 +235,16 @@ impl PairCheck<'_> {
                 codes::ASYNC_COMMITS,
                 Notice,
                 ASYNC_COMMITS.into(),
+                next_step.into(),
+            ));
+        }
+        if health.has_unsynced_slots {
+            let next_step = "on PostgreSQL 17 or later, set `settings.wal_level = \"logical\"` and create the slot with `failover`; \
+                otherwise its consumer must copy the data again afterwards";
+            found.push(Problem::new(
+                codes::UNSYNCED_SLOTS,
+                Notice,
+                UNSYNCED_SLOTS.into(),
                 next_step.into(),
             ));
         }

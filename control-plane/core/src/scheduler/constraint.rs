@@ -166,7 +166,7 @@ fn describe_missing_tool(node: &Node, rule: &Constraint, required: &Requirement)
     match required.debian_package() {
         Some(package) => format!(
             "{rule} (install that version of the Debian package {package}{mise}; then restart the agent. \
-             A new database can also run as a container on a node with Docker or Podman)"
+             A new database can also run as a container on a node with Docker or Podman, if its agent runs as root)"
         ),
         None if is_fetchable => format!("{rule} (install it{mise})"),
         None => rule.to_string(),

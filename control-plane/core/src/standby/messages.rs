@@ -1,6 +1,7 @@
 //! The lines that the leader exchanges with the `watch` subcommand of an instance's script.
 
 use std::fmt;
+use std::time::Duration;
 
 use optimus_common::protocol::TEXT_MAX;
 
@@ -49,7 +50,7 @@ pub struct Instruction {
     pub timeline: u32,
     /// The copies to save before a rebuild replaces them.
     pub diverged: Vec<CopyId>,
-    /// Whether to try a connection to the primary, as a client would.
+    /// Whether to try a connection to the primary, as a client would. A standby that follows also tries a commit.
     pub probe: bool,
 }
 
@@ -98,6 +99,13 @@ pub enum Link {
     },
 }
 
+/// The standby's commit on the primary, with the time that it has spent in its current stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PendingCommit {
+    Connecting(Duration),
+    Committing(Duration),
+}
+
 /// An instance's reply to an instruction.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
@@ -117,8 +125,14 @@ pub struct Report {
     pub link: Link,
     pub has_async_commits: bool,
     pub has_unlogged_tables: bool,
+    /// The number of logical replication slots. A standby counts those that would survive its promotion.
+    pub logical_slots: u64,
+    /// Whether a process of the primary may be waiting for its disk.
+    pub is_blocked: bool,
     /// The result of the probe, if one was requested.
     pub reaches_primary: Option<bool>,
+    /// The probe's commit, unless it has returned.
+    pub commit: Option<PendingCommit>,
     pub error: Option<String>,
 }
 
@@ -133,6 +147,7 @@ impl Report {
         };
         let number = |name: &str| text(name)?.parse::<u64>().ok();
         let flag = |name: &str| text(name) == Some("t");
+        let seconds = |name: &str| number(name).map(Duration::from_secs);
         let error: String = error
             .trim()
             .chars()
@@ -157,6 +172,11 @@ impl Report {
             },
             has_async_commits: flag("async"),
             has_unlogged_tables: flag("unlogged"),
+            logical_slots: number("slots").unwrap_or(0),
+            is_blocked: flag("blocked"),
+            commit: seconds("connecting")
+                .map(PendingCommit::Connecting)
+                .or(seconds("committing").map(PendingCommit::Committing)),
             reaches_primary: text("reaches").map(|value| value == "t"),
             error: describe_error(error),
         })

@@ -23,9 +23,9 @@ mod transitions;
 
 use std::sync::Arc;
 
-pub use messages::{Action, Instruction, Link, Report, Role};
-pub use monitor::{Conditions, Monitor};
-use optimus_common::WorkloadKey;
+pub use messages::{Action, Instruction, Link, PendingCommit, Report, Role};
+pub use monitor::{Conditions, Isolated, Monitor};
+use optimus_common::{NodeId, WorkloadKey};
 
 use crate::state::{Alloc, BackupPhase, BackupTask, Pair, PairPhase, State};
 
@@ -44,6 +44,16 @@ pub fn is_standby(state: &State, alloc: &Alloc) -> bool {
         && state
             .pair(&alloc.key)
             .is_some_and(|pair| pair.primary.node != alloc.node)
+}
+
+/// Returns the replicas of a workload that should run and have its current data: all but a database's standby.
+pub(crate) fn serving_allocs<'s>(
+    state: &'s State,
+    key: &'s WorkloadKey,
+) -> impl Iterator<Item = &'s Arc<Alloc>> {
+    state
+        .allocs_of(key)
+        .filter(|alloc| alloc.run && !is_standby(state, alloc))
 }
 
 /// Returns whether a database's instances should run, so that their silence means a failure.
@@ -98,7 +108,30 @@ pub fn conditions(state: &State, key: &WorkloadKey) -> Conditions {
         is_ready: alloc_of(state, key, Role::Primary)
             .is_some_and(|alloc| alloc.is_ready() && crate::state::is_node_reachable(state, alloc)),
         freeze: crate::state::FREEZE_MAX.as_duration() * u32::from(is_backing_up),
+        isolated: None,
     }
+}
+
+/// Returns the instance that more of the other nodes cannot reach, or `None` if no other node probes them.
+pub fn isolated(state: &State, pair: &Pair) -> Option<Isolated> {
+    let (primary, standby) = (pair.primary.node, pair.standby?.node);
+    let witnesses: Vec<_> = state
+        .nodes
+        .values()
+        .filter(|node| node.up && ![primary, standby].contains(&node.id))
+        .filter_map(|node| node.facts.proxy.as_ref())
+        .collect();
+    let reports = |node: NodeId| {
+        let proxies = witnesses.iter();
+        proxies
+            .filter(|proxy| proxy.unreachable_nodes.contains(&node))
+            .count()
+    };
+    (!witnesses.is_empty()).then(|| match reports(primary).cmp(&reports(standby)) {
+        std::cmp::Ordering::Greater => Isolated::Primary,
+        std::cmp::Ordering::Less => Isolated::Standby,
+        std::cmp::Ordering::Equal => Isolated::Neither,
+    })
 }
 
 /// Distrusts the recorded roles of all pairs, because a restored state may lack later failovers.

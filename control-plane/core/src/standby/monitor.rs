@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use optimus_common::backoff::Backoff;
 
-use super::{Link, Report, Role};
+use super::{Link, PendingCommit, Report, Role};
 use crate::state::{HandoverCause, Pair, PairHealth, PairPhase, PairRequest, Transition};
 
 /// Pause between two requests to an instance, normally and while a transition is expected.
@@ -19,8 +19,18 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time after which a primary is replaced although the standby reaches it, because its agent stays away. It cannot be
 /// backed up then, or be released from waiting for a lost standby.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum time for which commits wait for a standby that flushes nothing.
+/// Time for which commits wait for a standby that flushes nothing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same while the primary may be the cause, which the probe's commit or the other nodes must show.
+const BLAME_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time for which a standby that cannot reach the primary may be silent. Its probes are slow.
+const CUT_OFF_SILENCE_MAX: Duration = Duration::from_secs(8);
+/// Time without any flushed WAL after which a pending commit means that the primary's disk hangs.
+const HANG_TIMEOUT: Duration = Duration::from_secs(12);
+/// The same for a connection, which needs far more CPU than a commit, and so is slow on an overloaded server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a switchover goes ahead without a primary that does not respond, commit or replicate.
+const UNASSISTED_AFTER: Duration = Duration::from_secs(10);
 /// Deadline of the pause before a switchover's promotion.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Deadline for the proof of synchronous mode, and for a promotion if the old primary still works.
@@ -42,6 +52,16 @@ pub struct Conditions {
     pub freeze: Duration,
     /// Whether the primary passes its health check, on a node that is up.
     pub is_ready: bool,
+    /// What the other nodes report, if there are any. It is read only while [`Monitor::is_stalled`].
+    pub isolated: Option<Isolated>,
+}
+
+/// The instance whose node the other nodes cannot reach by TCP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Isolated {
+    Primary,
+    Standby,
+    Neither,
 }
 
 #[derive(Debug, Clone)]
@@ -60,6 +80,8 @@ pub struct Monitor {
     /// When the primary last accepted a connection, and when its agent last responded.
     served_at: Duration,
     agent_at: Duration,
+    /// When the primary was last seen to flush WAL, or to answer the probe's commit.
+    wrote_at: Duration,
     /// The start of an unbroken series of reports from the standby, which shows that the leader is not cut off.
     witnessed_since: Duration,
     /// When the last of the standby's probes began, and whether it reached the primary.
@@ -83,6 +105,7 @@ impl Monitor {
             standby: None,
             served_at: now,
             agent_at: now,
+            wrote_at: now,
             witnessed_since: now,
             probe: None,
             stalled_since: None,
@@ -111,6 +134,8 @@ impl Monitor {
             Role::Primary => self.observe_primary(pair, observed),
             Role::Standby => self.observe_standby(pair, observed),
         }
+        let wants_switchover = pair.request == Some(PairRequest::Switchover);
+        self.switchover_since = wants_switchover.then(|| self.switchover_since.unwrap_or(now));
     }
 
     /// Records that the primary's agent has responded.
@@ -127,6 +152,10 @@ impl Monitor {
         let mut is_stalled = false;
         if self.serves(report, pair.primary.copy) {
             self.served_at = now;
+            let before = self.primary.as_ref().and_then(|last| last.report.position);
+            if before.is_some() && report.position > before {
+                self.wrote_at = now;
+            }
             is_stalled = true;
             if let Link::Streaming { flushed, replayed } = report.link {
                 let is_current = Some(flushed) >= report.position;
@@ -140,8 +169,6 @@ impl Monitor {
         }
         let since = self.stalled_since.filter(|_| previous.position.is_some());
         self.stalled_since = is_stalled.then(|| since.unwrap_or(now));
-        let wants_switchover = pair.request == Some(PairRequest::Switchover);
-        self.switchover_since = wants_switchover.then(|| self.switchover_since.unwrap_or(now));
         self.primary = Some(observed);
     }
 
@@ -153,6 +180,9 @@ impl Monitor {
         }
         if let Some(reaches) = report.reaches_primary {
             self.probe = Some((observed.requested_at, reaches));
+            if reaches && report.commit.is_none() {
+                self.wrote_at = now;
+            }
             // A standby that was away needs time to reconnect, unless it is away because it keeps crashing.
             let had_failed = self
                 .standby
@@ -201,8 +231,22 @@ impl Monitor {
 
     /// Returns whether the standby's next instruction should request a probe.
     pub fn wants_probe(&self, pair: &Pair, now: Duration) -> bool {
-        let is_stuck = pair.phase == PairPhase::Alone && self.stalled_since.is_some();
-        pair.is_routed() && (is_stuck || self.suspects_primary(now))
+        // A working database gets no probe, whose commit would make its archive grow.
+        let is_blocked = now >= self.wrote_at + STALL_TIMEOUT
+            && self
+                .recent(Role::Primary, now)
+                .is_some_and(|report| report.is_blocked);
+        let is_in_doubt = match pair.phase {
+            PairPhase::Alone => self.is_stalled(),
+            PairPhase::InSync => self.is_stalled() || is_blocked || self.switchover_since.is_some(),
+            _ => false,
+        };
+        pair.is_routed() && (is_in_doubt || self.suspects_primary(now))
+    }
+
+    /// Returns whether the standby made no progress at the primary's last report.
+    pub fn is_stalled(&self) -> bool {
+        self.stalled_since.is_some()
     }
 
     /// Returns the pause between an instance's reply and the next request.
@@ -264,16 +308,24 @@ impl Monitor {
                 if let Some(cause) = self.failure(conditions, now) {
                     return standby.map(|_| Transition::Promote { cause, floor });
                 }
+                let switchover_since = self.switchover_since.filter(|_| pair.request.is_some());
+                if switchover_since.is_some_and(|since| self.is_unassisted(since, now))
+                    && standby.is_some_and(|report| report.error.is_none())
+                {
+                    let cause = HandoverCause::Switchover;
+                    return Some(Transition::Promote { cause, floor });
+                }
                 // Leaving this phase gives up the failover, so it needs a primary that has just responded.
                 let primary = primary.filter(|_| now < self.served_at + POLL_INTERVAL_SHORT)?;
                 if !primary.is_done
-                    || self.has_stalled()
+                    || (self.has_stalled() && !self.may_blame_primary(conditions, now))
                     || pair.request == Some(PairRequest::ReleaseStandby)
                 {
                     return Some(Transition::Detach);
                 }
-                let since = self.switchover_since.filter(|_| pair.request.is_some())?;
+                let since = switchover_since?;
                 if standby.is_some()
+                    && self.wrote_at > since
                     && self.keeps_up
                     && self.lag(now).is_some_and(|lag| lag <= BACKLOG_MAX)
                 {
@@ -306,6 +358,54 @@ impl Monitor {
             .is_some_and(|since| self.served_at >= since + STALL_TIMEOUT)
     }
 
+    /// Returns whether the standby has reached the primary since it stalled, or `None` if it has not tried.
+    fn probe_since_stall(&self) -> Option<bool> {
+        let (at, reaches) = self.probe?;
+        (at >= self.stalled_since?).then_some(reaches)
+    }
+
+    /// Returns whether a stall may yet turn out to be the primary's fault. Letting it commit alone would then give up
+    /// a safe failover.
+    fn may_blame_primary(&self, conditions: Conditions, now: Duration) -> bool {
+        let (Some(since), Some(standby)) = (self.stalled_since, &self.standby) else {
+            return false;
+        };
+        if now >= since + BLAME_TIMEOUT || standby.report.error.is_some() {
+            return false;
+        }
+        let is_present = self.recent(Role::Standby, now).is_some();
+        match self.probe_since_stall() {
+            None => is_present,
+            Some(true) => is_present && self.wrote_at <= since,
+            Some(false) => {
+                now < standby.received_at + CUT_OFF_SILENCE_MAX
+                    && conditions
+                        .isolated
+                        .is_some_and(|isolated| isolated != Isolated::Standby)
+            }
+        }
+    }
+
+    /// Returns whether the primary accepts connections, but neither flushes WAL nor answers the standby's commit.
+    fn has_hung(&self, conditions: Conditions, now: Duration) -> bool {
+        let Some(report) = self.recent(Role::Standby, now) else {
+            return false;
+        };
+        let is_overdue = match report.commit {
+            Some(PendingCommit::Connecting(time)) => time >= CONNECT_TIMEOUT,
+            Some(PendingCommit::Committing(time)) => time >= HANG_TIMEOUT + conditions.freeze,
+            None => false,
+        };
+        is_overdue && report.reaches_primary == Some(true) && now >= self.wrote_at + HANG_TIMEOUT
+    }
+
+    /// Returns whether the primary has been unable to help with a switchover that was requested at `since`.
+    fn is_unassisted(&self, since: Duration, now: Duration) -> bool {
+        let failing_since = self.served_at.min(self.wrote_at);
+        let failing_since = failing_since.min(self.stalled_since.unwrap_or(now));
+        now >= failing_since.max(since) + UNASSISTED_AFTER
+    }
+
     /// Returns whether the primary runs on data that lacks WAL, as after a rollback of its disk.
     fn is_outdated(&self, role: Role, now: Duration) -> bool {
         self.recent(role, now)
@@ -323,8 +423,14 @@ impl Monitor {
     /// Returns the reason to replace the primary. The standby is the witness that tells a lost node from a restart of
     /// its agent.
     fn failure(&self, conditions: Conditions, now: Duration) -> Option<HandoverCause> {
-        if self.is_outdated(Role::Primary, now) {
+        if self.is_outdated(Role::Primary, now) || self.has_hung(conditions, now) {
             return Some(HandoverCause::ServerDown);
+        }
+        if self.has_stalled()
+            && self.probe_since_stall() == Some(false)
+            && conditions.isolated == Some(Isolated::Primary)
+        {
+            return Some(HandoverCause::NodeLost);
         }
         if self.is_reachable()? {
             let away_since = self.agent_at.max(self.witnessed_since);
@@ -403,6 +509,9 @@ impl Monitor {
             health.primary_down = false;
             health.has_async_commits = report.has_async_commits;
             health.has_unlogged_tables = report.has_unlogged_tables;
+            if let Some(standby) = self.recent(Role::Standby, now) {
+                health.has_unsynced_slots = report.logical_slots > standby.logical_slots;
+            }
         } else if now >= self.served_at + SERVER_TIMEOUT + conditions.freeze
             && pair.phase != PairPhase::Starting
         {

@@ -501,6 +501,17 @@ pub struct BackupKey {
     /// The environment's repositories that another cluster created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attached: Vec<super::AttachedRepository>,
+    /// The environment's repositories in which a check has found corrupt data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub corrupt: Vec<CorruptRepository>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CorruptRepository {
+    /// The same as [`RecoveryPoint::repository`].
+    pub repository: (Option<NodeId>, Option<String>),
+    /// The part of the data that the failed check read, if any.
+    pub part: Option<(u32, u32)>,
 }
 
 impl BackupRow {

@@ -1,5 +1,6 @@
 //! What the cluster stores about managed databases, beyond their specs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -9,7 +10,7 @@ use optimus_common::{DeploymentId, Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::command::DeployItem;
-use super::{Pair, PairChange, PairHistory, VolumeKey, WrappedDataKey};
+use super::{Pair, PairChange, PairHistory, Upgrade, UpgradeChange, VolumeKey, WrappedDataKey};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Databases {
@@ -24,6 +25,12 @@ pub struct Databases {
     pub pairs: OrdMap<WorkloadKey, Pair>,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub pair_histories: OrdMap<WorkloadKey, PairHistory>,
+    /// What the last checkup found. A healthy database has no entry.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub faults: OrdMap<WorkloadKey, BTreeSet<DatabaseFault>>,
+    /// The last change of each database's major version, until its volume is deleted.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub upgrades: OrdMap<WorkloadKey, Arc<Upgrade>>,
 }
 
 impl Databases {
@@ -32,7 +39,25 @@ impl Databases {
             && self.rotations.is_empty()
             && self.pairs.is_empty()
             && self.pair_histories.is_empty()
+            && self.faults.is_empty()
+            && self.upgrades.is_empty()
     }
+}
+
+/// Something that keeps the application from writing to its database, or soon will.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DatabaseFault {
+    PasswordRejected,
+    LoginRefused,
+    DiskFull,
+    MemoryFull,
+    ReadOnly,
+    ConnectionsExhausted,
+    WraparoundImminent,
+    DiskLow,
+    MemoryHigh,
+    ConnectionsHigh,
+    WraparoundNear,
 }
 
 /// The properties of a database that its data files depend on.
@@ -108,7 +133,15 @@ pub enum DatabaseChange {
     /// Changes nothing. It commits the audit entry before a user gets the password.
     RevealUrl,
     /// Changes the database's pair, if that still has this version.
-    Pair { version: u64, change: PairChange },
+    Pair {
+        version: u64,
+        change: PairChange,
+    },
+    /// Replaces the faults of the previous checkup.
+    Checkup {
+        faults: BTreeSet<DatabaseFault>,
+    },
+    Upgrade(UpgradeChange),
 }
 
 /// The reason why a database, or a reference in `env`, is refused.
@@ -117,10 +150,8 @@ pub enum DatabaseError {
     #[error("{0} is not a database")]
     NotADatabase(WorkloadKey),
     #[error(
-        "database {key} holds data of {from}, which cannot be opened by {to}. To move the data: add a second [database.NEW] \
-         and deploy, stop the clients, run `optimus db dump {name} | optimus db import NEW --yes`, then refer to NEW in `env` and \
-         deploy again",
-        name = key.workload
+        "database {key} holds data of {from}, which cannot be opened by {to}. {}",
+        how_to_move(.key, .from, .to)
     )]
     FormatChanged {
         key: WorkloadKey,
@@ -166,4 +197,35 @@ pub enum DatabaseError {
         "a restore is creating database {0}; try again when `optimus backup` shows that it has ended"
     )]
     BeingRestored(WorkloadKey),
+    #[error(
+        "database {0} is changing its version; follow that with `optimus db upgrade {0}`, or cancel it with `--revert`"
+    )]
+    Upgrading(WorkloadKey),
+    #[error(
+        "release {release} of {key} is from another major version; to return to the old data, run `optimus db upgrade {key} --revert`"
+    )]
+    OtherVersion { key: WorkloadKey, release: u64 },
+    #[error("cannot change the version of {key}: {why}")]
+    Upgrade {
+        key: WorkloadKey,
+        why: super::UpgradeError,
+    },
+}
+
+fn how_to_move(key: &WorkloadKey, from: &DataFormat, to: &DataFormat) -> String {
+    let name = &key.workload;
+    let version = |format: &DataFormat| Engine::Postgres.parse_version(&format.version);
+    let is_upgrade = from.engine == Engine::Postgres
+        && (from.engine, from.driver) == (to.engine, to.driver)
+        && version(from) < version(to);
+    match is_upgrade {
+        true => format!(
+            "Run `optimus db upgrade {key} --to {}` first, then deploy again",
+            to.version
+        ),
+        false => format!(
+            "To move the data: add a second [database.NEW] and deploy, stop the clients, run `optimus db dump {name} | \
+             optimus db import NEW --yes`, then refer to NEW in `env` and deploy again"
+        ),
+    }
 }

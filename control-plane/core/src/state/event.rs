@@ -111,6 +111,7 @@ pub enum EventKind {
     DatabaseFailover,
     /// A database's standby was built, got in sync, fell behind or took over in a switchover.
     DatabaseStandby,
+    DatabaseUpgrade,
 }
 
 /// The details of one event. New variants must be added at the end.

@@ -171,6 +171,10 @@ features! {
     TwoFactor = 8;
     /// A logout of the admin token's session applies on every server, and to its site tokens.
     AdminLogouts = 8;
+    /// Databases have checkups and upgrades, and the logical slots that a standby lacks are recorded.
+    DatabaseCare = 8;
+    /// A repository stays corrupt until a check of the same data passes.
+    CorruptRepositories = 8;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

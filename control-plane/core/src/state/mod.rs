@@ -19,6 +19,7 @@ pub(crate) mod claims;
 mod cluster;
 pub mod command;
 mod council;
+mod database_upgrades;
 mod databases;
 mod decode;
 mod deployments;
@@ -86,6 +87,7 @@ pub use command::{
     JobRunRequest, NewLimits, NodeChange, Placement, Plan, Proposal, RunStep, ServerFacts,
 };
 pub use council::*;
+pub use database_upgrades::*;
 pub use databases::*;
 pub use deployments::*;
 pub use drains::*;

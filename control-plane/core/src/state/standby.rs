@@ -99,6 +99,9 @@ pub struct PairHealth {
     pub has_async_commits: bool,
     /// A promotion empties unlogged tables.
     pub has_unlogged_tables: bool,
+    /// The standby lacks a logical replication slot, which a promotion would lose.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unsynced_slots: bool,
 }
 
 /// A step of the protocol. It applies only to the version on which it was decided.

@@ -4,10 +4,12 @@ use optimus_api_types::v1 as api;
 use optimus_common::spec::database::DatabaseDriver;
 use optimus_common::{Timestamp, WorkloadKey};
 
-use crate::databases;
+use crate::databases::{self, checkup};
 use crate::replication::Replication;
 use crate::standby::{self, Role};
-use crate::state::{Alloc, HandoverCause, Instance, PairPhase, PairRequest, State};
+use crate::state::{
+    Alloc, HandoverCause, Instance, PairPhase, PairRequest, State, Upgrade, UpgradePhase,
+};
 
 /// Returns `None` unless the workload is a database.
 pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api::Database> {
@@ -37,7 +39,15 @@ pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api:
         api::WorkloadPhase::Ready if workload.replicas == 0 => api::WorkloadPhase::Stopped,
         phase => phase,
     };
+    let faults = checkup::faults(state, key);
     Some(api::Database {
+        refuses_clients: faults.iter().any(|fault| fault.is_critical()),
+        faults: Vec::from_iter(faults.iter().map(|fault| fault.summary().to_owned())),
+        running_version: None,
+        upgrade: state.databases.upgrades.get(key).map(|row| upgrade(row)),
+        is_rehearsal: spec
+            .labels
+            .contains_key(databases::upgrade::REHEARSAL_LABEL),
         key: key.clone(),
         engine: database.engine,
         version: database.version.clone(),
@@ -61,6 +71,24 @@ pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api:
         usage: None,
         replication: replication(state, key),
     })
+}
+
+fn upgrade(row: &Upgrade) -> api::DatabaseUpgrade {
+    api::DatabaseUpgrade {
+        phase: match row.phase {
+            UpgradePhase::Waiting => api::DatabaseUpgradePhase::Waiting,
+            UpgradePhase::Dumping => api::DatabaseUpgradePhase::Dumping,
+            UpgradePhase::Loading => api::DatabaseUpgradePhase::Loading,
+            UpgradePhase::Reverting => api::DatabaseUpgradePhase::Reverting,
+            UpgradePhase::Succeeded => api::DatabaseUpgradePhase::Succeeded,
+            UpgradePhase::Failed => api::DatabaseUpgradePhase::Failed,
+        },
+        since: row.since,
+        from: row.from.version.clone(),
+        to: row.to.version.clone(),
+        error: row.error.as_ref().map(ToString::to_string),
+        old_data: row.old_data.as_ref().map(|old| old.server.version.clone()),
+    }
 }
 
 fn replication(state: &State, key: &WorkloadKey) -> Option<api::DatabaseReplication> {
@@ -89,6 +117,7 @@ fn replication(state: &State, key: &WorkloadKey) -> Option<api::DatabaseReplicat
         failover_safe: replication.why_unsafe().is_none(),
         concern: replication.concern(),
         has_unlogged_tables: pair.health.has_unlogged_tables,
+        has_unsynced_slots: pair.health.has_unsynced_slots,
         promotion_risk: replication.check_forced_promotion().ok(),
         last_handover: pair.handover.map(|handover| api::DatabaseHandover {
             cause: match handover.cause {

@@ -50,6 +50,7 @@ fn serde_name(kind: &crate::state::EventKind) -> String {
         MaintenanceChanged => "maintenance_changed",
         DatabaseFailover => "database_failover",
         DatabaseStandby => "database_standby",
+        DatabaseUpgrade => "database_upgrade",
         AutoscaleLimited => "autoscale_limited",
         WorkloadStopped => "workload_stopped",
         WorkloadRemoved => "workload_removed",

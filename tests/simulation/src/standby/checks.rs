@@ -4,7 +4,7 @@ use optimus_core::state::{Instance, PairHealth, PairPhase};
 
 use super::faults::Profile;
 use super::postgres::{Data, is_prefix};
-use super::world::{HOSTS, SECOND, World, host_of};
+use super::world::{HOSTS, SECOND, Tick, World, host_of};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Violation {
@@ -16,6 +16,8 @@ pub enum Violation {
     StandbyBehind,
     /// The roles changed, or writes paused, without a fault that justifies it.
     NeedlessDisruption,
+    /// A useless primary was not replaced, although its standby was in sync.
+    NoFailover,
     /// The faults have ended, but the pair is not healthy, in sync and committing.
     NoRecovery,
     /// The pair needs an operator, but its health does not show it.
@@ -76,6 +78,23 @@ impl World {
         )
     }
 
+    pub(super) fn check_primary(
+        &self,
+        expected: Option<(Tick, usize, bool)>,
+    ) -> Result<(), Violation> {
+        let Some((_, host, stays)) = expected.filter(|(at, ..)| *at == self.now) else {
+            return Ok(());
+        };
+        let has_stayed = host_of(self.cluster.pair.primary.node) == host;
+        match stays {
+            true => require(
+                has_stayed && self.cluster.pair.phase == PairPhase::InSync,
+                Violation::NeedlessDisruption,
+            ),
+            false => require(!has_stayed, Violation::NoFailover),
+        }
+    }
+
     pub(super) fn check_stability(&self, profile: Profile) -> Result<(), Violation> {
         let has_first_primary = self.cluster.pair.handover.is_none();
         let is_stable = match profile {
@@ -85,7 +104,7 @@ impl World {
                     && (self.commits == 0 || self.is_committing())
             }
             Profile::ReplicationLink => has_first_primary && !self.cluster.pair.health.primary_down,
-            Profile::Mixed => true,
+            Profile::UselessPrimary | Profile::Mixed => true,
         };
         require(is_stable, Violation::NeedlessDisruption)
     }

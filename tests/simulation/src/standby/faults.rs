@@ -13,6 +13,8 @@ pub enum Profile {
     ControlPlane,
     /// Only the link between the instances fails, which must not change the primary.
     ReplicationLink,
+    /// The primary answers its agent but is useless, which must change the primary. A slow disk must not.
+    UselessPrimary,
     Mixed,
 }
 
@@ -26,6 +28,9 @@ enum Fault {
     PauseCheckpointer,
     PauseReplay,
     FullDisk,
+    HangDisk,
+    SlowDisk,
+    CutTcp,
     StaleRoute,
     Isolate,
     CutOneWay,
@@ -46,6 +51,8 @@ pub struct Nemesis {
     pub profile: Profile,
     /// The end of the last fault.
     pub healed_at: Tick,
+    /// A time, a host, and whether that host must have the primary then.
+    pub expected: Option<(Tick, usize, bool)>,
     rng: Rng,
     faults: Vec<Fault>,
     percent_per_tick: f64,
@@ -62,6 +69,7 @@ impl Nemesis {
                 vec![CutControlPlane, DeposeLeader, LoseQuorum],
             ),
             1 => (Profile::ReplicationLink, vec![CutReplication]),
+            2 => (Profile::UselessPrimary, vec![HangDisk, SlowDisk, CutTcp]),
             _ => {
                 let common = [
                     PowerLoss,
@@ -72,6 +80,8 @@ impl Nemesis {
                     PauseCheckpointer,
                     PauseReplay,
                     FullDisk,
+                    HangDisk,
+                    CutTcp,
                     StaleRoute,
                     Isolate,
                     CutOneWay,
@@ -103,6 +113,7 @@ impl Nemesis {
         Nemesis {
             profile,
             healed_at: 0,
+            expected: None,
             percent_per_tick: rng.range(1..5) as f64,
             rng,
             faults,
@@ -113,7 +124,7 @@ impl Nemesis {
         let pair = &world.cluster.pair;
         let is_calm = world.now > self.healed_at + 10 * SECOND && pair.phase == PairPhase::InSync;
         let percent = match self.profile {
-            Profile::ControlPlane if !is_calm => 0.0,
+            Profile::ControlPlane | Profile::UselessPrimary if !is_calm => 0.0,
             _ if world.now < world.changed_at + SECOND / 2 => 4.0 * self.percent_per_tick,
             _ => self.percent_per_tick,
         };
@@ -123,13 +134,19 @@ impl Nemesis {
         let Some(&fault) = self.rng.pick(&self.faults) else {
             return;
         };
-        let host = self.rng.range(0..HOSTS as u64) as usize;
+        let mut host = self.rng.range(0..HOSTS as u64) as usize;
         let seconds = match (self.profile, self.rng.range(0..30)) {
             (Profile::ControlPlane, _) | (_, 0) => 90,
             (_, 1..10) => 25,
             _ => 6,
         };
-        let end = world.now + self.rng.range(1..seconds * SECOND);
+        let mut end = world.now + self.rng.range(1..seconds * SECOND);
+        if self.profile == Profile::UselessPrimary {
+            let is_slow = matches!(fault, Fault::SlowDisk);
+            host = host_of(pair.primary.node);
+            end = world.now + if is_slow { 10 * SECOND } else { 25 * SECOND };
+            self.expected = Some((end, host, is_slow));
+        }
         self.healed_at = self.healed_at.max(end);
         world.log(format!(
             "fault: {fault:?}, host {host}, until {}",
@@ -168,6 +185,11 @@ impl Nemesis {
             Fault::PauseCheckpointer => host.until.checkpointer = end,
             Fault::PauseReplay => host.until.replay = end,
             Fault::FullDisk => host.until.disk = end,
+            Fault::HangDisk | Fault::SlowDisk => host.until.hang = end,
+            Fault::CutTcp => {
+                host.tcp_cut_at = world.now;
+                host.until.tcp = end;
+            }
             Fault::StaleRoute => host.until.route = end,
             Fault::Isolate => cut(world, index, 0..=CONTROL, end),
             Fault::CutOneWay => {

@@ -33,7 +33,7 @@ enum Poll {
     EndedAt(Tick),
 }
 
-fn time(tick: Tick) -> Duration {
+pub fn time(tick: Tick) -> Duration {
     Duration::from_millis(tick * 1000 / SECOND)
 }
 
@@ -97,7 +97,11 @@ impl World {
         }
         let pair = &leader.view.pair;
         let now = time(self.now);
-        let decide = |pair: &Pair| leader.monitor.decide(pair, Conditions::default(), now);
+        let conditions = Conditions {
+            isolated: self.isolated(pair),
+            ..Conditions::default()
+        };
+        let decide = |pair: &Pair| leader.monitor.decide(pair, conditions, now);
         let mut transition = decide(pair);
         if !self.follows(Rule::PromoteOnlyInSync) && pair.phase == PairPhase::Alone {
             let assumed = Pair {
@@ -108,7 +112,7 @@ impl World {
                 .filter(|step| matches!(step, Transition::Promote { .. }))
                 .or(transition);
         }
-        let health = leader.monitor.health(pair, Conditions::default(), now);
+        let health = leader.monitor.health(pair, conditions, now);
         let health = (health != pair.health).then_some(PairChange::Health(health));
         for change in health
             .into_iter()
@@ -271,7 +275,12 @@ impl World {
 
     fn record_coverage(&mut self, transition: Transition) {
         let has_three_servers = self.hosts.iter().all(|host| host.server.is_some());
+        let is_in_sync = self.cluster.pair.phase == PairPhase::InSync;
         self.reach(match transition {
+            Transition::Promote {
+                cause: HandoverCause::Switchover,
+                ..
+            } if is_in_sync => "switchover without the primary",
             Transition::Promote {
                 cause: HandoverCause::Switchover,
                 ..

@@ -50,6 +50,7 @@ fn explore(world: &mut World, mut nemesis: Nemesis) -> Result<(), Violation> {
     world.reach(match nemesis.profile {
         Profile::ControlPlane => "only the control plane fails",
         Profile::ReplicationLink => "only the replication link fails",
+        Profile::UselessPrimary => "the primary is useless",
         Profile::Mixed => "mixed faults",
     });
     while world.now < FAULTS_END.max(nemesis.healed_at) {
@@ -72,5 +73,6 @@ fn explore(world: &mut World, mut nemesis: Nemesis) -> Result<(), Violation> {
 fn step(world: &mut World, nemesis: &Nemesis) -> Result<(), Violation> {
     world.step()?;
     world.check_safety()?;
+    world.check_primary(nemesis.expected)?;
     world.check_stability(nemesis.profile)
 }

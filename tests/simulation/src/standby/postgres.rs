@@ -112,6 +112,9 @@ impl World {
 
     /// Writes a record, and returns the position after it.
     pub fn write_wal(&mut self, host: usize) -> Option<usize> {
+        if self.has_hung(host) {
+            return None;
+        }
         let record = self.next_id();
         let data = self.hosts[host].data.as_mut()?;
         data.wal.push(record);
@@ -268,7 +271,7 @@ impl World {
 
     /// Flushes the WAL of the previous tick, acknowledges it, and receives more.
     fn stream(&mut self, host: usize) -> Option<()> {
-        let has_space = self.now >= self.hosts[host].until.disk;
+        let has_space = self.now >= self.hosts[host].until.disk && !self.has_hung(host);
         let (server, data) = self.hosts[host].running()?;
         let mut receiver = server.receiver.take()?;
         let Receiver {

@@ -1,9 +1,10 @@
 //! A model of `standby.sh` and `standby_watch.sh` in `agent/src/database`.
 
-use optimus_core::standby::{Action, Instruction, Link, Report};
+use optimus_core::standby::{Action, Instruction, Link, PendingCommit, Report};
 use optimus_core::state::CopyId;
 
 use super::Rule;
+use super::leader::time;
 use super::postgres::{Data, Server, Settings, Slot};
 use super::world::{CONTROL, Host, Message, SECOND, Tick, World};
 
@@ -38,6 +39,8 @@ pub struct Session {
     id: u64,
     /// The version whose action this session has completed.
     completed: Option<u64>,
+    /// The start of the probe's commit, until it has returned.
+    commit_began: Option<Tick>,
     request: Option<Request>,
 }
 
@@ -193,6 +196,15 @@ impl World {
         if self.hosts[index].alloc != Some(alloc) {
             return;
         }
+        // On a hung disk, only an open session can answer, and only if it has nothing to store.
+        let host = &self.hosts[index];
+        let is_repeated = host.sessions.iter().any(|session| session.id == id)
+            && host
+                .own_role()
+                .is_some_and(|role| role.instruction.version >= instruction.version);
+        if self.has_hung(index) && !is_repeated {
+            return;
+        }
         let probe = instruction.probe;
         let only_reports = instruction.action == Action::Report;
         let error = self.store_role(index, alloc, instruction).err();
@@ -214,7 +226,9 @@ impl World {
             .filter(|role| role.instruction.copy == copy && role.settings.follows_as.is_none())
             .cloned();
         let known = host.sessions.iter().position(|session| session.id == id);
-        let completed = known.and_then(|at| host.sessions.remove(at).completed);
+        let known = known.map(|at| host.sessions.remove(at));
+        let completed = known.as_ref().and_then(|session| session.completed);
+        let commit_began = known.and_then(|session| session.commit_began.filter(|_| probe));
         if host.sessions.len() == SESSIONS_MAX {
             host.sessions.remove(0);
         }
@@ -229,6 +243,7 @@ impl World {
         host.sessions.push(Session {
             id,
             completed,
+            commit_began,
             request,
         });
     }
@@ -310,6 +325,10 @@ impl World {
             role, mut report, ..
         } = session.request.take()?;
         report.reaches_primary = reaches_primary;
+        report.is_blocked = self.has_hung(host);
+        if reaches_primary.is_some() {
+            report.commit = self.commit_on_primary(host, session);
+        }
         if let Some(role) = role.filter(|_| self.accepts_connections(host)) {
             let (server, data) = self.hosts[host].primary()?;
             if server.settings.awaits != role.settings.awaits {
@@ -321,6 +340,21 @@ impl World {
             report.is_done = session.completed == version;
         }
         Some(report)
+    }
+
+    /// Starts the commit of a standby's probe, or returns its state.
+    fn commit_on_primary(&self, host: usize, session: &mut Session) -> Option<PendingCommit> {
+        let role = self.hosts[host].own_role()?;
+        if role.instruction.action != Action::Follow {
+            return None;
+        }
+        let Some(began) = session.commit_began else {
+            session.commit_began = Some(self.now);
+            return Some(PendingCommit::Connecting(time(0)));
+        };
+        let is_waiting = self.connect(host).is_some_and(|to| self.has_hung(to));
+        session.commit_began = is_waiting.then_some(began);
+        is_waiting.then(|| PendingCommit::Committing(time(self.now - began)))
     }
 
     /// Returns `None` if the action has failed, so that the next instruction retries it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use optimus_common::{NodeId, Timestamp};
-use optimus_core::standby::{Instruction, Report};
+use optimus_core::standby::{Instruction, Isolated, Report};
 use optimus_core::state::{Pair, PairChange};
 use uuid::Uuid;
 
@@ -19,6 +19,8 @@ pub const HOSTS: usize = 3;
 /// The control plane's address. Those of the hosts are their indexes.
 pub const CONTROL: usize = HOSTS;
 const DELAY_MAX: Tick = 20 * SECOND;
+/// The longest time for a proxy to report a tunnel port that it cannot reach.
+const TUNNEL_REPORT_DELAY: Tick = 13 * SECOND;
 
 pub fn node_id(host: usize) -> NodeId {
     NodeId(Uuid::from_u128(host as u128))
@@ -48,6 +50,8 @@ pub struct Host {
     pub rebuild: Option<Rebuild>,
     pub sessions: Vec<Session>,
     pub until: FaultEnds,
+    /// When the other hosts last lost TCP to this one.
+    pub tcp_cut_at: Tick,
 }
 
 /// The times at which a host's faults end.
@@ -60,6 +64,10 @@ pub struct FaultEnds {
     pub replay: Tick,
     pub route: Tick,
     pub disk: Tick,
+    /// Writes to the disk block, while reads come from the cache.
+    pub hang: Tick,
+    /// TCP to the other hosts is cut, while the agent's session works.
+    pub tcp: Tick,
 }
 
 pub enum Message {
@@ -217,7 +225,29 @@ impl World {
     }
 
     pub fn is_open(&self, from: usize, to: usize) -> bool {
-        self.now >= self.cut_until[from][to] && self.is_running(to)
+        let uses_tcp = from != to && from != CONTROL && to != CONTROL;
+        let lacks_tcp = |host: usize| self.now < self.hosts[host].until.tcp;
+        self.now >= self.cut_until[from][to]
+            && self.is_running(to)
+            && !(uses_tcp && (lacks_tcp(from) || lacks_tcp(to)))
+    }
+
+    pub fn has_hung(&self, host: usize) -> bool {
+        self.now < self.hosts[host].until.hang
+    }
+
+    /// Returns what the tunnel probes of the host without an instance have found.
+    pub fn isolated(&self, pair: &Pair) -> Option<Isolated> {
+        let (primary, standby) = (host_of(pair.primary.node), host_of(pair.standby?.node));
+        let is_reported = |host: &Host| {
+            (host.tcp_cut_at + TUNNEL_REPORT_DELAY..host.until.tcp).contains(&self.now)
+        };
+        let found = match [primary, standby].map(|host| is_reported(&self.hosts[host])) {
+            [true, false] => Isolated::Primary,
+            [false, true] => Isolated::Standby,
+            _ => Isolated::Neither,
+        };
+        self.is_running(HOSTS - primary - standby).then_some(found)
     }
 
     pub fn connects(&self, from: usize, to: usize) -> bool {

@@ -14,6 +14,8 @@ export const CONDITIONS: Record<AlertCondition, { label: string; of: "workloads"
   primary_down: { label: "A database's primary is down", of: "workloads" },
   no_redundancy: { label: "A database's standby is not in sync", of: "workloads" },
   database_failover: { label: "A database failed over", of: "workloads" },
+  database_refusing: { label: "A database refuses its application", of: "workloads" },
+  database_near_limit: { label: "A database is close to a limit", of: "workloads" },
   volume_failover: { label: "A service failed over from a backup", of: "workloads" },
   job_failed: { label: "A job's run failed", of: "workloads" },
   replicas_not_ready: { label: "Some replicas are not ready", of: "workloads", metric: "ready_replicas" },

@@ -14,7 +14,8 @@ export const ENGINES: Record<Engine, { title: string; version: string; memory: s
   redis: { title: "Redis", version: "8", memory: "64M..512M", variable: "REDIS_URL" },
 };
 
-export const engineLabel = ({ engine, version }: Pick<Database, "engine" | "version">) => `${ENGINES[engine].title} ${version}`;
+export const engineLabel = ({ engine, version, running_version }: Pick<Database, "engine" | "version" | "running_version">) =>
+  `${ENGINES[engine].title} ${running_version ?? version}`;
 
 export const databasePath = (key: Key) => workloadPath(key).replace(/workloads(?=\/[^/]+$)/, "databases");
 

@@ -406,6 +406,7 @@ impl Gated for DatabaseChange {
                 Feature::Databases
             }
             Self::Pair { change, .. } => change.feature(),
+            Self::Checkup { .. } | Self::Upgrade(_) => Feature::DatabaseCare,
         }
     }
 }
@@ -413,6 +414,7 @@ impl Gated for DatabaseChange {
 impl Gated for PairChange {
     fn feature(&self) -> Feature {
         match self {
+            Self::Health(health) if health.has_unsynced_slots => Feature::DatabaseCare,
             Self::Health(_) | Self::Dissolve => Feature::Databases,
             Self::Transition(transition) => transition.feature(),
             Self::Request(request) => {

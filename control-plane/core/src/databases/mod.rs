@@ -1,5 +1,8 @@
 //! Decisions about managed databases. One without a standby is an ordinary service to the scheduler and backups.
 
+pub mod checkup;
+pub mod upgrade;
+
 use std::sync::Arc;
 
 use optimus_common::spec::WorkloadSpec;
@@ -17,12 +20,16 @@ pub fn release<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s Arc<Releas
         .filter(|release| release.spec.database.is_some())
 }
 
-/// Returns the replica that serves clients.
+/// Returns the replica that serves clients. Those of an upgrade serve none.
 pub fn ready_replica<'s>(state: &'s State, key: &'s WorkloadKey) -> Option<&'s Arc<Alloc>> {
     let is_reachable = |alloc: &Alloc| state.nodes.get(&alloc.node).is_some_and(|node| node.up);
+    let is_step = |alloc: &Alloc| {
+        let release = state.release(key, alloc.release);
+        release.is_some_and(|release| upgrade::is_step(&release.spec))
+    };
     state
         .allocs_of(key)
-        .filter(|alloc| alloc.run && is_reachable(alloc))
+        .filter(|alloc| alloc.run && is_reachable(alloc) && !is_step(alloc))
         .find(|alloc| match state.pair(key) {
             Some(pair) => pair.serves_from(alloc) && alloc.is_ready() && !pair.health.primary_down,
             None => alloc.is_ready(),
@@ -89,7 +96,11 @@ fn stable_spec<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s WorkloadSp
 /// Returns the format of the data in a database's volume. It is unknown until a deployment has succeeded, so that a wrong
 /// version or driver can still be corrected. The replica checks the data itself too.
 pub(crate) fn data_format(state: &State, key: &WorkloadKey) -> Option<DataFormat> {
-    let format = stable_spec(state, key).and_then(DataFormat::of);
+    let before_upgrade = upgrade::in_progress(state, key)
+        .and_then(|upgrade| Some(&*state.release(key, upgrade.release)?.spec));
+    let format = before_upgrade
+        .or_else(|| stable_spec(state, key))
+        .and_then(DataFormat::of);
     let format = format.or_else(|| state.databases.retained.get(key).cloned())?;
     state
         .volumes
@@ -97,7 +108,8 @@ pub(crate) fn data_format(state: &State, key: &WorkloadKey) -> Option<DataFormat
         .then_some(format)
 }
 
-/// Chooses a database's driver and the kind of its port. Both stay the same once the database has data.
+/// Chooses a database's driver and the kind of its port. Both stay the same once the database has data, and so does a
+/// version that it was upgraded to.
 pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpec) {
     let Some(required) = spec.database.as_ref().map(|database| database.driver) else {
         return;
@@ -123,6 +135,7 @@ pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpe
             }
         });
     spec.set_database_driver(driver);
+    upgrade::keep_version(state, key, spec);
     let is_private = match stable_spec(state, key) {
         Some(stable) => stable.ports.is_empty(),
         None => {
@@ -149,6 +162,9 @@ pub(crate) fn check_deploy(
     key: &WorkloadKey,
     spec: &WorkloadSpec,
 ) -> Result<(), DatabaseError> {
+    if upgrade::in_progress(state, key).is_some() {
+        return Err(DatabaseError::Upgrading(key.clone()));
+    }
     if stable_spec(state, key)
         .is_some_and(|stable| stable.database.is_some() != spec.database.is_some())
     {
