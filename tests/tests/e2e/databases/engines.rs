@@ -265,6 +265,32 @@ fn postgres_as_a_container() {
     );
     assert_eq!(database(&sandbox)["driver"], "container");
     super::postgres::restore_to_a_point_in_time(&sandbox);
+
+    // A minor release arrives under the same tag. If it cannot be pulled, the database keeps running.
+    let (official, own) = (format!("postgres:{version}-trixie"), "127.0.0.1:1/postgres");
+    engine.docker(&["tag", &official, own]);
+    let update = |setting: &str| {
+        let section = format!(
+            "[database.db]\nengine = 'postgres'\nversion = {version}\nextensions = ['pg_trgm']"
+        );
+        deploy(&sandbox, &format!("{section}\n{setting}\n{CLIENT}")).expect(0);
+        import_postgres_image(&[&engine], &sandbox.path("image.tar"));
+        let before = pid_of(&sandbox.ready_replicas("db", 1)[0]);
+        let output = sandbox.run(&["db", "upgrade", "db", "--yes"]);
+        (
+            output,
+            before != pid_of(&sandbox.ready_replicas("db", 1)[0]),
+        )
+    };
+    let (refused, has_restarted) = update(&format!("image = '{own}'"));
+    assert!(
+        refused.stderr.contains("cannot be pulled") && !has_restarted,
+        "{}",
+        refused.stderr
+    );
+    update("container.pull = 'never'").0.expect(0);
+    let running = engine.docker(&["ps", "--quiet", "--filter", &format!("ancestor={official}")]);
+    assert_ne!(running.trim(), "", "no container runs the new image");
     assert_eq!(
         engine.docker(&["volume", "ls", "-q"]).trim(),
         "",

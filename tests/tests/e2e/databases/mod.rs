@@ -1,12 +1,15 @@
 //! End-to-end tests of managed databases, with the real servers.
 
+mod checkups;
 pub mod engines;
+mod extensions;
 mod imports;
 mod online;
 mod postgres;
 mod recreation;
 mod restore_as;
 mod standby;
+mod upgrades;
 
 use std::fs;
 use std::process::Command;

@@ -105,7 +105,7 @@ fn data_and_generated_secrets_outlive_mistakes() {
 
     assert_fails(
         &deploy(&sandbox, &file.replace("version = 17", "version = 18")),
-        "optimus db dump db",
+        "optimus db upgrade shop/dev/db --to 18",
     );
     assert_fails(
         &deploy(&sandbox, &format!("{DB}extensions = ['no_such']")),

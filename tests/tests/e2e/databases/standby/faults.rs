@@ -17,7 +17,9 @@ enum Kind {
     DropIncoming,
     DropOutgoing,
     CutReplication,
+    CutTcp,
     FullDisk,
+    HungDisk,
 }
 
 /// A file system of its own for a host's volumes.
@@ -39,6 +41,10 @@ impl Disk {
         Disk { image, mount }
     }
 
+    fn freeze(&self, option: &str) {
+        run("fsfreeze", &[option, &self.mount]).unwrap();
+    }
+
     fn filler(&self) -> String {
         self.image.path().join("filler").display().to_string()
     }
@@ -48,6 +54,48 @@ impl Drop for Disk {
     fn drop(&mut self) {
         let _ = run("umount", &["--lazy", &self.mount]);
     }
+}
+
+/// Thaws a disk also when the test fails, because its processes could not be killed otherwise.
+struct Hang<'a>(&'a Disk);
+
+impl<'a> Hang<'a> {
+    fn begin(disk: &'a Disk) -> Self {
+        disk.freeze("--freeze");
+        Hang(disk)
+    }
+}
+
+impl Drop for Hang<'_> {
+    fn drop(&mut self) {
+        self.0.freeze("--unfreeze");
+    }
+}
+
+#[test]
+fn useless_primary_is_replaced_and_a_busy_one_is_not() {
+    let mut disks = Vec::new();
+    let mut site = Site::start(0);
+    disks.extend((0..HOSTS).map(|host| Disk::mount(&site, host)));
+    site.deploy("standby = true\nbackup = false\nconstraints = ['node.name != host-2']")
+        .expect(0);
+    let (first, second) = site.wait_in_sync();
+    // A long query that writes nothing looks like one that waits for its disk.
+    site.sql("do $$ begin while clock_timestamp() < now() + '18 s' loop end loop; end $$");
+    assert!(!site.events().contains("failed over"), "{}", site.events());
+    site.start_writers();
+
+    let hang = Hang::begin(&disks[first]);
+    site.wait_for_primary_on(second);
+    site.wait_for_writes(0..HOSTS);
+    drop(hang);
+    assert_eq!(site.wait_in_sync(), (second, first));
+
+    site.inject(Fault::CutTunnels, second);
+    site.wait_for_primary_on(first);
+    site.wait_for_writes(others(second));
+    site.hosts.heal();
+    site.assert_no_loss();
 }
 
 #[test]
@@ -72,14 +120,19 @@ fn random_faults_lose_no_acknowledged_row() {
             DropIncoming,
             DropOutgoing,
             CutReplication,
+            CutTcp,
             FullDisk,
+            HungDisk,
         ]);
         let host = rng.pick(&[primary, primary, primary, standby]);
         let partner = primary + standby - host;
         eprintln!(
             "fault {round}: {kind:?} of host-{host}; the primary is on host-{primary}; settled: {is_settled}"
         );
+        let mut hang = None;
         match kind {
+            HungDisk => hang = Some(Hang::begin(&disks[host])),
+            CutTcp => site.inject(Fault::CutTunnels, host),
             PowerOff | PowerOffWithLeader => {
                 site.hosts
                     .make_leader(if kind == PowerOff { partner } else { host });
@@ -109,6 +162,7 @@ fn random_faults_lose_no_acknowledged_row() {
         } else {
             std::thread::sleep(Duration::from_millis(rng.below(5000)));
         }
+        drop(hang);
         if kind == FullDisk {
             fs::remove_file(disks[host].filler()).unwrap();
         }

@@ -3,9 +3,11 @@
 mod changes;
 mod failover;
 mod faults;
+mod pooling;
 mod random_restores;
 mod restores;
 mod surfaces;
+mod upgrades;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -43,6 +45,20 @@ impl Site {
             via: 0,
             version: super::engines::debian_postgres().1,
         }
+    }
+
+    /// Starts the hosts with PostgreSQL 17 beside Debian's.
+    fn start_with_newer_version() -> Self {
+        let mut site = Site::start(0);
+        let config = format!("[toolchains]\ndirs = [\"{}\"]\n", super::INSTALLS);
+        for host in 0..HOSTS {
+            site.hosts.inject(Fault::KillAgent(host));
+            let path = site.hosts.cluster.agents[host].data().join("node.toml");
+            let existing = fs::read_to_string(&path).unwrap_or_default();
+            fs::write(path, format!("{existing}\n{config}")).unwrap();
+        }
+        site.hosts.heal();
+        site
     }
 
     /// Deploys the database with these further fields.
