@@ -1,6 +1,7 @@
 """Measures PostgreSQL with a standby beside Patroni: the pause in writes for a failover and a switchover, and pgbench.
 
 Optimus runs on three hosts in network namespaces. The instances are on hosts 0 and 1, and the client is on host 2.
+With --queries, it measures short queries by service name instead, beside a direct connection and HAProxy.
 """
 
 import argparse
@@ -18,6 +19,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+import database_path
 import database_patroni
 from database_hosts import Hosts, output, wait_for
 
@@ -132,10 +134,18 @@ def measure(directory: Path, runs: int, as_json: bool) -> None:
             show("pgbench by service name", "tps", by_name, direct, name, as_json)
 
 
+def measure_queries(directory: Path, runs: int, as_json: bool) -> None:
+    for load, rates in database_path.measure(directory / "node", runs):
+        by_name = rates.pop("name")
+        for name, peer in rates.items():
+            show(load, "queries/s", by_name, peer, name, as_json)
+
+
 def main(arguments: list[str], build: Callable[[], None]) -> None:
     parser = argparse.ArgumentParser(prog="scripts/bench database", description=__doc__)
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--queries", action="store_true")
     options = parser.parse_args(arguments)
     if os.geteuid() != 0:
         raise SystemExit("bench: needs root, for network namespaces")
@@ -147,6 +157,6 @@ def main(arguments: list[str], build: Callable[[], None]) -> None:
     with tempfile.TemporaryDirectory() as name:
         os.chmod(name, 0o711)  # the servers run as other users
         try:
-            measure(Path(name), options.runs, options.json)
+            (measure_queries if options.queries else measure)(Path(name), options.runs, options.json)
         except subprocess.CalledProcessError as error:
             raise SystemExit(f"bench: {error}\n{error.stderr}") from error
