@@ -37,8 +37,9 @@ fn refused_application_and_near_limits_are_reported_without_a_restart() {
     let _mount = Mounted(volumes);
     dev(&mut sandbox);
     let mariadb = installed_version("/usr/sbin/mariadbd", "Ver ", 2);
+    // Autovacuum would use transaction IDs, and repair the staged wraparound.
     let file = format!(
-        "database.db = {{ engine = 'postgres', version = 17, driver = 'process', backup = false, settings.max_connections = 13 }}\n\
+        "database.db = {{ engine = 'postgres', version = 17, driver = 'process', backup = false, settings = {{ max_connections = 13, autovacuum = 'off' }} }}\n\
          database.queue = {{ engine = 'valkey', version = 9, driver = 'process', backup = false, settings.maxmemory = '20mb' }}\n\
          database.maria = {{ engine = 'mariadb', version = '{mariadb}', driver = 'process', backup = false }}\n{CLIENT}"
     );
