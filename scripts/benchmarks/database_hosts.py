@@ -1,4 +1,4 @@
-"""Runs three hosts in network namespaces, each with a server and an agent, for `scripts/bench database`.
+"""Runs three hosts in network namespaces, each with a server and an agent, for `scripts/bench database` and `soak`.
 
 The caller must be in a network and mount namespace of its own, which gets the hosts' bridge and names.
 """
