@@ -565,10 +565,30 @@ fn cgroup_owner(output: &str) -> Option<String> {
     Some(format!("optimus-{}", node.short()))
 }
 
-/// Removes an agent's directory, and the empty cgroups in it, from every cgroup hierarchy.
+/// Kills the processes of a replica's cgroup. Valkey and Redis overwrite their command line and environment with a
+/// process title, so [`pids_with`] does not find them.
+fn kill_members(group: &Path) {
+    let members = || fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+    // A process in another PID namespace is listed as 0.
+    for pid in members()
+        .lines()
+        .flat_map(str::parse::<i32>)
+        .filter(|pid| *pid > 0)
+    {
+        // SAFETY: plain kill(2).
+        unsafe { libc::kill(pid, libc::SIGKILL) };
+    }
+    let end = Instant::now() + Duration::from_secs(5);
+    while !members().is_empty() && Instant::now() < end {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// Removes an agent's directory, with its cgroups and their processes, from every cgroup hierarchy.
 fn remove_cgroups(owner: &str) {
     for tree in cgroup::dirs_named(owner) {
         for group in fs::read_dir(&tree).into_iter().flatten().flatten() {
+            kill_members(&group.path());
             let _ = fs::remove_dir(group.path());
         }
         let _ = fs::remove_dir(&tree);
