@@ -131,6 +131,7 @@ pub struct Agent {
     manager: Arc<Manager>,
     process: Arc<ProcessDriver>,
     container: Arc<ContainerDriver>,
+    toolchains: Arc<Toolchains>,
     /// Lock on the data directory, held for the lifetime of the agent.
     _lock: File,
 }
@@ -363,9 +364,10 @@ impl Agent {
             manager,
             process,
             container,
+            toolchains,
             _lock: lock,
         };
-        agent.spawn_fingerprint_task(node_info, toolchains, facts);
+        agent.spawn_fingerprint_task(node_info, facts);
         agent.spawn_protection_task(parent_cgroups);
         Ok(agent)
     }
@@ -385,12 +387,8 @@ impl Agent {
 
     /// Spawns the task that reports container engine availability, node conditions, proxy facts and installed toolchains
     /// to the control plane. The toolchain scan runs in the background, so only workloads that need a toolchain wait for it.
-    fn spawn_fingerprint_task(
-        &self,
-        node_info: ConfiguredFacts,
-        toolchains: Arc<Toolchains>,
-        published: Arc<NodeFacts>,
-    ) {
+    fn spawn_fingerprint_task(&self, node_info: ConfiguredFacts, published: Arc<NodeFacts>) {
+        let toolchains = Arc::clone(&self.toolchains);
         let process = Arc::clone(&self.process);
         let container = Arc::clone(&self.container);
         let detach = self.ctx.runtime.detach.clone();
@@ -439,6 +437,11 @@ impl Agent {
             };
             restart_on_panic("facts", &*clock, &detach, update_loop).await;
         });
+    }
+
+    /// Waits for the first scan of the host's toolchains and database servers.
+    pub async fn wait_for_toolchains(&self) {
+        self.toolchains.scan_once().await;
     }
 
     /// Returns the handlers for requests from the control plane link.

@@ -35,6 +35,8 @@ use crate::uploaded::UploadedSourceReader;
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
 /// Lifetime of the join token for `dev`'s own agent. A longer join means something is wrong.
 const TOKEN_TTL: Span = Span::secs(300);
+/// Maximum time `dev` waits at startup for the toolchain scan, which then continues in the background.
+const SCAN_DEADLINE: Duration = Duration::from_secs(10);
 /// Time `dev` waits for each project that it deploys at startup.
 const DEPLOY_DEADLINE: Duration = Duration::from_secs(300);
 
@@ -178,7 +180,9 @@ async fn dev_agent(
 ) -> anyhow::Result<(Agent, tokio::task::JoinHandle<()>)> {
     let name = host_name();
     create_agent_dirs(dir)?;
-    let identity = match link::AgentIdentity::open(dir)? {
+    let stored = link::AgentIdentity::open(dir)?;
+    let is_new = stored.is_none();
+    let identity = match stored {
         Some(identity) => identity,
         None => {
             let token = server
@@ -207,6 +211,10 @@ async fn dev_agent(
         env.clone(),
     )
     .await?;
+    // A database would be unschedulable on a node without toolchains. A known node must not delay its heartbeats.
+    if is_new {
+        let _ = tokio::time::timeout(SCAN_DEADLINE, agent.wait_for_toolchains()).await;
+    }
     let link = tokio::spawn(link::run(
         identity,
         agent.handlers(),
