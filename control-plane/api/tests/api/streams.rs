@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use optimus_api::WAIT_MAX;
 use optimus_control_plane::agent_calls::AgentCallError;
-use optimus_core::state::{Command, EVENTS_KEPT};
+use optimus_core::state::{Command, DeployItem, EVENTS_KEPT};
 use serde_json::{Value, json};
 
 use crate::support::{
@@ -598,5 +598,41 @@ async fn events_are_selected_by_scope_and_count() {
             .collect();
         assert_eq!(found, subjects, "{query}");
     }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn access_log_is_not_read_beyond_its_retention() {
+    use optimus_common::spec::WorkloadSpec;
+    use optimus_common::{DeploymentId, Span};
+
+    use crate::support::{NODE, key, spec};
+
+    let server = crate::users::start_upgraded().await;
+    let store = &server.store;
+    let mut facts = store.state().nodes[&NODE].facts.clone();
+    facts.proxy = Some(Default::default());
+    store
+        .propose(Command::NodeUp { node: NODE, facts })
+        .await
+        .unwrap();
+    // The API would refuse a retention that is short enough for a test.
+    let age = Span(1);
+    let mut spec: WorkloadSpec = serde_json::from_value(spec()).unwrap();
+    spec.logs.age = Some(age);
+    let items = vec![DeployItem {
+        key: key("web"),
+        spec: spec.into(),
+        source: None,
+        file: None,
+        deployment: DeploymentId(store.env.new_id()),
+    }];
+    store.propose(Command::Deploy { items }).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(20)).await;
+
+    let oldest = store.env.clock.now() - age;
+    server.get(&format!("{WEB}/logs?access=true")).await;
+    let since = server.agents.log_requests.lock().last().unwrap().since;
+    assert!(since >= Some(oldest), "{since:?}");
     server.stop().await;
 }

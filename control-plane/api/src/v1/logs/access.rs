@@ -67,6 +67,11 @@ pub(super) async fn respond(
         .transpose()?
         .map(|node| node.id);
     let began = ctx.store().env.clock.now();
+    // A node limits its access logs only by size.
+    let age = state
+        .workload(&selection.key)
+        .and_then(|row| state.release(&row.key, row.release)?.spec.logs.age);
+    selection.since = selection.since.max(age.map(|age| began - age));
     let merge = LogMerger::new(selection.follow);
     let store = ctx.store().clone();
     let agents = ctx.shared.deps.agents.clone();
