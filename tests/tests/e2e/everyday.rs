@@ -21,8 +21,11 @@ fn developer_deploys_changes_and_reviews_a_detected_project() {
             (".slugignore", ""),
             ("tracked.txt", ""),
             ("ignored.txt", ""),
+            ("editor.swp", ""),
         ],
     );
+    std::fs::create_dir_all(sandbox.path("config/git")).unwrap();
+    std::fs::write(sandbox.path("config/git/ignore"), "/*.swp\ntracked.txt\n").unwrap();
     for line in ["init -q", "add -f tracked.txt .env"] {
         assert!(
             Command::new("git")
@@ -51,7 +54,9 @@ fn developer_deploys_changes_and_reviews_a_detected_project() {
     );
     let files = attempt(None, "exec shop-0 -- ls").expect(0).stdout;
     assert!(
-        files.contains("tracked.txt") && !files.contains("ignored.txt"),
+        files.contains("tracked.txt")
+            && !files.contains("ignored.txt")
+            && !files.contains("editor.swp"),
         "{files}"
     );
 

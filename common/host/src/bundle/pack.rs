@@ -180,15 +180,14 @@ fn select(dir: &Path, selection: &FileSelection) -> Result<BTreeSet<PathBuf>, Pa
     let mut paths = BTreeSet::new();
     match selection {
         FileSelection::Source => {
-            walk.git_ignore(true)
-                .git_exclude(true)
-                .require_git(false)
-                .parents(true)
-                .add_custom_ignore_filename(IGNORE_FILE)
-                .filter_entry(is_source);
+            walk = source_walk(dir);
         }
         FileSelection::WorkTree { tracked } => {
-            paths = select(dir, &FileSelection::Source)?;
+            // The patterns of git's global ignore file are relative to the root of the repository.
+            let root = dir.ancestors().find(|dir| dir.join(".git").exists());
+            let mut untracked = source_walk(dir);
+            untracked.git_global(true).current_dir(root.unwrap_or(dir));
+            paths = walked_paths(&untracked)?;
             let tracked: BTreeSet<PathBuf> = tracked
                 .iter()
                 .flat_map(|file| file.ancestors())
@@ -212,11 +211,30 @@ fn select(dir: &Path, selection: &FileSelection) -> Result<BTreeSet<PathBuf>, Pa
             walk.filter_entry(move |entry| !leave_out.iter().any(|path| path == entry.path()));
         }
     }
-    for entry in walk.build() {
-        let entry = entry.map_err(|error| PackError::Walk(error.to_string()))?;
-        paths.insert(entry.into_path());
-    }
+    paths.append(&mut walked_paths(&walk)?);
     Ok(paths)
+}
+
+fn source_walk(dir: &Path) -> WalkBuilder {
+    let mut walk = WalkBuilder::new(dir);
+    walk.standard_filters(false)
+        .follow_links(false)
+        .git_ignore(true)
+        .git_exclude(true)
+        .require_git(false)
+        .parents(true)
+        .add_custom_ignore_filename(IGNORE_FILE)
+        .filter_entry(is_source);
+    walk
+}
+
+fn walked_paths(walk: &WalkBuilder) -> Result<BTreeSet<PathBuf>, PackError> {
+    let paths = walk
+        .build()
+        .map(|entry| entry.map(ignore::DirEntry::into_path));
+    paths
+        .collect::<Result<_, _>>()
+        .map_err(|error| PackError::Walk(error.to_string()))
 }
 
 /// Lists the entries to pack, sorted so that each directory precedes its contents.
