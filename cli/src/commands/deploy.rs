@@ -150,7 +150,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         upload::upload_sources(&session, &mut request.spec, &sources).await?;
         if args.dry_run {
             imported_secrets::assume(&session, &mut request.spec, &sources.secrets).await;
-            return dry_run(&session, &request).await;
+            return dry_run(&session, &request, args.prune).await;
         }
         imported_secrets::store(&session, &request.spec, &sources.secrets).await?;
     }
@@ -622,7 +622,7 @@ async fn resume(session: &Session, ids: &[IdArg], limit: Option<Duration>) -> Re
 }
 
 /// Prints what the server would do, and the fields in which the file differs from the deployed spec.
-async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failure> {
+async fn dry_run(session: &Session, request: &DeployRequest, prunes: bool) -> Result<(), Failure> {
     let headline = "cannot preview the deploy";
     // The server runs the same checks as for a real deploy, on a copy of its state.
     let query = [("dry_run", "true".to_owned())];
@@ -741,7 +741,16 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
                 .line(&format!("  and {} more", changes.len() - DIFFERENCES_MAX))?;
         }
     }
-    prune::warn(&session.terminal, &response.dropped);
+    if prunes {
+        for key in &response.dropped {
+            session.terminal.line(&format!(
+                "{} {key} (volumes are kept)",
+                paint.bold("remove")
+            ))?;
+        }
+    } else {
+        prune::warn(&session.terminal, &response.dropped);
+    }
     session.terminal.note("dry run: nothing was deployed");
     Ok(())
 }

@@ -85,6 +85,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     .await
 }
 
+/// Fetches the latest deployments that match `query`, or `all` of them.
+pub(super) async fn fetch_latest(
+    session: &Session,
+    mut query: Vec<(&'static str, String)>,
+    all: bool,
+    headline: &str,
+) -> Result<Page<Deployment>, Failure> {
+    let client = &session.client;
+    if all {
+        return client.list("/v1/deployments", &query, headline).await;
+    }
+    query.push(("page_size", DEFAULT_ROWS.to_string()));
+    Ok(client.get("/v1/deployments", &query, headline).await?.value)
+}
+
 async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let mut scope = session.scope.clone();
@@ -100,20 +115,7 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
     }
     let mut query = scope.query();
     query.extend(name.map(|name| ("workload", name.to_string())));
-    let headline = "cannot list the deployments";
-    let page: Page<Deployment> = if all {
-        session
-            .client
-            .list("/v1/deployments", &query, headline)
-            .await?
-    } else {
-        query.push(("page_size", DEFAULT_ROWS.to_string()));
-        session
-            .client
-            .get("/v1/deployments", &query, headline)
-            .await?
-            .value
-    };
+    let page = fetch_latest(session, query, all, "cannot list the deployments").await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());

@@ -1,9 +1,8 @@
 //! `optimus history`: one timeline of who changed what, and whether it worked.
 
-use optimus_api_types::v1::{Deployment, DeploymentPhase, Page, VerdictStatus};
-use optimus_common::model::pipelines::CI_ENVIRONMENT;
+use optimus_api_types::v1::{Deployment, DeploymentPhase, VerdictStatus};
 
-use super::deployments::format_phase;
+use super::deployments::{fetch_latest, format_phase};
 use super::releases::verdict_label;
 use super::scale::resolve_workload;
 use crate::client::Session;
@@ -19,9 +18,6 @@ pub const EXAMPLES: &str = "Examples:
   optimus history              show the latest changes to this project
   optimus history -e prod      show only one environment
   optimus history web --diff   add old and new values, and why a change failed";
-
-/// Number of changes shown without `--all`.
-const DEFAULT_ROWS: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -55,24 +51,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         },
     };
     query.extend(scope.query());
-    if scope.environment.is_none() {
-        // The jobs of pipeline stages are not changes to the project.
-        query.push(("filter", format!("environment != \"{CI_ENVIRONMENT}\"")));
-    }
-    let headline = "cannot show the history";
-    let page: Page<Deployment> = if args.all {
-        session
-            .client
-            .list("/v1/deployments", &query, headline)
-            .await?
-    } else {
-        query.push(("page_size", DEFAULT_ROWS.to_string()));
-        session
-            .client
-            .get("/v1/deployments", &query, headline)
-            .await?
-            .value
-    };
+    let page = fetch_latest(&session, query, args.all, "cannot show the history").await?;
     if terminal.json {
         return Ok(terminal.json_document(&page)?);
     }

@@ -139,6 +139,7 @@ pub(super) fn verdict_label(verdict: &ReleaseVerdict) -> &'static str {
     match verdict.status {
         VerdictStatus::Rejected => "rejected",
         _ if verdict.failing_since.is_some() => "failing",
+        VerdictStatus::Unverified if verdict.not_started => "not started",
         VerdictStatus::Unverified => "unverified",
         VerdictStatus::Working if verdict.served_requests => "working",
         VerdictStatus::Working => "working (no requests)",

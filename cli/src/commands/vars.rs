@@ -21,6 +21,9 @@ pub const EXAMPLES: &str = "Examples:
   optimus unset web LOG_LEVEL       remove it
   optimus secret set API_KEY        store a secret";
 
+/// Names the commands that set a variable of a workload that does not exist yet.
+pub(super) const INITIAL_VARIABLE_HINT: &str = "to set a variable before the first deploy, add `--variable NAME=VALUE` to your `optimus repo connect` command or to `optimus env set`";
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// `web`, `env/web` or `project/env/web` [default: the whole project]
@@ -58,6 +61,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             terminal.note(&format!(
                 "{key}: showing release {}; a deployment has not started yet",
                 settings.release
+            ));
+        }
+        if !settings.stale_build_variables.is_empty() {
+            terminal.note(&format!(
+                "{key}: the build has earlier values of {}; to rebuild, set them again or deploy the source",
+                escape_control(&settings.stale_build_variables.join(", "))
             ));
         }
         variables.extend(variables_of(key, &settings));

@@ -112,7 +112,7 @@ codes! {
          reason. An update is rolled back to the previous release; a first deployment leaves its replicas in place for inspection.";
     SUPERSEDED = "OPT-2502", "superseded by a newer deployment",
         "A newer deployment of the same workload replaced this one.";
-    CANCELLED = "OPT-2503", "cancelled", "A user stopped or removed the workload while it was being deployed.";
+    CANCELLED = "OPT-2503", "cancelled", "The work was no longer needed: its workload was stopped, removed or deployed again, or its pipeline stage ended, as when another build fails.";
     WAITING_FOR_WORKLOAD = "OPT-2510", "waiting for another workload",
         "The workload depends on another workload that is not ready. The deployment starts when that workload is ready, and fails if \
          the deadline passes first.";

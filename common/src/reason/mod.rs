@@ -856,7 +856,7 @@ impl fmt::Display for Reason {
                 f,
                 "the release command for release {release} is running on {node}"
             ),
-            Building { node: None, .. } => write!(f, "waiting for a node with free build capacity"),
+            Building { node: None, .. } => write!(f, "queued for a build"),
             Building {
                 node: Some(node),
                 step: 0,

@@ -446,6 +446,9 @@ pub(super) fn warnings(workload: &Name, spec: &WorkloadSpec) -> Vec<String> {
             Some(hint) => Some(format!(
                 "{workload}: `env.{variable}` has braces that are not a valid reference, so they stay text{hint}"
             )),
+            None if split(value).any(|piece| piece.text.contains("${{")) => Some(format!(
+                "{workload}: Railway's `${{{{...}}}}` in `env.{variable}` is not expanded; use a reference such as `{{{{ databases.NAME.url }}}}` (see `optimus explain env`)"
+            )),
             None => names_port(value).then(|| {
                 format!(
                     "{workload}: `$PORT` in `env.{variable}` is not expanded{}",

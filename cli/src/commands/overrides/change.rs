@@ -9,10 +9,11 @@ use optimus_common::WorkloadKey;
 use super::stored::StoredSecrets;
 use crate::client::{Session, site_warnings, target};
 use crate::commands::scale::resolve_workload;
+use crate::commands::vars::INITIAL_VARIABLE_HINT;
 use crate::commands::{deploy, plan};
 use crate::flags::{ScopeArgs, WaitArgs};
 use crate::ui::change_report;
-use crate::ui::error::{Failure, escape_control};
+use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 
 #[derive(Debug, clap::Args)]
@@ -72,7 +73,18 @@ impl ChangeArgs {
         stored: &StoredSecrets,
     ) -> Result<(), Failure> {
         let terminal = &session.terminal;
-        let key = resolve_workload(session, &self.workload, command).await?;
+        let sets_variable = request.set.keys().any(|field| field.starts_with("env."));
+        let key = resolve_workload(session, &self.workload, command)
+            .await
+            .map_err(|mut failure| {
+                if sets_variable && failure.exit == Exit::NotFound {
+                    failure.hint = failure
+                        .hint
+                        .take()
+                        .map(|hint| format!("{hint}; {INITIAL_VARIABLE_HINT}"));
+                }
+                failure
+            })?;
         request.if_release = self.if_release;
         let (mut response, request_id) = send(session, &key, &request, self.dry_run).await?;
         for warning in &response.warnings {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use optimus_api_types::pipelines::{PipelineRun, PipelineStatus, StageStatus};
+use optimus_api_types::pipelines::{PipelineRun, PipelineStatus, StageKind, StageStatus};
 use tokio::time::Instant;
 
 use super::format::{approval_hint, current_stage, message_text, stage_detail, stage_status};
 use super::select::RunId;
 use crate::client::Session;
+use crate::commands::vars::INITIAL_VARIABLE_HINT;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::{Paint, Terminal, format_elapsed, now};
 use crate::ui::progress::heartbeat::Heartbeat;
@@ -174,8 +175,13 @@ fn report_outcome(run: &PipelineRun, terminal: Terminal) -> Result<(), Failure> 
             let stage = current_stage(run)
                 .map(|stage| format!(" --stage {}", stage.spec.name))
                 .unwrap_or_default();
-            return Err(failure(Exit::Failed, format!("pipeline run {id} failed"))
-                .hint(format!("optimus pipelines logs {id}{stage}")));
+            let mut hint = format!("optimus pipelines logs {id}{stage}");
+            if current_stage(run).is_some_and(|stage| stage.spec.kind == StageKind::Build) {
+                hint = format!(
+                    "see `{hint}`; {INITIAL_VARIABLE_HINT}, then run `optimus pipelines retry {id}`"
+                );
+            }
+            return Err(failure(Exit::Failed, format!("pipeline run {id} failed")).hint(hint));
         }
         PipelineStatus::Cancelled => {
             return Err(failure(

@@ -108,7 +108,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let summary = if session.scope == Scope::default() {
         summary.clone()
     } else {
-        scoped_summary(&workloads, summary)
+        scoped_summary(&workloads, summary, args.all)
     };
     terminal.paragraph(&paint.bold(&escape_control(&summary)))?;
     let down = if *nodes_down > 0 {
@@ -137,6 +137,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     Ok(())
 }
 
+/// Leaves out the jobs of pipelines, unless `all` is set.
+fn listed_workloads(workloads: &Page<Workload>, all: bool) -> impl Iterator<Item = &Workload> {
+    workloads
+        .items
+        .iter()
+        .filter(move |workload| all || !is_pipeline_job(&workload.spec))
+}
+
 /// Prints the table of workloads, those with the worst problems first.
 async fn print_workloads(
     session: &Session,
@@ -146,10 +154,7 @@ async fn print_workloads(
 ) -> Result<(), Failure> {
     let terminal = session.terminal;
     let paint = terminal.stdout_paint();
-    let mut diagnosed: Vec<(&Workload, Option<&Problem>)> = workloads
-        .items
-        .iter()
-        .filter(|workload| all || !is_pipeline_job(&workload.spec))
+    let mut diagnosed: Vec<(&Workload, Option<&Problem>)> = listed_workloads(workloads, all)
         .map(|workload| {
             let worst = list.and_then(|list| problems::worst(list, workload));
             (workload, worst)
@@ -192,15 +197,10 @@ async fn print_workloads(
 }
 
 /// Summarizes the listed workloads, because the server's summary also covers other projects and environments.
-fn scoped_summary(workloads: &Page<Workload>, cluster_summary: &str) -> String {
-    let wanted: u32 = workloads
-        .items
-        .iter()
-        .map(|workload| workload.copies_wanted)
-        .sum();
-    let ready: u32 = workloads
-        .items
-        .iter()
+fn scoped_summary(workloads: &Page<Workload>, cluster_summary: &str, all: bool) -> String {
+    let listed = || listed_workloads(workloads, all);
+    let wanted: u32 = listed().map(|workload| workload.copies_wanted).sum();
+    let ready: u32 = listed()
         .map(|workload| workload.copies_ready.min(workload.copies_wanted))
         .sum();
     let first = if workloads.next_page_token.is_some() {
@@ -210,7 +210,7 @@ fn scoped_summary(workloads: &Page<Workload>, cluster_summary: &str) -> String {
     };
     let counts = format!(
         "{first}{}, {ready}/{wanted} replicas ready",
-        pluralize(workloads.items.len() as u64, "workload", "workloads")
+        pluralize(listed().count() as u64, "workload", "workloads")
     );
     // The hold after a restore affects every project, and a user of one project sees it only in the summary.
     match cluster_summary

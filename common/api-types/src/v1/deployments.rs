@@ -200,7 +200,7 @@ pub struct DeploymentTransition {
     pub counted_permille: Option<u32>,
 }
 
-/// What is known about how a release ran.
+/// The verdict on a release, and the evidence from its requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReleaseVerdict {
     pub status: VerdictStatus,
@@ -210,6 +210,9 @@ pub struct ReleaseVerdict {
     /// Why it was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Whether its rollout never started, because it is held, was cancelled or failed to build.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub not_started: bool,
     /// Whether it has served requests well.
     pub served_requests: bool,
     /// Set while its latest requests have all failed.

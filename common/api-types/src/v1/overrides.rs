@@ -29,6 +29,9 @@ pub struct WorkloadSettings {
     /// The variables that the build receives. Unset if the workload has no build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build_variables: Option<Vec<String>>,
+    /// The variables of which the build has earlier values. Setting one again starts a rebuild.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stale_build_variables: Vec<String>,
 }
 
 /// A setting that was made outside the project file. It stays in force until the file changes that field.
@@ -121,7 +124,7 @@ pub struct ChangeReport {
     /// A sentence for each destination whose backups from another cluster the workload starts without.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backup_warnings: Vec<String>,
-    /// The variables whose compiled-in values change. The source is rebuilt, unless it was built with these values before.
+    /// The changed variables that a new build compiles in. Empty if the release has its build already, as in a rollback.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub build_variables: Vec<String>,
     /// A sentence for each reason why variables that are meant for the build may not reach it.

@@ -4,6 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::response::Response;
+use optimus_api_types::pipelines::is_pipeline_job;
 use optimus_api_types::v1::{Deployment, DeploymentPhase, Page};
 use optimus_common::{DeploymentId, Name, Timestamp, WorkloadKey};
 use optimus_core::state::{self, State};
@@ -23,7 +24,8 @@ reads! {
         pub environment: Option<Name>,
         /// Filter by workload name.
         pub workload: Option<Name>,
-        /// Add `change` to each deployment: a summary, the changed fields and the verdict on its release.
+        /// Add `change` to each deployment: a summary, the changed fields and the verdict on its release. The jobs of
+        /// pipeline stages are then left out, unless `workload` names one.
         pub changes: Option<bool>,
     }
 }
@@ -44,6 +46,13 @@ pub(crate) async fn list_deployments(ctx: Ctx) -> Result<Response, ApiError> {
     let after: Option<DeploymentId> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     let until = after.map_or(Bound::Unbounded, Bound::Excluded);
+    let is_timeline = query.changes == Some(true) && workload.is_none();
+    let is_hidden = |row: &state::Deployment| {
+        is_timeline
+            && state
+                .release(&row.key, row.release)
+                .is_some_and(|release| is_pipeline_job(&release.spec))
+    };
     let rows = state
         .deployments
         .range((Bound::Unbounded, until))
@@ -58,6 +67,7 @@ pub(crate) async fn list_deployments(ctx: Ctx) -> Result<Response, ApiError> {
                     .as_ref()
                     .is_none_or(|name| *name == row.key.workload)
                 && ctx.can_see(&row.key)
+                && !is_hidden(row)
         });
     let key = |row: &&Arc<state::Deployment>| row.id.to_string();
     let full = |row: &state::Deployment| Deployment {

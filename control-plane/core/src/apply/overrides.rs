@@ -288,13 +288,24 @@ impl Applier<'_> {
             .iter()
             .map(ToString::to_string)
             .collect();
-        lost.extend(
-            before
-                .dropped_overrides(after)
-                .into_iter()
-                .map(|(field, entry)| describe("override", field, &entry.by)),
-        );
+        let mut changed = Vec::new();
+        for (field, entry) in before.dropped_overrides(after) {
+            let text = describe("override", field, &entry.by);
+            // Events are replicated state, so servers of an older cluster version must agree on the wording.
+            if self.state.supports(Feature::BuildVariables)
+                && after.override_entries().contains_key(field)
+            {
+                changed.push(text);
+            } else {
+                lost.push(text);
+            }
+        }
         self.report_settings(key, &format!("release {} drops", workload.release), &lost);
+        self.report_settings(
+            key,
+            &format!("release {} changes", workload.release),
+            &changed,
+        );
     }
 
     /// Records the pending edits that end with a held deployment. `successor` is the release that supersedes it.

@@ -68,7 +68,7 @@ pub fn edit(
     let mut after = match &request.toml {
         Some(text) => parse(key, text, with_lines)?,
         None => {
-            edit_table(&mut table, request)?;
+            edit_table(key, &mut table, request)?;
             parse(
                 key,
                 &document(&key.workload, current, &table),
@@ -182,7 +182,15 @@ fn parse(
     }
 }
 
+/// Returns the name in a field `env.NAME` if the workload has a secret with that name.
+fn secret_named<'f>(table: &Map<String, Value>, field: &'f str) -> Option<&'f str> {
+    let name = field.strip_prefix("env.")?;
+    let secrets = table.get("secrets")?.as_array()?;
+    secrets.contains(&json!(name)).then_some(name)
+}
+
 fn edit_table(
+    key: &WorkloadKey,
     table: &mut Map<String, Value>,
     request: &UpdateSettingsRequest,
 ) -> Result<(), EditError> {
@@ -199,6 +207,12 @@ fn edit_table(
         ));
     }
     for field in &request.unset {
+        if let Some(name) = secret_named(table, field) {
+            return Err(invalid(
+                field,
+                format!("{name} is a secret; remove it with `optimus unset {key} --secret {name}`"),
+            ));
+        }
         unset(table, field)?;
     }
     for (field, items) in &request.remove {
@@ -214,6 +228,14 @@ fn edit_table(
         table.remove("autoscale");
     }
     for (field, value) in &request.set {
+        if let Some(name) = secret_named(table, field)
+            && !request.set.contains_key("secrets")
+        {
+            return Err(invalid(
+                field,
+                format!("{name} is a secret; change it with `optimus set {key} --secret {name}`"),
+            ));
+        }
         set(table, field, value.clone())?;
     }
     for (field, items) in &request.add {

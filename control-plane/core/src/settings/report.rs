@@ -105,10 +105,12 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
         replaced: vec![],
         ties: vec![],
         backup_warnings: vec![],
-        build_variables: changed_variables(
-            before.spec.compiled_values(),
-            after.spec.compiled_values(),
-        ),
+        // A rollback returns to a finished build, whatever values that build has.
+        build_variables: if after.is_unbuilt() {
+            changed_variables(before.spec.compiled_values(), after.spec.compiled_values())
+        } else {
+            vec![]
+        },
         build_warnings: build_warnings(Some(&before.spec), &after.spec),
         starts_stopped: false,
         restored_from: None,

@@ -26,13 +26,16 @@ fn written(spec: &WorkloadSpec) -> String {
     document(&"web".parse().unwrap(), spec, &values(spec))
 }
 
-fn edited(spec: &WorkloadSpec, request: Value) -> Result<WorkloadSpec, String> {
-    let key = WorkloadKey {
+fn web_key() -> WorkloadKey {
+    WorkloadKey {
         project: "shop".parse().unwrap(),
         environment: "prod".parse().unwrap(),
         workload: "web".parse().unwrap(),
-    };
-    let result = edit(&key, spec, &serde_json::from_value(request).unwrap());
+    }
+}
+
+fn edited(spec: &WorkloadSpec, request: Value) -> Result<WorkloadSpec, String> {
+    let result = edit(&web_key(), spec, &serde_json::from_value(request).unwrap());
     result
         .map(|edited| edited.spec)
         .map_err(|error| error.detail)
@@ -204,4 +207,29 @@ fn invalid_edits_are_explained() {
         let error = edited(&service(""), request).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn edit_of_a_secret_as_a_variable_names_the_right_command() {
+    let spec = service("secrets = ['KEY']");
+    for (verb, fields) in [
+        ("set", json!({ "env.KEY": "x" })),
+        ("unset", json!(["env.KEY"])),
+    ] {
+        let error = edited(&spec, json!({ verb: fields })).unwrap_err();
+        assert!(
+            error.contains(&format!("optimus {verb} shop/prod/web --secret KEY")),
+            "{error}"
+        );
+    }
+    let conversion = json!({ "set": { "env.KEY": "x" }, "remove": { "secrets": ["KEY"] } });
+    assert_eq!(edited(&spec, conversion).unwrap().env["KEY"], "x");
+}
+
+#[test]
+fn railway_reference_gets_a_warning() {
+    let request = json!({ "set": { "env.URL": "${{Postgres.DATABASE_URL}}" } });
+    let request = serde_json::from_value(request).unwrap();
+    let warnings = edit(&web_key(), &service(""), &request).unwrap().warnings;
+    assert!(warnings.concat().contains("Railway"), "{warnings:?}");
 }

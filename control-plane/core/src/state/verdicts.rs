@@ -1,4 +1,4 @@
-//! What is known about how each release ran: its verdict, its watch period, and the deploy that it belongs to.
+//! The record of each release: its verdict, its watch period, and the deploy that it belongs to.
 //!
 //! A deployment that succeeded only shows that replicas started. The records here say whether the release worked, and
 //! they outlive restarts, scaling and leaders.

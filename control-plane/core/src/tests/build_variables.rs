@@ -1,9 +1,10 @@
 //! Variables that builds read: a release never runs a build with other values without a warning.
 
 use optimus_common::artifact::Digest;
+use optimus_common::environment::EnvironmentRules;
 
 use super::builds::{SOURCE, unbuilt_spec, world};
-use super::overrides::{act, current, edit_command};
+use super::overrides::{act, current, edit_command, protect};
 use super::*;
 use crate::settings::{build_warnings, promotion_warnings};
 use crate::state::{ArtifactChange, BuildStep, collectable_artifacts};
@@ -198,4 +199,100 @@ fn secrets_and_hidden_variables_are_withheld_with_a_warning() {
     for name in ["VITE_SECRET", "VITE_KEY", "VITE_FIXED"] {
         assert!(warnings.contains(name), "{warnings}");
     }
+}
+
+#[test]
+fn only_an_unbuilt_release_announces_a_rebuild() {
+    let mut world = deployed(&[SOURCE]);
+    let announced = |world: &World, from, to| {
+        let release = |number| world.state.release(&key("web"), number).unwrap();
+        crate::settings::report(release(from), release(to), None).build_variables
+    };
+    set(&mut world, "VITE_A", "a");
+    assert_eq!(announced(&world, 1, 2), ["VITE_A"]);
+    finish_builds(&mut world);
+    assert!(announced(&world, 2, 1).is_empty());
+}
+
+#[test]
+fn history_of_an_unstarted_edit_omits_code_that_was_rolled_back() {
+    let mut world = deployed(&[SOURCE, NEW_SOURCE]);
+    protect(&mut world, true);
+    set(&mut world, "A", "1");
+    assert!(act(
+        &mut world,
+        "ana",
+        DeploymentAction::RollBack { to: Some(1) }
+    ));
+    set(&mut world, "B", "2");
+    let held = world.state.workload(&key("web")).unwrap().held.unwrap();
+    let summary = |world: &World| {
+        view::deployment_change(&world.state, &world.state.deployments[&held]).summary
+    };
+    assert_eq!(summary(&world), "Changed env.A, env.B");
+    assert!(act(&mut world, "ana", DeploymentAction::Abort));
+    assert_eq!(summary(&world), "Changed env.A, env.B");
+}
+
+#[test]
+fn release_whose_build_failed_has_not_started_and_a_rollback_builds_it_first() {
+    let mut world = deployed(&[SOURCE]);
+    let not_started = |world: &World| {
+        let release = world.state.release(&key("web"), 2).unwrap();
+        view::release(&world.state, release, false)
+            .verdict
+            .unwrap()
+            .not_started
+    };
+    set(&mut world, "VITE_A", "a");
+    let (_, build) = world.schedule_builds().pop().unwrap();
+    let reason = Reason::BuildFailed {
+        why: "step 1 failed".into(),
+        last_lines: vec![],
+    };
+    world.apply(Command::Build {
+        id: build.id,
+        step: BuildStep::Fail { reason },
+    });
+    world.run(10);
+    assert!(not_started(&world));
+    assert!(act(
+        &mut world,
+        "ana",
+        DeploymentAction::RollBack { to: Some(2) }
+    ));
+    assert_runs(&world, SOURCE, &[]);
+    finish_builds(&mut world);
+    assert_runs(&world, SOURCE, &["a"]);
+    assert!(!not_started(&world));
+}
+
+#[test]
+fn initial_variables_of_a_protected_environment_run_only_as_approved() {
+    let mut world = world(2);
+    let set_initial = |world: &mut World, value: &str| {
+        let rules = EnvironmentRules {
+            protected: true,
+            initial_variables: [("VITE_A".to_owned(), value.to_owned())].into(),
+            ..Default::default()
+        };
+        world.apply(Command::SetEnvironment {
+            key: EnvironmentKey::for_workload(&key("web")),
+            rules,
+            if_revision: None,
+        });
+    };
+    set_initial(&mut world, "reviewed");
+    world.deploy("web", unbuilt_spec(SOURCE));
+    finish_builds(&mut world);
+    assert!(world.replicas("web").is_empty());
+    set_initial(&mut world, "late");
+    assert!(act(
+        &mut world,
+        "ben",
+        DeploymentAction::Approve { by: "ben".into() }
+    ));
+    finish_builds(&mut world);
+    assert!(!world.replicas("web").is_empty());
+    assert_runs(&world, SOURCE, &["reviewed"]);
 }

@@ -180,6 +180,17 @@ fn copying_an_override_into_the_file_restarts_nothing() {
 }
 
 #[test]
+fn changed_override_is_not_reported_as_dropped() {
+    let mut world = running("");
+    edit(&mut world, &file("env.A = '1'"), &[]);
+    edit(&mut world, &file("env.A = '2'"), &[]);
+    assert_eq!(
+        dropped_since(&world, 0),
+        "release 3 changes the override of env.A by user ana"
+    );
+}
+
+#[test]
 fn edit_of_an_outdated_release_is_refused() {
     let mut world = running("");
     let late = edit_command(&mut world, &file("env.A = 'late'"), &[]);

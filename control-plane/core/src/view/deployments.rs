@@ -96,7 +96,11 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         build: *build,
         asked_by: triggered_by.clone(),
         approved_by: approval.as_ref().map(|approval| approval.by.clone()),
-        commit: deployed_release.and_then(|r| r.commit.as_deref()).cloned(),
+        commit: super::history::unstarted_edit(state, row)
+            .map(|(base, _)| base)
+            .or(deployed_release)
+            .and_then(|r| r.commit.as_deref())
+            .cloned(),
         promoted_from: deployed_release
             .and_then(|r| r.origin.as_ref())
             .map(super::origin),

@@ -1,6 +1,9 @@
 //! Describes the change that a deployment made, for a timeline.
 
+use std::sync::Arc;
+
 use optimus_api_types::v1::{DeploymentChange, DeploymentPhase, SettingChange};
+use optimus_common::spec::overrides::{Cause, copy_field};
 
 use crate::settings;
 use crate::state::{Deployment, Release, State};
@@ -9,10 +12,14 @@ use crate::state::{Deployment, Release, State};
 const FIELDS_NAMED_MAX: usize = 4;
 
 pub fn deployment_change(state: &State, row: &Deployment) -> DeploymentChange {
-    let after = state
-        .release(&row.key, row.release)
-        .map(|release| &**release);
-    let before = previous_release(state, row).and_then(|number| state.release(&row.key, number));
+    let (before, after) = match unstarted_edit(state, row) {
+        Some((base, edit)) => (Some(base), Some(with_edit(base, edit))),
+        None => (
+            previous_release(state, row).and_then(|number| state.release(&row.key, number)),
+            state.release(&row.key, row.release).cloned(),
+        ),
+    };
+    let after = after.as_deref();
     let is_first = row.release == 1 && row.trigger == "deploy";
     let (code_changed, fields) = match before.zip(after) {
         _ if row.trigger == "scale" => (false, vec![]),
@@ -58,6 +65,37 @@ pub fn deployment_change(state: &State, row: &Deployment) -> DeploymentChange {
         verdict: after.and_then(|release| super::releases::verdict(state, release)),
         current: is_current(state, row),
     }
+}
+
+/// For a change of settings that has not started, returns the release that it applies to, and its own release. The
+/// latter can have code that was rolled back since, which the change does not deploy.
+pub(super) fn unstarted_edit<'s>(
+    state: &'s State,
+    row: &Deployment,
+) -> Option<(&'s Arc<Release>, &'s Arc<Release>)> {
+    let edit = state.release(&row.key, row.release).filter(|release| {
+        release.held && release.cause() == Cause::Edit && row.trigger == "deploy"
+    })?;
+    let base = if row.phase.is_final() {
+        state.release(&row.key, previous_release(state, row)?)?
+    } else {
+        state.configured_release(&row.key)?
+    };
+    (!base.held).then_some((base, edit))
+}
+
+/// Returns `edit` with the code of `base`, and with every setting of `base` that it does not change.
+fn with_edit(base: &Release, edit: &Release) -> Arc<Release> {
+    let mut spec = base.spec.clone();
+    for field in edit.overrides.iter().flat_map(|row| row.edited.keys()) {
+        copy_field(field, &edit.spec, Arc::make_mut(&mut spec));
+    }
+    Arc::new(Release {
+        spec,
+        commit: base.commit.clone(),
+        origin: base.origin.clone(),
+        ..edit.clone()
+    })
 }
 
 /// A deployment that never started, such as one whose build failed, has no record of the release that it would replace.

@@ -1,6 +1,7 @@
 //! Converts repository connections, pipeline runs and previews to API types.
 
 use optimus_api_types::pipelines as api;
+use optimus_common::model::builds::BuildPhase;
 
 use crate::state::{PipelineRun, Preview, Repository, State};
 
@@ -72,6 +73,16 @@ pub fn pipeline_run(state: &State, row: &PipelineRun) -> api::PipelineRun {
     let preview = pull_request
         .as_ref()
         .and_then(|request| state.preview(project, request.number));
+    // A failed build comes before the builds that were cancelled because of it.
+    let mut stages = stages.clone();
+    for stage in &mut stages {
+        stage.builds.sort_by_key(|build| {
+            state
+                .builds
+                .get(&build.id)
+                .is_none_or(|row| row.phase != BuildPhase::Failed)
+        });
+    }
     api::PipelineRun {
         project: project.clone(),
         number: *number,
@@ -84,7 +95,7 @@ pub fn pipeline_run(state: &State, row: &PipelineRun) -> api::PipelineRun {
         status: *status,
         reason: reason.clone(),
         warnings: row.warnings().map(str::to_owned).collect(),
-        stages: stages.clone(),
+        stages,
         preview_url: preview
             .filter(|preview| preview.removing.is_none())
             .and_then(|preview| preview.url.clone()),

@@ -95,6 +95,9 @@ pub(super) fn verdict(state: &State, row: &Release) -> Option<api::ReleaseVerdic
         status,
         at,
         reason,
+        not_started: row.held
+            && record.ran_at.is_none()
+            && status == api::VerdictStatus::Unverified,
         served_requests: record.served.is_some(),
         failing_since: record.is_failing.then_some(record.failing_changed_at),
         last_failed_at: record.is_failing.then_some(record.last_failed_at),

@@ -29,7 +29,8 @@ pub fn status(
     let mut workloads = 0;
     let mut troubled = 0;
     for (row, workload_summary) in summaries.all(state).filter(|(row, _)| is_visible(&row.key)) {
-        if !workload_summary.is_steady && is_pipeline_workload(state, row) {
+        let may_be_job = !workload_summary.is_steady || workload_summary.copies_wanted == 0;
+        if may_be_job && is_pipeline_workload(state, row) {
             continue;
         }
         workloads += 1;

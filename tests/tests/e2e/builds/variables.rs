@@ -21,6 +21,8 @@ fn changed_variable_rebuilds_and_stays_in_its_environment() {
     let dir = sandbox.project("shop", &[("optimus.toml", PROJECT), ("version", "v1")]);
     let run = |line: &str| run_in_shop(&sandbox, line);
     let page = |service: &str| fetch(&sandbox, service, "/");
+    let early = sandbox.run(&["set", "web", "VITE_URL=one"]).expect(3).all();
+    assert!(early.contains("--variable"), "{early}");
     run("deploy");
     run("set web VITE_URL=one TITLE=hello");
     assert_eq!(page("dev/web"), "v1 one\n");
@@ -42,7 +44,10 @@ fn changed_variable_rebuilds_and_stays_in_its_environment() {
         rolled_back.contains("earlier values of TITLE"),
         "{rolled_back}"
     );
+    assert!(!rolled_back.contains("the build changes"), "{rolled_back}");
+    assert!(run("vars dev/web").contains("earlier values of TITLE"));
     run("set dev/web TITLE=hello");
+    assert!(!run("vars dev/web").contains("earlier values"));
     assert_eq!(page("dev/web"), "v1 one hello\n");
 
     let count = builds(&sandbox).len();

@@ -8,6 +8,28 @@ use super::{Connected, RUNS, add_member, post_as, pull_request};
 use crate::support::{DEADLINE, TestResponse, until_waiting};
 
 #[tokio::test]
+async fn timeline_leaves_out_the_jobs_of_stages() {
+    let server = super::start_upgraded().await;
+    let mut project = crate::support::project(&["web", "run-1-build-web"]);
+    project["workloads"]["run-1-build-web"]["labels"][optimus_api_types::pipelines::JOB_LABEL] =
+        json!("web");
+    let deployed = server.post("/v1/deploy", &project).await.json();
+    for (query, count) in [
+        ("changes=false", 2),
+        ("changes=true", 1),
+        ("changes=true&workload=run-1-build-web", 1),
+    ] {
+        let page = server.get(&format!("/v1/deployments?{query}")).await.json();
+        assert_eq!(
+            page["items"].as_array().unwrap().len(),
+            count,
+            "{query}: {deployed}"
+        );
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn manual_runs_start_once_and_are_listed_newest_first() {
     let Connected { server, .. } = Connected::start().await;
     let start = async || {

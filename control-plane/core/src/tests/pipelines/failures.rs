@@ -60,3 +60,38 @@ fn polling_that_keeps_failing_alerts() {
         ["firing repository-failing repository/shop"]
     );
 }
+
+#[test]
+fn failed_build_is_listed_before_cancelled_ones() {
+    use optimus_api_types::pipelines::StageBuild;
+    use optimus_common::model::builds::BuildPhase;
+
+    use crate::tests::builds;
+
+    let mut world = builds::world(1);
+    world.connect_repository(settings());
+    let run = world.run_pipeline(push("main", 'a'), DEPLOY, 0);
+    let mut row = world.pipeline_row(run);
+    for (name, source, phase) in [
+        ("web", 1, BuildPhase::Cancelled),
+        ("worker", 3, BuildPhase::Failed),
+    ] {
+        let source = Digest([source; 32]);
+        world.deploy(name, builds::unbuilt_spec(source));
+        let id = world
+            .state
+            .builds
+            .values()
+            .find(|build| build.source == source)
+            .unwrap()
+            .id;
+        Arc::make_mut(world.state.builds.get_mut(&id).unwrap()).phase = phase;
+        row.stages[1].builds.push(StageBuild {
+            workload: key(name).workload,
+            id,
+            artifact: None,
+        });
+    }
+    let shown = view::pipeline_run(&world.state, &row);
+    assert_eq!(shown.stages[1].builds[0].workload.as_str(), "worker");
+}

@@ -135,3 +135,44 @@ fn each_commit_of_a_fork_needs_approval() {
         [None, None]
     );
 }
+
+#[test]
+fn preview_gets_only_the_initial_variables_of_the_template_and_a_fork_gets_none() {
+    for (fork, expected) in [(false, vec!["preview"]), (true, vec![])] {
+        let mut world = World::with_repository();
+        for name in ["prod", "preview"] {
+            let rules = optimus_common::environment::EnvironmentRules {
+                initial_variables: [(name.to_uppercase(), name.to_owned())].into(),
+                ..Default::default()
+            };
+            let key = EnvironmentKey {
+                project: shop(),
+                environment: Name::new(name).unwrap(),
+            };
+            world.apply(Command::SetEnvironment {
+                key,
+                rules,
+                if_revision: None,
+            });
+        }
+        let run = world.request_run(pull(5, 'a', fork)).unwrap();
+        if fork {
+            world.approve_pipeline(run);
+        }
+        world.fetch_source(run, 'a', APPROVED);
+        let opened = world.pipeline(PipelineChange::OpenPreview { run });
+        assert!(matches!(opened, ApplyResult::Done { .. }), "{opened:?}");
+        let web = WorkloadKey {
+            project: shop(),
+            environment: preview_environment(5),
+            ..key("web")
+        };
+        let file = WorkloadSpec {
+            artifact: Some(Digest([7; 32])),
+            env: BTreeMap::new(),
+            ..spec()
+        };
+        let merged = world.state.merged_spec(&web, &file);
+        assert_eq!(Vec::from_iter(merged.env.into_values()), expected);
+    }
+}
