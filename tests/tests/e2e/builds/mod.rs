@@ -2,7 +2,6 @@
 //! need other toolchains are in [`languages`].
 
 mod languages;
-mod processes;
 mod toolchains;
 mod variables;
 
@@ -117,7 +116,7 @@ fn deploy_and_get(sandbox: &Sandbox, name: &str, files: &[(&str, &str)]) -> Stri
 }
 
 /// Returns the body of a successful response of a service's only replica.
-fn fetch(sandbox: &Sandbox, service: &str, path: &str) -> String {
+pub(crate) fn fetch(sandbox: &Sandbox, service: &str, path: &str) -> String {
     let port = port_of(&sandbox.ready_replicas(service, 1)[0]);
     let (status, body) = wait_for("a response", || {
         http_get(port, path).ok().filter(|(status, _)| *status > 0)
@@ -128,7 +127,7 @@ fn fetch(sandbox: &Sandbox, service: &str, path: &str) -> String {
 
 /// Runs `optimus LINE` in the directory `shop`, and returns its output. The command must succeed.
 #[track_caller]
-fn run_in_shop(sandbox: &Sandbox, line: &str) -> String {
+pub(crate) fn run_in_shop(sandbox: &Sandbox, line: &str) -> String {
     let args: Vec<&str> = line.split(' ').collect();
     let output = sandbox
         .command(&args)

@@ -2,6 +2,7 @@
 
 mod driver;
 mod logs;
+mod source;
 mod stack;
 mod traffic;
 mod view;
