@@ -11,6 +11,7 @@ import { ReleaseChanges } from "../deployments/change-table";
 import { DnsRecords } from "../domains/dns-records";
 import { environmentPath } from "../environments/actions";
 import type { Edit, PreviewState } from "./use-settings";
+import { withSecretChanges } from "./variables";
 
 export function Conflict({ edit: { workload, base, latest, reload }, children }: { edit: Edit; children: ReactNode }) {
   return (
@@ -36,7 +37,7 @@ export function Warnings({ warnings = [] }: { warnings?: string[] }) {
 }
 
 /** `stored` names the secrets that will be stored before the change, which the dry run cannot know. */
-export function Preview({ edit: { workload }, preview, stored = [] }: { edit: Edit; preview: PreviewState; stored?: string[] }) {
+export function Preview({ edit: { workload, latest }, preview, stored = [] }: { edit: Edit; preview: PreviewState; stored?: string[] }) {
   const { query, answer, denied, current, unchanged } = preview;
   const rules = useGet<Environment>(environmentPath(workload.project, workload.environment)).data?.rules;
   if (denied) return <Banner tone="warn" title="You cannot deploy to this environment">{denied}.</Banner>;
@@ -44,6 +45,7 @@ export function Preview({ edit: { workload }, preview, stored = [] }: { edit: Ed
   if (unchanged) return <p className="text-sm text-soft">No changes yet.</p>;
   if (!answer) return <Skeleton lines={2} />;
   const plan = answer.plan?.workloads.find(({ action }) => action !== "unchanged");
+  const changes = withSecretChanges(answer.report.changes, latest.values, stored);
   const isAboutStored = (warning: string) => /secret/.test(warning) && warning.split(/\W+/).some((word) => stored.includes(word));
   // The scheduler plans nothing while a secret is missing, so only the changed fields are known.
   const lacksSecret = !!plan?.waits && isAboutStored(plan.waits.message);
@@ -54,8 +56,8 @@ export function Preview({ edit: { workload }, preview, stored = [] }: { edit: Ed
           {workload.environment} is protected, so this change will wait until it is approved.
         </Banner>
       )}
-      {plan && !lacksSecret && <WorkloadPlan plan={plan} report={answer.report} />}
-      {lacksSecret && <PlannedChanges workload={workload.workload} changes={answer.report.changes} />}
+      {plan && !lacksSecret && <WorkloadPlan plan={plan} report={{ ...answer.report, changes }} />}
+      {(!plan || lacksSecret) && <PlannedChanges workload={workload.workload} changes={changes} />}
       {lacksSecret && <p className="text-sm text-soft">The replicas of a running service will be replaced.</p>}
       {!plan && stored.length > 0 && <p className="text-sm text-soft">If the value is new, the replicas of {workload.workload} will be replaced.</p>}
       <Warnings warnings={answer.warnings.filter((warning) => !isAboutStored(warning))} />

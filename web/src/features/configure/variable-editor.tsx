@@ -12,16 +12,18 @@ interface EditorProps {
   buildVariables?: string[] | null;
   /** The names of the environment's secrets. */
   suggestions?: string[];
+  /** Set if an existing variable cannot be removed, made a secret or taken out of the build. */
+  addOnly?: boolean;
 }
 
-interface RowProps extends Pick<EditorProps, "buildVariables"> {
+interface RowProps extends Pick<EditorProps, "buildVariables" | "addOnly"> {
   row: DraftRow;
   listId: string;
   autoFocus: boolean;
   replace: (drafts: Draft[]) => void;
 }
 
-function VariableRow({ row, buildVariables, listId, autoFocus, replace }: RowProps) {
+function VariableRow({ row, buildVariables, addOnly, listId, autoFocus, replace }: RowProps) {
   const { draft, current, name, value, secret, build, isStored, nameError, lacksValue } = row;
   const [pasteError, setPasteError] = useState<string>();
   const update = (edits: Partial<Draft>) => {
@@ -37,6 +39,7 @@ function VariableRow({ row, buildVariables, listId, autoFocus, replace }: RowPro
     if (errors.length === 0) replace(entries.map((entry) => newDraft(entry)));
   };
   const isAutomatic = !secret && (isPublic(name) || (!!buildVariables?.includes(name) && !current?.build));
+  const isKept = addOnly && draft.existing;
   const toggle = () => (draft.existing ? update({ removed: !draft.removed }) : replace([]));
   return (
     <fieldset aria-label={`Variable ${name}`} className="min-w-0 space-y-2 p-3">
@@ -52,16 +55,16 @@ function VariableRow({ row, buildVariables, listId, autoFocus, replace }: RowPro
       )}
       <div className="flex items-center gap-2 text-sm">
         <div className="flex min-w-0 flex-1 flex-wrap gap-x-5">
-          {draft.removed ? <p className="text-bad wrap-anywhere">{name} will be removed.</p> : <Checkbox label="Store as a secret" checked={secret} onChange={(event) => update({ secret: event.target.checked })} />}
-          {buildVariables && !draft.removed && !secret && <Checkbox label={isAutomatic ? "Use in the build (automatic)" : "Use in the build"} disabled={isAutomatic} checked={isAutomatic || !!build} onChange={(event) => update({ build: event.target.checked })} />}
+          {draft.removed ? <p className="text-bad wrap-anywhere">{name} will be removed.</p> : <Checkbox label="Store as a secret" disabled={isKept} checked={secret} onChange={(event) => update({ secret: event.target.checked })} />}
+          {buildVariables && !draft.removed && !secret && <Checkbox label={isAutomatic ? "Use in the build (automatic)" : "Use in the build"} disabled={isAutomatic || (isKept && current?.build)} checked={isAutomatic || !!build} onChange={(event) => update({ build: event.target.checked })} />}
         </div>
-        <Button variant="ghost" size="sm" icon={draft.removed ? "rollback" : "trash"} aria-label={`${draft.removed ? "Keep" : "Remove"} ${name || "variable"}`} onClick={toggle} />
+        {!isKept && <Button variant="ghost" size="sm" icon={draft.removed ? "rollback" : "trash"} aria-label={`${draft.removed ? "Keep" : "Remove"} ${name || "variable"}`} onClick={toggle} />}
       </div>
     </fieldset>
   );
 }
 
-export function VariableEditor({ rows, onChange, buildVariables, suggestions = [] }: EditorProps) {
+export function VariableEditor({ rows, onChange, buildVariables, addOnly, suggestions = [] }: EditorProps) {
   const listId = useId();
   const addButton = useRef<HTMLButtonElement>(null);
   const [added, setAdded] = useState<number>();
@@ -80,7 +83,7 @@ export function VariableEditor({ rows, onChange, buildVariables, suggestions = [
     <div className="space-y-2">
       <div className="divide-y divide-line rounded-md border border-line empty:hidden">
         {rows.map((row) => (
-          <VariableRow key={row.draft.id} row={row} buildVariables={buildVariables} listId={listId} autoFocus={row.draft.id === added} replace={(next) => replace(row.draft, next)} />
+          <VariableRow key={row.draft.id} row={row} buildVariables={buildVariables} addOnly={addOnly} listId={listId} autoFocus={row.draft.id === added} replace={(next) => replace(row.draft, next)} />
         ))}
       </div>
       <datalist id={listId}>

@@ -5,28 +5,31 @@ import { Card } from "../../ui/card";
 import type { Column } from "../../ui/columns";
 import { Table } from "../../ui/data-table";
 import { EmptyState } from "../../ui/empty-state";
+import { useRelease } from "../releases/releases";
 import { OverrideNote, resetAction } from "./overrides";
 import { overridesOf, type Settings } from "./settings";
+import { StaleBuild } from "./stale-build";
 import { WithSettings } from "./with-settings";
 import { addVariableAction, editVariableAction, editVariablesAction, importEnvAction, removeVariableAction, useStoredSecrets } from "./variable-actions";
 import { type Variable, variableField, variablesOf } from "./variables";
 
-function SecretValue({ workload, secret }: { workload: string; secret?: Secret }) {
-  const version = secret?.readers.find((reader) => reader.workload === workload)?.version;
+function SecretValue({ version, secret }: { version?: number; secret?: Secret }) {
   return (
     <>
       <Tag>Secret</Tag> {!!version && <span className="text-xs text-soft">version {version}</span>}
-      {!!version && version !== secret.version && <span className="block text-xs text-warn">Restart to use version {secret.version}.</span>}
+      {!!version && secret && version !== secret.version && <span className="block text-xs text-warn">Restart to use version {secret.version}.</span>}
     </>
   );
 }
 
 function Variables({ workload, settings }: { workload: Workload; settings: Settings }) {
   const stored = useStoredSecrets(workload);
+  // The settings can belong to a waiting release, whose versions differ from the running ones.
+  const versions = useRelease(workload, settings.release)?.secrets;
   const variables = variablesOf(settings.values);
   const overrides = (variable: Variable) => overridesOf(settings, variableField(variable));
   const shown = ({ name, value, secret }: Variable) => {
-    if (secret) return <SecretValue workload={workload.workload} secret={stored.find((candidate) => candidate.name === name)} />;
+    if (secret) return <SecretValue version={versions?.[name]} secret={stored.find((candidate) => candidate.name === name)} />;
     return value ? <code className="line-clamp-3 text-xs whitespace-pre-wrap wrap-anywhere">{value}</code> : <span className="text-soft">Empty</span>;
   };
   const columns: Column<Variable>[] = [
@@ -71,5 +74,14 @@ function Variables({ workload, settings }: { workload: Workload; settings: Setti
 }
 
 export function VariablesTab({ workload }: { workload: Workload }) {
-  return <WithSettings workload={workload}>{(settings) => <Variables workload={workload} settings={settings} />}</WithSettings>;
+  return (
+    <WithSettings workload={workload}>
+      {(settings) => (
+        <>
+          <StaleBuild workload={workload} settings={settings} />
+          <Variables workload={workload} settings={settings} />
+        </>
+      )}
+    </WithSettings>
+  );
 }

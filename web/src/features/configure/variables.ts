@@ -1,3 +1,4 @@
+import type { ChangeReport } from "../../api/types";
 import type { EnvEntry } from "../../lib/env-file";
 import type { Change, Values } from "./settings";
 
@@ -31,4 +32,19 @@ export function variablesChange({ env = {}, secrets = [], build_variables: marke
     add: nonEmpty({ secrets: added, build_variables: namesOf(plain.filter(({ name, build }) => build && !marked.includes(name))) }),
     remove: nonEmpty({ secrets: [...namesOf(plain), ...removed].filter((name) => secrets.includes(name)), build_variables: unmarked.filter((name) => marked.includes(name)) }),
   };
+}
+
+/** Returns the variables for which a release's build has other values, from the warnings of its report. */
+export const staleVariables = (buildWarnings: string[] = []) => buildWarnings.flatMap((warning) => /earlier values of (\w+(?:, \w+)*)/.exec(warning)?.[1]?.split(", ") ?? []);
+
+/** Setting a stale variable to its current value rebuilds. A variable that has been removed must not come back. */
+export function rebuildChange(values: Values, stale: string[]): Change {
+  const variables = variablesOf(values).filter(({ name, secret }) => !secret && stale.includes(name));
+  return variablesChange(values, variables);
+}
+
+/** Adds the secrets that get a new value. A dry run cannot list them, because they are stored only when the form is saved. */
+export function withSecretChanges(changes: ChangeReport["changes"], { secrets = [] }: Values, stored: string[]): ChangeReport["changes"] {
+  const replaced = stored.filter((name) => secrets.includes(name)).map((name) => ({ field: `secrets.${name}`, from: "current value", to: "new value" }));
+  return [...changes.filter((change) => !replaced.some(({ field }) => field === change.field)), ...replaced];
 }

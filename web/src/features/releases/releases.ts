@@ -4,10 +4,10 @@ import type { Key, Page, Release, Verdict, Workload } from "../../api/types";
 import type { Tone } from "../../lib/phases";
 import { useGet } from "../../ui/query";
 
-export type ReleaseSummary = Pick<Release, "number" | "created_at" | "current" | "verdict" | "deployed_with" | "commit">;
+export type ReleaseSummary = Pick<Release, "number" | "created_at" | "current" | "verdict" | "deployed_with" | "commit" | "secrets">;
 
 /** Loads the retained releases, newest first. */
-export const useReleases = (workload?: Key) => useGet<Page<ReleaseSummary>>(workload && `${workloadPath(workload)}/releases`, { page_size: 100, fields: "number,created_at,current,verdict,deployed_with,commit" });
+export const useReleases = (workload?: Key) => useGet<Page<ReleaseSummary>>(workload && `${workloadPath(workload)}/releases`, { page_size: 100, fields: "number,created_at,current,verdict,deployed_with,commit,secrets" });
 
 export const useRelease = (workload: Key | undefined, number?: number) => useReleases(workload).data?.items.find((release) => release.number === number);
 
