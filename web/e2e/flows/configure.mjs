@@ -175,6 +175,7 @@ export async function settingsForms(world, page) {
     await dialog.getByRole("group", { name: "Variable DB_PASSWORD" }).getByLabel("Value").fill("hunter3");
     await click("Remove DEBUG");
     await addVariable(dialog, "REGION", "eu");
+    await dialog.getByRole("row", { name: "secrets.DB_PASSWORD current value new value" }).waitFor();
     await save(page, { name: "edit-variables" });
     assert.equal(settings("web").release, release + 1, "three changes make one release");
     await page.getByRole("row", { name: /DB_PASSWORD/ }).getByText("version 2", { exact: true }).waitFor();
@@ -259,5 +260,10 @@ export async function editOneService(world, page) {
     await save(page, { outcome: "not in effect yet" });
     await page.getByRole("main").getByText("is waiting to start").waitFor();
     await inspect(page, "awaiting-approval");
+    await page.getByRole("main").getByRole("link", { name: "View deployment", exact: true }).click();
+    await page.getByRole("region", { name: "Changed fields of mailer" }).getByText("replicas").waitFor();
+    await click("Approve");
+    await dialog.getByRole("region", { name: "Changed fields of mailer" }).getByText("replicas").waitFor();
+    await inspect(page, "approve");
   });
 }

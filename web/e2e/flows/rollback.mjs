@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { choose, until } from "../harness.mjs";
-import { inspect } from "./configure.mjs";
+import { inspect, save } from "./configure.mjs";
 import { deploy, run, SLEEP } from "./service.mjs";
 
 /** Returns functions for a project whose uploaded files are its code. */
@@ -27,7 +27,7 @@ const submit = (dialog) => dialog.getByRole("button", { name: "Roll back", exact
 
 export async function rollBackCodeOnly(world, page) {
   const { dialog, workload, deployVersion, rolledBack } = controls(world, page, "undo");
-  const service = (level) => `[service.app]\n${SLEEP}env.LEVEL = "${level}"\nsecrets = ["TOKEN"]\n`;
+  const service = (level) => `[service.app]\n${SLEEP}build = 'test "$VITE_API" != bad && echo "$VITE_API" > built.txt'\nenv.VITE_API = "good"\nenv.LEVEL = "${level}"\nsecrets = ["TOKEN"]\n`;
   const setSecret = (value) => assert.equal(world.cliGiven(value, "secret", "set", "TOKEN", "--project", "undo", "--env", "dev").status, 0);
   try {
     setSecret("first");
@@ -37,11 +37,10 @@ export async function rollBackCodeOnly(world, page) {
     deployVersion("two", service("debug"));
     await page.goto(`${world.origin}/services/undo/dev/app`);
     await choose(page, "More actions", "Roll back");
-    await dialog.getByText("app will return to the code of release 1").waitFor();
-    await dialog.getByText("will keep their current values: env.LEVEL secrets.TOKEN").waitFor();
-    await dialog.getByLabel("Code and settings").check();
     await dialog.getByText("Secret TOKEN will change from version 2 to version 1.").waitFor();
     await dialog.getByLabel("Only the code").check();
+    await dialog.getByText("app will return to the code of release 1").waitFor();
+    await dialog.getByText("will keep their current values: env.LEVEL secrets.TOKEN").waitFor();
     await inspect(page, "rollback-code");
 
     // The dialog must not undo a deploy that its preview has not shown.
@@ -56,6 +55,28 @@ export async function rollBackCodeOnly(world, page) {
     const { spec, release } = await rolledBack("app");
     assert.deepEqual([spec.artifact, spec.env.LEVEL], [artifact, "debug"]);
     assert.deepEqual(JSON.parse(run(world, "api", `/v1/projects/undo/envs/dev/workloads/app/releases/${release}`)).secrets, { TOKEN: 2 });
+
+    // By default, a rollback undoes the last change, and keeps the code.
+    assert.notEqual(world.cli("set", "undo/dev/app", "VITE_API=bad").status, 0);
+    run(world, "set", "undo/dev/app", "VITE_API=typo");
+    await page.goto(`${world.origin}/services/undo/dev/app?tab=variables`);
+    await choose(page, "More actions", "Roll back");
+    await dialog.getByText(`app will return to release ${release}`).waitFor();
+    await dialog.getByRole("row", { name: 'env.VITE_API "typo" "good"' }).waitFor();
+    await dialog.locator("option:disabled", { hasText: "Build failed" }).waitFor({ state: "attached" });
+    await inspect(page, "rollback-variable");
+
+    await dialog.getByLabel("Target release").selectOption("2");
+    await dialog.getByLabel("Only the code").check();
+    await submit(dialog);
+    assert.deepEqual((await rolledBack("app")).spec.build.variables, { VITE_API: "good" });
+    const stale = page.getByText("The running build has earlier values of VITE_API");
+    await stale.waitFor();
+    await inspect(page, "stale-build");
+    await page.getByRole("button", { name: "Rebuild", exact: true }).click();
+    await save(page, { name: "rebuild", button: "Rebuild and deploy" });
+    await stale.waitFor({ state: "detached" });
+    assert.deepEqual(workload("app").spec.build.variables, { VITE_API: "typo" });
   } finally {
     world.cli("rm", "undo/dev/app", "--yes");
     world.cli("secret", "rm", "undo/dev/TOKEN", "--yes");
@@ -93,7 +114,7 @@ export async function rejectedRelease(world, page) {
     await page.goto(`${world.origin}/services/verdict/dev/app?tab=deployments`);
     await page.getByRole("row", { name: /Release 1 → 2 .*the smoke test failed.* Rejected/ }).waitFor();
     await choose(page, "More actions", "Roll back");
-    await dialog.getByText("app will return to the code of release 1").waitFor();
+    await dialog.getByText("app will return to release 1").waitFor();
 
     // With no release left to return to, the rejected one keeps running.
     for (const release of [1, 3]) reject(release);

@@ -9,14 +9,16 @@ import { formText } from "../../ui/form";
 import { PreventSubmit } from "../../ui/prevent-submit";
 import { useGet } from "../../ui/query";
 import { useNow } from "../../ui/time";
+import { ReleaseChanges } from "./change-table";
 import { isRollingOut, isWaitingToStart } from "./deployment";
+import { usePreviousRelease } from "./history";
 import { canarySteps } from "./progress";
 import { ReasonField } from "./reason-field";
 import { stepName } from "./stepper";
 
 /** These commands address the workload, so Retry needs `workload` to confirm that this is its latest deployment. */
 export function deploymentActions(deployment: Deployment, workload?: Workload) {
-  const { phase, release, from_release, paused, promoted } = deployment;
+  const { phase, release, paused, promoted } = deployment;
   const name = address(deployment);
   const rollingOut = isRollingOut(deployment);
   const command = (verb: string, label: string, success: string): Action => ({
@@ -38,7 +40,7 @@ export function deploymentActions(deployment: Deployment, workload?: Workload) {
     </>
   );
   return {
-    approve: { ...command("approve", "Approve", "Approved"), icon: "check", hidden: phase !== "held", dialog: confirm(`This will start rolling out release ${release}${from_release ? ` in place of release ${from_release}` : ""}.`) },
+    approve: { ...command("approve", "Approve", "Approved"), icon: "check", hidden: phase !== "held", size: "lg", dialog: <ApproveSummary deployment={deployment} /> },
     resume: { ...command("resume", "Resume", "Resumed"), icon: "play", hidden: !rollingOut || !paused },
     promote: {
       ...command("promote", "Promote", "Promoted"),
@@ -66,9 +68,29 @@ export function primaryAndMenu(deployment: Deployment, workload?: Workload): { p
   return { primary, menu: [...rest, pause, abort] };
 }
 
+function ApproveSummary({ deployment }: { deployment: Deployment }) {
+  const previous = usePreviousRelease(deployment);
+  return (
+    <>
+      <p>
+        This will start rolling out release {deployment.release}
+        {previous && ` in place of release ${previous}`}.
+      </p>
+      {previous && (
+        <div className="overflow-clip rounded-md border border-line">
+          <ReleaseChanges workload={deployment} from={previous} to={deployment.release} />
+        </div>
+      )}
+      <ReasonField />
+    </>
+  );
+}
+
 /** The server aborts a waiting deployment first, so a running one cannot be aborted while another waits. */
 function AbortSummary({ deployment }: { deployment: Deployment }) {
   const { id, project, environment, workload, from_release } = deployment;
+  const previous = usePreviousRelease(deployment);
+  const kept = isWaitingToStart(deployment) ? previous : from_release;
   const filter = any(is("phase", "held"), is("phase", "building"));
   const waiting = useGet<Page<Deployment>>("/v1/deployments", { project, environment, workload, filter, fields: "id,release" }).data?.items.find((other) => other.id !== id);
   if (waiting) {
@@ -83,7 +105,7 @@ function AbortSummary({ deployment }: { deployment: Deployment }) {
   }
   return (
     <>
-      <p>This will cancel the deployment. {from_release ? `All replicas and traffic will stay on, or return to, release ${from_release}.` : "There is no previous release, so existing replicas will not change."}</p>
+      <p>This will cancel the deployment. {kept ? `All replicas and traffic will stay on, or return to, release ${kept}.` : "There is no previous release, so existing replicas will not change."}</p>
       <ReasonField />
     </>
   );

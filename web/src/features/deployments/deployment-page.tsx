@@ -28,7 +28,7 @@ import { ReleaseChanges } from "./change-table";
 import { Commit } from "./commit";
 import { Comparison, LowTrafficWarning } from "./comparison";
 import { DeploymentBadge, deploymentStatus, duration, isRollingOut, useDeployment } from "./deployment";
-import { changeSummary, newCommit, useHistory } from "./history";
+import { changeSummary, neverRanLabel, newCommit, useHistory, usePreviousRelease } from "./history";
 import { FailedReplicas, ReplicasCard } from "./replicas";
 import { CanaryStepper, StageStepper } from "./stepper";
 import { WeightChart } from "./weight-chart";
@@ -103,6 +103,7 @@ export function ReasonBanner({ deployment }: { deployment: Deployment }) {
 function Progress({ deployment }: { deployment: Deployment }) {
   const { strategy, trigger, asked_by, approved_by, promoted_from, created_at, ready, wanted } = deployment;
   const verdict = useRelease(deployment, deployment.release)?.verdict;
+  const neverRan = neverRanLabel(useHistory(deployment), deployment.release);
   return (
     <Card>
       <StageStepper deployment={deployment} />
@@ -119,7 +120,7 @@ function Progress({ deployment }: { deployment: Deployment }) {
             ["Promoted from", promoted_from && `${promoted_from.environment}, release ${promoted_from.release}`],
             ["Started", <Time key="started" at={created_at} />],
             ["Duration", duration(deployment)],
-            ["Verdict", verdict && <VerdictDetails verdict={verdict} />],
+            ["Verdict", verdict && !neverRan && <VerdictDetails verdict={verdict} />],
           ]}
         />
       </div>
@@ -129,10 +130,11 @@ function Progress({ deployment }: { deployment: Deployment }) {
 
 /** Compares the release with the previous one, or with that of any recent deployment. */
 function Changes({ deployment }: { deployment: Deployment }) {
-  const { project, environment, workload, release, from_release } = deployment;
+  const { project, environment, workload, release } = deployment;
+  const previous = usePreviousRelease(deployment);
   const search = useSearch({ from: "/shell/deployments/$id" });
   const setSearch = useSetSearch();
-  const base = Number(search.with) || from_release;
+  const base = Number(search.with) || previous;
   const history = useGet<Page<Deployment>>("/v1/deployments", { project, environment, workload, page_size: 100, fields: "id,release,phase,created_at" }).data?.items ?? [];
   // A release can be deployed several times. Its latest deployment represents it.
   const others = history.filter((item, index) => item.release !== release && history.findIndex((other) => other.release === item.release) === index);
@@ -145,7 +147,7 @@ function Changes({ deployment }: { deployment: Deployment }) {
         {others.map((item) => (
           <option key={item.id} value={item.release}>
             Release {item.release}
-            {item.release === from_release && " (previous)"} · {statusLabel(item.phase)} · {short(item.created_at)}
+            {item.release === previous && " (previous)"} · {statusLabel(item.phase)} · {short(item.created_at)}
           </option>
         ))}
       </Select>
@@ -158,7 +160,7 @@ function Changes({ deployment }: { deployment: Deployment }) {
   );
   return (
     <Card flush title="Changes" actions={actions}>
-      {base ? <ReleaseChanges workload={deployment} from={base} to={release} /> : <EmptyState title="This is the first release">Select another release to compare it with.</EmptyState>}
+      {base ? <ReleaseChanges workload={deployment} from={base} to={release} /> : <EmptyState title={release === 1 ? "This is the first release" : "This deployment replaced no release"}>Select another release to compare it with.</EmptyState>}
     </Card>
   );
 }

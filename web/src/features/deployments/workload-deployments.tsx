@@ -6,12 +6,14 @@ import { useReleases } from "../releases/releases";
 import { rollbackAction, rollbackDeployAction } from "../rollback/actions";
 import { workloadLink } from "../workloads/links";
 import { DeploymentList } from "./deployment-list";
+import { neverRanLabel, useHistory } from "./history";
 import { RolloutCard } from "./rollout-card";
 
 /** The running deployment of a workload and its history. */
 export function WorkloadDeployments({ workload }: { workload: Workload }) {
   const { project, environment, deployment } = workload;
   const releases = useReleases(workload).data?.items ?? [];
+  const history = useHistory(workload);
   const current = releases.find((release) => release.current);
   const description = !!current?.deployed_with?.length && `Release ${current.number} was deployed with ${current.deployed_with.join(", ")}.`;
   const actions = [rollbackDeployAction(workload, current), rollbackAction(workload)].map((action) => <ActionButton key={action.label} action={action} />);
@@ -19,7 +21,7 @@ export function WorkloadDeployments({ workload }: { workload: Workload }) {
     if (!releases.some(({ number }) => number === release)) return [];
     return [
       { label: "View project file", icon: "folder", link: workloadLink(workload, { tab: "config", to: String(release) }) },
-      release !== workload.release && { ...rollbackAction(workload, release), label: "Roll back to this release", submitLabel: "Roll back" },
+      release !== workload.release && !neverRanLabel(history, release) && { ...rollbackAction(workload, release), label: "Roll back to this release", submitLabel: "Roll back" },
     ];
   };
   return (

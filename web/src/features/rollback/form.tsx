@@ -10,7 +10,7 @@ import { Checkbox, Field, Select } from "../../ui/form";
 import { PreventSubmit } from "../../ui/prevent-submit";
 import { Text } from "../../ui/prose";
 import { Skeleton } from "../../ui/skeleton";
-import { releaseOrigin, useHistory } from "../deployments/history";
+import { abandonedLabel, neverRanLabel, releaseOrigin, useHistory } from "../deployments/history";
 import { ReasonField } from "../deployments/reason-field";
 import { describeVerdict, useReleases } from "../releases/releases";
 import { planDigest, rollbackPlan } from "./plan";
@@ -18,7 +18,7 @@ import { RollbackPreview } from "./preview";
 
 export const rollbackPath = (workload: Key) => `${workloadPath(workload)}:rollback`;
 
-/** Until the user chooses, only the code is restored. If the server refuses that, the settings are previewed too. */
+/** Without a choice, as for a whole deploy, only the code is restored. If the server refuses that, the settings are previewed too. */
 function usePreview(workload: Key, choice: RollbackRequest) {
   const path = rollbackPath(workload);
   const withSettings = choice.code_only === undefined ? choice : undefined;
@@ -50,8 +50,8 @@ export function RollbackForm({ workload, initial }: { workload: Key; initial: Ro
       <input type="hidden" name="digest" value={plan ? planDigest(plan) : ""} />
       <fieldset className="space-y-2">
         <legend className="mb-1.5 text-sm font-medium">Restore</legend>
+        <Checkbox type="radio" name="restore" checked={!codeOnly} onChange={() => choose({ code_only: false })} label="Code and settings" hint="Restores the release with its variables, other settings and secret versions. A site keeps its protection." />
         <Checkbox type="radio" name="restore" checked={codeOnly} onChange={() => choose({ code_only: true })} label="Only the code" hint="Keeps the current variables, secrets, domains and other settings." />
-        <Checkbox type="radio" name="restore" checked={!codeOnly} onChange={() => choose({ code_only: false })} label="Code and settings" hint="Also restores the release's settings and secret versions. A site keeps its protection." />
       </fieldset>
       {(deployedWith.length > 0 || choice.whole_deploy) && (
         <Checkbox checked={!!choice.whole_deploy} onChange={(event) => choose({ whole_deploy: event.target.checked || undefined, to: undefined })} label="Roll back the whole deploy" hint={deployedWith.length > 0 && `${workload.workload} was deployed with ${deployedWith.join(", ")}.`} />
@@ -60,14 +60,16 @@ export function RollbackForm({ workload, initial }: { workload: Key; initial: Ro
         <Field label="Target release">
           <Select value={to ?? ""} onChange={(event) => choose({ to: Number(event.target.value) })}>
             {!releases.some(({ number, current }) => number === to && !current) && <option value={to ?? ""}>{to ? `Release ${to}` : "Select a release"}</option>}
-            {releases.map(
-              ({ number, current, verdict, created_at }) =>
-                !current && (
-                  <option key={number} value={number}>
-                    {[`Release ${number}`, verdict && describeVerdict(verdict).label, releaseOrigin(history, number), short(created_at)].filter(Boolean).join(" · ")}
-                  </option>
-                ),
-            )}
+            {releases.map(({ number, current, verdict, created_at }) => {
+              if (current) return null;
+              const neverRan = neverRanLabel(history, number);
+              const state = neverRan ? [neverRan] : [verdict && describeVerdict(verdict).label, abandonedLabel(history, number)];
+              return (
+                <option key={number} value={number} disabled={!!neverRan}>
+                  {[`Release ${number}`, ...state, releaseOrigin(history, number), short(created_at)].filter(Boolean).join(" · ")}
+                </option>
+              );
+            })}
           </Select>
         </Field>
       )}
