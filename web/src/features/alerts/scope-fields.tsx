@@ -2,6 +2,7 @@ import type { Needs } from "../../api/me";
 import type { AlertScope, Key, Page, Project } from "../../api/types";
 import { Field, Select } from "../../ui/form";
 import { useGet } from "../../ui/query";
+import { NOT_PIPELINE_JOB } from "../pipelines/runs";
 
 /** The API's largest page. */
 export const PAGE_MAX = 1000;
@@ -27,7 +28,7 @@ interface ScopeFieldsProps {
 export function ScopeFields({ scope, onChange, everything }: ScopeFieldsProps) {
   const { project, environment, workload } = scope;
   const projects = useGet<Page<Project>>("/v1/projects", { page_size: PAGE_MAX, fields: "name,environments" }).data?.items;
-  const workloads = useGet<Page<Key>>(environment ? "/v1/workloads" : undefined, { project, environment, page_size: PAGE_MAX, fields: "workload" }).data?.items;
+  const workloads = useGet<Page<Key>>(environment ? "/v1/workloads" : undefined, { project, environment, filter: NOT_PIPELINE_JOB, page_size: PAGE_MAX, fields: "workload" }).data?.items;
   return (
     <>
       <Field label="Applies to">

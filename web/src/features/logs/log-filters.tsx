@@ -3,6 +3,7 @@ import { is } from "../../lib/filter";
 import { Button } from "../../ui/button";
 import { Select } from "../../ui/form";
 import { useGet } from "../../ui/query";
+import { NOT_PIPELINE_JOB } from "../pipelines/runs";
 import { type Rollout, releaseRole } from "../replicas/replicas";
 import type { LogParameters } from "./log-query";
 import { type LogScope, useLogParameters } from "./log-scope";
@@ -19,13 +20,14 @@ const NO_FILTERS: LogParameters = { workload: undefined, q: undefined, level: un
 /** Returns the names and numbers that the filters offer. */
 export function useFilterOptions({ project, environment, workload: fixed }: LogScope, selected?: string) {
   const common = { project, environment, page_size: 200 };
-  const workloads = useGet<Page<Workload>>("/v1/workloads", { ...common, filter: is("workload", fixed), fields: "workload,release" }).data?.items ?? [];
+  const workloads = useGet<Page<Workload>>("/v1/workloads", { ...common, filter: is("workload", fixed) || NOT_PIPELINE_JOB, fields: "workload,release" }).data?.items ?? [];
   // Replicas that have ended are listed too, because their logs outlive them.
   const allocations = useGet<Page<Allocation>>("/v1/allocations", { ...common, all: true, filter: is("workload", selected), fields: "workload,name,release" }).data?.items ?? [];
+  const names = new Set(workloads.map(({ workload }) => workload));
   const newest = Math.max(0, ...[...workloads, ...allocations].filter(({ workload }) => !selected || workload === selected).map(({ release }) => release));
   return {
-    workloads: [...new Set(workloads.map(({ workload }) => workload))].sort(),
-    replicas: [...new Set(allocations.map(({ name }) => name))].sort(),
+    workloads: [...names].sort(),
+    replicas: [...new Set(allocations.filter(({ workload }) => selected || names.has(workload)).map(({ name }) => name))].sort(),
     releases: Array.from({ length: Math.min(newest, MAX_RELEASES) }, (_, index) => newest - index),
   };
 }

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { addTerms, fieldTerm, highlighter, readParameters, requestId, requestSearch, routeQuery } from "./log-query";
+import { addTerms, fieldTerm, hasRequestField, highlighter, readParameters, requestId, requestSearch, routeQuery } from "./log-query";
 
 test("field values are quoted unless they are literal", () => {
   expect(["42", "a b", 'say "hi" \\', ">5", "-1"].map((value) => fieldTerm({}, "f", value))).toEqual(["@f:42", '@f:"a b"', '@f:"say \\"hi\\" \\\\"', '@f:">5"', '@f:"-1"']);
@@ -50,4 +50,8 @@ test.each([
 
 test("the remaining routes have no query", () => {
   expect(routeQuery("GET", "(other)")).toBeUndefined();
+});
+
+test("a query for a request's field is recognized", () => {
+  expect(["timeout @status:5xx", '@path:"/a b"', "-@status:200", '"a @status:5xx"', "@user:ana", undefined].map(hasRequestField)).toEqual([true, true, false, false, false, false]);
 });

@@ -40,6 +40,9 @@ export function addTerms(query: string | undefined, terms: string): string {
   return [...new Set([...split(query), ...split(terms)])].join(" ");
 }
 
+/** Returns whether a query requires a field of the ingress's requests. An application can log the same fields. */
+export const hasRequestField = (query = "") => [...query.matchAll(TERM)].some(([term]) => /^@(status|method|path|duration_ms):/.test(term));
+
 /** Returns a pattern for the text that a query looks for. Fields, exclusions and patterns that browsers cannot compile are left out. */
 export function highlighter(query = ""): RegExp | undefined {
   const sources = [...query.matchAll(TERM)].flatMap(([, negated, field, phrase, regex, word = ""]) => {

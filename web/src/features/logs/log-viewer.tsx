@@ -26,7 +26,7 @@ import { LogFilters, type LogView, useFilterOptions } from "./log-filters";
 import { Histogram } from "./log-histogram";
 import { formatDay, legacyLineId } from "./log-line";
 import { LogList } from "./log-list";
-import { highlighter, isTimestamp, type LogParameters, legacyLineTime, shortlyBefore } from "./log-query";
+import { hasRequestField, highlighter, isTimestamp, type LogParameters, legacyLineTime, shortlyBefore } from "./log-query";
 import { coveringRange, RangeSelect } from "./log-range";
 import { LogLink, type LogScope, useLogParameters } from "./log-scope";
 import { LogSearch } from "./log-search";
@@ -159,8 +159,15 @@ function Logs({ scope, rollout }: LogViewerProps) {
       </span>
     </>
   );
+  const omitsRequests = !scope.replica && !filters.source && hasRequestField(q);
+  const searchRequests = omitsRequests && (
+    <LogLink patch={{ source: "all" }} className={buttonClass()}>
+      Search requests too
+    </LogLink>
+  );
   const empty = log.coverage ? (
-    <EmptyState icon={isFiltered ? "search" : "logs"} title={isFiltered ? "No matching lines" : "No logs yet"}>
+    <EmptyState icon={isFiltered ? "search" : "logs"} title={isFiltered ? "No matching lines" : "No logs yet"} action={searchRequests}>
+      {omitsRequests && "Only the replicas' output was searched, and not the requests that the ingress served. "}
       {log.loadMore ? "Only a part of the range has been searched so far." : log.isLive && "New lines will appear here as they are written."}
     </EmptyState>
   ) : (

@@ -1,6 +1,7 @@
 import type { Page, Status, Workload } from "../../api/types";
 import type { Scope } from "../../app/scope";
 import { useGet } from "../../ui/query";
+import { NOT_PIPELINE_JOB } from "../pipelines/runs";
 
 /** The API's largest page. The totals of a larger project cover only this many workloads. */
 export const MAX_WORKLOADS = 1000;
@@ -17,7 +18,7 @@ export const scopeName = ({ project, environment }: Scope) => [project, environm
 /** Counts the workloads and replicas in `scope`. The server has totals only for the whole cluster. */
 export function useTotals(scope: Scope, status?: Status): Totals | undefined {
   const scoped = scopeName(scope) !== "";
-  const { data, isPlaceholderData } = useGet<Page<Workload>>(scoped ? "/v1/workloads" : undefined, { ...scope, page_size: MAX_WORKLOADS, fields: "workload,copies_ready,copies_wanted" });
+  const { data, isPlaceholderData } = useGet<Page<Workload>>(scoped ? "/v1/workloads" : undefined, { ...scope, filter: NOT_PIPELINE_JOB, page_size: MAX_WORKLOADS, fields: "workload,copies_ready,copies_wanted" });
   if (!scoped) return status && { workloads: status.workloads, ready: status.copies_ready, desired: status.copies_wanted, partial: false };
   if (!data || isPlaceholderData) return undefined;
   const sum = (field: "copies_ready" | "copies_wanted") => data.items.reduce((total, workload) => total + workload[field], 0);
