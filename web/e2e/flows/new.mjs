@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { serveRepository } from "../git.mjs";
-import { noViolations, until } from "../harness.mjs";
+import { noViolations, stranger, until } from "../harness.mjs";
 import { addVariable, inspect, save } from "./configure.mjs";
 import { setEditorText } from "./editor.mjs";
 import { run } from "./service.mjs";
@@ -96,6 +96,53 @@ async function recoverFromBrokenPush(world, page, repository) {
   await inspect(page, "project");
 }
 
+/** No service exists yet, and a developer may not edit the environment's rules or view nodes. */
+async function correctVariableAsDeveloper(world, progressUrl) {
+  const password = "correct horse battery";
+  const connection = () => ({ ...JSON.parse(run(world, "api", "/v1/projects/greeter/repository")), changed_at: undefined, connected_by: undefined });
+  const before = connection();
+  assert.equal(world.cliGiven(`${password}\n`, "access", "users", "add", "dora", "--role", "developer", "--in", "greeter").status, 0);
+  const { page, context } = await stranger(world);
+  const dialog = page.getByRole("dialog");
+  await page.goto(progressUrl);
+  await page.getByLabel("Username").fill("dora");
+  await page.getByLabel("Password").fill(password);
+  await button(page, "Log in").click();
+  await button(page, "Edit initial variables").click();
+  await dialog.getByRole("group", { name: "Variable TOOL" }).getByLabel("Value").fill("linker");
+  await addVariable(dialog, "MAIL_PASSWORD", "hush-hush");
+  await save(page, { name: "initial-variables", button: "Save variables", outcome: "The variables are saved" });
+  assert.deepEqual(connection(), before);
+  assert.match(run(world, "api", "/v1/secrets?project=greeter"), /MAIL_PASSWORD/);
+  await button(page, "Retry run").click();
+  await button(dialog, "Retry run").click();
+  await page.getByText("the linker is missing", { exact: true }).first().waitFor();
+  await button(page, "Edit initial variables").waitFor();
+  await inspect(page, "failed-first-build");
+  assert.equal(await page.locator('a[href^="/nodes"]').count(), 0);
+
+  await begin(world, page, "Git repository");
+  await field(page, "Project").fill("other");
+  await page.getByText('Requires the "deploy" permission in other').waitFor();
+  assert.ok(await button(page, "Deploy repository").isDisabled());
+  await inspect(page, "git-denied");
+  await field(page, "Project").fill("greeter");
+  await page.getByRole("button", { name: "Deploy repository", disabled: false }).waitFor();
+  await context.close();
+}
+
+/** The run's build jobs are workloads too, but not services. */
+async function searchProjectLogs(world, page) {
+  await page.goto(`${world.origin}/logs?project=greeter&q=@status:2xx`);
+  const services = field(page, "Service").locator("option");
+  await services.nth(1).waitFor({ state: "attached" });
+  assert.deepEqual(await services.allTextContents(), ["All services", "web"]);
+  await link(page, "Search requests too").waitFor();
+  await inspect(page, "logs-request-hint");
+  await link(page, "Search requests too").click();
+  await page.getByText(/^[1-9]\d* lines? loaded$/).waitFor();
+}
+
 export async function newFromGit(world, page) {
   const repository = await serveRepository(world, "greeter", { "app.py": app("CURRENCY"), "optimus.toml": `${APP_SERVICE}build = "echo the $TOOL is missing; exit 1"\n` });
   const dialog = page.getByRole("dialog");
@@ -116,6 +163,7 @@ export async function newFromGit(world, page) {
     await button(page, "Retry run").waitFor();
     await page.getByText("the compiler is missing", { exact: true }).first().waitFor();
     await noViolations(page, "a failed build");
+    await correctVariableAsDeveloper(world, page.url());
 
     repository.commit({ "optimus.toml": `${APP_SERVICE}secrets = ["API_KEY", "TOKEN"]\n` }, "Remove the build");
     await setSecret(page, "TOKEN");
@@ -132,6 +180,7 @@ export async function newFromGit(world, page) {
     await visit(page);
     await noViolations(page, "a running service");
     await recoverFromBrokenPush(world, page, repository);
+    await searchProjectLogs(world, page);
 
     await fillForm();
     await button(page, "Deploy repository").click();
@@ -146,6 +195,7 @@ export async function newFromGit(world, page) {
   } finally {
     world.cli("repo", "disconnect", "-p", "greeter", "--yes");
     world.cli("rm", "greeter/prod/web", "--yes");
+    world.cli("access", "users", "rm", "dora");
     repository.close();
   }
 }

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { choose, noViolations, settled, stranger } from "../harness.mjs";
+import { inspect } from "./configure.mjs";
 
 const PASSWORD = "correct horse battery";
 
@@ -39,6 +40,16 @@ async function browseWithoutDenials(world, page) {
   assert.deepEqual(denied, []);
 }
 
+async function deployIsDisabled(world, page) {
+  for (const [path, name] of [["/?project=guests", "New"], ["/services", "New"], ["/databases", "Create database"], ["/jobs", "Deploy a project file"]]) {
+    await page.goto(world.origin + path);
+    assert.match(await page.getByRole("button", { name, exact: true, disabled: true }).first().getAttribute("title"), /^Requires the "deploy" permission/);
+  }
+  await page.goto(`${world.origin}/new/git`);
+  await page.getByText("You cannot deploy").waitFor();
+  await inspect(page, "new-denied");
+}
+
 export async function invitedViewer(world, admin) {
   const dir = join(world.dir, "guests");
   mkdirSync(dir);
@@ -69,6 +80,7 @@ export async function invitedViewer(world, admin) {
   await page.getByRole("button", { name: "Project: guests" }).waitFor();
   await noViolations(page, "a project viewer's overview");
   assert.equal(await page.getByText(/Setup checklist|Nodes up/).count(), 0);
+  await deployIsDisabled(world, page);
 
   await page.goto(link);
   await page.getByText("This invitation is not valid").waitFor();

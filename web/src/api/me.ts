@@ -3,16 +3,22 @@ import { useGet } from "../ui/query";
 import type { Me, Page, Place, Role } from "./types";
 
 /** What an action needs: a permission, and where, unless everywhere. */
-export type Needs = [permission: string, at?: Place];
+export type Needs = [permission: string, at?: Place, options?: NeedsOptions];
+
+interface NeedsOptions {
+  /** A role in any part of the scope is enough, because the user chooses the project or environment later. */
+  anyPart?: boolean;
+}
 
 export const useMe = () => useGet<Me>("/v1/me").data;
 
 const covers = (held: Place, at?: Place) =>
   !held.project || (held.project === at?.project && (!held.environment || held.environment === at?.environment));
 
-export function may(me: Me, roles: Role[], [permission, at]: Needs): boolean {
+export function may(me: Me, roles: Role[], [permission, at, options]: Needs): boolean {
+  const applies = (held: Place) => covers(held, at) || (!!options?.anyPart && covers(at ?? {}, held));
   const grants = (name: string) => roles.find((role) => role.name === name)?.permissions.includes(permission);
-  return me.permissions.includes(permission) || me.roles.some((held) => covers(held, at) && grants(held.role));
+  return me.permissions.includes(permission) || me.roles.some((held) => applies(held) && grants(held.role));
 }
 
 /** Whether it is known that they may. What would be refused is not even asked for: the audit log has a row of every refusal. */

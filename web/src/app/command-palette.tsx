@@ -2,15 +2,17 @@ import { type LinkOptions, useNavigate } from "@tanstack/react-router";
 import { useDeferredValue, useState } from "react";
 import { flushSync } from "react-dom";
 import { address } from "../api/client";
-import { useMay } from "../api/me";
+import { useMay, useMe } from "../api/me";
 import type { Deployment, Node, Page, Workload } from "../api/types";
+import { needsDeploy } from "../features/new/sources";
+import { NOT_PIPELINE_JOB } from "../features/pipelines/runs";
 import { workloadLink } from "../features/workloads/links";
-import { among, has } from "../lib/filter";
+import { all as allOf, among, has } from "../lib/filter";
 import { statusLabel } from "../lib/phases";
 import { Combobox, type ComboboxOption } from "../ui/combobox";
 import { Modal } from "../ui/dialog";
 import { useGet } from "../ui/query";
-import { SECTIONS, SUBPAGES } from "./navigation";
+import { isHidden, isNewForm, SECTIONS, SUBPAGES, sectionOf } from "./navigation";
 
 const MAX_RESULTS = 12;
 const MAX_DEPLOYMENTS = 5;
@@ -27,15 +29,22 @@ export function CommandPalette({ commands, onClose }: { commands: ComboboxOption
   const [actions] = useState(pageActions);
   const search = useDeferredValue(text.trim());
   const filter = among(["project", "environment", "workload"], search.replaceAll("/", " "));
-  const workloads = useGet<Page<Workload>>("/v1/workloads", { page_size: MAX_RESULTS, fields: "project,environment,workload,spec.kind", filter }).data?.items ?? [];
+  const workloads = useGet<Page<Workload>>("/v1/workloads", { page_size: MAX_RESULTS, fields: "project,environment,workload,spec.kind", filter: allOf(filter, NOT_PIPELINE_JOB) }).data?.items ?? [];
   const nodes = useGet<Page<Node>>(useMay(["nodes"]) ? "/v1/nodes" : undefined, { page_size: MAX_RESULTS, fields: "name", filter: has("name", search) }).data?.items ?? [];
   const deployments = useGet<Page<Deployment>>(filter && "/v1/deployments", { page_size: MAX_DEPLOYMENTS, fields: "id,project,environment,workload,release", filter }).data?.items ?? [];
+  const me = useMe();
+  const mayDeploy = useMay(needsDeploy());
+  const isOffered = ({ to }: { to: string }) => {
+    if (isNewForm(to) || to === "/deploy") return mayDeploy;
+    const section = sectionOf(to);
+    return !section || !isHidden(section, me);
+  };
   const go = (link: LinkOptions) => () => void navigate(link);
   const all: ComboboxOption[] = [
-    ...SECTIONS.map(({ label, icon, to }) => ({ label, icon, detail: "Page", onSelect: go({ to }) })),
+    ...SECTIONS.filter(isOffered).map(({ label, icon, to }) => ({ label, icon, detail: "Page", onSelect: go({ to }) })),
     ...workloads.map((workload) => ({ label: address(workload), icon: "services" as const, detail: statusLabel(workload.spec.kind), onSelect: go(workloadLink(workload)) })),
     ...nodes.map(({ name }) => ({ label: name, icon: "nodes" as const, detail: "Node", onSelect: go({ to: "/nodes/$node", params: { node: name } }) })),
-    ...SUBPAGES.map(({ label, to, tab }) => ({ label, icon: "right" as const, detail: "Page", onSelect: go({ to, search: { tab } }) })),
+    ...SUBPAGES.filter(isOffered).map(({ label, to, tab }) => ({ label, icon: "right" as const, detail: "Page", onSelect: go({ to, search: { tab } }) })),
     ...deployments.map((deployment) => ({ label: `${address(deployment)}, release ${deployment.release}`, icon: "deployments" as const, detail: "Deployment", onSelect: go({ to: "/deployments/$id", params: { id: deployment.id } }) })),
     ...actions,
     ...commands,

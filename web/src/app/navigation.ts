@@ -49,6 +49,9 @@ export function sectionOf(pathname: string) {
 
 export const isHidden = ({ permissions }: Section, me?: Me) => !!permissions && !!me && !permissions.some((permission) => me.permissions.includes(permission));
 
+/** Returns whether a path is a form of the New flow. Its last page only shows progress. */
+export const isNewForm = (pathname: string) => /^\/new(\/(?!progress)|$)/.test(pathname);
+
 /** Other destinations that the command palette offers. */
 export const SUBPAGES = [
   { label: "New service", to: "/new", tab: undefined },

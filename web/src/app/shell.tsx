@@ -2,15 +2,18 @@ import { useQueryClient } from "@tanstack/react-query";
 import { Outlet, useLocation, useMatches } from "@tanstack/react-router";
 import { lazy, Suspense, useEffect, useState } from "react";
 import { start, stop } from "../api/live";
-import { useMe, useScopesWith } from "../api/me";
+import { useDenied, useMe, useScopesWith } from "../api/me";
 import { touches } from "../api/touch";
 import type { Me } from "../api/types";
 import { useLogOut } from "../features/auth/session";
+import { needsDeploy } from "../features/new/sources";
 import { ActionHost } from "../ui/action/host";
 import { Button } from "../ui/button";
+import { Card } from "../ui/card";
 import { Kbd } from "../ui/code";
 import type { ComboboxOption } from "../ui/combobox";
 import { Modal } from "../ui/dialog";
+import { EmptyState } from "../ui/empty-state";
 import { Menu, MenuItem } from "../ui/menu";
 import { PageHeader } from "../ui/page-header";
 import { Permitted } from "../ui/permitted";
@@ -20,7 +23,7 @@ import { isDark, setTheme, THEMES, useTheme } from "../ui/theme";
 import { Toaster } from "../ui/toast";
 import { CommandPalette } from "./command-palette";
 import { ConnectionBanner, ConnectionStatus } from "./connection";
-import { isHidden, sectionOf } from "./navigation";
+import { isHidden, isNewForm, sectionOf } from "./navigation";
 import { ScopeSwitcher } from "./scope-switcher";
 import { MODIFIER, ShortcutsDialog, useShortcuts } from "./shortcuts";
 import { Sidebar } from "./sidebar";
@@ -77,6 +80,19 @@ function CurrentPage() {
   const pathname = useMatches({ select: (matches) => matches.at(-1)?.pathname ?? "/" });
   const me = useMe();
   const section = sectionOf(pathname);
+  const deployDenied = useDenied(needsDeploy());
+  if (deployDenied && isNewForm(pathname)) {
+    return (
+      <>
+        <PageHeader title="New" />
+        <Card flush>
+          <EmptyState icon="shield" title="You cannot deploy">
+            {deployDenied}. Ask an administrator for a role that has it, such as developer.
+          </EmptyState>
+        </Card>
+      </>
+    );
+  }
   if (!section?.permissions || !isHidden(section, me)) return <Outlet />;
   return (
     <>

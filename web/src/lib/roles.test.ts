@@ -13,3 +13,8 @@ test("a role counts where it is held, and below", () => {
   const all: Me = { roles: [{ role: "developer", project: "shop" }], permissions: [] };
   expect([may(all, ROLES, ["deploy", at("shop", "prod")]), may(all, ROLES, ["deploy", at("other", "prod")])]).toEqual([true, false]);
 });
+
+test("a role in one environment opens a form in which the user chooses the environment", () => {
+  const opens = (held: string, project?: string) => may({ roles: [{ role: held, project: "shop", environment: "dev" }], permissions: [] }, ROLES, ["deploy", { project }, { anyPart: true }]);
+  expect([opens("developer"), opens("developer", "shop"), opens("developer", "other"), opens("viewer")]).toEqual([true, true, false, false]);
+});

@@ -1,7 +1,9 @@
 import type { ReactNode } from "react";
-import { useDenied, useMay } from "../api/me";
+import { type Needs, useDenied, useMay } from "../api/me";
+import { Banner } from "./banner";
 import { Card } from "./card";
 import { EmptyState } from "./empty-state";
+import { PreventSubmit } from "./prevent-submit";
 import { Skeleton } from "./skeleton";
 
 /** Renders its children only for users with a cluster-wide permission, so that others send no request that will be denied. */
@@ -18,5 +20,17 @@ export function Permitted({ permission, what = "this tab", children }: { permiss
         <Skeleton />
       )}
     </Card>
+  );
+}
+
+/** Blocks a form, and names the missing permission, if the user cannot act in the scope that they have entered. */
+export function RequirePermission({ needs }: { needs: Needs }) {
+  const denied = useDenied(needs);
+  if (!denied) return null;
+  return (
+    <Banner tone="warn" role="status">
+      {denied}.
+      <PreventSubmit reason={denied} />
+    </Banner>
   );
 }

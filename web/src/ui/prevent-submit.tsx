@@ -1,6 +1,6 @@
 import { createContext, useContext, useLayoutEffect } from "react";
 
-/** Sets the reason why the surrounding action dialog cannot be submitted. */
+/** Sets the reason why the surrounding action dialog or source form cannot be submitted. */
 export const SubmitBlocker = createContext<(reason?: string) => void>(() => {});
 
 /** Disables the dialog's submit button while it is mounted. A dialog shows at most one at a time. */

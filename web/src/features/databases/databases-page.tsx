@@ -13,6 +13,7 @@ import { SearchInput } from "../../ui/form";
 import { PageHeader } from "../../ui/page-header";
 import { List } from "../../ui/virtual-list";
 import { capitalize } from "../events/events";
+import { needsDeploy } from "../new/sources";
 import { HealthBadge } from "../workloads/health-badge";
 import { NameCell, ScopeLabel, WorkloadLink, workloadLink } from "../workloads/links";
 import { forcePromotionAction, revealUrlAction, rotatePasswordAction, switchoverAction } from "./actions";
@@ -20,7 +21,7 @@ import { connectAction } from "./connect";
 import { engineLabel } from "./databases";
 import { connectionsText, lagText, RecoveryPoint, sizeText, useDatabase } from "./parts";
 
-const CREATE_ACTION: Action = { label: "Create database", icon: "plus", link: { to: "/new/database" } };
+const CREATE_ACTION: Action = { label: "Create database", icon: "plus", needs: needsDeploy(), link: { to: "/new/database" } };
 
 /** The list has no usage, so each rendered row requests its own. */
 function Usage({ database, format }: { database: Database; format: typeof sizeText }) {

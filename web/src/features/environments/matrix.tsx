@@ -32,7 +32,7 @@ export function Matrix({ project, environments }: { project: string; environment
   const actions = (
     <>
       {environments.length > 1 && <CompareForm project={project} environments={environments} />}
-      <ActionButton action={{ label: "View logs", icon: "logs", link: { to: "/logs", search: { project, environment: undefined } } }} />
+      <ActionButton action={{ label: "View logs", icon: "logs", needs: ["logs", { project }, { anyPart: true }], link: { to: "/logs", search: { project, environment: undefined } } }} />
     </>
   );
   return (

@@ -73,7 +73,7 @@ export function JobPage() {
   const path = workloadPath(key);
   const job = useGet<Job>(`${path}/job`);
   const workload = useGet<Workload>(path).data;
-  const logs: Action = { label: "View logs", icon: "logs", link: workloadLink(key, { tab: "logs" }) };
+  const logs: Action = { label: "View logs", icon: "logs", needs: ["logs", key], link: workloadLink(key, { tab: "logs" }) };
   const diagnose: Action = { label: "Diagnose", icon: "info", link: workloadLink(key, { tab: "diagnosis" }) };
   const configuration: Action = { label: "View configuration", icon: "settings", link: workloadLink(key, { tab: "config" }) };
   return (

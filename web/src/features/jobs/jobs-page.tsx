@@ -15,6 +15,7 @@ import { PageHeader } from "../../ui/page-header";
 import { Time } from "../../ui/time";
 import { List } from "../../ui/virtual-list";
 import { cronLabel } from "../backups/cron-label";
+import { needsDeploy } from "../new/sources";
 import { ProblemBadge } from "../problems/parts";
 import { deleteAction, editAction } from "../workloads/actions";
 import { NameCell, ScopeLabel, workloadLink } from "../workloads/links";
@@ -23,7 +24,7 @@ import { JobStatus } from "./job-status";
 
 const EXAMPLE = '[job.report]\nrun = "python3 report.py"\nschedule = "0 6 * * *"';
 
-const rowActions = (job: Job): ActionList => [runNowAction(job), { label: "View logs", icon: "logs", link: workloadLink(job, { tab: "logs" }) }, editAction(job), deleteAction(job)];
+const rowActions = (job: Job): ActionList => [runNowAction(job), { label: "View logs", icon: "logs", needs: ["logs", job], link: workloadLink(job, { tab: "logs" }) }, editAction(job), deleteAction(job)];
 
 const time = (at?: string | null) => <span className="text-soft">{at ? <Time at={at} /> : "–"}</span>;
 
@@ -69,7 +70,7 @@ export function JobsPage() {
   const empty = filter ? (
     <EmptyState icon="search" title="No matching jobs" action={<Button onClick={() => setSearch({ find: undefined })}>Clear search</Button>} />
   ) : (
-    <EmptyState icon="jobs" title={scope.project ? `No jobs in ${[scope.project, scope.environment].filter(Boolean).join("/")}` : "No jobs yet"} action={<ActionButton action={{ label: "Deploy a project file", link: { to: "/deploy" } }} />}>
+    <EmptyState icon="jobs" title={scope.project ? `No jobs in ${[scope.project, scope.environment].filter(Boolean).join("/")}` : "No jobs yet"} action={<ActionButton action={{ label: "Deploy a project file", needs: needsDeploy(), link: { to: "/deploy" } }} />}>
       <p>A job runs to completion, on a schedule or on demand. Add one to your project file:</p>
       <CodeBlock label="example">{EXAMPLE}</CodeBlock>
     </EmptyState>

@@ -10,7 +10,7 @@ import { Warnings } from "../configure/preview";
 import { type Draft, resolveDrafts } from "../configure/variable-drafts";
 import { VariableEditor } from "../configure/variable-editor";
 import { ConnectFields } from "../pipelines/connect-fields";
-import { connectRequest } from "../pipelines/connect-request";
+import { connectRequest, variableFields } from "../pipelines/connect-request";
 import { NOT_PIPELINE_JOB, projectPath } from "../pipelines/runs";
 import { lastConnection } from "./git-progress";
 import { type Send, SourceForm } from "./source-form";
@@ -34,7 +34,7 @@ export function GitPage() {
       get<Page<PipelineRun>>("/v1/pipeline-runs", { project, page_size: 1 }),
     ]);
     const [connected] = repositories.items;
-    if (connected) throw new Error(`Project ${project} is already connected to ${connected.url}. Choose another project name, or edit that connection under Pipelines.`);
+    if (connected) throw new Error(`Project ${project} is already connected to ${connected.url}. Choose another project name, or edit that connection and its initial variables under Pipelines > Repositories.`);
     // The repository's workloads are unknown until it is fetched, so any workload of the project could be replaced.
     if (workloads.items.length > 0 && form.get("replace") !== project) {
       setExisting({ project, workloads });
@@ -42,7 +42,7 @@ export function GitPage() {
     }
     await storeSecrets(send, { project, environment: formText(form, "environment"), secrets, own: ownSecrets.current, reuseHint: () => "remove it from this form" });
     const { path, body } = connectRequest(form);
-    const initial = plain.length > 0 && { variables: Object.fromEntries(plain.map(({ name, value }) => [name, value])), build_variables: plain.filter(({ build }) => build).map(({ name }) => name) };
+    const initial = plain.length > 0 && variableFields(plain);
     lastConnection.set(await send<ConnectRepositoryResponse>({ path, body: { ...(body as object), ...initial } }));
     // The first poll starts a run, unless an earlier connection already had one for the commit.
     const previous = runs.items[0]?.number;

@@ -18,6 +18,7 @@ import { RunBanners, useRun } from "../pipelines/run-page";
 import { currentStage, projectPath, runLink, runName, runPath } from "../pipelines/runs";
 import { StageDetails } from "../pipelines/stage-details";
 import { StageGraph } from "../pipelines/stage-graph";
+import { initialVariablesAction } from "../pipelines/variables-action";
 import { MissingSecrets } from "../secrets/missing-secrets";
 import { POLL_MS, WorkloadProgress } from "./workload-progress";
 
@@ -83,6 +84,7 @@ function Run({ repository, listed }: { repository: Repository; listed: PipelineR
         <RunBadge run={run} />
       </span>
       <ActionButton action={approve} variant="primary" />
+      {isBlocked && <ActionButton action={initialVariablesAction(project)} />}
       <ActionButton action={retry} />
       <ActionMenu label={`Actions for run ${runName(run)}`} actions={[{ label: "View run", icon: "pipelines", link: runLink(run) }, startAction([repository], () => {}), connectAction(project, repository), cancel]} />
     </>

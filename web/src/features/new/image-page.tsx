@@ -4,6 +4,7 @@ import type { DeployAnswer, Plan, ReadFile } from "../../api/types";
 import { useScope } from "../../app/scope";
 import { parseEnvFile } from "../../lib/env-file";
 import { Disclosure, Field, formText, Input, optionalText, Select, Textarea } from "../../ui/form";
+import { RequirePermission } from "../../ui/permitted";
 import { READ_PATH } from "../deploy/project-editor";
 import { type Access, imageFile, imageName } from "./image-file";
 import { NAME_INPUT, type Send, SourceForm } from "./source-form";
@@ -39,6 +40,7 @@ export function ImagePage() {
   const [image, setImage] = useState("");
   const [name = imageName(image), setName] = useState<string>();
   const [project = name, setProject] = useState(scope.project);
+  const [environment, setEnvironment] = useState(scope.environment ?? "prod");
   const [access, setAccess] = useState<Access>("web");
   return (
     <SourceForm title="Image" description="The service will run on a node that has Docker or Podman." submitLabel="Deploy image" submit={(form, send) => deployImage(form, send, ownSecrets.current)}>
@@ -53,7 +55,7 @@ export function ImagePage() {
           <Input name="project" {...NAME_INPUT} value={project} onChange={(event) => setProject(event.target.value)} />
         </Field>
         <Field label="Environment">
-          <Input name="environment" {...NAME_INPUT} defaultValue={scope.environment ?? "prod"} />
+          <Input name="environment" {...NAME_INPUT} value={environment} onChange={(event) => setEnvironment(event.target.value)} />
         </Field>
         <Field label="Access" hint={access === "private" && "For services in the same environment."}>
           <Select name="access" value={access} onChange={(event) => setAccess(event.target.value as Access)}>
@@ -73,6 +75,7 @@ export function ImagePage() {
           </Field>
         )}
       </div>
+      {project && <RequirePermission needs={["deploy", { project, environment }]} />}
       <Disclosure summary="Variables and secrets">
         <Field label="Variables" hint="One NAME=value on each line, as in a .env file.">
           <Textarea name="variables" rows={3} className="font-mono" />

@@ -7,6 +7,7 @@ import { Button } from "../../ui/button";
 import { Card } from "../../ui/card";
 import { PATTERNS } from "../../ui/form";
 import { PageHeader } from "../../ui/page-header";
+import { SubmitBlocker } from "../../ui/prevent-submit";
 import { NEW_BREADCRUMB } from "./sources";
 
 /** The attributes of an input for the name of a project, environment or workload. */
@@ -30,6 +31,7 @@ export function SourceForm({ title, description, submitLabel, disabledReason, su
   const navigate = useNavigate();
   const client = useQueryClient();
   const [retrying, setRetrying] = useState<Retrying>();
+  const [blocked, setBlocked] = useState<string>();
   const attempt = useRef<AbortController>(null);
   useEffect(() => () => attempt.current?.abort(), []);
   const { mutate, isPending, error } = useMutation({
@@ -52,13 +54,13 @@ export function SourceForm({ title, description, submitLabel, disabledReason, su
           className="space-y-4"
           onSubmit={(event) => {
             event.preventDefault();
-            if (!isPending && !disabledReason) mutate(new FormData(event.currentTarget), { onSuccess: (next) => next && void navigate(next) });
+            if (!isPending && !blocked && !disabledReason) mutate(new FormData(event.currentTarget), { onSuccess: (next) => next && void navigate(next) });
           }}
         >
-          {children}
+          <SubmitBlocker value={setBlocked}>{children}</SubmitBlocker>
           {retrying && <RetryBanner cause={retrying} />}
           {error && <ErrorBanner error={error} />}
-          <Button type="submit" variant="primary" loading={isPending} disabledReason={disabledReason}>
+          <Button type="submit" variant="primary" loading={isPending} disabledReason={blocked || disabledReason}>
             {submitLabel}
           </Button>
         </form>

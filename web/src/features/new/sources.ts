@@ -1,5 +1,6 @@
 /** The entry points of the New flow. To add a source, list its page here, and end that page with `progressLink`. */
 import type { LinkOptions } from "@tanstack/react-router";
+import type { Needs } from "../../api/me";
 import type { Deployment } from "../../api/types";
 import type { Action } from "../../ui/action";
 import type { IconName } from "../../ui/icons";
@@ -14,7 +15,10 @@ export const SOURCES: { label: string; description: string; icon: IconName; link
   { label: "Database", description: "Run PostgreSQL, MariaDB, Valkey or Redis, with backups.", icon: "databases", link: { to: "/new/database" } },
 ];
 
-export const NEW_ACTION: Action = { label: "New", icon: "plus", link: { to: "/new" } };
+/** The permission for entering the flow. Each form then checks the project and environment that the user enters. */
+export const needsDeploy = (project?: string): Needs => ["deploy", { project }, { anyPart: true }];
+
+export const NEW_ACTION: Action = { label: "New", icon: "plus", needs: needsDeploy(), link: { to: "/new" } };
 /** The same action for an empty state, where it needs a longer label. */
 export const DEPLOY_ACTION: Action = { ...NEW_ACTION, label: "Deploy an application" };
 export const NEW_BREADCRUMB: Crumb[] = [{ label: "New", link: { to: "/new" } }];

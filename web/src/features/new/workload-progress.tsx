@@ -41,7 +41,7 @@ export function WorkloadProgress({ target, deploymentId }: { target: Key; deploy
 
 function useFixActions(workload: Workload): Action[] {
   const navigate = useNavigate();
-  const settings: Action = { label: "Change settings", icon: "settings", link: workloadLink(workload, { tab: "settings" }) };
+  const settings: Action = { label: "Change settings", icon: "settings", needs: ["deploy", workload], link: workloadLink(workload, { tab: "settings" }) };
   // A database has no variables, and its settings cannot correct the engine or version.
   return workload.spec.database ? [settings, deleteAction(workload, () => void navigate({ to: "/databases" }))] : [addVariableAction(workload), importEnvAction(workload), settings];
 }

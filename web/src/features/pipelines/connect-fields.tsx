@@ -3,6 +3,7 @@ import { type ReactNode, useState } from "react";
 import type { Repository } from "../../api/types";
 import { shortBytes } from "../../lib/format";
 import { Checkbox, Disclosure, Field, Input, PATTERNS, Select, Textarea } from "../../ui/form";
+import { RequirePermission } from "../../ui/permitted";
 import { useRoles } from "../access/roles";
 import { formatRefRules, repositoryName } from "./connect-request";
 
@@ -51,6 +52,7 @@ export function ConnectFields({ project, repository, children }: FieldsProps & {
           </Select>
         </Field>
       </div>
+      {name && <RequirePermission needs={["deploy", { project: name }]} />}
       <Field label="Access token (optional)" hint={keepsToken ? "Leave empty to keep the stored token." : "Used to fetch a private repository, register the webhook and send commit statuses."}>
         <Input name="token" type="password" autoComplete="new-password" />
       </Field>

@@ -1,5 +1,6 @@
 import { expect, test } from "vitest";
-import { connectRequest, formatRefRules } from "./connect-request";
+import type { Repository } from "../../api/types";
+import { connectRequest, formatRefRules, variablesRequest } from "./connect-request";
 
 const REPOSITORY = { project: "shop", url: "https://git.example/acme/shop" };
 const PREVIEWS = { enabled: true, require_login: false, expiry: "2d", max: 3, quota: { copies: 4, disk: 1024 } };
@@ -27,4 +28,11 @@ test("editing keeps the limits on refs and authors", () => {
   const allowed_refs = { prod: ["main", "tag:v*"], closed: [] };
   const { body } = connectRequest(form({ allowed_refs: formatRefRules(allowed_refs), untrusted_authors: "renovate, snyk-bot" }));
   expect(body).toMatchObject({ allowed_refs, untrusted_authors: ["renovate", "snyk-bot"] });
+});
+
+test("setting initial variables keeps the connection's settings", () => {
+  const settings = { url: REPOSITORY.url, host: "gitea" as const, default_branch: "trunk", environment: "live", role: "deployer", environments: ["live"], allowed_refs: { live: ["trunk"] }, previews: PREVIEWS };
+  const repository: Repository = { ...settings, project: "shop", identity: "pipeline:shop", connected_by: "user ana", changed_at: "then", has_token: true, webhook_registered: true };
+  const { body } = variablesRequest(repository, [{ name: "TOOL", value: "make", secret: false, build: true }]);
+  expect(body).toEqual({ ...settings, variables: { TOOL: "make" }, build_variables: ["TOOL"] });
 });

@@ -1,10 +1,12 @@
 /** Builds the request of the connect form. */
 import { optimus } from "../../api/client";
+import type { components } from "../../api/schema";
 import type { Repository } from "../../api/types";
 import { projectOf } from "../../lib/folder";
 import { parseBytes } from "../../lib/format";
 import type { ActionRequest } from "../../ui/action";
 import { optionalText } from "../../ui/form";
+import type { Variable } from "../configure/variables";
 import { projectPath } from "./runs";
 
 /** The request's text fields, each with its CLI flag. */
@@ -67,3 +69,21 @@ export function connectRequest(form: FormData, previous?: Repository["previews"]
     ),
   };
 }
+
+/** Returns the fields of a connect request that add plain variables to the initial variables of its environment. */
+export const variableFields = (variables: Variable[]) => ({
+  variables: Object.fromEntries(variables.map(({ name, value }) => [name, value])),
+  build_variables: variables.filter(({ build }) => build).map(({ name }) => name),
+});
+
+/** Sets initial variables by connecting again, which a developer may do. The API keeps the credentials, but resets omitted settings. */
+export function variablesRequest(repository: Repository, variables: Variable[]): ActionRequest {
+  const { url, host, api_url, directory, default_branch, environment, poll_interval, role, environments, allowed_refs, untrusted_authors, previews } = repository;
+  const settings = { url, host, api_url, directory, default_branch, environment, poll_interval, role, environments, allowed_refs, untrusted_authors, previews } satisfies Record<RepeatedSetting, unknown>;
+  const path = `${projectPath(repository.project)}/repository`;
+  const body = { ...settings, ...variableFields(variables) };
+  return { path, body, cli: optimus("api", "POST", path, JSON.stringify(body)) };
+}
+
+/** A new setting fails the type check until `variablesRequest` repeats it. The API keeps the cluster's URL. */
+type RepeatedSetting = Exclude<keyof components["schemas"]["RepositorySettings"], "cluster_url">;

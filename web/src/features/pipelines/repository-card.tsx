@@ -13,6 +13,7 @@ import { connectAction } from "./connect-action";
 import { HOSTS } from "./connect-fields";
 import { startAction } from "./run-actions";
 import { projectPath } from "./runs";
+import { initialVariablesAction } from "./variables-action";
 
 const disconnectAction = ({ project }: Repository): Action => ({
   label: "Disconnect repository",
@@ -59,7 +60,7 @@ export function RepositoryCard({ repository, onStarted }: { repository: Reposito
   const actions = (
     <>
       <ActionButton action={connectAction(project, repository)} size="sm" />
-      <ActionMenu label={`Actions for ${project}`} actions={[startAction([repository], onStarted), disconnectAction(repository)]} button={{ variant: "ghost", size: "sm" }} />
+      <ActionMenu label={`Actions for ${project}`} actions={[startAction([repository], onStarted), initialVariablesAction(project), disconnectAction(repository)]} button={{ variant: "ghost", size: "sm" }} />
     </>
   );
   return (

@@ -18,6 +18,7 @@ import { runActions } from "./run-actions";
 import { currentStage, isLive, refLabel, runPath, statusTone } from "./runs";
 import { StageDetails } from "./stage-details";
 import { StageGraph } from "./stage-graph";
+import { initialVariablesAction } from "./variables-action";
 
 const POLL_MS = 1000;
 const TRIGGERS = { webhook: "Webhook", poll: "Polling", manual: "Manual" };
@@ -47,7 +48,7 @@ export function RunPage() {
         status={run && <span role="status"><RunBadge run={run} /></span>}
         description={run?.commit && <Commit commit={run.commit} />}
         primary={actions && (actions.retry.hidden ? actions.approve : actions.retry)}
-        actions={[actions?.cancel]}
+        actions={[run?.status === "failed" && !run.pull_request && initialVariablesAction(project), actions?.cancel]}
         cli={optimus("pipelines", "show", name)}
       >
         {run && <NotifyButton key={`${name} ${run.attempt}`} outcome={isLive(run) ? undefined : summary} />}

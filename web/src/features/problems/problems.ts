@@ -1,6 +1,7 @@
 /** Presents the server's list of problems. The console does not decide what is failing. */
 import type { LinkOptions } from "@tanstack/react-router";
 import { address } from "../../api/client";
+import type { Needs } from "../../api/me";
 import type { HealthProblem, Key, ProblemList } from "../../api/types";
 import type { Scope } from "../../app/scope";
 import { statusLabel } from "../../lib/phases";
@@ -56,12 +57,13 @@ interface Destination {
   label: string;
   link: LinkOptions;
   tab?: WorkloadTab;
+  needs?: Needs;
 }
 
 export function subjectPage(problem: HealthProblem): Destination {
   const key = workloadOf(problem);
   if (key) return { label: "View workload", link: workloadLink(key) };
-  if (problem.node) return { label: "View node", link: { to: "/nodes/$node", params: { node: problem.node } } };
+  if (problem.node) return { label: "View node", needs: ["nodes"], link: { to: "/nodes/$node", params: { node: problem.node } } };
   if (problem.project) return { label: "View pipelines", link: { to: "/pipelines", search: { project: problem.project } } };
   return { label: "View settings", link: { to: "/settings" } };
 }
@@ -70,12 +72,12 @@ export function subjectPage(problem: HealthProblem): Destination {
 export function nextPage(problem: HealthProblem): Destination {
   const { code, alerts, next_step: step } = problem;
   if (code === "alert" || code === "recovering") return { label: "View alert", link: { to: "/alerts", search: { id: alerts?.[0] } } };
-  if (code === "delivery_failing" && step.startsWith("optimus webhooks ")) return { label: "View webhooks", link: { to: "/settings", search: { tab: "webhooks" } } };
-  if (code === "no_heartbeat") return { label: "Add receiver", link: { to: "/alerts", search: { tab: "receivers" } } };
-  if (code === "delivery_failing") return { label: "View receivers", link: { to: "/alerts", search: { tab: "receivers" } } };
-  if (code === "single_point_of_failure") return { label: "View impact", link: { to: "/nodes" } };
+  if (code === "delivery_failing" && step.startsWith("optimus webhooks ")) return { label: "View webhooks", needs: ["webhooks"], link: { to: "/settings", search: { tab: "webhooks" } } };
+  if (code === "no_heartbeat") return { label: "Add receiver", needs: ["webhooks"], link: { to: "/alerts", search: { tab: "receivers" } } };
+  if (code === "delivery_failing") return { label: "View receivers", needs: ["webhooks"], link: { to: "/alerts", search: { tab: "receivers" } } };
+  if (code === "single_point_of_failure") return { label: "View impact", needs: ["nodes"], link: { to: "/nodes" } };
   if (code === "no_recovery_key") return { label: "View backups", link: { to: "/backups" } };
-  if (code === "login_unavailable") return { label: "View ingress", link: { to: "/domains", search: { tab: "ingress" } } };
+  if (code === "login_unavailable") return { label: "View ingress", needs: ["cluster:admin"], link: { to: "/domains", search: { tab: "ingress" } } };
   if (code === "auth_secret_missing" || code === "secret_rolled_back") return { label: "View secrets", link: { to: "/secrets" } };
   if (code.startsWith("certificate_")) return { label: "View domain", link: { to: "/domains", search: { host: /domains show (\S+)$/.exec(step)?.[1] } } };
   const [, number, project] = /^optimus pipelines show (\d+) -p (\S+)$/.exec(step) ?? [];
@@ -84,7 +86,7 @@ export function nextPage(problem: HealthProblem): Destination {
   if (!key) return subjectPage(problem);
   const openTab = (label: string, tab: WorkloadTab) => ({ label, tab, link: workloadLink(key, { tab }) });
   if (/^(primary_down|no_redundancy|database_failover|too_few_servers|async_commits|unlogged_tables)$/.test(code)) return openTab("View database", "overview");
-  if (code === "new_error") return { label: "View errors", tab: "logs", link: workloadLink(key, { tab: "logs", view: "errors" }) };
+  if (code === "new_error") return { label: "View errors", needs: ["logs", key], tab: "logs", link: workloadLink(key, { tab: "logs", view: "errors" }) };
   if (isAboutBackups(problem)) return openTab("View backups", "backups");
   if (code.startsWith("deployment_") || code === "client_failing" || code === "unverified") return openTab("View deployments", "deployments");
   if (code.startsWith("auth_")) return openTab("View settings", "settings");

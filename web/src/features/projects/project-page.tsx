@@ -15,7 +15,7 @@ import { Time } from "../../ui/time";
 import { useIsNarrow } from "../../ui/use-narrow";
 import { Commit } from "../deployments/commit";
 import { historyColumns } from "../deployments/deployment-list";
-import { DEPLOY_ACTION, NEW_ACTION } from "../new/sources";
+import { DEPLOY_ACTION, NEW_ACTION, needsDeploy } from "../new/sources";
 import { ProblemCard } from "../overview/health-banner";
 import { MAX_WORKLOADS, scopeName } from "../overview/totals";
 import { ViewAll } from "../overview/view-all";
@@ -68,7 +68,7 @@ const COLUMNS: Column<Workload>[] = [
 ];
 
 const rowActions = (workload: Workload): ActionList => [
-  { label: "View logs", icon: "logs", link: workloadLink(workload, { tab: "logs" }) },
+  { label: "View logs", icon: "logs", needs: ["logs", workload], link: workloadLink(workload, { tab: "logs" }) },
   !workload.spec.database && { label: "View variables", icon: "key", link: workloadLink(workload, { tab: "variables" }) },
   scaleAction(workload),
   restartAction(workload),
@@ -94,8 +94,9 @@ export function ProjectPage({ project, environment: selected }: { project: strin
   const workloads = environments.get(environment) ?? [];
   const search = { project, environment: environment || undefined };
   const list = useProblems().query.data;
+  const needs = needsDeploy(project);
   const actions: ActionList = [
-    { label: "Create database", icon: "databases", link: { to: "/new/database", search } },
+    { label: "Create database", icon: "databases", needs, link: { to: "/new/database", search } },
     { label: "Manage environments", icon: "environments", link: { to: "/environments" } },
     { label: "View secrets", icon: "secrets", link: { to: "/secrets", search } },
     { label: "View usage and traffic", icon: "overview", link: { to: "/overview", search } },
@@ -108,10 +109,10 @@ export function ProjectPage({ project, environment: selected }: { project: strin
       {environment && !hasChoice && <EnvironmentTag name={environment} />}
     </>
   );
-  const empty = <EmptyState icon="services" title={`No workloads in ${scopeName(search)}`} action={<ActionButton action={DEPLOY_ACTION} />} />;
+  const empty = <EmptyState icon="services" title={`No workloads in ${scopeName(search)}`} action={<ActionButton action={{ ...DEPLOY_ACTION, needs }} />} />;
   return (
     <>
-      <PageHeader title={project} breadcrumb={[{ label: "Projects", link: projectLink() }]} status={status} primary={{ ...NEW_ACTION, link: { to: "/new", search } }} actions={actions} cli={optimus("ps", ["-p", project])}>
+      <PageHeader title={project} breadcrumb={[{ label: "Projects", link: projectLink() }]} status={status} primary={{ ...NEW_ACTION, needs, link: { to: "/new", search } }} actions={actions} cli={optimus("ps", ["-p", project])}>
         {hasChoice && <SegmentedControl label="Environment" options={names.map((name) => ({ value: name, label: name }))} value={environment} onChange={(next) => setSearch({ environment: next })} />}
       </PageHeader>
       <div className="space-y-4">

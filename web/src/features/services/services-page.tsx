@@ -33,7 +33,7 @@ const STATES = [
 const stateFilter = (state: string) => state !== "attention" && state !== "all" && is("phase", state);
 
 const rowActions = (workload: Workload): ActionList => [
-  { label: "View logs", icon: "logs", link: workloadLink(workload, { tab: "logs" }) },
+  { label: "View logs", icon: "logs", needs: ["logs", workload], link: workloadLink(workload, { tab: "logs" }) },
   editAction(workload),
   scaleAction(workload),
   restartAction(workload),

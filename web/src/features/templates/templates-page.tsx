@@ -1,7 +1,7 @@
 import { Link, useSearch } from "@tanstack/react-router";
 import type { AppTemplate, Page } from "../../api/types";
 import { useSetSearch } from "../../app/scope";
-import { ActionButton } from "../../ui/action";
+import { type Action, ActionButton } from "../../ui/action";
 import { Tag } from "../../ui/badge";
 import { Card, Toolbar } from "../../ui/card";
 import { EmptyState } from "../../ui/empty-state";
@@ -12,7 +12,7 @@ import { NEW_BREADCRUMB } from "../new/sources";
 
 const PAGE_SIZE = 120;
 const TAGS_SHOWN = 4;
-const MANAGE_SOURCES = { label: "Manage sources", icon: "settings", link: { to: "/settings", search: { tab: "templates" } } } as const;
+const MANAGE_SOURCES: Action = { label: "Manage sources", icon: "settings", needs: ["admin"], link: { to: "/settings", search: { tab: "templates" } } };
 
 export function TemplatesPage() {
   const { find } = useSearch({ from: "/shell/new/template" });

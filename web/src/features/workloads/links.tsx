@@ -1,5 +1,6 @@
 import { Link, type LinkOptions } from "@tanstack/react-router";
 import type { ReactNode } from "react";
+import { useMay } from "../../api/me";
 import type { Event, Key, Place } from "../../api/types";
 import { Tag } from "../../ui/badge";
 
@@ -26,6 +27,7 @@ export function WorkloadLink({ workload, tab, inline, children }: NameProps & { 
 }
 
 export function NodeLink({ name, inline }: NameProps & { name: string }) {
+  if (!useMay(["nodes"])) return <span>{name}</span>;
   return (
     <Link to="/nodes/$node" params={{ node: name }} className={linkClass(inline)}>
       {name}
