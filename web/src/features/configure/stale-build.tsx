@@ -1,12 +1,10 @@
 /** Reports a running build that has earlier values of its variables, as after a rollback of only the code. */
-import { workloadPath } from "../../api/client";
-import type { ChangeReport, Key, Workload } from "../../api/types";
+import type { Key, Workload } from "../../api/types";
 import { ActionButton } from "../../ui/action";
 import { Banner } from "../../ui/banner";
-import { useGet } from "../../ui/query";
 import { ChangePreview, settingsAction } from "./form";
 import { isEmpty, type Settings } from "./settings";
-import { rebuildChange, staleVariables } from "./variables";
+import { rebuildChange } from "./variables";
 
 const rebuildAction = (workload: Key, stale: string[]) =>
   settingsAction(workload, { label: "Rebuild", submitLabel: "Rebuild and deploy", icon: "restart" }, (edit) => (
@@ -17,10 +15,7 @@ const rebuildAction = (workload: Key, stale: string[]) =>
   ));
 
 export function StaleBuild({ workload, settings }: { workload: Workload; settings: Settings }) {
-  const { release } = workload;
-  // Comparing a release with itself leaves only the warnings about its build.
-  const report = useGet<ChangeReport>(settings.build_variables ? `${workloadPath(workload)}/changes` : undefined, { from: release, to: release }).data;
-  const stale = staleVariables(report?.build_warnings);
+  const stale = settings.stale_build_variables ?? [];
   const canRebuild = !isEmpty(rebuildChange(settings.values, stale));
   const action = { ...rebuildAction(workload, stale), hidden: !canRebuild, disabledReason: settings.held && "Another deployment is waiting" };
   if (stale.length === 0) return null;

@@ -1,12 +1,11 @@
 import { expect, test } from "vitest";
 import { isEmpty } from "./settings";
-import { rebuildChange, staleVariables, withSecretChanges } from "./variables";
+import { rebuildChange, withSecretChanges } from "./variables";
 
 const VALUES = { env: { VITE_API: "{{ services.api.public_url }}", LEVEL: "info" }, secrets: ["TOKEN"] };
 
 test("a rebuild sets only the stale variables that still exist", () => {
-  const stale = staleVariables(["marks LEVEL for the build, but sets no value", "runs a build with earlier values of TOKEN, VITE_API, VITE_GONE; to rebuild, set them again"]);
-  expect(stale).toEqual(["TOKEN", "VITE_API", "VITE_GONE"]);
+  const stale = ["TOKEN", "VITE_API", "VITE_GONE"];
   expect(rebuildChange(VALUES, stale)).toEqual({ set: { "env.VITE_API": VALUES.env.VITE_API }, unset: [] });
   expect(isEmpty(rebuildChange(VALUES, ["VITE_GONE"]))).toBe(true);
 });

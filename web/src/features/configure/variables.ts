@@ -34,9 +34,6 @@ export function variablesChange({ env = {}, secrets = [], build_variables: marke
   };
 }
 
-/** Returns the variables for which a release's build has other values, from the warnings of its report. */
-export const staleVariables = (buildWarnings: string[] = []) => buildWarnings.flatMap((warning) => /earlier values of (\w+(?:, \w+)*)/.exec(warning)?.[1]?.split(", ") ?? []);
-
 /** Setting a stale variable to its current value rebuilds. A variable that has been removed must not come back. */
 export function rebuildChange(values: Values, stale: string[]): Change {
   const variables = variablesOf(values).filter(({ name, secret }) => !secret && stale.includes(name));
