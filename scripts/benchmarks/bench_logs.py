@@ -3,7 +3,7 @@
 usage: scripts/bench logs [--rounds 31] [PART...]
 
   searches  searches of 1 GB and 10 GB of history; peer: `zstd -dc | rg`. Needs zstd, ripgrep, GNU time and 3 GB of disk
-  commits   the latency of Raft commits with and without a flood of logs, in `optimus dev`
+  commits   the latency of Raft commits with and without a flood of logs, and the memory of queries, in `optimus dev`
   masking   the CPU time that a runner spends on one line, with and without secrets to mask. The workload's time does not count
 
 OPTIMUS_BIN names a directory with the `optimus` and `optimus-runner` to measure. Rounds of the compared variants alternate.

@@ -23,6 +23,7 @@ SEARCHES = {
     "A regular expression": (r"/after \d{4,} ms/", [r"after \d{4,} ms"]),
     "A field": ("@request_id:0123456789abcdef", ['"request_id": "0123456789abcdef"']),
 }
+QUERIES = ("logs flood --search deadlock", "logs flood --search orders --limit 5000", "errors flood")
 COMMITS = 1000
 COMMIT_PAUSE = 0.01
 FLOOD = """project = "bench"
@@ -84,6 +85,18 @@ def commit_latencies(credentials: dict[str, str]) -> list[float]:
     return latencies
 
 
+def query_memory(server: int, query: str, env: dict[str, str]) -> float:
+    """Returns the MB by which a command raises the peak memory of the server's process."""
+
+    def peak() -> int:
+        return int(Path(f"/proc/{server}/status").read_text().split("VmHWM:")[1].split()[0])
+
+    Path(f"/proc/{server}/clear_refs").write_text("5")  # resets the peak to the current size
+    before = peak()
+    output(OPTIMUS, *query.split(), env=env)
+    return (peak() - before) / 1000
+
+
 def commits(directory: Path, sample: Path) -> None:
     env = {"PATH": os.environ["PATH"], "HOME": f"{directory}/home", "OPTIMUS_CONTAINER_ENGINE": f"{directory}/none"}
     (directory / "project").mkdir()
@@ -101,6 +114,8 @@ def commits(directory: Path, sample: Path) -> None:
             latencies[replicas] += commit_latencies(credentials)
         calm, flooded = (statistics.quantiles(values, n=100)[98] for values in latencies)
         print(f"p99 of a commit through the API: {calm:.1f} ms, and {flooded:.1f} ms during a flood ({flooded / calm:.2f})")
+        for query in QUERIES:
+            print(f"`optimus {query}` during the flood adds {query_memory(dev.pid, query, env):.0f} MB")
     finally:
         dev.terminate()
         dev.wait()
