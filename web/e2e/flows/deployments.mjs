@@ -55,7 +55,8 @@ export async function canaryPromotion(world, page) {
     await page.getByRole("button", { name: "More actions" }).click();
     await page.getByRole("menuitem", { name: "Roll back" }).click();
     const rollback = page.getByRole("dialog", { name: `Roll back ${project}/dev/app` });
-    await rollback.getByText("app will return to release 1").waitFor();
+    // Only a variable differs, so the dialog falls back to restoring the settings.
+    await rollback.getByText("The code cannot be restored alone").waitFor();
     await rollback.getByRole("row", { name: 'env.VERSION "two" "one"' }).waitFor();
     await noViolations(page, "the rollback dialog");
     await rollback.getByRole("button", { name: "Roll back" }).click();

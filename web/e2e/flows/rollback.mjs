@@ -37,10 +37,11 @@ export async function rollBackCodeOnly(world, page) {
     deployVersion("two", service("debug"));
     await page.goto(`${world.origin}/services/undo/dev/app`);
     await choose(page, "More actions", "Roll back");
-    await dialog.getByText("Secret TOKEN will change from version 2 to version 1.").waitFor();
-    await dialog.getByLabel("Only the code").check();
     await dialog.getByText("app will return to the code of release 1").waitFor();
     await dialog.getByText("will keep their current values: env.LEVEL secrets.TOKEN").waitFor();
+    await dialog.getByLabel("Code and settings").check();
+    await dialog.getByText("Secret TOKEN will change from version 2 to version 1.").waitFor();
+    await dialog.getByLabel("Only the code").check();
     await inspect(page, "rollback-code");
 
     // The dialog must not undo a deploy that its preview has not shown.
@@ -56,7 +57,7 @@ export async function rollBackCodeOnly(world, page) {
     assert.deepEqual([spec.artifact, spec.env.LEVEL], [artifact, "debug"]);
     assert.deepEqual(JSON.parse(run(world, "api", `/v1/projects/undo/envs/dev/workloads/app/releases/${release}`)).secrets, { TOKEN: 2 });
 
-    // By default, a rollback undoes the last change, and keeps the code.
+    // After a change of settings, the default undoes that change and keeps the code.
     assert.notEqual(world.cli("set", "undo/dev/app", "VITE_API=bad").status, 0);
     run(world, "set", "undo/dev/app", "VITE_API=typo");
     await page.goto(`${world.origin}/services/undo/dev/app?tab=variables`);
@@ -67,7 +68,7 @@ export async function rollBackCodeOnly(world, page) {
     await inspect(page, "rollback-variable");
 
     await dialog.getByLabel("Target release").selectOption("2");
-    await dialog.getByLabel("Only the code").check();
+    await dialog.getByText("app will return to the code of release 2").waitFor();
     await submit(dialog);
     assert.deepEqual((await rolledBack("app")).spec.build.variables, { VITE_API: "good" });
     const stale = page.getByText("The running build has earlier values of VITE_API");
@@ -114,7 +115,7 @@ export async function rejectedRelease(world, page) {
     await page.goto(`${world.origin}/services/verdict/dev/app?tab=deployments`);
     await page.getByRole("row", { name: /Release 1 → 2 .*the smoke test failed.* Rejected/ }).waitFor();
     await choose(page, "More actions", "Roll back");
-    await dialog.getByText("app will return to release 1").waitFor();
+    await dialog.getByText("app will return to the code of release 1").waitFor();
 
     // With no release left to return to, the rejected one keeps running.
     for (const release of [1, 3]) reject(release);

@@ -9,14 +9,14 @@ import { planDigest, rollbackPlan } from "./plan";
 
 type Target = Key & Pick<Workload, "release">;
 
-/** Rolls back one workload. Without `to`, it undoes the last change, which may be one of settings, as `optimus rollback` does. */
+/** Rolls back one workload. Without `to`, the server chooses the release. */
 export function rollbackAction(workload: Target, to?: number): Action {
   return {
     ...rollback(workload),
     label: "Roll back",
     // Release 1 is also current after an automatic rollback, and then there is no earlier release.
     hidden: to === undefined && workload.release <= 1,
-    dialog: <RollbackForm workload={workload} initial={{ to, code_only: false }} />,
+    dialog: <RollbackForm workload={workload} initial={{ to }} />,
   };
 }
 

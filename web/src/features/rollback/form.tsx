@@ -18,13 +18,22 @@ import { RollbackPreview } from "./preview";
 
 export const rollbackPath = (workload: Key) => `${workloadPath(workload)}:rollback`;
 
-/** Without a choice, as for a whole deploy, only the code is restored. If the server refuses that, the settings are previewed too. */
+/** Until the user chooses, only the code is restored, unless the server refuses that or the last change was one of settings. */
+async function fetchPreview(workload: Key, choice: RollbackRequest, signal: AbortSignal) {
+  const preview = (request: RollbackRequest, fallback?: RollbackRequest) => dryRun<RollbackRequest, ActionResponse>(rollbackPath(workload), request, fallback, signal);
+  if (choice.code_only !== undefined) return { ...(await preview(choice)), codeOnly: choice.code_only };
+  const code = await preview({ ...choice, code_only: true }, choice);
+  if (code.refusal || choice.to !== undefined || choice.whole_deploy) return { ...code, codeOnly: !code.refusal };
+  // Restoring the code skips the releases that differ only in their settings.
+  const withSettings = await preview(choice).catch(() => undefined);
+  const target = (response: ActionResponse) => rollbackPlan(workload, response).steps[0]?.target ?? 0;
+  return withSettings && target(withSettings.response) > target(code.response) ? { ...withSettings, codeOnly: false } : { ...code, codeOnly: true };
+}
+
 function usePreview(workload: Key, choice: RollbackRequest) {
-  const path = rollbackPath(workload);
-  const withSettings = choice.code_only === undefined ? choice : undefined;
   return useQuery({
-    queryKey: [path, choice],
-    queryFn: ({ signal }) => dryRun<RollbackRequest, ActionResponse>(path, { ...choice, code_only: choice.code_only ?? true }, withSettings, signal),
+    queryKey: [rollbackPath(workload), choice],
+    queryFn: ({ signal }) => fetchPreview(workload, choice, signal),
     // The preview must not change while the user reviews it. A failed submission refreshes it.
     staleTime: Infinity,
     gcTime: 0,
@@ -40,7 +49,7 @@ export function RollbackForm({ workload, initial }: { workload: Key; initial: Ro
   const query = usePreview(workload, choice);
   const preview = query.isSuccess ? query.data : undefined;
   const plan = preview?.response.changed ? rollbackPlan(workload, preview.response) : undefined;
-  const codeOnly = choice.code_only ?? !preview?.refusal;
+  const codeOnly = choice.code_only ?? preview?.codeOnly ?? true;
   const to = choice.whole_deploy ? undefined : (choice.to ?? plan?.steps[0]?.target);
   const request: RollbackRequest = { to, code_only: codeOnly || undefined, whole_deploy: choice.whole_deploy };
   const blocked = (query.isFetching && "The preview is loading") || (query.isError && "The preview failed") || (!plan && "There is nothing to roll back");
@@ -50,8 +59,8 @@ export function RollbackForm({ workload, initial }: { workload: Key; initial: Ro
       <input type="hidden" name="digest" value={plan ? planDigest(plan) : ""} />
       <fieldset className="space-y-2">
         <legend className="mb-1.5 text-sm font-medium">Restore</legend>
-        <Checkbox type="radio" name="restore" checked={!codeOnly} onChange={() => choose({ code_only: false })} label="Code and settings" hint="Restores the release with its variables, other settings and secret versions. A site keeps its protection." />
         <Checkbox type="radio" name="restore" checked={codeOnly} onChange={() => choose({ code_only: true })} label="Only the code" hint="Keeps the current variables, secrets, domains and other settings." />
+        <Checkbox type="radio" name="restore" checked={!codeOnly} onChange={() => choose({ code_only: false })} label="Code and settings" hint="Restores the release with its variables, other settings and secret versions. A site keeps its protection." />
       </fieldset>
       {(deployedWith.length > 0 || choice.whole_deploy) && (
         <Checkbox checked={!!choice.whole_deploy} onChange={(event) => choose({ whole_deploy: event.target.checked || undefined, to: undefined })} label="Roll back the whole deploy" hint={deployedWith.length > 0 && `${workload.workload} was deployed with ${deployedWith.join(", ")}.`} />
