@@ -18,7 +18,9 @@ use super::{
     BackupContext, Backups, LocalContext, Requester, cancelled, external_data, failed, run_hook,
     standby,
 };
+use crate::database::persist_command;
 use crate::driver::Run;
+use crate::storage::volumes::variable_name;
 
 /// One attempt to create a snapshot.
 struct Attempt<'a> {
@@ -67,6 +69,13 @@ impl Backups {
         let prepare = async {
             self.record_post_hook(key, post).await;
             let spool = self.prepare_sources(request, runs, pre, dump).await?;
+            if !runs.is_empty()
+                && let Some(argv) = spec.and_then(|spec| persist_command(spec, variable_name))
+            {
+                run_hook(runs, &argv)
+                    .await
+                    .map_err(|why| refusal(format!("the database's persistence check {why}")))?;
+            }
             // A new primary may be creating the key of the same repository for its WAL.
             if let Some(wal_dir) = &params.wal
                 && spec.is_some_and(WorkloadSpec::has_standby)

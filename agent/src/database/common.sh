@@ -38,6 +38,8 @@ stop_signal() { echo TERM; }
 
 before_start() { :; }
 
+before_stop() { :; }
+
 # Runs before the first start of data that was restored from another database. It is repeated if it is interrupted.
 separate_copy() { :; }
 
@@ -98,7 +100,10 @@ launch() {
   done
 }
 
-stop_server() { kill -s "$(stop_signal)" "$server" 2>/dev/null || true; }
+stop_server() {
+  before_stop || true
+  kill -s "$(stop_signal)" "$server" 2>/dev/null || true
+}
 
 exit_with_server() {
   signalled=1

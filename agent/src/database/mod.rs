@@ -40,6 +40,21 @@ pub fn current_command(
     Some(argv.map(str::to_owned).to_vec())
 }
 
+/// Returns the command that must precede a backup or a stop, if the engine lets its clients turn persistence off.
+/// `variable_name` maps a volume to the environment variable with its path.
+pub fn persist_command(
+    spec: &WorkloadSpec,
+    variable_name: fn(&str) -> String,
+) -> Option<Vec<String>> {
+    match spec.database.as_deref()?.engine {
+        Engine::Postgres | Engine::Mariadb => None,
+        Engine::Valkey | Engine::Redis => {
+            let volume = variable_name(spec.placement.volumes.first()?.as_str());
+            current_command(spec, &volume, "complete-log")
+        }
+    }
+}
+
 /// Validation restricts the interpolated values to characters that need no quoting.
 fn script(spec: &WorkloadSpec, database: &Database, volume_variable: &str) -> String {
     let functions = match database.engine {

@@ -7,6 +7,8 @@ INCOMPLETE=$VOLUME/import-incomplete
 PREVIOUS=$VOLUME/before-import.rdb
 # Exists while an import makes writes wait.
 PAUSED=$RUN/paused
+# Records the number of databases at the last start. The log cannot use more.
+DATABASE_COUNT=$DATA/optimus-databases
 
 client() { "$ENGINE-cli" -s "$SOCKETS/socket" "$@"; }
 
@@ -49,6 +51,53 @@ list_modules() {
   done
 }
 
+# setting NAME DEFAULT
+setting() {
+  tr -d "\"'" <"$OPTIMUS_FILES/settings" | awk -v name="$1" -v value="$2" 'tolower($1) == name { value = tolower($2) } END { print value }'
+}
+
+# Prints the database numbers in the output of the RDB checker.
+databases_in_report() { sed -n 's/^\[offset [0-9]*\] Selecting DB ID \([0-9]*\)$/\1/p'; }
+
+# Prints the database numbers that the log uses. A value that looks like a command can add a number.
+databases_in_log() {
+  for file in "$DATA"/appendonlydir/appendonly.aof.*; do
+    case $file in
+      *.rdb) "$ENGINE-check-rdb" "$file" 2>&1 | databases_in_report ;;
+      *.aof) tr '\0' . <"$file" | LC_ALL=C cut -c 1-20 | LC_ALL=C awk '
+        /^\*[0-9]+\r$/ { position = 0; next }
+        /^\$[0-9]+\r$/ { position++; next }
+        position == 1 { name = tolower($0) }
+        /^[0-9]+\r$/ && (name ~ /^(select|swapdb)\r/ || name == "move\r" && position == 3 || name == "copy\r" && position > 4) {
+          if (!seen[$0]++) print $0 + 0
+        }' ;;
+    esac
+  done
+}
+
+# Prints a higher `databases` setting if the log needs one. The server would replay the commands of a missing database
+# in another one.
+keep_used_databases() {
+  count=$(setting databases 16)
+  is_cluster=$(setting cluster-enabled no)
+  [ "$is_cluster" = no ] || count=$(setting cluster-databases 1)
+  # The server reports an invalid value.
+  [ "$count" -gt 0 ] 2>/dev/null || return 0
+  recorded=$(cat "$DATABASE_COUNT" 2>/dev/null) || true
+  [ "$recorded" != "$count" ] || return 0
+  if [ -z "$recorded" ] || [ "$recorded" -gt "$count" ]; then
+    needed=$(databases_in_log | awk -v limit="${recorded:-1000000}" '$1 < limit + 0 && $1 >= n + 0 { n = $1 + 1 } END { print n + 0 }')
+    if [ "$needed" -gt "$count" ]; then
+      [ "$is_cluster" = no ] || fail "the data uses database $((needed - 1)), which cluster mode lacks; remove \`settings.cluster-enabled\`"
+      echo "warning: starting with $needed databases instead of $count, because the data uses database $((needed - 1))" >&2
+      count=$needed
+      echo "databases $count"
+    fi
+  fi
+  # A full disk must not prevent the start.
+  echo "$count" | write_durably "$DATABASE_COUNT" || rm -f "$DATABASE_COUNT"
+}
+
 serve() {
   random_password >"$RUN/admin"
   cat "$OPTIMUS_FILES/settings" - >"$RUN/server.conf" <<CONF
@@ -62,7 +111,39 @@ user admin on >$(cat "$RUN/admin") ~* &* +@all
 user default on >$(password) ~* &* +@all -acl +acl|whoami -debug -module -replicaof -slaveof -shutdown
 CONF
   list_modules >>"$RUN/server.conf"
+  keep_used_databases >>"$RUN/server.conf"
   exec "$ENGINE-server" "$RUN/server.conf"
+}
+
+# Undoes `CONFIG SET appendonly no`. An ACL cannot deny one parameter, and applications need to set others.
+enable_log() {
+  [ "$(statistic aof_enabled 2>/dev/null)" = 0 ] || return 0
+  admin debug log 'turning appendonly back on, because restarts and backups depend on it' >/dev/null
+  admin -e config set appendonly yes >/dev/null
+}
+
+# Waits until the log has all keys. After it is turned on, that takes a rewrite, with a temporary file for new commands.
+complete_log() {
+  while enable_log; do
+    state=$(reply_to admin info persistence)
+    case $state in
+      *aof_rewrite_in_progress:1*) [ -e "$DATA/appendonlydir/temp-appendonly.aof.incr" ] || return 0 ;;
+      *aof_rewrite_scheduled:1*aof_last_bgrewrite_status:err*) break ;;
+      *aof_rewrite_scheduled:1*) ;;
+      *) return 0 ;;
+    esac
+    sleep 0.1 || true
+  done
+  echo "the append-only file could not be rewritten, and may lack keys; check the database's logs and free disk space" >&2
+  return 1
+}
+
+# The agent does this first, but a container engine can also stop the replica.
+before_stop() { complete_log; }
+
+engine_command() {
+  [ "$1" = complete-log ] || fail "unknown command $1"
+  complete_log
 }
 
 # Prints the reply or the error of a client command. SIGPIPE would end the client without either.
@@ -91,6 +172,8 @@ is_ready() {
     # An import that was killed has released its lock.
     exec 7>"$RUN/import.lock"
     if flock -n 7; then end_import; fi
+  else
+    enable_log || true
   fi
   accepts_connections
 }
@@ -180,7 +263,7 @@ load_import() {
   output=$("$ENGINE-check-rdb" "$file" 2>&1) ||
     fail "the input is not a complete RDB file that $ENGINE $VERSION can read: $(echo "$output" | grep -A1 'RDB ERROR' | tail -n 1)"
   # The server exits when it loads a key of a database that it does not have.
-  highest=$(echo "$output" | sed -n 's/^\[offset [0-9]*\] Selecting DB ID \([0-9]*\)$/\1/p' | sort -n | tail -n 1)
+  highest=$(echo "$output" | databases_in_report | sort -n | tail -n 1)
   count=$(admin -e config get databases | tail -n 1)
   [ "${highest:-0}" -lt "$count" ] ||
     fail "the input has keys in database $highest, but the server has only databases 0 to $((count - 1));" \

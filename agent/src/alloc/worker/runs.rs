@@ -22,6 +22,7 @@ use crate::driver::{
 };
 use crate::logs;
 use crate::storage::config_files;
+use crate::storage::volumes::variable_name;
 
 /// The longest run that can complete a service.
 const ONE_SHOT_MAX: optimus_common::Span = optimus_common::Span::secs(3600);
@@ -101,7 +102,8 @@ impl Worker {
             .runtime
             .before_stop
             .as_ref()
-            .map(|command| command.argv());
+            .map(|command| command.argv())
+            .or_else(|| crate::database::persist_command(&self.spec, variable_name));
         if drain.is_some() {
             self.machine.extend_stop_deadline(drain_limit.as_duration());
         } else if hook.is_none() {

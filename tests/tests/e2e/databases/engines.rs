@@ -15,6 +15,8 @@ struct Dialect {
     shell: &'static [&'static str],
     /// An input that has the right format, but cannot be loaded.
     invalid: &'static str,
+    /// A request with which the application can turn persistence off.
+    disable_persistence: Option<&'static str>,
 }
 
 const POSTGRES: Dialect = Dialect {
@@ -24,6 +26,7 @@ const POSTGRES: Dialect = Dialect {
     read: "select body from notes",
     shell: &["-At", "-c", "select body from notes"],
     invalid: "create table notes (body text); insert into missing values (1);",
+    disable_persistence: None,
 };
 
 const MARIADB: Dialect = Dialect {
@@ -40,6 +43,7 @@ const VALKEY: Dialect = Dialect {
     read: "get note",
     shell: &["get", "note"],
     invalid: "REDIS0009 but nothing else",
+    disable_persistence: Some("config set appendonly no"),
 };
 
 /// Creates, writes, restarts, backs up, restores, dumps, imports and rotates.
@@ -49,7 +53,13 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
     let send = |request: &str| in_client(sandbox, dialect.client, request).expect(0).stdout;
     let write = |value: &str| send(&dialect.write.replace("VALUE", value));
     let read = || send(dialect.read).trim().to_owned();
+    let disable_persistence = || {
+        if let Some(request) = dialect.disable_persistence {
+            send(request);
+        }
+    };
     send(dialect.create);
+    disable_persistence();
     write("first");
     assert!(
         deploy(sandbox, &file)
@@ -68,6 +78,9 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
         "{listed}"
     );
 
+    write("stale");
+    disable_persistence();
+    write("first");
     sandbox.run(&["backup", "run", "db"]).expect(0);
     write("second");
     let path = sandbox.path("dump");

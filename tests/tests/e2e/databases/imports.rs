@@ -240,6 +240,15 @@ fn rdb_file_with_too_many_databases_is_refused() {
         "`settings.databases` to at least 21",
     );
     assert_eq!(shell(&sandbox, &["keys", "*"]), "kept");
+
+    // Undoing that setting must not replay the commands of database 20 in database 0.
+    let section = "driver = 'process'\nbackup = false\nengine = 'valkey'\nversion = 9";
+    let raised = format!("[database.db]\n{section}\nsettings.databases = 32\n{CLIENT}");
+    deploy(&sandbox, &raised).expect(0);
+    shell(&sandbox, &["-n", "20", "set", "kept", "2"]);
+    deploy(&sandbox, &format!("[database.db]\n{section}\n{CLIENT}")).expect(0);
+    assert_eq!(shell(&sandbox, &["get", "kept"]), "1");
+    assert_eq!(shell(&sandbox, &["-n", "20", "get", "kept"]), "2");
 }
 
 #[test]
