@@ -19,6 +19,7 @@ use super::context::Ctx;
 use super::host_access;
 use super::idempotency::{IDEMPOTENCY_REPLAYED, RequestFingerprint};
 use super::preconditions;
+use super::retention;
 use super::search_rules;
 use crate::problem::ApiError;
 
@@ -153,6 +154,7 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
         });
     };
     search_rules::authorize(ctx, &before, &command)?;
+    retention::authorize(ctx, &before, &command)?;
     let command = host_access::authorize(ctx, &before, command)?;
     let is_edit = matches!(command, Command::Override { .. });
     let command = match condition {
