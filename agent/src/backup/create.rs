@@ -1,6 +1,7 @@
 //! Creates a backup: runs the hooks, chooses how the data becomes consistent, and starts the worker.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use optimus_common::Span;
 use optimus_common::backup::{
@@ -9,18 +10,22 @@ use optimus_common::backup::{
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::backup::destination::BackupDestination;
-use optimus_common::spec::database::Engine;
+use optimus_common::spec::database::{self, Engine};
 
 use super::dump::{self, Spool};
 use super::freeze::{self, FreezeCoordinator};
 use super::online::{OnlineDatabase, RelayError};
 use super::{
-    BackupContext, Backups, LocalContext, Requester, cancelled, external_data, failed, run_hook,
-    standby,
+    BackupContext, Backups, LocalContext, Requester, cancelled, database_volume, external_data,
+    failed, run_hook, standby,
 };
 use crate::database::persist_command;
-use crate::driver::Run;
+use crate::driver::{Run, exec_captured};
 use crate::storage::volumes::variable_name;
+
+/// Maximum wait of a backup for a new database, which is checked every `POLL_INTERVAL`.
+const INITIALIZATION_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One attempt to create a snapshot.
 struct Attempt<'a> {
@@ -59,6 +64,15 @@ impl Backups {
             return refused("not a backup request");
         };
         let key = &request.workload;
+        let is_initialized = tokio::select! {
+            is_initialized = self.wait_for_database(request, spec, runs) => is_initialized,
+            () = requester.cancel.cancelled() => return BackupEvent::Failed(cancelled()),
+        };
+        if !is_initialized {
+            return refused(
+                "the database is not initialized yet; retry when `optimus db` shows it as ready",
+            );
+        }
         let mut params = match self.backup_params(request) {
             Ok(params) => params,
             Err(failure) => return BackupEvent::Failed(failure),
@@ -118,6 +132,11 @@ impl Backups {
             }
             Err(failure) => BackupEvent::Failed(failure),
         };
+        if let BackupEvent::Failed(failure) = &mut outcome
+            && failure.message.contains("No space left on device")
+        {
+            failure.message += "; add space or change `backup.to`, because failed and deleted backups keep their space for at least a week";
+        }
         // A tablespace may have been created meanwhile. The next backup removes the snapshot, as for any failed run.
         if matches!(outcome, BackupEvent::Done(_))
             && let Err(error) = external_data::check(spec, &params.sources).await
@@ -141,6 +160,41 @@ impl Backups {
             self.clear_post_hook(key);
         }
         outcome
+    }
+
+    /// Waits for a managed database that is being created. Returns false if its volume still has no database.
+    async fn wait_for_database(
+        &self,
+        request: &BackupRequest,
+        spec: Option<&WorkloadSpec>,
+        runs: &[Arc<dyn Run>],
+    ) -> bool {
+        let key = &request.workload;
+        let Some(name) = database::volume_name(&key.workload) else {
+            return true;
+        };
+        let volume = self.volumes(key, None).join(name.as_str());
+        if !database_volume::is_uninitialized(&volume, spec) {
+            return true;
+        }
+        let Some(run) = runs.first() else {
+            return false;
+        };
+        let ready = async {
+            // The command cannot run once the replica has ended.
+            while exec_captured(
+                &**run,
+                database::command(&["ready"]),
+                INITIALIZATION_TIMEOUT,
+            )
+            .await
+            .is_ok_and(|ready| ready.code != 0)
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(INITIALIZATION_TIMEOUT, ready).await; // the files decide
+        database_volume::data_format(&volume).is_some()
     }
 
     /// Resolves the sources of a request. The result has no method of consistency yet.

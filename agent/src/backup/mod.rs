@@ -8,6 +8,7 @@
 mod archive_settings;
 mod continuous;
 mod create;
+mod database_volume;
 mod directories;
 mod drill;
 mod dump;
@@ -43,6 +44,7 @@ use optimus_common::backup::{
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::backup::directory;
+use optimus_common::spec::{WorkloadSpec, database};
 use optimus_common::wal::RECIPIENT;
 use optimus_common::{Name, RunId, Timestamp, WorkloadKey};
 use parking_lot::Mutex;
@@ -314,7 +316,10 @@ impl Backups {
                 return self.load(request, snapshot, load, repository, local).await;
             }
             BackupOperation::Restore { .. } => {
-                let restore = self.restore(request, repository, requester_handle);
+                let running = drill_target
+                    .filter(|_| !runs.is_empty())
+                    .and_then(|target| target.alloc.spec().ok());
+                let restore = self.restore(request, repository, running.as_ref(), requester_handle);
                 if request.fetch_only && !runs.is_empty() {
                     return self.keep_free_space(restore, requester_handle).await;
                 }
@@ -414,6 +419,7 @@ impl Backups {
         &self,
         request: &BackupRequest,
         repository: RepositoryConfig,
+        running: Option<&WorkloadSpec>,
         requester: &Requester,
     ) -> BackupEvent {
         let BackupOperation::Restore {
@@ -522,6 +528,17 @@ impl Backups {
         let must_be_exact = request.fetch_only || request.new_database_volume.is_some();
         if let Some(until) = until.filter(|_| must_be_exact) {
             restored = prefetch::refuse_inexact(restored, until);
+        }
+        if *in_place
+            && !*dry_run
+            && matches!(restored, BackupEvent::Done(_))
+            && let Some(name) = database::volume_name(&request.workload.workload)
+        {
+            let staged = place.dir().join(name.as_str());
+            let current = self.volumes(&request.workload, None).join(name.as_str());
+            if let Err(error) = database_volume::check_restored(&staged, &current, running) {
+                restored = failed(FailureKind::Refused, error.to_string());
+            }
         }
         let will_run = *in_place || request.new_database_volume.is_some();
         if will_run && !*dry_run && matches!(restored, BackupEvent::Done(_)) {

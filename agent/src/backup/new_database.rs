@@ -5,9 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use optimus_host::safe_tar::ConfinedDir;
-
-use super::standby;
+use super::database_volume;
 
 /// The file in the volume that makes the database's script separate the data from its source. See `database/common.sh`.
 const COPY_MARKER: &str = "restored-copy";
@@ -23,11 +21,6 @@ pub(super) fn check_unused(volume: &Path) -> io::Result<()> {
     )))
 }
 
-/// An online backup of MariaDB has the format file beside its empty data directory.
-fn has_database(volume: &ConfinedDir) -> bool {
-    standby::is_managed(volume) || volume.open_file(Path::new("optimus-format")).is_ok()
-}
-
 /// Marks the volume in `staging`, whose entries are `names`. Fails unless it has a database, because the script would
 /// create an empty one.
 pub(super) fn mark_as_copy(staging: &Path, names: &[OsString]) -> io::Result<()> {
@@ -36,7 +29,7 @@ pub(super) fn mark_as_copy(staging: &Path, names: &[OsString]) -> io::Result<()>
         return Err(no_database());
     };
     let volume = staging.join(name);
-    if !volume.symlink_metadata()?.is_dir() || !has_database(&ConfinedDir::open(&volume)?) {
+    if !volume.symlink_metadata()?.is_dir() || database_volume::data_format(&volume).is_none() {
         return Err(no_database());
     }
     match File::create_new(volume.join(COPY_MARKER)) {

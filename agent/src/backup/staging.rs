@@ -20,7 +20,7 @@ use optimus_host::failpoint::{self, RESTORE_STEP};
 use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, mkdirat, renameat_with, statat, syncfs};
 use rustix::io::Errno;
 
-use super::{directories, new_database, previous_data};
+use super::{database_volume, directories, new_database, previous_data};
 use crate::storage::volumes::{PRE_RESTORE_PREFIX, mounts};
 
 /// The journal in a staging directory: the inodes that are to leave it or, for a restore alongside, their new names. No
@@ -145,7 +145,17 @@ impl Staging {
                 .flatten();
         }
         let previous = self.previous_dir();
-        (previous.is_dir() && !previous.join(JOURNAL).exists()).then(|| self.in_place_message())
+        (previous.is_dir() && !previous.join(JOURNAL).exists()).then(|| {
+            self.keep_other_versions(&previous); // the previous agent may have died before this
+            self.in_place_message()
+        })
+    }
+
+    /// Returns the data that a database's upgrade has kept from the volumes in `replaced` to the current ones.
+    fn keep_other_versions(&self, replaced: &Path) {
+        for name in names(replaced).unwrap_or_default() {
+            database_volume::move_other_versions(&replaced.join(&name), &self.volumes.join(&name));
+        }
     }
 
     fn in_place_message(&self) -> String {
@@ -169,6 +179,9 @@ impl Staging {
 
     /// Moves each restored volume into place. On an error, everything is rolled back.
     pub fn commit(&self) -> io::Result<String> {
+        for name in names(&self.dir())? {
+            database_volume::remove_placeholders(&self.dir().join(name));
+        }
         if !self.in_place {
             self.remove_expired_journals();
             if self.new_database_volume.is_some() {
@@ -186,6 +199,7 @@ impl Staging {
         let _locks = self.lock_volumes(&self.dir())?;
         self.check_targets(names(&self.dir())?)?;
         self.swap(&self.dir(), &self.previous_dir())?;
+        self.keep_other_versions(&self.previous_dir());
         let workload_prefix = format!("{PRE_RESTORE_PREFIX}{}.", self.workload);
         let earlier = fs::read_dir(&self.volumes)
             .into_iter()
@@ -273,6 +287,7 @@ impl Staging {
                 "the previous data no longer exists",
             ));
         }
+        self.keep_other_versions(&undone);
         Ok(format!(
             "the previous data was put back, and the restored data is kept in {} until the next restore",
             undone.display()
@@ -597,6 +612,28 @@ pub(super) mod tests {
         let original = attempts[0].previous_dir().join("data/file");
         assert_eq!(fs::read_to_string(original).unwrap(), "live");
         assert!(!attempts[1].previous_dir().exists());
+    }
+
+    #[test]
+    fn restore_and_undo_keep_the_data_of_another_major_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let staging = Staging::new(dir.path().to_owned(), &test_request(1), true);
+        let volume = dir.path().join("db-data");
+        let restored = staging.dir().join("db-data");
+        for (root, content) in [(&volume, "live"), (&restored, "restored")] {
+            write(&root.join("data"), content);
+            fs::write(root.join("data/optimus-format"), "postgres 17").unwrap();
+        }
+        write(&volume.join("data-15"), "old");
+        fs::create_dir(restored.join("data-14")).unwrap();
+        let contents = || {
+            ["data/file", "data-15/file"].map(|path| fs::read_to_string(volume.join(path)).unwrap())
+        };
+        staging.commit().unwrap();
+        assert_eq!(contents(), ["restored", "old"]);
+        assert!(!volume.join("data-14").exists());
+        staging.undo().unwrap();
+        assert_eq!(contents(), ["live", "old"]);
     }
 
     #[test]

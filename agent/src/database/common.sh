@@ -80,7 +80,7 @@ create_data() {
 require_format() {
   found=$(cat "$DATA/$FORMAT_FILE" 2>/dev/null) || fail "the volume has no data of a managed database"
   [ "$found" = "$(data_format)" ] ||
-    fail "the data was written by $found and cannot be opened by $(data_format); move it with \`optimus db dump\` and \`optimus db import\`"
+    fail "the data was written by $found and cannot be opened by $(data_format); it needs a database that is created as $found"
 }
 
 # Starts the server in the background with these options, and waits until it has recovered. The shell stays as its

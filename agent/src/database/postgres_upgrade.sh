@@ -58,6 +58,11 @@ require_no_old_data() {
   [ ! -e "$1" ] || fail "the volume still has ${1##*/} from an earlier upgrade; remove it with \`optimus db upgrade --remove-old-data\`"
 }
 
+require_old_data() {
+  set -- "$DATA"-[0-9]*/PG_VERSION
+  [ -e "$1" ] || fail "the volume no longer has the old version's data; restore a backup from before the upgrade with \`optimus backup restore --as NAME\`"
+}
+
 # Prints the size of all databases and the free space, in bytes.
 check_upgrade() {
   require_no_old_data
@@ -228,6 +233,7 @@ remove_old_data() {
 upgrade_command() {
   case $1 in
     upgrade-check) check_upgrade ;;
+    upgrade-check-revert) require_old_data ;;
     upgrade-dump) upgrade_dump ;;
     upgrade-write-dump) write_dump ;;
     upgrade-load) upgrade_load ;;

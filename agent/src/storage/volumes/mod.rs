@@ -5,7 +5,7 @@
 //! it ([`quota`]).
 
 pub mod mounts;
-mod quota;
+pub(crate) mod quota;
 pub mod seed;
 
 use std::fs;

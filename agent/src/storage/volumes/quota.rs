@@ -78,13 +78,37 @@ fn quotactl(
     }
 }
 
+/// Puts a directory and everything in it into a quota project.
+fn assign(dir: &Path, project: u32) -> io::Result<()> {
+    let file = File::open(dir)?;
+    let mut attributes = Attributes::read(file.as_fd())?;
+    attributes.project = project;
+    attributes.flags |= INHERIT;
+    attributes.set(file.as_fd())?;
+    ConfinedDir::open(dir)?.walk(|file, is_dir| {
+        let mut attributes = Attributes::read(file)?;
+        attributes.project = project;
+        attributes.flags = if is_dir {
+            attributes.flags | INHERIT
+        } else {
+            attributes.flags
+        };
+        attributes.set(file)
+    })
+}
+
+/// Puts `dir` into the quota project of `volume`, without which it cannot be renamed into that volume. Blocking.
+pub(crate) fn join(dir: &Path, volume: &Path) -> io::Result<()> {
+    assign(dir, Attributes::read(File::open(volume)?.as_fd())?.project)
+}
+
 /// Sets a directory's quota to `size` and returns its usage, or `None` if no project quota applies. Blocking.
 ///
 /// # Errors
 /// Fails if the file system has project quotas and they cannot be set.
 pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
     let file = File::open(dir)?;
-    let Ok(mut attributes) = Attributes::read(file.as_fd()) else {
+    let Ok(attributes) = Attributes::read(file.as_fd()) else {
         return Ok(None);
     };
     let is_new = attributes.project < FIRST_PROJECT_ID;
@@ -104,19 +128,7 @@ pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
         return Ok(None);
     }
     if is_new {
-        attributes.project = project;
-        attributes.flags |= INHERIT;
-        attributes.set(file.as_fd())?;
-        ConfinedDir::open(dir)?.walk(|file, is_dir| {
-            let mut attributes = Attributes::read(file)?;
-            attributes.project = project;
-            attributes.flags = if is_dir {
-                attributes.flags | INHERIT
-            } else {
-                attributes.flags
-            };
-            attributes.set(file)
-        })?;
+        assign(dir, project)?;
     }
     let blocks = size.map_or(0, |size| size.0.div_ceil(BLOCK)); // zero is no limit
     if current.dqb_bhardlimit != blocks {

@@ -64,7 +64,10 @@ pub(crate) async fn upgrade_database(mut ctx: Ctx) -> Result<Response, ApiError>
             check_server(&ctx, &state, &key, SPACE_FACTOR + u64::from(rehearse)).await?;
             UpgradeChange::Start { version, image }
         }
-        (None, None, true, false) => UpgradeChange::Revert { deployment },
+        (None, None, true, false) => {
+            check_old_data(&ctx, &state, &key).await?;
+            UpgradeChange::Revert { deployment }
+        }
         (None, None, false, true) => {
             if !query.dry_run {
                 delete_old_data(&ctx, &state, &key).await?;
@@ -134,6 +137,19 @@ async fn check_server(
         Bytes(free).human()
     );
     Err(ApiError::conflict(detail).hint("free space on its node, or raise the database's `size`"))
+}
+
+/// Refuses a revert that would restart a serving database in vain. One that is not ready can always try.
+async fn check_old_data(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Result<(), ApiError> {
+    if let Some(last) = state.databases.upgrades.get(key)
+        && last.phase.is_final()
+        && let Some(old) = &last.old_data
+        && let Some(replica) = databases::ready_replica(state, key)
+        && replica.node == old.node
+    {
+        run_script(ctx, replica, "upgrade-check-revert").await?;
+    }
+    Ok(())
 }
 
 /// Deletes the old data in each instance. Files on a node that no longer has one stay until the volume is deleted.

@@ -96,10 +96,16 @@ fn spec_like(
     let found = databases::release(state, source)
         .and_then(|release| Some((&*release.spec, release.spec.database.as_deref()?)));
     let (original, settings) = found.ok_or_else(|| {
+        if state.workload(source).is_none_or(|row| row.removing) {
+            let detail =
+                format!("{source} is not deployed, and `--as` copies its engine and settings");
+            let hint = "deploy it again with the same engine and version, then repeat the restore";
+            return ApiError::conflict(detail).hint(hint);
+        }
         ApiError::conflict(format!(
             "{source} is not a managed database, so its backups cannot become one"
         ))
-        .hint("restore with `--to-new-volume`; if the database was removed, deploy it again first")
+        .hint("restore with `--to-new-volume`")
     })?;
     let name = &key.workload;
     let text = format!(

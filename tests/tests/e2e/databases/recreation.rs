@@ -29,6 +29,10 @@ fn recreate(engine: &str, version: &str, write: fn(&Sandbox, &str), read: &[&str
     wait_for("the removal", || {
         (workload(&sandbox, "db").code != 0).then_some(())
     });
+    assert_fails(
+        &run("backup restore shop/dev/db --as old --yes"),
+        "is not deployed",
+    );
     remove_volume().expect(0);
 
     let file = format!(
@@ -62,6 +66,16 @@ fn recreate(engine: &str, version: &str, write: fn(&Sandbox, &str), read: &[&str
     wait_for_first_backup(&sandbox);
     restore("");
     assert_eq!(shell(&sandbox, read), "old");
+
+    // The volume looks like this until the database is initialized.
+    run("stop db").expect(0);
+    let volume = sandbox.path("dev/agent/volumes/shop/dev/db-data");
+    let lock = fs::File::open(&volume).unwrap();
+    wait_for("the server to stop", || lock.try_lock().ok());
+    fs::rename(&volume, volume.with_file_name("aside")).unwrap();
+    fs::create_dir_all(volume.join("data.new")).unwrap();
+    fs::write(volume.join("data.new/file"), "partial").unwrap();
+    assert_fails(&run("backup run db"), "is not initialized");
 }
 
 #[test]

@@ -146,6 +146,17 @@ fn upgrade_moves_everything_and_can_be_reverted() {
         .output()
         .unwrap();
     assert_fails(&CliOutput::from_output(denied), "permission");
+    let deploy_as_developer = |file: &str| {
+        let dir = sandbox.project("shop", &[("optimus.toml", file)]);
+        let mut command = sandbox.command(&["deploy", dir.to_str().unwrap()]);
+        CliOutput::from_output(command.env("OPTIMUS_TOKEN", token.trim()).output().unwrap())
+    };
+    let shorter = shop.file.replace(
+        "backup.restore_test",
+        "backup.keep.last = 1\nbackup.restore_test",
+    );
+    assert_fails(&deploy_as_developer(&shorter), "a shorter `backup.keep`");
+    deploy_as_developer(&shop.file).expect(0);
 
     let output = sandbox.run(&UPGRADE).expect(0).all();
     assert!(output.contains("expect a pause of about"), "{output}");
@@ -204,6 +215,25 @@ fn upgrade_moves_everything_and_can_be_reverted() {
     let copy = ["backup", "restore", "db", "--at", &moment, "--as", "new"];
     sandbox.run(&copy).expect(0);
     assert_eq!(shop.sql_in("new", "select count(*) from orders"), "2");
+
+    // An in-place restore keeps the old version's data. Without that data, a revert restarts nothing.
+    sandbox
+        .run(&["backup", "restore", "db", "--at", &moment, "--yes"])
+        .expect(0);
+    shop.wait_until_ready();
+    let started = shop.sql("select pg_postmaster_start_time()");
+    let marker = sandbox.path(&format!(
+        "dev/agent/volumes/shop/dev/db-data/data-{}/PG_VERSION",
+        shop.old_version
+    ));
+    let aside = marker.with_extension("aside");
+    fs::rename(&marker, &aside).unwrap();
+    assert_fails(
+        &sandbox.run(&["db", "upgrade", "db", "--revert", "--yes"]),
+        "no longer has the old version's data",
+    );
+    assert_eq!(shop.sql("select pg_postmaster_start_time()"), started);
+    fs::rename(&aside, &marker).unwrap();
 
     assert_fails(
         &sandbox.run(&["db", "upgrade", "db", "--revert"]),
