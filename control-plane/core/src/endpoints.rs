@@ -6,6 +6,7 @@
 
 use optimus_api_types::v1::{Endpoint, EndpointSet};
 use optimus_common::protocol::Phase;
+use optimus_common::spec::Strategy;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;
@@ -117,6 +118,16 @@ fn weighted_replicas<'s>(
         let new = replicas.iter().filter(|a| is_new(a)).count() as u32;
         (new, replicas.len() as u32 - new)
     });
+    // Only a user may switch to a manual blue-green release, even while no old replica is ready.
+    let awaits_promotion = deployment.is_some_and(|d| {
+        d.strategy == Strategy::BlueGreen
+            && d.weight == Some(0)
+            && !d.promoted
+            && state
+                .release(key, d.release)
+                .is_some_and(|release| !release.spec.update.auto_promote)
+    });
+    let new = if awaits_promotion { 0 } else { new };
     replicas
         .into_iter()
         .map(|a| (a, if is_new(a) { new } else { old }))

@@ -532,8 +532,14 @@ impl Applier<'_> {
                 .state
                 .are_equivalent(key, previous.number, deployment.release)
         });
+        // The release command runs before the deployment is prepared. For the stable release it has passed before.
+        let has_failed_command = self.state.supports(Feature::Verdicts)
+            && matches!(reason, Reason::ReleaseCommand { .. })
+            && workload
+                .stable
+                .is_none_or(|stable| !self.state.are_equivalent(key, stable, deployment.release));
         if is_new
-            && deployment.prepared
+            && (deployment.prepared || has_failed_command)
             && deployment.phase.is_forward()
             && deployment.trigger != "scale"
             && is_fault_of_release(&reason)

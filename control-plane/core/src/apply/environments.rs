@@ -299,6 +299,31 @@ impl Applier<'_> {
         }
     }
 
+    /// Gives the held release the newer secret versions that the workload runs, so that it undoes no rotation.
+    fn adopt_rotated_secrets(&mut self, workload: &Workload) -> Option<()> {
+        let key = &workload.key;
+        let running = self.state.release(key, workload.release)?.secrets.clone();
+        let held = self.state.pending_release(key)?.number;
+        self.raise_secret_versions(key, held, &running)
+    }
+
+    /// Raises the secret versions of a release that has not started to at least `versions`.
+    pub(super) fn raise_secret_versions(
+        &mut self,
+        key: &WorkloadKey,
+        release: u64,
+        versions: &std::collections::BTreeMap<String, u64>,
+    ) -> Option<()> {
+        if !self.state.supports(Feature::Verdicts) {
+            return None;
+        }
+        let row = self.state.releases.get_mut(&(key.clone(), release))?;
+        for (name, version) in &mut Arc::make_mut(row).secrets {
+            *version = versions.get(name).copied().unwrap_or(0).max(*version);
+        }
+        Some(())
+    }
+
     /// Starts a held deployment.
     pub(super) fn admit_held(
         &mut self,
@@ -324,7 +349,10 @@ impl Applier<'_> {
             if self.rebuild_held(held) {
                 return self.wait_for_build(held, approval);
             }
+        } else {
+            self.adopt_rotated_secrets(&workload);
         }
+        self.keep_deploy_run(&workload, held);
         let Some(release) = self.state.release(&held.key, held.release).cloned() else {
             self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Cancelled);
             return self.put_workload(workload);

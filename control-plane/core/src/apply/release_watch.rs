@@ -172,6 +172,10 @@ impl Applier<'_> {
         let stored = self.state.release(&key, old)?.clone();
         let release = restored(self.state, current, &stored, kept);
         if release.is_equivalent_to(&stored) {
+            // A release that overtook a held one has the higher number, but must not run when it returns.
+            if self.state.runs_count_from(&stored) < old {
+                self.skip_deploy_run(&key, old);
+            }
             return Some(old);
         }
         let number = workload.newest + 1;

@@ -114,6 +114,24 @@ impl Applier<'_> {
         Some(())
     }
 
+    /// Lets a job's held release run, although a secret rotation has overtaken it with a higher release number.
+    pub(super) fn keep_deploy_run(&mut self, workload: &Workload, held: &Deployment) -> Option<()> {
+        let key = &workload.key;
+        let current = self.state.release(key, workload.release)?;
+        let next = self.state.release(key, held.release)?;
+        let is_overtaken = self.state.supports(Feature::Verdicts)
+            && held.trigger == "deploy"
+            && ChangeKind::of(next) == ChangeKind::Deploy
+            && next.spec != current.spec
+            && next.number < current.number
+            && self.state.runs_count_from(current) < next.number;
+        if is_overtaken {
+            let row = Arc::make_mut(self.state.jobs.get_mut(key)?);
+            row.ran_release = row.ran_release.min(held.release - 1);
+        }
+        Some(())
+    }
+
     /// Keeps a job's release from starting a run of its own.
     pub(super) fn skip_deploy_run(&mut self, key: &WorkloadKey, release: u64) {
         if let Some(row) = self.state.jobs.get_mut(key).map(Arc::make_mut) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::deployments::restore::Kept;
-use crate::deployments::unit::{self, Initiator};
+use crate::deployments::unit;
 use crate::state::PendingRollback;
 
 impl Applier<'_> {
@@ -23,7 +23,8 @@ impl Applier<'_> {
     pub(super) fn roll_back_units(&mut self, failed: &WorkloadKey, releases: &[u64]) {
         let unit_of = |release: &u64| self.state.release_record(failed, *release)?.unit;
         let units: BTreeSet<u64> = releases.iter().filter_map(unit_of).collect();
-        if units.is_empty() {
+        let all_units = &units | &unit::superseded_units(self.state, failed, releases);
+        if all_units.is_empty() {
             return;
         }
         let why = Some(format!(
@@ -31,13 +32,13 @@ impl Applier<'_> {
             failed.workload
         ));
         let reason = Reason::Aborted { why };
-        let members = unit::others(self.state, failed, &units, Initiator::Failure);
+        let members = unit::followers(self.state, failed, &units, &all_units);
         let members: Vec<_> = members
             .iter()
             .map(|member| (Workload::clone(member.workload), member.target))
             .collect();
         for (mut workload, target) in members {
-            self.cancel_held_member(&mut workload, &units, &reason);
+            self.cancel_held_member(&mut workload, &all_units, &reason);
             if let Ok(to) = target {
                 self.follow_unit(workload, to, &reason);
             }

@@ -427,6 +427,8 @@ impl Applier<'_> {
         };
         if current.held {
             let release = current.number;
+            let newest = self.state.secret_versions(&key, &current.spec);
+            self.raise_secret_versions(&key, release, &newest);
             let from_copies = workload.replicas;
             self.hold(
                 workload,

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
 
-use crate::state::{Release, RunPhase, State, Workload};
+use crate::state::{Feature, Release, RunPhase, State, Workload};
 
 /// Why a workload of a deploy does not return with the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -104,6 +105,53 @@ pub fn others<'a>(
         })
     });
     members.collect()
+}
+
+/// Returns the units whose unfinished rollouts `releases` superseded, and that the workload's rollback has passed too.
+pub(crate) fn superseded_units(
+    state: &State,
+    key: &WorkloadKey,
+    releases: &[u64],
+) -> BTreeSet<u64> {
+    let mut units = BTreeSet::new();
+    let restored = state
+        .workload(key)
+        .and_then(|row| state.release(key, row.release));
+    let Some(restored) = restored.filter(|_| state.supports(Feature::Verdicts)) else {
+        return units;
+    };
+    let restored_unit = unit_of(state, restored);
+    let mut is_undone = false;
+    for row in state.deployments_of(key).rev() {
+        let is_passed = is_undone && row.phase == DeploymentPhase::Superseded;
+        let unit = state
+            .release_record(key, row.release)
+            .and_then(|record| record.unit);
+        if is_passed && unit > restored_unit {
+            units.extend(unit);
+        }
+        is_undone = is_passed || releases.contains(&row.release);
+    }
+    units
+}
+
+/// Returns the members that follow an automatic rollback of `units`. `all_units` adds the superseded units, which a
+/// member leaves too, unless it had changed since them or has no earlier release.
+pub(crate) fn followers<'a>(
+    state: &'a State,
+    key: &'a WorkloadKey,
+    units: &BTreeSet<u64>,
+    all_units: &BTreeSet<u64>,
+) -> Vec<Member<'a>> {
+    let mut members = others(state, key, all_units, Initiator::Failure);
+    for member in &mut members {
+        if let Ok(previous) = target(state, member.workload, units, Initiator::Failure)
+            && (member.target.is_err() || !is_in(state, &member.workload.key, previous, all_units))
+        {
+            member.target = Ok(previous);
+        }
+    }
+    members
 }
 
 pub(crate) fn is_in(state: &State, key: &WorkloadKey, release: u64, units: &BTreeSet<u64>) -> bool {

@@ -264,7 +264,24 @@ pub fn action_report(state: &State, before: &Workload) -> Option<ChangeReport> {
         let warning = crate::recorded_images::rollback_warning(state, old, new);
         report.removals.extend(warning);
     }
+    report
+        .removals
+        .extend(skipped_release_command(state, workload));
     Some(report)
+}
+
+/// Warns about a rollback to a release whose release command failed.
+fn skipped_release_command(state: &State, workload: &Workload) -> Option<String> {
+    let deployment = state.deployments.get(&workload.deployment?)?;
+    let release = workload.release;
+    let verdict = &state.release_record(&workload.key, release)?.verdict;
+    let crate::state::Verdict::Rejected { reason, .. } = verdict else {
+        return None;
+    };
+    let has_failed = matches!(**reason, optimus_common::Reason::ReleaseCommand { .. });
+    (has_failed && deployment.trigger == "rollback").then(|| {
+        format!("starts release {release}, whose release command failed; a rollback does not run it again")
+    })
 }
 
 /// Describes a workload for which a deploy started no deployment.

@@ -1126,3 +1126,20 @@ fn cpu_ranges_are_placed_by_their_request_and_run_on_older_agents() {
         );
     }
 }
+
+#[test]
+fn unpromoted_blue_green_release_gets_no_traffic_without_old_replicas() {
+    let update = UpdatePolicy {
+        auto_promote: false,
+        ..blue_green()
+    };
+    let mut world = updated(1, &update);
+    world.run(10);
+    world.kill(world.replicas_of("web", 1)[0]);
+    let serving = crate::endpoints::serving(&world.state, &key("web"));
+    let weights: Vec<_> = serving
+        .iter()
+        .map(|(alloc, weight)| (alloc.release, *weight))
+        .collect();
+    assert_eq!(weights, [(2, 0)]);
+}

@@ -364,3 +364,20 @@ fn aborted_deployment_ends_after_command_stops() {
         (DeploymentPhase::Cancelled, 2)
     );
 }
+
+#[test]
+fn failed_command_rejects_the_release_and_a_rollback_to_it_warns() {
+    let mut world = World::new(2);
+    world.deploy("web", migrating(1));
+    world.run(3);
+    world.release_command_exit = Some(3);
+    world.deploy("web", migrating(2));
+    world.run(5);
+    let failed = world.state.release(&key("web"), 2).unwrap();
+    assert!(crate::problems::release_failure(&world.state, failed).is_some());
+
+    let before = world.state.workload(&key("web")).unwrap().clone();
+    world.deployment_action("web", DeploymentAction::RollBack { to: Some(2) });
+    let report = crate::settings::action_report(&world.state, &before).unwrap();
+    assert!(report.removals.concat().contains("release command failed"));
+}

@@ -703,3 +703,90 @@ fn release_that_passed_its_watch_without_requests_can_be_rejected() {
     site.roll_back();
     assert_eq!(site.running().number, 1);
 }
+
+/// Deploys `spec` during a freeze, rotates the secret, and waits until the freeze has ended.
+fn rotate_while_held(site: &mut Site, spec: WorkloadSpec) {
+    use optimus_common::environment::{EnvironmentRules, FrozenUntil};
+    let frozen = Some(FrozenUntil {
+        until: site.world.now + Span::secs(30),
+        why: None,
+    });
+    site.world.apply(Command::SetEnvironment {
+        key: crate::state::EnvironmentKey::for_workload(&key("web")),
+        rules: EnvironmentRules {
+            frozen,
+            ..EnvironmentRules::default()
+        },
+        if_revision: None,
+    });
+    site.deploy(spec);
+    site.rotate();
+    site.idle(40);
+}
+
+#[test]
+fn held_deployment_keeps_a_secret_that_was_rotated() {
+    for is_first in [false, true] {
+        let mut site = Site {
+            world: World::new(2),
+            watch: ErrorWatch::default(),
+        };
+        set_secret(&mut site.world);
+        if !is_first {
+            site.deploy(with_secret(version(1)));
+        }
+        rotate_while_held(&mut site, with_secret(version(2)));
+        assert_eq!(site.running().spec.run, version(2).run);
+        assert_eq!(
+            (site.world.ready("web"), site.running().secrets["KEY"]),
+            (1, 2)
+        );
+    }
+}
+
+#[test]
+fn held_job_still_runs_after_a_rotation() {
+    let mut site = Site {
+        world: World::new(1),
+        watch: ErrorWatch::default(),
+    };
+    let last_run = |world: &mut World| {
+        let outcome = reconciler::reconcile(&world.state, world.now, &mut || AllocId(id(5)));
+        for command in outcome.commands {
+            world.apply(command);
+        }
+        world
+            .state
+            .runs_of(&key("web"))
+            .map(|run| run.release)
+            .max()
+    };
+    set_secret(&mut site.world);
+    site.deploy(job(1));
+    assert_eq!(last_run(&mut site.world), Some(1));
+    rotate_while_held(&mut site, job(2));
+    assert_eq!(last_run(&mut site.world), Some(2));
+}
+
+#[test]
+fn unit_returns_past_a_deploy_that_never_finished() {
+    // The second bad deploy changes both workloads, or only `web`.
+    for changed in [2, 1] {
+        let mut world = World::new(2);
+        let project = |min_ready| {
+            let mut web = version(1);
+            web.update.min_ready = Span::secs(min_ready);
+            web.update.deadline = Span::secs(120);
+            vec![("web", web), ("api", version(1))]
+        };
+        deploy_upload(&mut world, 1, project(0));
+        deploy_upload(&mut world, 2, project(60));
+        deploy_upload(&mut world, 3, project(60)[..changed].to_vec());
+        world.deployment_action("web", DeploymentAction::Reject { release: 3 });
+        world.run(20);
+        assert_eq!(
+            ["api", "web"].map(|name| target(&world, name).number),
+            [1, 1]
+        );
+    }
+}

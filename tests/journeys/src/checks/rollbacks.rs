@@ -107,8 +107,14 @@ impl Rollbacks {
                         !later.program.is_sound()
                             && later.began < rollout.began + step.pace.proven_after
                     });
+                // A rollout that never finished is undone with the one that superseded it.
+                let is_undone = rollout.outcome == Outcome::Cancelled
+                    && seen.target.is_some_and(|program| program.upload < upload)
+                    && seen.rollouts[index..].iter().any(|later| {
+                        later.outcome == Outcome::RolledBack || !later.program.is_sound()
+                    });
                 if let Some(unit) = self.units.get_mut(&upload) {
-                    unit.is_broken |= !rollout.program.is_sound() || is_passed;
+                    unit.is_broken |= !rollout.program.is_sound() || is_passed || is_undone;
                 }
             }
         }
