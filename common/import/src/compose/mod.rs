@@ -480,6 +480,9 @@ fn finish(project: Project<'_>, services: Vec<Service<'_>>) -> (Imported, Vec<St
         };
         imported.note(severity, format!("${name}"), why);
     }
+    for name in &interpolator.not_cleared {
+        imported.note(Severity::Differs, format!("${name}"), "it is empty, but has a default or is required, so the stored secret stays in use; set a value to replace it");
+    }
     for path in &interpolator.too_early {
         let severity = if path.ends_with(".hostname") {
             Severity::Differs

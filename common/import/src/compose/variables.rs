@@ -62,6 +62,8 @@ pub(super) struct Interpolator {
     pub too_early: BTreeSet<String>,
     /// The secrets of the target environment, which stand in for unset passwords.
     pub stored_secrets: BTreeSet<String>,
+    /// The passwords that were set to nothing, but keep their stored secret because the file needs a value.
+    pub not_cleared: BTreeSet<String>,
     /// Defaults, before interpolation, that apply wherever their variable is used.
     pub shared_defaults: BTreeMap<String, String>,
     /// The variables without which a database does not start.
@@ -302,8 +304,24 @@ impl Interpolator {
         let variable = scope
             .get(name)
             .filter(|variable| !(empty_is_unset && variable.value.is_empty()));
+        // A template lists its optional variables without a value, which is not a request to clear them.
+        let is_blanked = scope
+            .get(name)
+            .is_some_and(|set| set.value.is_empty() && set.origin != super::DOKPLOY_FILE);
+        let is_cleared = is_blanked
+            && operator == "-"
+            && argument.is_empty()
+            && !self.shared_defaults.contains_key(name);
         // A default must not reset a password that the environment has.
-        if variable.is_none() && operator != "+" && is_protected && self.is_stored(name) {
+        if variable.is_none()
+            && operator != "+"
+            && is_protected
+            && !is_cleared
+            && self.is_stored(name)
+        {
+            if is_blanked {
+                self.not_cleared.insert(name.to_owned());
+            }
             self.record_unset(name, operator, argument);
             return Ok(self.require(name));
         }

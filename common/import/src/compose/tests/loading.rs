@@ -274,3 +274,32 @@ fn stored_password_takes_precedence_over_a_default() {
     assert!(read(&[]).contains("changeme"));
     assert!(read(&["ADMIN_PASSWORD"]).contains("{{ secret.ADMIN_PASSWORD }}"));
 }
+
+#[test]
+fn blanked_password_is_cleared_or_reported_as_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join(".env"), "OPT_TOKEN=\n").unwrap();
+    let options = crate::compose::Options {
+        stored_secrets: ["OPT_TOKEN".to_owned()].into(),
+        ..Default::default()
+    };
+    for (modifier, is_kept) in [
+        ("", false),
+        (":-", false),
+        (":-changeme", true),
+        (":?", true),
+    ] {
+        let compose = format!(
+            "services: {{ a: {{ image: x, environment: ['OPT_TOKEN=${{OPT_TOKEN{modifier}}}'] }} }}"
+        );
+        std::fs::write(dir.path().join("compose.yaml"), compose).unwrap();
+        let imported = crate::compose::read(dir.path(), &options).unwrap();
+        let text = imported.to_project_file("f");
+        assert_eq!(text.contains("{{ secret.OPT_TOKEN }}"), is_kept, "{text}");
+        let has_note = imported
+            .lost
+            .iter()
+            .any(|note| note.why.contains("stays in use"));
+        assert_eq!(has_note, is_kept, "{modifier}");
+    }
+}
