@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use optimus_common::spec::WorkloadSpec;
+use optimus_common::Name;
 use optimus_common::spec::overrides::{changed_fields, copy_field};
+use optimus_common::spec::{CountOrPercent, Kind, WorkloadSpec};
 
-use crate::state::{Feature, Release, State};
+use crate::state::{Feature, Release, State, VolumeKey};
 
 /// What a rollback keeps of the current release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kept {
-    /// The login, password and address limits of its site.
+    /// The login, password and address limits of its site, and the sharing of volumes that have other users.
     Protection,
     /// Also its domains, and the secrets that were rotated successfully. No user is there to confirm losing them.
     LiveSettings,
@@ -44,7 +45,8 @@ pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Ke
     {
         return with_settings(old, current);
     }
-    let protected = with_fields(old, current, &protection_fields(&current.spec));
+    let sharing = with_sharing(state, old, current);
+    let protected = with_fields(&sharing, current, &protection_fields(&current.spec));
     if kept != Kept::LiveSettings {
         return protected;
     }
@@ -107,6 +109,67 @@ fn with_settings(old: &Release, current: &Release) -> Release {
     }
     release.secrets.clone_from(&current.secrets);
     release
+}
+
+/// Keeps sharing the volumes that `old` had to itself, where it would otherwise wait for their other users for ever.
+fn with_sharing(state: &State, old: &Release, current: &Release) -> Release {
+    let names: Vec<Name> = VolumeKey::all_of(&old.key, &old.spec)
+        .filter(|volume| {
+            has_sole_use(&old.spec, &volume.name) && must_stay_shared(state, current, volume)
+        })
+        .map(|volume| volume.name)
+        .collect();
+    if names.is_empty() {
+        return old.clone();
+    }
+    let mut layers = old.layers();
+    for spec in [
+        &mut layers.spec,
+        &mut layers.overrides.values,
+        &mut layers.overrides.file,
+    ] {
+        let volumes = spec.placement.volumes.iter();
+        let shared = volumes
+            .filter(|name| names.contains(name) || spec.placement.shared.contains(name))
+            .cloned()
+            .collect();
+        spec.placement.shared = shared;
+        // The sole use of the volume also kept a replica apart from its replacement.
+        let no_surge = Some(CountOrPercent::Count(0));
+        if spec.kind == Kind::Service && spec.update.max_surge != no_surge {
+            spec.update.max_surge = no_surge;
+            spec.update.max_unavailable = None;
+        }
+    }
+    old.with_layers(layers)
+}
+
+fn has_sole_use(spec: &WorkloadSpec, volume: &Name) -> bool {
+    spec.kind != Kind::Job
+        && spec.placement.volumes.contains(volume)
+        && !spec.placement.shared.contains(volume)
+}
+
+/// Returns whether `current` shares a volume among its replicas or with another workload, which may be stopped.
+fn must_stay_shared(state: &State, current: &Release, volume: &VolumeKey) -> bool {
+    let shares = |spec: &WorkloadSpec| {
+        spec.kind != Kind::Job && spec.placement.shared.contains(&volume.name)
+    };
+    if !shares(&current.spec) {
+        return false;
+    }
+    // A rollout that has not replaced the sole user yet can be undone exactly.
+    let is_still_sole = state
+        .allocs_of(&current.key)
+        .filter(|alloc| alloc.run && !alloc.has_ended())
+        .filter_map(|alloc| state.release(&alloc.key, alloc.release))
+        .any(|release| has_sole_use(&release.spec, &volume.name));
+    let has_other_user = state
+        .volume_workloads(volume)
+        .filter(|row| row.key != current.key || row.replicas > 1)
+        .filter_map(|row| state.release(&row.key, row.release))
+        .any(|release| shares(&release.spec));
+    has_other_user && !is_still_sole
 }
 
 fn protection_fields(current: &WorkloadSpec) -> Vec<String> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{NodeId, Reason, WorkloadKey};
 
 use super::{Feature, State, VOLUMES_MAX, VolumeKey, VolumeMove};
@@ -131,6 +131,31 @@ impl State {
                 .find_map(wait)
                 .map(|what| Reason::Missing { what })
         })
+    }
+
+    /// Reports another workload that keeps the spec off one of its volumes until a user acts.
+    pub(crate) fn volume_conflict_reason(
+        &self,
+        key: &WorkloadKey,
+        spec: &WorkloadSpec,
+    ) -> Option<Reason> {
+        let what = VolumeKey::all_of(key, spec).find_map(|volume| {
+            let name = &volume.name;
+            let conflicts = |other: &WorkloadSpec| {
+                let both = [spec, other];
+                both.iter().all(|of| of.kind != Kind::Job) && both.iter().any(|of| !of.placement.shared.contains(name))
+            };
+            let holder = self
+                .volume_workloads(&volume)
+                .filter(|row| row.key != *key && self.allocs_of(&row.key).any(|alloc| alloc.run))
+                .filter_map(|row| self.release(&row.key, row.release))
+                .find(|release| conflicts(&release.spec))?;
+            Some(format!(
+                "volume {name} is in use by {} and is not shared; stop or roll back that workload, or share the volume in both",
+                holder.key
+            ))
+        })?;
+        Some(Reason::Missing { what })
     }
 
     /// Returns the name of a volume's node, or its ID if the node was removed.

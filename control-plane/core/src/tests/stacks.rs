@@ -274,3 +274,77 @@ fn stack_keeps_the_engine_volume_that_has_its_data() {
     crate::volume_continuity::keep_storage(&fleet.state, &mut converted).unwrap();
     assert_eq!(converted, released);
 }
+
+fn on_volume(version: u32, is_shared: bool) -> WorkloadSpec {
+    let mut spec = with_version(service(1), version);
+    spec.placement.volumes = vec![Name::new("data").unwrap()];
+    if is_shared {
+        spec.placement.shared.clone_from(&spec.placement.volumes);
+    }
+    spec
+}
+
+/// Deploys `web` as the sole user of a volume, and then rolls out `update`, beside a `reader` if it has one replica.
+fn start_sharing(update: WorkloadSpec, script: Script) -> Fleet {
+    let mut fleet = Fleet::new(1);
+    fleet.deploy("web", on_volume(1, false));
+    fleet.advance(30);
+    if update.replicas == Some(1) {
+        fleet.deploy("reader", on_volume(1, true));
+    }
+    fleet.deploy("web", update);
+    fleet.set_script("web", script);
+    fleet.advance(20);
+    fleet
+}
+
+#[test]
+fn rollback_keeps_sharing_a_volume_that_has_other_users() {
+    for (replicas, is_automatic) in [(1, false), (1, true), (2, false)] {
+        let update = WorkloadSpec {
+            replicas: Some(replicas),
+            ..on_volume(2, true)
+        };
+        let script = Script {
+            ready_after: (!is_automatic).then_some(Span(0)),
+            ..Script::default()
+        };
+        let mut fleet = start_sharing(update, script);
+        let web = key("web");
+        if is_automatic {
+            for _ in 0..1000 {
+                if fleet.state.workloads[&web].release != 2 {
+                    break;
+                }
+                fleet.advance(1);
+            }
+            fleet.set_script("web", Script::default());
+        } else {
+            fleet.apply(Command::ControlDeployment {
+                key: key("web"),
+                action: DeploymentAction::RollBack { to: None },
+                reason: None,
+                deployment: DeploymentId(id(1 << 32)),
+            });
+        }
+        fleet.advance(40);
+        assert_eq!(fleet.ready("web") + fleet.ready("reader"), 2);
+        for alloc in fleet.state.allocs_of(&web).filter(|alloc| alloc.run) {
+            let running = &fleet.state.release(&web, alloc.release).unwrap().spec;
+            assert_eq!(running.run, on_volume(1, false).run);
+            assert_eq!(running.update.max_surge, Some(CountOrPercent::Count(0)));
+        }
+        fleet.assert_replays();
+    }
+}
+
+#[test]
+fn update_names_the_workload_that_keeps_it_off_a_volume() {
+    let mut fleet = start_sharing(on_volume(2, true), Script::default());
+    fleet.deploy("web", on_volume(3, false));
+    fleet.advance(2);
+    let newest = fleet.state.workloads[&key("web")].deployment.unwrap();
+    let shown = view::deployment(&fleet.state, &fleet.state.deployments[&newest]);
+    let message = shown.reason.unwrap().message;
+    assert!(message.contains("/reader and is not shared"), "{message}");
+}

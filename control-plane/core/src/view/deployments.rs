@@ -247,7 +247,14 @@ fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
         _ => reconciler::unplaced_slots(state, workload, row.progress_at, 1)
             .pop()
             .map(|(_, reason)| reason)
-            .or_else(|| startup_wait(state, row)),
+            .or_else(|| startup_wait(state, row))
+            .or_else(|| {
+                // An old replica keeps its slot while its replacement does not fit, so no slot reports this.
+                let release = state
+                    .release(&row.key, workload.release)
+                    .filter(|_| row.phase == DeploymentPhase::Placing)?;
+                state.volume_conflict_reason(&row.key, &release.spec)
+            }),
     }
 }
 
