@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bollard::models::{HostConfig, ImageConfig};
 use optimus_common::spec::{
@@ -18,6 +18,7 @@ use super::run::run_blocking;
 use super::{Shared, host_root, image_user};
 use crate::driver::{StartError, StartRequest, non_root};
 use crate::storage::artifacts::{ArtifactTree, Owner, copy_tree};
+use crate::storage::volumes::ownership::{self, UserSource, VolumeUse};
 use crate::storage::volumes::seed::Seed;
 use crate::storage::volumes::{self, AllocVolume};
 
@@ -113,6 +114,12 @@ impl Shared {
             .into_iter()
             .filter(is_whole)
             .partition(|volume| volume.dir.exists());
+        for volume in &new {
+            let dir = volume.dir.clone();
+            run_blocking(move || ownership::mark_if_new(&dir))
+                .await
+                .map_err(|error| volume_error(volume, error))?;
+        }
         let user = spec
             .user
             .as_deref()
@@ -148,14 +155,11 @@ impl Shared {
         let owner = numeric_user(spec)
             .or(owner.filter(|(uid, _)| *uid != 0 && rustix::process::geteuid().is_root()));
 
-        let lock_paths = volumes::locks(&self.config.volumes_dir, alloc, spec);
-        for volume in new.iter().chain(
-            existing
-                .iter()
-                .filter(|volume| may_change_owner(volume, &lock_paths, spec)),
-        ) {
+        let source = numeric_user(spec).map_or(UserSource::Image, |_| UserSource::Number);
+        for volume in new.iter().chain(&existing) {
             let dir = volume.dir.clone();
-            run_blocking(move || volumes::create_owned(&dir, owner))
+            let usage = VolumeUse::new(volume, alloc, spec, source, new.contains(volume));
+            run_blocking(move || usage.assign(&dir, owner, volumes::create_owned))
                 .await
                 .map_err(|error| volume_error(volume, error))?;
         }
@@ -295,8 +299,18 @@ async fn seed(
             SEED_MAX,
         )
         .await?;
+    // As under Docker, other users can read a shared volume, and an edit can share any volume of a Compose service.
+    let spec = &request.spec;
+    let may_be_shared = spec
+        .placement
+        .shared
+        .iter()
+        .any(|name| name.as_str() == volume.name)
+        || spec
+            .container()
+            .is_some_and(|container| container.options.image_volumes);
     // A container that starts as root usually switches to a user, which must be able to enter the volume.
-    let empty_mode = if owner.is_some_and(|(uid, _)| uid != 0) {
+    let empty_mode = if !may_be_shared && owner.is_some_and(|(uid, _)| uid != 0) {
         0o700
     } else {
         0o755
@@ -309,12 +323,6 @@ async fn seed(
         }
     })
     .await
-}
-
-/// Whether to change the owner of an existing volume. A user that comes from the image must not take over a volume that
-/// may be in use, as when a job runs beside the service that owns it.
-fn may_change_owner(volume: &AllocVolume, lock_paths: &[PathBuf], spec: &WorkloadSpec) -> bool {
-    numeric_user(spec).is_some() || lock_paths.contains(&volume.dir.with_extension("lock"))
 }
 
 /// Copies an uploaded file or directory to `dir/index`, readable by every user of the container. Blocking.
@@ -352,34 +360,7 @@ fn copy_upload(source: &Path, dir: &Path, index: usize, owner: Option<Owner>) ->
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::spec::Kind;
-    use optimus_test_support::{desired, spec};
-
     use super::*;
-
-    #[test]
-    fn job_image_user_does_not_take_over_service_volume() {
-        let mut service = spec(&[]);
-        service.placement.volumes = vec!["data".parse().unwrap()];
-        let job = |user: Option<&str>| WorkloadSpec {
-            kind: Kind::Job,
-            user: user.map(str::to_owned),
-            ..service.clone()
-        };
-        let chowns = |spec: WorkloadSpec| {
-            let dir = Path::new("/volumes");
-            let alloc = desired(1, &spec);
-            may_change_owner(
-                &volumes::for_alloc(dir, &alloc, &spec)[0],
-                &volumes::locks(dir, &alloc, &spec),
-                &spec,
-            )
-        };
-        assert_eq!(
-            [service.clone(), job(None), job(Some("app")), job(Some("7"))].map(chowns),
-            [true, false, false, true]
-        );
-    }
 
     #[test]
     fn uploads_are_readable_by_any_user_and_never_symlinks() {

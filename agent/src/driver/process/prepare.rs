@@ -30,6 +30,7 @@ use crate::network::ports;
 use crate::storage::artifacts::{Owner, copy_tree};
 use crate::storage::config_files::disk::{FileReader, RenderedFiles};
 use crate::storage::volumes;
+use crate::storage::volumes::ownership::{self, UserSource, VolumeUse};
 use crate::toolchains::Selection;
 
 /// A fully resolved start.
@@ -322,8 +323,18 @@ fn prepare_volumes(
     for mut volume in volumes::for_alloc(&config.volumes_dir, &request.alloc, &request.spec) {
         let failed =
             |error: io::Error| StartError::step(&format!("prepare volume {}", volume.name), error);
-        volumes::prepare(&volume.dir, switch_user.then_some((user.uid, user.gid)))
-            .map_err(failed)?;
+        let is_new = !volume.dir.exists();
+        ownership::mark_if_new(&volume.dir).map_err(failed)?;
+        let owner = switch_user.then_some((user.uid, user.gid));
+        VolumeUse::new(
+            &volume,
+            &request.alloc,
+            &request.spec,
+            UserSource::Node,
+            is_new,
+        )
+        .assign(&volume.dir, owner, volumes::prepare)
+        .map_err(failed)?;
         // Mounting requires root.
         if users::current().uid != 0
             && let Some(target) = volume.target.take()

@@ -5,6 +5,7 @@
 //! it ([`quota`]).
 
 pub mod mounts;
+pub(crate) mod ownership;
 pub(crate) mod quota;
 pub mod seed;
 
@@ -131,21 +132,19 @@ pub fn erase(volumes_dir: &Path, volume: &VolumeDeleteRequest) -> io::Result<()>
 /// one is gone, whatever servers and agents believe. Volume names contain no dot, so these cannot collide with a
 /// volume.
 pub fn locks(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<PathBuf> {
-    if spec.kind == Kind::Job && alloc.index != optimus_common::protocol::ONE_OFF_SLOT {
-        return vec![]; // jobs run beside the volume's holder
-    }
-    let is_exclusive = |alloc_volume: &AllocVolume| {
-        !spec
-            .placement
-            .shared
-            .iter()
-            .any(|name| name.as_str() == alloc_volume.name)
-    };
     for_alloc(volumes_dir, alloc, spec)
         .into_iter()
-        .filter(is_exclusive)
-        .map(|alloc_volume| alloc_volume.dir.with_extension("lock"))
+        .filter(|volume| is_sole_user(volume, alloc, spec))
+        .map(|volume| volume.dir.with_extension("lock"))
         .collect()
+}
+
+fn is_sole_user(volume: &AllocVolume, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> bool {
+    if spec.kind == Kind::Job && alloc.index != optimus_common::protocol::ONE_OFF_SLOT {
+        return false; // jobs run beside the volume's holder
+    }
+    let mut shared = spec.placement.shared.iter();
+    shared.all(|name| name.as_str() != volume.name)
 }
 
 /// Creates a volume for a process if it is missing, and sets its owner.

@@ -25,6 +25,8 @@ enum Action {
     AddMount,
     /// Removes the other service's mounts of the databases' directories.
     Unshare,
+    /// Adds a service of another user that mounts the volume, which has one user after `Unshare`.
+    AddReader,
     RestartAgent,
     /// Backs up the database in the shared volume, which is the first.
     BackUp,
@@ -37,6 +39,7 @@ struct Stack {
     variable: usize,
     has_extra_mount: bool,
     is_unshared: bool,
+    has_reader: bool,
 }
 
 impl Stack {
@@ -57,6 +60,11 @@ impl Stack {
         } else {
             format!("'data:/named:ro', '{host}:/hostpath:ro'")
         };
+        let reader = if self.has_reader {
+            "  reader: { <<: *idle, user: '2000', volumes: ['data:/named:ro'] }\n"
+        } else {
+            ""
+        };
         // PostgreSQL's own lock file does not work across containers. Its processes inherit this lock.
         let file = format!(
             r#"
@@ -74,11 +82,12 @@ x-database: &database
       flock -n 9 || : >second-writer
       [ -e pg ] || initdb --auth trust --no-sync -D pg
       exec postgres -D pg -k /tmp
+x-idle: &idle {{ image: "{IMAGE}", command: sleep 100000, restart: always, stop_grace_period: 1s }}
 services:
   named: {{ <<: *database, volumes: ['data:{DATA}'{first}] }}
   hostpath: {{ <<: *database, volumes: ['{host}:{DATA}'{second}] }}
-  backup: {{ image: "{IMAGE}", command: sleep 100000, restart: always, stop_grace_period: 1s, volumes: [{shared}] }}
-volumes: {{ data: {{}}, first: {{}}, second: {{}} }}
+  backup: {{ <<: *idle, volumes: [{shared}] }}
+{reader}volumes: {{ data: {{}}, first: {{}}, second: {{}} }}
 "#
         );
         let dir = sandbox.project("ledger", &[("compose.yaml", &file)]);
@@ -95,6 +104,10 @@ volumes: {{ data: {{}}, first: {{}}, second: {{}} }}
             Action::SetVariable => self.variable += 1,
             Action::AddMount => self.has_extra_mount = true,
             Action::Unshare => self.is_unshared = true,
+            Action::AddReader => {
+                self.has_reader = true;
+                self.variable += 1;
+            }
             Action::RollBack => return for_each_database("rollback"),
             Action::Restart => return for_each_database("restart"),
             Action::RestartAgent => return,
@@ -157,6 +170,7 @@ fn script(seed: u64) -> Vec<Action> {
         backup + 1 + rng.below((script.len() - backup) as u64) as usize,
         Restore,
     );
+    script.extend([AddReader, RollBack]);
     script
 }
 
