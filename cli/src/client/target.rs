@@ -187,34 +187,42 @@ pub async fn resolve(
     }
 }
 
-/// Keeps a short name in the directory of one deployed project from reaching a workload of another.
+/// Keeps a short name in the directory of one project from reaching a workload of another.
 async fn refuse_other_project(
     client: &Client,
     found: &WorkloadKey,
     headline: &str,
 ) -> Result<(), Failure> {
-    let local = project::current_dir_scope()
+    let declared = project::current_dir_scope()
         .project
-        .or_else(|| project::detected_dir_scope().project)
         .or_else(|| project::compose_dir_scope()?.project);
-    let Some(local) = local.filter(|local| *local != found.project) else {
+    let detected = project::detected_dir_scope().project;
+    if [declared.as_ref(), detected.as_ref()].contains(&Some(&found.project)) {
+        return Ok(());
+    }
+    let is_declared = declared.is_some();
+    let Some(local) = declared.or(detected) else {
         return Ok(());
     };
-    let scope = Scope {
-        project: Some(local.clone()),
-        environment: None,
-    };
-    match list_keys(client, &scope, None, headline).await {
-        Ok(keys) if keys.iter().any(|key| key.project == local) => {
-            // After `NotFound`, a caller would look for the name in the log history of all projects.
-            Err(Failure::usage(headline)
-                .because(format!(
-                    "this directory's project, {local}, has no such workload"
-                ))
-                .hint(format!("to use {found}, pass --project {}", found.project)))
-        }
-        Err(failure) if !matches!(failure.exit, Exit::NotFound | Exit::Denied) => Err(failure),
-        _ => Ok(()),
+    // Any directory with source code is detected as a project, so that alone says too little.
+    if !is_declared && !project_exists(client, &local, headline).await? {
+        return Ok(());
+    }
+    // After `NotFound`, a caller would look for the name in the log history of all projects.
+    Err(Failure::usage(headline)
+        .because(format!("this directory's project, {local}, has no such workload"))
+        .hint(format!("to use {found}, pass --project {}; for the logs or backups of a removed workload, pass --project {local}", found.project)))
+}
+
+/// Returns whether the user can see a project, which may have no workloads.
+async fn project_exists(client: &Client, name: &Name, headline: &str) -> Result<bool, Failure> {
+    match client
+        .list::<serde_json::Value>("/v1/projects", &[], headline)
+        .await
+    {
+        Ok(page) => Ok(page.items.iter().any(|row| row["name"] == name.as_str())),
+        Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Denied) => Ok(false),
+        Err(failure) => Err(failure),
     }
 }
 

@@ -231,19 +231,24 @@ fn cancelling_a_run_asks_on_a_terminal() {
 }
 
 #[test]
-fn short_name_does_not_leave_the_deployed_project_of_the_directory() {
+fn short_name_does_not_leave_the_project_of_the_directory() {
     let fake = FakeApi::start(|request| match request.path() {
-        "/v1/workloads" => Reply::json(page(vec![
-            workload("work/dev/web"),
-            workload("shop/dev/queue"),
-        ])),
+        "/v1/workloads" => Reply::json(page(vec![workload("shop/dev/queue")])),
+        "/v1/projects" => Reply::json(page(vec![serde_json::json!({ "name": "work" })])),
         _ => Reply::json(page(Vec::<Deployment>::new())),
     });
     let cli = TestEnv::with(&fake);
     cli.run(&["history", "queue"]).expect(0);
     for (file, text) in [
         ("work/Procfile", "web: ./serve\n"),
-        ("work/optimus.toml", "name = 'web'\nrun = './serve'\n"),
+        (
+            "work/compose.yaml",
+            "name: gone\nservices: { queue: { image: x } }\n",
+        ),
+        (
+            "work/optimus.toml",
+            "project = 'gone'\nname = 'web'\nrun = './serve'\n",
+        ),
     ] {
         cli.write(file, text);
         assert!(
