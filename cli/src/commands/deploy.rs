@@ -353,13 +353,19 @@ pub(super) async fn deploy(
     } = &request.spec;
     let headline = format!("cannot deploy {project} to {environment}");
     let response = deploy_request::send(session, request, &headline).await?;
-    prune::stop_blockers(session, request, to_prune).await?;
-    follow_and_report(
+    let follow = Box::pin(follow_and_report(
         session,
         response.value.clone(),
         limit,
         response.request_id.as_deref(),
-    )
+    ));
+    Box::pin(prune::stop_blockers_during(
+        session,
+        request,
+        &response.value,
+        to_prune,
+        follow,
+    ))
     .await?;
     prune::remove(session, &response.value, to_prune).await
 }

@@ -1,7 +1,9 @@
 //! Reports the workloads that were dropped from a project file, and removes them for `optimus deploy --prune`.
 
+use std::time::Duration;
+
 use optimus_api_types::v1::{
-    ActionResponse, DeployRequest, DeployResponse, DeploymentPhase, Workload,
+    ActionResponse, DeployRequest, DeployResponse, Deployment, DeploymentPhase, Workload,
 };
 use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
@@ -10,6 +12,17 @@ use crate::client::{Session, deploy_request, target};
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
+
+/// Interval between checks of the deployments that a dropped workload must stop for.
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+
+/// A dropped workload that holds a volume or a fixed port that the deploy needs, as after a rename.
+struct Blocker {
+    key: WorkloadKey,
+    /// The deployments that need it to stop, in their last known state.
+    successors: Vec<Deployment>,
+    is_stopped: bool,
+}
 
 fn names(keys: &[WorkloadKey]) -> String {
     keys.iter()
@@ -58,44 +71,143 @@ pub async fn confirm(
     Ok(preview.dropped)
 }
 
-/// Stops each `confirmed` workload that holds a volume or a fixed port that the deploy needs, as after a rename.
-pub async fn stop_blockers(
+/// Runs `follow`, and meanwhile stops each `confirmed` workload that is in the way of a deployment. The workload keeps
+/// running while that deployment waits for an approval or a build.
+pub async fn stop_blockers_during(
     session: &Session,
     request: &DeployRequest,
+    response: &DeployResponse,
     confirmed: &[WorkloadKey],
+    follow: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
+    let mut blockers = find_blockers(session, request, response, confirmed).await?;
+    for blocker in &mut blockers {
+        blocker.stop_if_due(session).await?;
+    }
+    let outcome = tokio::select! {
+        outcome = follow => outcome,
+        Err(failure) = stop_when_due(session, &mut blockers) => Err(failure),
+    };
+    let has_failed = outcome
+        .as_ref()
+        .is_err_and(|failure| failure.exit == Exit::DeploymentFailed);
+    for Blocker {
+        key, is_stopped, ..
+    } in blockers
+    {
+        match (is_stopped, has_failed) {
+            (true, true) => session.terminal.note(&format!(
+                "{key} stays stopped\n  hint: to return to it, stop the workload that replaces it, then run `optimus restart {key}`"
+            )),
+            (false, false) => session.terminal.note(&format!(
+                "{key} keeps running, and the deployment that needs its volume or port will wait for it\n  hint: once that deployment has started, run `optimus deploy --prune` again or `optimus stop {key}`"
+            )),
+            _ => {}
+        }
+    }
+    outcome
+}
+
+async fn find_blockers(
+    session: &Session,
+    request: &DeployRequest,
+    response: &DeployResponse,
+    confirmed: &[WorkloadKey],
+) -> Result<Vec<Blocker>, Failure> {
     let has_claims = |spec: &WorkloadSpec| {
         !spec.placement.volumes.is_empty() || spec.ports.iter().any(|port| port.fixed.is_some())
     };
-    if !request.spec.workloads.values().any(has_claims) {
-        return Ok(());
+    let mut blockers = Vec::new();
+    if confirmed.is_empty() || !request.spec.workloads.values().any(has_claims) {
+        return Ok(blockers);
+    }
+    let headline = "cannot check the deployment";
+    let mut deployments = response.deployments.clone();
+    for key in &response.unchanged {
+        let workload = session
+            .client
+            .get::<Workload>(&target::path(key), &[], headline)
+            .await?
+            .value;
+        deployments.extend(workload.deployment.filter(|row| row.phase.is_forward()));
     }
     for key in confirmed {
         let path = target::path(key);
-        let headline = format!("cannot stop {key}");
-        let old = match session.client.get::<Workload>(&path, &[], &headline).await {
+        let old = match session.client.get::<Workload>(&path, &[], headline).await {
             Err(failure) if failure.exit == Exit::NotFound => continue,
-            response => response?.value.spec,
+            found => found?.value.spec,
         };
-        let blocks = |new: &WorkloadSpec| {
-            let is_needed =
-                |name| new.placement.volumes.contains(name) && !new.placement.shared.contains(name);
-            let mut ports = old.ports.iter().filter(|port| port.fixed.is_some());
-            old.placement.volumes.iter().any(is_needed)
-                || ports.any(|port| new.ports.iter().any(|other| other.fixed == port.fixed))
-        };
-        if request.spec.workloads.values().any(blocks) {
-            let body = serde_json::json!({});
-            session
-                .client
-                .post::<ActionResponse>(&format!("{path}:stop"), &body, &headline)
-                .await?;
-            session.terminal.note(&format!(
-                "stopping {key}, whose volume or port another workload takes over"
-            ));
+        let mut successors = deployments.clone();
+        successors.retain(|row| {
+            let new = request.spec.workloads.get(&row.key.workload);
+            new.is_some_and(|new| blocks(&old, new))
+        });
+        if !successors.is_empty() {
+            blockers.push(Blocker {
+                key: key.clone(),
+                successors,
+                is_stopped: false,
+            });
+        }
+    }
+    Ok(blockers)
+}
+
+fn blocks(old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
+    let holds_volume = old.placement.volumes.iter().any(|name| {
+        let both_share = old.placement.shared.contains(name) && new.placement.shared.contains(name);
+        new.placement.volumes.contains(name) && !both_share
+    });
+    let mut ports = old.ports.iter().filter(|port| port.fixed.is_some());
+    holds_volume || ports.any(|port| new.ports.iter().any(|other| other.fixed == port.fixed))
+}
+
+async fn stop_when_due(session: &Session, blockers: &mut [Blocker]) -> Result<(), Failure> {
+    while blockers.iter().any(|blocker| !blocker.is_stopped) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for blocker in &mut *blockers {
+            if !blocker.is_stopped {
+                blocker.refresh(session).await;
+                blocker.stop_if_due(session).await?;
+            }
         }
     }
     Ok(())
+}
+
+impl Blocker {
+    async fn refresh(&mut self, session: &Session) {
+        for row in &mut self.successors {
+            let path = format!("/v1/deployments/{}", row.id);
+            let headline = "cannot check the deployment";
+            // Following the same deployment reports an error that lasts.
+            if let Ok(response) = session.client.get::<Deployment>(&path, &[], headline).await {
+                *row = response.value;
+            }
+        }
+    }
+
+    async fn stop_if_due(&mut self, session: &Session) -> Result<(), Failure> {
+        let has_started = |row: &Deployment| match row.phase {
+            DeploymentPhase::Held | DeploymentPhase::Building => false,
+            phase => phase.is_forward() || phase == DeploymentPhase::Succeeded,
+        };
+        if !self.successors.iter().all(has_started) {
+            return Ok(());
+        }
+        let key = &self.key;
+        let path = format!("{}:stop", target::path(key));
+        let body = serde_json::json!({});
+        session
+            .client
+            .post::<ActionResponse>(&path, &body, &format!("cannot stop {key}"))
+            .await?;
+        session.terminal.note(&format!(
+            "stopping {key}, whose volume or port another workload takes over"
+        ));
+        self.is_stopped = true;
+        Ok(())
+    }
 }
 
 /// Removes the `confirmed` workloads that `response` still reports as dropped, unless a deployment is incomplete.

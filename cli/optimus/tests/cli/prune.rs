@@ -1,5 +1,8 @@
 //! Tests of `optimus deploy --prune`.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use optimus_api_types::v1::*;
 
 use crate::fake::{FakeApi, Reply};
@@ -63,4 +66,67 @@ fn failed_deploy_prunes_nothing() {
     let output = cli.run(&["deploy", "--prune", "--yes"]);
     assert!(output.err.contains("rolled back"), "{}", output.err);
     assert!(fake.requests_to("DELETE", MAILER).is_empty());
+}
+
+#[test]
+fn renamed_workload_stops_only_when_its_successor_starts() {
+    use DeploymentPhase::{Building, Failed, Held, Placing, Succeeded};
+    for (first, next, stops, message) in [
+        (Held, Held, 0, "shop/dev/mailer keeps running"),
+        (Building, Failed, 0, "failed"),
+        (Building, Placing, 1, "removed shop/dev/mailer"),
+    ] {
+        let is_stopped = AtomicBool::new(false);
+        let fake = FakeApi::start(move |request| {
+            let reason = optimus_common::Reason::Missing {
+                what: "approval".into(),
+            };
+            let web = |phase: DeploymentPhase| Deployment {
+                reason: (phase == Held).then(|| ReasonView::from(&reason)),
+                ..deployment(1, "shop/dev/web", phase, 2)
+            };
+            let current = web(if is_stopped.load(Ordering::SeqCst) {
+                Succeeded
+            } else {
+                next
+            });
+            match (request.method.as_str(), request.path()) {
+                ("POST", "/v1/deploy") => Reply::json(DeployResponse {
+                    deployments: vec![web(first)],
+                    dropped: vec![key("shop/dev/mailer")],
+                    ..DeployResponse::default()
+                }),
+                ("GET", path) if path.starts_with("/v1/deployments/") => Reply::json(current),
+                ("GET", path) if path.ends_with("/workloads/web") => Reply::json(Workload {
+                    deployment: Some(current),
+                    ..workload("shop/dev/web")
+                }),
+                ("GET", MAILER) => {
+                    let mut mailer = workload("shop/dev/mailer");
+                    Arc::make_mut(&mut mailer.spec).placement.volumes = vec![name("data")];
+                    Reply::json(mailer)
+                }
+                ("POST" | "DELETE", path) if path.starts_with(MAILER) => {
+                    is_stopped.store(true, Ordering::SeqCst);
+                    Reply::json(ActionResponse {
+                        report: None,
+                        others: vec![],
+                        index: 11,
+                        deployment: None,
+                        changed: true,
+                    })
+                }
+                _ => Reply::problem(404, "OPT-1104", &request.target),
+            }
+        });
+        let cli = TestEnv::with(&fake);
+        cli.write(
+            "work/optimus.toml",
+            "project = 'shop'\nname = 'web'\nrun = 'python3 app.py'\nvolumes = ['data']\n",
+        );
+        let output = cli.run(&["deploy", "--prune", "--yes"]);
+        assert!(output.err.contains(message), "{output:?}");
+        let requests = fake.requests_to("POST", &format!("{MAILER}:stop"));
+        assert_eq!(requests.len(), stops, "{output:?}");
+    }
 }
