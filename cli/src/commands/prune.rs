@@ -88,6 +88,10 @@ pub async fn stop_blockers_during(
         outcome = follow => outcome,
         Err(failure) = stop_when_due(session, &mut blockers) => Err(failure),
     };
+    // A dropped workload may be the cause of the failure.
+    if outcome.is_err() && confirmed.is_empty() {
+        warn(&session.terminal, &response.dropped);
+    }
     let has_failed = outcome
         .as_ref()
         .is_err_and(|failure| failure.exit == Exit::DeploymentFailed);

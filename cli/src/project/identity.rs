@@ -1,13 +1,17 @@
 //! Identifies a project file across deploys, so that the cluster knows which workloads it used to declare.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use optimus_import::sanitize_name;
 use sha2::{Digest, Sha256};
 
 use super::{FILE_NAME, ProjectFile};
 
 /// Maximum size of a git configuration file that is read.
 const GIT_CONFIG_MAX: usize = 256 * 1024;
+/// Maximum length of an identity that the server accepts.
+const IDENTITY_MAX: usize = 1024;
 
 impl ProjectFile {
     /// Returns `REPOSITORY:PATH` for a file in a git repository, which is the same in every clone. Otherwise returns
@@ -17,20 +21,32 @@ impl ProjectFile {
             .file_name()
             .filter(|_| self.detected.is_none());
         let mut identity = identity_of(&self.base_dir.join(name.unwrap_or(FILE_NAME.as_ref())));
-        // A service that a Compose profile leaves out was not dropped, so each selection counts as a separate file.
+        // A service that a Compose profile leaves out was not dropped, so the server must know its name.
         let skipped = self
             .conversion
             .as_ref()
             .map_or(&[][..], |conversion| &conversion.skipped);
-        if !skipped.is_empty() {
-            identity.push('#');
-            identity.extend(
-                Sha256::digest(skipped.join(","))
-                    .iter()
-                    .take(8)
-                    .map(|byte| format!("{byte:02x}")),
-            );
+        if skipped.is_empty() {
+            return identity;
         }
+        let names: BTreeSet<String> = skipped.iter().map(|name| sanitize_name(name)).collect();
+        // Of two services such as `my_db` and `my-db`, one was deployed under a numbered name.
+        let is_ambiguous = names.len() < skipped.len()
+            || names
+                .iter()
+                .any(|name| self.text.contains(&format!("[service.{name}]")));
+        let listed = format!("{identity}#skip={}", Vec::from_iter(names).join(","));
+        if !is_ambiguous && listed.len() <= IDENTITY_MAX {
+            return listed;
+        }
+        // Without the names, this selection of services counts as a separate file.
+        identity.push('#');
+        identity.extend(
+            Sha256::digest(skipped.join(","))
+                .iter()
+                .take(8)
+                .map(|byte| format!("{byte:02x}")),
+        );
         identity
     }
 }
@@ -94,9 +110,9 @@ mod tests {
         };
         let with_tools = identity("  tools: {image: busybox}\n");
         assert_eq!(identity(""), with_tools);
-        assert_ne!(
-            identity("  tools: {image: busybox, profiles: [debug]}\n"),
-            with_tools
+        assert_eq!(
+            identity("  my_tools: {image: busybox, profiles: [debug]}\n"),
+            format!("{with_tools}#skip=my-tools")
         );
     }
 

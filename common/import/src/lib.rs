@@ -17,6 +17,7 @@ use std::path::Path;
 
 pub use model::{
     ImportWarning, Imported, ImportedSecret, ImportedVariable, ImportedWorkload, Origins, Severity,
+    sanitize_name,
 };
 pub use notes::Notes;
 

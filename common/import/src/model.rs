@@ -206,7 +206,7 @@ fn inline_toml(value: &Value) -> String {
 }
 
 /// Converts text to the closest valid Optimus name.
-pub(crate) fn sanitize_name(text: &str) -> String {
+pub fn sanitize_name(text: &str) -> String {
     let sanitize = |c: char| {
         if c.is_ascii_lowercase() || c.is_ascii_digit() {
             c

@@ -65,6 +65,8 @@ fn failed_deploy_prunes_nothing() {
     let (fake, cli) = setup(DeploymentPhase::RolledBack);
     let output = cli.run(&["deploy", "--prune", "--yes"]);
     assert!(output.err.contains("rolled back"), "{}", output.err);
+    let output = cli.run(&["deploy"]);
+    assert!(output.err.contains("still deployed"), "{}", output.err);
     assert!(fake.requests_to("DELETE", MAILER).is_empty());
 }
 

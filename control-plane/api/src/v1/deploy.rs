@@ -32,6 +32,8 @@ use crate::request::idempotency::RequestFingerprint;
 pub const SOURCE_MAX: usize = 256 * 1024;
 /// Maximum length of the identifier of a project file.
 const FILE_ID_MAX: usize = 1024;
+/// Separates the identifier of a file from the workloads that it declares, but that a Compose profile leaves out.
+const SKIP_MARKER: &str = "#skip=";
 /// Maximum size of a deploy, which is the limit of a Raft entry.
 const DEPLOY_MAX: usize = 1 << 20;
 /// The approximate size of a workload's key and deployment id in a Raft entry.
@@ -310,13 +312,31 @@ impl DeclaredWorkloads {
     /// Returns the workloads that came from the same file but are no longer in it.
     pub fn dropped(&self, state: &State) -> Vec<WorkloadKey> {
         let rows = state.workloads_in(&self.environment.project, &self.environment.environment);
-        let from_file =
-            rows.filter(|row| self.file.is_some() && row.file == self.file && !row.removing);
-        from_file
+        let Some(file) = self.file.as_deref() else {
+            return Vec::new();
+        };
+        let (path, skipped) = file.split_once(SKIP_MARKER).unwrap_or((file, ""));
+        let is_same = |other: &str| other == file || without_selection(other) == path;
+        rows.filter(|row| row.file.as_deref().is_some_and(is_same) && !row.removing)
+            .filter(|row| {
+                skipped
+                    .split(',')
+                    .all(|name| name != row.key.workload.as_str())
+            })
             .filter(|row| !self.names.contains(&row.key.workload))
             .map(|row| row.key.clone())
             .collect()
     }
+}
+
+/// Removes the skipped workloads from the identifier of a file. Older clients send a hash of their names.
+fn without_selection(file: &str) -> &str {
+    let hashed = file
+        .rsplit_once('#')
+        .filter(|(_, hash)| hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    file.split_once(SKIP_MARKER)
+        .or(hashed)
+        .map_or(file, |(path, _)| path)
 }
 
 /// The settable fields of a workload.

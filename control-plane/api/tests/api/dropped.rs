@@ -46,3 +46,22 @@ async fn only_workloads_of_the_same_file_are_dropped() {
     }
     server.stop().await;
 }
+
+#[tokio::test]
+async fn profile_exempts_only_the_workloads_that_it_skips() {
+    let server = upgraded().await;
+    for (selection, names, expected) in [
+        ("", &["web", "gone", "debug"][..], Value::Null),
+        ("#0123456789abcdef", &["web", "gone"][..], Value::Null),
+        ("#skip=debug", &["web"][..], json!([key("gone")])),
+        ("", &["gone", "debug"][..], json!([key("web")])),
+    ] {
+        let file = format!("shop:compose.yaml{selection}");
+        assert_eq!(
+            dropped(&server, "/v1/deploy", &file, names).await,
+            expected,
+            "{file}"
+        );
+    }
+    server.stop().await;
+}
