@@ -141,6 +141,33 @@ pub async fn resolve(
     scope: &Scope,
     defaults: &Scope,
 ) -> Result<ResolvedTarget, Failure> {
+    resolve_for(Purpose::Change, client, text, scope, defaults).await
+}
+
+/// Like [`resolve`], for a command that only reads. It ignores a directory's project that the cluster does not have,
+/// because the directory may have been deployed with `--project`.
+pub async fn resolve_to_read(
+    client: &Client,
+    text: &str,
+    scope: &Scope,
+    defaults: &Scope,
+) -> Result<ResolvedTarget, Failure> {
+    resolve_for(Purpose::Read, client, text, scope, defaults).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Read,
+    Change,
+}
+
+async fn resolve_for(
+    purpose: Purpose,
+    client: &Client,
+    text: &str,
+    scope: &Scope,
+    defaults: &Scope,
+) -> Result<ResolvedTarget, Failure> {
     let target = TargetName::parse(text)?;
     let scope = target.scope.or(scope);
     let headline = format!("cannot find `{text}`");
@@ -163,7 +190,7 @@ pub async fn resolve(
     match resolution {
         Resolution::One(found) => {
             if scope.project.is_none() && defaults.project.as_ref() != Some(&found.key.project) {
-                Box::pin(refuse_other_project(client, &found.key, &headline)).await?;
+                Box::pin(refuse_other_project(purpose, client, &found.key, &headline)).await?;
             }
             Ok(found)
         }
@@ -189,6 +216,7 @@ pub async fn resolve(
 
 /// Keeps a short name in the directory of one project from reaching a workload of another.
 async fn refuse_other_project(
+    purpose: Purpose,
     client: &Client,
     found: &WorkloadKey,
     headline: &str,
@@ -200,12 +228,12 @@ async fn refuse_other_project(
     if [declared.as_ref(), detected.as_ref()].contains(&Some(&found.project)) {
         return Ok(());
     }
-    let is_declared = declared.is_some();
+    let is_binding = declared.is_some() && purpose == Purpose::Change;
     let Some(local) = declared.or(detected) else {
         return Ok(());
     };
     // Any directory with source code is detected as a project, so that alone says too little.
-    if !is_declared && !project_exists(client, &local, headline).await? {
+    if !is_binding && !project_exists(client, &local, headline).await? {
         return Ok(());
     }
     // After `NotFound`, a caller would look for the name in the log history of all projects.

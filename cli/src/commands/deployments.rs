@@ -106,7 +106,8 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
     let mut name = None;
     if let Some(text) = workload {
         let found =
-            target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
+            target::resolve_to_read(&session.client, text, &session.scope, &session.defaults)
+                .await?;
         scope = Scope {
             project: Some(found.key.project),
             environment: Some(found.key.environment),

@@ -38,7 +38,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 async fn diagnose_workload(session: &Session, name: &str) -> Result<bool, Failure> {
-    let key = target::resolve(&session.client, name, &session.scope, &session.defaults)
+    let key = target::resolve_to_read(&session.client, name, &session.scope, &session.defaults)
         .await?
         .key;
     let path = format!("{}:diagnose", target::path(&key));

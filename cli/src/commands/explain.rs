@@ -161,7 +161,8 @@ async fn explain_replica_or_workload(
 ) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let found =
-        target::resolve(&session.client, subject, &session.scope, &session.defaults).await?;
+        target::resolve_to_read(&session.client, subject, &session.scope, &session.defaults)
+            .await?;
     let workload = target::path(&found.key);
     let path = match &found.replica {
         Some(replica) => format!("{workload}/allocations/{replica}:explain"),

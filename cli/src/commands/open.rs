@@ -73,7 +73,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 async fn workload_url(session: &Session, name: &str, in_console: bool) -> Result<String, Failure> {
     let client = &session.client;
-    let key = target::resolve(client, name, &session.scope, &session.defaults)
+    let key = target::resolve_to_read(client, name, &session.scope, &session.defaults)
         .await?
         .key;
     let headline = format!("cannot open {key}");

@@ -48,7 +48,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let mut replica_name = None;
     if let Some(text) = &args.workload {
         let found =
-            target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
+            target::resolve_to_read(&session.client, text, &session.scope, &session.defaults)
+                .await?;
         scope = Scope {
             project: Some(found.key.project),
             environment: Some(found.key.environment),

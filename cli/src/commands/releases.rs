@@ -26,7 +26,7 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let found = target::resolve(
+    let found = target::resolve_to_read(
         &session.client,
         &args.workload,
         &session.scope,

@@ -260,4 +260,5 @@ fn short_name_does_not_leave_the_project_of_the_directory() {
         cli.run(&["history", "queue", "-p", "shop"]).expect(0);
         cli.run(&["history", "shop/dev/queue"]).expect(0);
     }
+    cli.run(&["deployments", "queue"]).expect(0);
 }

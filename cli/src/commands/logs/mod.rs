@@ -83,7 +83,8 @@ fn refuse_access_log_of_replica(args: &Args, scope: &HistoryScope) -> Result<(),
 async fn resolve_targets(args: &Args, session: &Session) -> Result<Vec<ResolvedTarget>, Failure> {
     if let Some(text) = &args.target {
         let found =
-            target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
+            target::resolve_to_read(&session.client, text, &session.scope, &session.defaults)
+                .await?;
         return Ok(vec![found]);
     }
     // In a project directory, default to that project's workloads if it has any.
