@@ -62,6 +62,16 @@ impl Restore<'_> {
 }
 
 impl Member {
+    /// Ranks the users of a volume. Only the workload that a backup belongs to was frozen for it, so a database is
+    /// preferred to a writer, and a writer to a reader.
+    fn rank(&self) -> (bool, bool) {
+        let spec = &self.spec;
+        let mounts = spec.mounted_volumes(&self.key.workload);
+        let only_writes = mounts.iter().all(|mount| !mount.read_only);
+        let is_database = spec.database.is_some() || spec.database_image().is_some();
+        (only_writes, is_database)
+    }
+
     /// Returns whether the backup is a dump, which a running replica must load.
     fn uses_dump(&self) -> bool {
         self.spec
@@ -216,15 +226,11 @@ pub(super) async fn back_up(
     Ok(())
 }
 
-/// Returns the backups to restore, in order. Of several backups of one volume, the last is the most trustworthy: only
-/// the workload that a backup belongs to was frozen for it, so a database is preferred to a writer, and a writer to a reader.
+/// Returns the backups to restore, in order. Of several backups of one volume, the last is the most trustworthy.
+/// A removed workload ranks just below the one that now has its volumes, even if its backup is newer.
 fn select(mut restores: Vec<Restore<'_>>) -> Vec<Restore<'_>> {
     restores.sort_by_key(|Restore { member, backup }| {
-        let spec = &member.spec;
-        let mounts = spec.mounted_volumes(&member.key.workload);
-        let only_writes = mounts.iter().all(|mount| !mount.read_only);
-        let is_database = spec.database.is_some() || spec.database_image().is_some();
-        std::cmp::Reverse((only_writes, is_database, backup.at))
+        std::cmp::Reverse((member.rank(), !member.is_removed, backup.at))
     });
     let mut covered: Vec<Name> = Vec::new();
     let mut selected = Vec::new();
@@ -252,12 +258,13 @@ async fn with_backups(target: &Target, members: &[Member]) -> Result<Vec<Member>
         .items;
     let heir = |row: &WorkloadBackups| {
         let volumes = &row.newest.as_ref()?.volumes;
-        members.iter().find(|member| {
+        let users = members.iter().filter(|member| {
             let mounted = &member.spec.placement.volumes;
             !member.has_own_data()
                 && !volumes.is_empty()
                 && volumes.iter().all(|volume| mounted.contains(volume))
-        })
+        });
+        users.max_by_key(|member| member.rank())
     };
     let source = |row: &WorkloadBackups| {
         let own = members.iter().find(|member| member.key == row.key);
@@ -286,6 +293,7 @@ async fn preview<'m>(
         ..RestoreRequest::default()
     };
     let mut restores = Vec::new();
+    let mut warnings = Vec::new();
     for member in members {
         let url = format!("{}:preview-restore", path(&member.key));
         let headline = format!("cannot restore {}", member.key);
@@ -308,15 +316,20 @@ async fn preview<'m>(
             format!("the WAL has a gap, so the restore cannot reach that time: {reached}")
         });
         for warning in planned.warning.into_iter().chain(gap).chain(planned.loses) {
-            warn(
-                &target.session.terminal,
-                &format!("{}: {warning}", member.key.workload),
-            );
+            warnings.push((&member.key, warning));
         }
         let backup = planned.backup;
         restores.push(Restore { member, backup });
     }
     let restores = select(restores);
+    for (key, warning) in warnings {
+        if restores.iter().any(|restore| restore.member.key == *key) {
+            warn(
+                &target.session.terminal,
+                &format!("{}: {warning}", key.workload),
+            );
+        }
+    }
     // The server would refuse the others only because the stack still runs, or does not run yet.
     let can_check =
         |restore: &&Restore<'_>| !restore.member.is_removed && !restore.member.uses_dump();
@@ -527,4 +540,57 @@ async fn apply(
         run_restore(target, restore, args.at, wait).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn member(name: &str, is_removed: bool) -> Member {
+        let spec = json!({
+            "kind": "service", "driver": "process", "run": {"argv": ["app"]}, "copies": 1, "ports": [],
+            "resources": {"cpu": 0.5, "memory_request": 67108864, "memory_limit": 134217728, "pids": 512},
+            "health": {}, "restart": {"delay": "1s", "delay_max": "1m", "reset_after": "10m"}, "stop": {"signal": "TERM", "grace": "10s"},
+            "update": {"strategy": "rolling", "parallel": 1, "deadline": "5m", "min_ready": "0s"}, "logs": {"size": 10485760},
+        });
+        Member {
+            key: WorkloadKey {
+                project: Name::new("shop").unwrap(),
+                environment: Name::new("dev").unwrap(),
+                workload: Name::new(name).unwrap(),
+            },
+            spec: serde_json::from_value(spec).unwrap(),
+            is_removed,
+        }
+    }
+
+    fn backup_of<'m>(member: &'m Member, at: Timestamp, volumes: &[&str]) -> Restore<'m> {
+        let backup = json!({
+            "id": "abcdef", "at": at, "node": "00000000-0000-0000-0000-000000000001", "node_name": "host-1",
+            "volumes": volumes, "files": 1, "bytes": 1, "stored_bytes": 1,
+        });
+        Restore {
+            member,
+            backup: serde_json::from_value(backup).unwrap(),
+        }
+    }
+
+    #[test]
+    fn newer_backup_of_a_removed_service_does_not_overwrite_that_of_the_owner() {
+        let owner = member("owner", false);
+        let removed = member("removed", true);
+        let order = |volumes: &[&str]| -> Vec<String> {
+            let selected = select(vec![
+                backup_of(&owner, Timestamp(1_000), &["d", "e"]),
+                backup_of(&removed, Timestamp(2_000), volumes),
+            ]);
+            selected
+                .iter()
+                .map(|restore| restore.member.key.workload.to_string())
+                .collect()
+        };
+        assert_eq!(order(&["d"]), ["owner"]);
+        assert_eq!(order(&["d", "f"]), ["removed", "owner"]);
+    }
 }
