@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use optimus_common::secret::SECRET_MAX;
 use optimus_common::spec::{StackStorage, VolumeSource};
 use optimus_import::compose::{self, Options};
 use optimus_import::{Imported, Origins, Severity};
@@ -91,6 +92,12 @@ fn cannot_read(display: &str, cause: String) -> Failure {
     Failure::usage(format!("cannot read {display}")).because(escape_control(&cause))
 }
 
+fn is_binary(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|meta| meta.is_file() && meta.len() <= SECRET_MAX as u64)
+        && std::fs::read(path).is_ok_and(|bytes| optimus_import::text::decode(&bytes).is_err())
+}
+
 fn convert(
     display: String,
     base_dir: PathBuf,
@@ -105,8 +112,12 @@ fn convert(
         .iter()
         .filter(|(name, secret)| secret.value.is_none() && !is_stored(name));
     let unset = unset.map(|(name, secret)| {
+        let cause = match is_binary(&base_dir.join(&secret.origin)) {
+            true => "the file is binary, but a secret must be text such as base64",
+            false => "no value was found",
+        };
         escape_control(&format!(
-            "{}: no value was found, so the environment must have secret {name}",
+            "{}: {cause}, so the environment must have secret {name}",
             secret.origin
         ))
     });
