@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_api_types::v1::{Secret, SecretRequest, SecretResponse};
+use optimus_api_types::v1::{DeployRequest, DeployResponse, Secret, SecretRequest, SecretResponse};
 use optimus_common::spec::{ProjectSpec, SecretGenerator};
 use optimus_import::ImportedSecret;
 
-use super::Session;
+use super::{Session, deploy_request};
 use crate::ui::error::{Exit, Failure, escape_control};
 
 /// Returns the names of the secrets in the project's environment.
@@ -59,16 +59,68 @@ pub async fn assume(
         session
             .terminal
             .note(&format!("would store secret {name} from {origin}"));
-        for workload in spec
-            .workloads
-            .values_mut()
-            .filter(|workload| workload.all_secrets().contains(name))
-        {
-            workload
-                .generated_secrets
-                .insert(name.clone(), SecretGenerator::PASSWORD);
-        }
+        assume_one(spec, name);
     }
+}
+
+fn assume_one(spec: &mut ProjectSpec, name: &str) {
+    let name = name.to_owned();
+    for workload in spec
+        .workloads
+        .values_mut()
+        .filter(|workload| workload.all_secrets().contains(&name))
+    {
+        workload
+            .generated_secrets
+            .insert(name.clone(), SecretGenerator::PASSWORD);
+    }
+}
+
+/// Runs the server's checks of a deploy as if `secrets` were stored. It must precede [`store`], because any restart
+/// would use the values of a deploy that was then refused.
+///
+/// # Errors
+/// Fails if the server would refuse the deploy.
+pub async fn check_deploy(
+    session: &Session,
+    request: &DeployRequest,
+    secrets: &BTreeMap<String, ImportedSecret>,
+) -> Result<DeployResponse, Failure> {
+    let spec = &request.spec;
+    let mut missing = secrets.clone();
+    missing.retain(|_, secret| secret.value.is_some());
+    if !missing.is_empty() {
+        let stored = match stored_names(session, spec).await {
+            Err(failure) if failure.exit == Exit::Denied => BTreeSet::new(),
+            names => names?,
+        };
+        missing.retain(|name, _| !stored.contains(name));
+    }
+    let mut assumed = request.clone();
+    for name in missing.keys() {
+        assume_one(&mut assumed.spec, name);
+    }
+    match dry_run(session, &assumed).await {
+        Err(failure)
+            if failure
+                .causes
+                .iter()
+                .any(|cause| cause.contains("generated_secrets")) => {}
+        result => return result,
+    }
+    // The server is too old to assume secrets, or they are too many. Adding the missing ones replaces no value.
+    store(session, spec, &missing).await?;
+    dry_run(session, request).await
+}
+
+async fn dry_run(session: &Session, request: &DeployRequest) -> Result<DeployResponse, Failure> {
+    let spec = &request.spec;
+    let headline = format!("cannot deploy {} to {}", spec.project, spec.environment);
+    let query = [("dry_run", "true".to_owned())];
+    let response =
+        deploy_request::post::<DeployResponse>(session, "/v1/deploy", &query, request, &headline)
+            .await?;
+    Ok(response.value)
 }
 
 /// Sets each secret that has a value. The cluster adds a version only if the value has changed.

@@ -16,6 +16,7 @@ pub mod public;
 pub mod rollouts;
 mod server_list;
 mod session;
+pub mod shared_writers;
 pub mod short_id;
 pub mod site_warnings;
 pub mod socket;

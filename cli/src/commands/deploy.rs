@@ -11,6 +11,7 @@ use optimus_api_types::v1::{
 };
 use optimus_common::spec::{ParsedProject, ProjectSpec, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
+use optimus_import::ImportedSecret;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -18,7 +19,7 @@ use crate::client::short_id::IdArg;
 use crate::client::upload::SourceDirs;
 use crate::client::{
     Session, deploy_check, deploy_jobs, deploy_request, existing_stack, follow, imported_secrets,
-    process_names, site_warnings, target, upload,
+    process_names, shared_writers, site_warnings, target, upload,
 };
 use crate::commands::plan::PlanFile;
 use crate::commands::prune;
@@ -146,20 +147,35 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         },
     };
     existing_stack::confirm(&session, &request, step).await?;
+    let mut secrets = BTreeMap::new();
     if let Some(sources) = sources {
         upload::upload_sources(&session, &mut request.spec, &sources).await?;
         if args.dry_run {
             imported_secrets::assume(&session, &mut request.spec, &sources.secrets).await;
             return dry_run(&session, &request, args.prune).await;
         }
-        imported_secrets::store(&session, &request.spec, &sources.secrets).await?;
+        secrets = sources.secrets;
     }
-    let to_prune = if args.prune {
-        prune::confirm(&session, &request, args.yes).await?
-    } else {
-        Vec::new()
-    };
+    let to_prune = preflight(&session, &request, &secrets, args.prune).await?;
+    prune::confirm(&session.terminal, &to_prune, args.yes)?;
+    imported_secrets::store(&session, &request.spec, &secrets).await?;
     deploy(&session, &request, args.wait.limit(), &to_prune).await
+}
+
+/// Refuses a deploy before its `secrets` are stored, and returns the workloads that it would prune.
+pub(super) async fn preflight(
+    session: &Session,
+    request: &DeployRequest,
+    secrets: &BTreeMap<String, ImportedSecret>,
+    prunes: bool,
+) -> Result<Vec<WorkloadKey>, Failure> {
+    let overlaps = Box::pin(shared_writers::find(session, request)).await?;
+    if !prunes && overlaps.is_empty() && secrets.values().all(|secret| secret.value.is_none()) {
+        return Ok(Vec::new());
+    }
+    let preview = Box::pin(imported_secrets::check_deploy(session, request, secrets)).await?;
+    shared_writers::check(&overlaps, &preview.dropped)?;
+    Ok(if prunes { preview.dropped } else { Vec::new() })
 }
 
 /// Reads a file written by `optimus plan --out`.
@@ -207,6 +223,7 @@ pub async fn deploy_paths(
         )
         .await?;
         upload::upload_sources(session, &mut request.spec, &sources).await?;
+        preflight(session, &request, &sources.secrets, false).await?;
         imported_secrets::store(session, &request.spec, &sources.secrets).await?;
         deploy(session, &request, limit, &[]).await?;
     }
@@ -649,6 +666,15 @@ async fn dry_run(session: &Session, request: &DeployRequest, prunes: bool) -> Re
         .map(|plan| (plan.value.workloads, plan.value.reports))
         .unwrap_or_else(|_| (vec![], response.reports.clone()));
     warn_of_obstacles(session, &planned);
+    let overlaps = Box::pin(shared_writers::find(session, request)).await?;
+    if let Err(refusal) = shared_writers::check(&overlaps, &response.dropped) {
+        for cause in &refusal.causes {
+            change_report::warn(
+                &session.terminal,
+                &format!("the deploy will be refused: {cause}"),
+            );
+        }
+    }
     let mut plan = Vec::new();
     let ProjectSpec {
         project,

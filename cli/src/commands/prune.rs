@@ -8,7 +8,7 @@ use optimus_api_types::v1::{
 use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
 
-use crate::client::{Session, deploy_request, target};
+use crate::client::{Session, shared_writers, target};
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
@@ -45,30 +45,16 @@ pub fn warn(terminal: &Terminal, dropped: &[WorkloadKey]) {
     }
 }
 
-/// Returns the workloads that the deploy would drop, once the user has confirmed their removal.
-pub async fn confirm(
-    session: &Session,
-    request: &DeployRequest,
-    yes: bool,
-) -> Result<Vec<WorkloadKey>, Failure> {
-    let query = [("dry_run", "true".to_owned())];
-    let preview = deploy_request::post::<DeployResponse>(
-        session,
-        "/v1/deploy",
-        &query,
-        request,
-        "cannot preview the deploy",
-    )
-    .await?
-    .value;
-    if !preview.dropped.is_empty() {
-        let warning = format!(
-            "After the deploy succeeds, this will remove {}, with all releases. Volumes are kept. A workload whose volume or port is taken over will stop first.",
-            names(&preview.dropped)
-        );
-        confirm_required(&session.terminal, yes, &warning)?;
+/// Asks the user to confirm the removal of the workloads that the deploy would drop.
+pub fn confirm(terminal: &Terminal, dropped: &[WorkloadKey], yes: bool) -> Result<(), Failure> {
+    if dropped.is_empty() {
+        return Ok(());
     }
-    Ok(preview.dropped)
+    let warning = format!(
+        "After the deploy succeeds, this will remove {}, with all releases. Volumes are kept. A workload whose volume or port is taken over will stop first.",
+        names(dropped)
+    );
+    confirm_required(terminal, yes, &warning)
 }
 
 /// Runs `follow`, and meanwhile stops each `confirmed` workload that is in the way of a deployment. The workload keeps
@@ -158,12 +144,9 @@ async fn find_blockers(
 }
 
 fn blocks(old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
-    let holds_volume = old.placement.volumes.iter().any(|name| {
-        let both_share = old.placement.shared.contains(name) && new.placement.shared.contains(name);
-        new.placement.volumes.contains(name) && !both_share
-    });
     let mut ports = old.ports.iter().filter(|port| port.fixed.is_some());
-    holds_volume || ports.any(|port| new.ports.iter().any(|other| other.fixed == port.fixed))
+    shared_writers::holds_volume(old, new)
+        || ports.any(|port| new.ports.iter().any(|other| other.fixed == port.fixed))
 }
 
 async fn stop_when_due(session: &Session, blockers: &mut [Blocker]) -> Result<(), Failure> {

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use optimus_api_types::v1::{
-    NoteSeverity, ReadComposeRequest, ReadComposeResponse, RemoveResponse, SecretRequest,
-    SecretResponse, Stack, Template, TemplateSource, TemplateSourceRequest,
+    NoteSeverity, ReadComposeRequest, ReadComposeResponse, RemoveResponse, Stack, Template,
+    TemplateSource, TemplateSourceRequest,
 };
 use optimus_common::Name;
 use optimus_common::text::counted;
+use optimus_import::ImportedSecret;
 
-use crate::client::Session;
+use crate::client::{Session, imported_secrets};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::project_name_from_dir;
 use crate::ui::confirm::confirm_required;
@@ -419,6 +420,7 @@ async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
         Err(failure) if failure.exit != Exit::NotFound => return Err(failure),
         _ => {}
     }
+    let mut secrets = BTreeMap::new();
     for secret in &converted.secrets {
         let name = &secret.name;
         // A volume may depend on the stored password, so a template's default does not replace it.
@@ -426,19 +428,13 @@ async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
             terminal.note(&format!("kept the existing secret {name}"));
             continue;
         }
-        let body = SecretRequest {
-            value: secret.value.clone(),
-            restart: false,
+        let imported = ImportedSecret {
+            value: Some(secret.value.clone()),
+            origin: "the template's variables".to_owned(),
         };
-        session
-            .client
-            .put::<SecretResponse>(
-                &format!("{base}/secrets/{name}"),
-                &body,
-                &format!("cannot set secret {name}"),
-            )
-            .await?;
-        terminal.note(&format!("stored secret {name}"));
+        secrets.insert(name.clone(), imported);
     }
+    super::deploy::preflight(session, &converted.request, &secrets, false).await?;
+    imported_secrets::store(session, &converted.request.spec, &secrets).await?;
     super::deploy::deploy(session, &converted.request, args.wait.limit(), &[]).await
 }

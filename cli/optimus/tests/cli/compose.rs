@@ -1,7 +1,10 @@
 //! Tests of the commands that take Compose files.
 
-use optimus_api_types::v1::DeployResponse;
-use serde_json::json;
+use std::sync::Arc;
+
+use optimus_api_types::v1::{DeployResponse, Workload};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
 
 use crate::fake::{FakeApi, Reply};
 use crate::harness::*;
@@ -30,7 +33,7 @@ fn deploy_of_a_compose_directory_stores_its_passwords_as_secrets() {
 
     let output = cli.run(&["deploy", "--no-wait"]).expect(0);
     assert_eq!(fake.requests_to("PUT", SECRET)[0].body["value"], "hunter2");
-    let sent = fake.requests_to("POST", "/v1/deploy")[1].body.to_string();
+    let sent = fake.requests_to("POST", "/v1/deploy")[2].body.to_string();
     assert!(
         sent.contains("postgres:17")
             && sent.contains("secret.POSTGRES_PASSWORD")
@@ -123,10 +126,10 @@ fn preview_names_the_secrets_to_store_and_unset_passwords_stay_optional() {
     let web = |index: usize| &requests[index].body["workloads"]["web"];
     assert!(
         web(0)["generated_secrets"]["POSTGRES_PASSWORD"].is_object()
-            && web(1)["generated_secrets"].is_null()
+            && web(2)["generated_secrets"].is_null()
     );
     assert_eq!(
-        web(1)["env"],
+        web(2)["env"],
         json!({ "POSTGRES_PASSWORD": "{{ secret.POSTGRES_PASSWORD }}", "STORED_TOKEN": "{{ secret.STORED_TOKEN }}" })
     );
 }
@@ -184,5 +187,146 @@ fn flag_selects_the_compose_files_beside_a_dockerfile() {
             .expect(0)
             .out
             .contains("base:3")
+    );
+}
+
+#[test]
+fn refused_deploy_stores_no_secret() {
+    let fake = FakeApi::start(|request| match request.path() {
+        "/v1/deploy" if request.body.to_string().contains("postgres:16") => {
+            Reply::problem(409, "OPT-1109", "a secret is missing")
+        }
+        "/v1/deploy" => Reply::json(DeployResponse {
+            dropped: vec![key("shop/dev/old")],
+            ..DeployResponse::default()
+        }),
+        _ => Reply::problem(404, "OPT-1104", &request.target),
+    });
+    let cli = TestEnv::with(&fake);
+    cli.write("work/compose.yaml", COMPOSE);
+    for (tag, flag, message) in [
+        (16, "--no-wait", "a secret is missing"),
+        (17, "--prune", "confirmation required"),
+    ] {
+        cli.write(
+            "work/.env",
+            &format!("TAG={tag}\nPOSTGRES_PASSWORD=hunter2\n"),
+        );
+        let output = cli.run(&["deploy", flag]);
+        assert!(output.err.contains(message), "{output:?}");
+        assert!(fake.requests_to("PUT", SECRET).is_empty());
+    }
+}
+
+/// The state of an environment in a fake cluster.
+#[derive(Default)]
+struct Deployed {
+    specs: serde_json::Map<String, Value>,
+    stopped: bool,
+    running: u32,
+}
+
+/// Serves an environment that keeps the workloads of its first deploy.
+fn cluster_with(deployed: Arc<Mutex<Deployed>>) -> FakeApi {
+    FakeApi::start(move |request| {
+        let mut deployed = deployed.lock();
+        match request.path().rsplit('/').next().unwrap() {
+            "deploy" => {
+                let wanted = request.body["workloads"].as_object().unwrap();
+                if deployed.specs.is_empty() {
+                    deployed.specs.clone_from(wanted);
+                }
+                let dropped = deployed
+                    .specs
+                    .keys()
+                    .filter(|name| !wanted.contains_key(name.as_str()));
+                let dropped = dropped
+                    .map(|name| key(&format!("shop/dev/{name}")))
+                    .collect();
+                Reply::json(DeployResponse {
+                    dropped,
+                    ..DeployResponse::default()
+                })
+            }
+            "stack" => {
+                let row = |name: &String| {
+                    json!({
+                        "name": name, "stopped": deployed.stopped, "removing": false, "running": deployed.running, "down_nodes": [],
+                    })
+                };
+                let rows: Vec<Value> = deployed.specs.keys().map(row).collect();
+                Reply::json(json!({
+                    "project": "shop", "environment": "dev", "protected": false, "workloads": rows, "volumes": [], "secrets": [],
+                }))
+            }
+            name if deployed.specs.contains_key(name) => Reply::json(Workload {
+                spec: serde_json::from_value(deployed.specs[name].clone()).unwrap(),
+                ..workload(&format!("shop/dev/{name}"))
+            }),
+            _ => Reply::problem(404, "OPT-1104", &request.target),
+        }
+    })
+}
+
+#[test]
+fn renamed_writer_of_a_shared_directory_is_refused_until_the_old_one_has_ended() {
+    for source in ["data", "/srv/data"] {
+        let deployed = Arc::new(Mutex::new(Deployed {
+            running: 1,
+            ..Deployed::default()
+        }));
+        let fake = cluster_with(deployed.clone());
+        let cli = TestEnv::with(&fake);
+        let deploy = |writers: &[&str], reader: &str, flag: &str| {
+            let service = |name: &str, mode: &str| {
+                format!(
+                    "  {name}: {{ image: x, restart: always, volumes: ['{source}:/d:{mode}'] }}\n"
+                )
+            };
+            let writers: String = writers.iter().map(|name| service(name, "rw")).collect();
+            let reader = service(reader, "ro");
+            cli.write(
+                "work/compose.yaml",
+                &format!("name: shop\nservices:\n{writers}{reader}volumes: {{ data: {{}} }}\n"),
+            );
+            cli.run(&["deploy", "--yes", flag])
+        };
+        deploy(&["db", "peer"], "backup", "--no-wait").expect(0);
+        for flag in ["--no-wait", "--prune"] {
+            let output = deploy(&["pg", "peer"], "backup", flag).expect(5);
+            assert!(
+                output.err.contains("`optimus stop shop/dev/db`"),
+                "{output:?}"
+            );
+        }
+        let sent = fake.requests_to("POST", "/v1/deploy");
+        assert!(
+            sent[1..]
+                .iter()
+                .all(|request| request.target.contains("dry_run=true"))
+        );
+
+        // Neither a dropped writer nor a renamed reader adds a writer.
+        deploy(&["db"], "archive", "--no-wait").expect(0);
+
+        deployed.lock().stopped = true;
+        deploy(&["pg", "peer"], "backup", "--no-wait").expect(5);
+        deployed.lock().running = 0;
+        deploy(&["pg", "peer"], "backup", "--no-wait").expect(0);
+    }
+}
+
+#[test]
+fn binary_secret_file_is_reported_as_binary() {
+    let cli = TestEnv::new();
+    cli.write(
+        "work/compose.yaml",
+        "services: { web: { image: x, secrets: [b] } }\nsecrets: { b: { file: bin.key } }\n",
+    );
+    cli.write("work/bin.key", "key\0data");
+    let output = cli.run(&["validate", "compose.yaml"]);
+    assert!(
+        output.err.contains("bin.key: the file is binary"),
+        "{output:?}"
     );
 }
