@@ -204,7 +204,7 @@ fn descendants() -> Vec<u32> {
 }
 
 /// A process whose main thread has exited looks like a zombie, but is alive while it has another thread.
-fn is_alive(pid: u32) -> bool {
+pub fn is_alive(pid: u32) -> bool {
     match crate::start_time(pid) {
         None => false,
         Some((_, 'Z' | 'X')) => {

@@ -24,6 +24,7 @@ mod report;
 mod run_dir;
 mod sandbox;
 mod serve;
+mod shell;
 mod sidecars;
 mod sys;
 mod systemd;
@@ -37,4 +38,5 @@ pub use run_dir::{
     EXIT_FILE, ExitRecord, GATE_FILE, LINE_MAX, LOCK_FILE, LOG_PREFIX, MaskFile, RUN_FILE,
     RunOutcome, RunRecord, SOCKET, START_FILE, StartFile, Step, User,
 };
+pub use shell::{SIDECAR_SCRIPT_NAME, signal_recipients};
 pub use systemd::{SUPERVISORS_CGROUP, WORKLOADS_UNIT_ENV, leave_service};

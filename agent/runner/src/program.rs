@@ -18,14 +18,14 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::group::RunGroup;
+use crate::group::{RunGroup, is_alive};
 use crate::output::Output;
 use crate::report::{ExitFile, notify_starter, write_run};
 use crate::serve::{Action, Server};
 use crate::sidecars::Sidecars;
 use crate::{
     EXEC_MAX, EXIT_FILE, ExecSpec, LOCK_FILE, RunOutcome, START_FILE, StartFile, Step,
-    acquire_locks, child, lease_watchdog, record, sys,
+    acquire_locks, child, lease_watchdog, record, shell, sys,
 };
 
 /// Maximum time to keep reading output after the whole group has been killed.
@@ -126,6 +126,7 @@ fn run(dir: &Path) -> io::Result<()> {
         server,
         output,
         kill_at: None,
+        stopping: Vec::new(),
         lease,
         lease_expired: false,
         sidecars,
@@ -212,6 +213,9 @@ struct Supervisor {
     output: Output,
     /// End of a stop's grace period.
     kill_at: Option<Instant>,
+    /// The programs of a shell line that are shutting down. They keep their grace period after the stop signal has
+    /// killed the shell.
+    stopping: Vec<u32>,
     /// Fires when the lease expires. `None` if there is no lease or it has already expired.
     lease: Option<sys::BootTimer>,
     lease_expired: bool,
@@ -219,8 +223,9 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    /// Runs until the main process exits, and returns its wait status.
+    /// Runs until the main process and the stopping programs have exited. Returns the wait status of the main process.
     fn watch(&mut self) -> i32 {
+        let mut main_status = None;
         loop {
             let mut wait = self
                 .kill_at
@@ -249,7 +254,11 @@ impl Supervisor {
                 self.signals.clear();
             }
             self.output.pump(&set);
-            if let Some(status) = self.reap() {
+            main_status = self.reap().or(main_status);
+            self.stopping.retain(|&pid| is_alive(pid));
+            if let Some(status) = main_status
+                && self.stopping.is_empty()
+            {
                 return status;
             }
             self.sidecars.restart_due(&self.start);
@@ -308,7 +317,15 @@ impl Supervisor {
         use crate::Request::*;
         match request {
             Status | Exec | ExecSignal { .. } | Mask => {} // handled by the socket server
-            Signal { signal } => sys::kill(self.child as i32, signal),
+            Signal { signal } => {
+                let recipients = shell::signal_recipients(self.child, signal);
+                if recipients.is_empty() {
+                    sys::kill(self.child as i32, signal);
+                }
+                for pid in recipients {
+                    sys::kill(pid as i32, signal);
+                }
+            }
             Kill => self.group.kill_all(),
             Lease { until_ms } => {
                 if let Some(lease) = &mut self.lease {
@@ -316,6 +333,9 @@ impl Supervisor {
                 }
             }
             Stop { signal, grace_ms } => {
+                if self.stopping.is_empty() {
+                    self.stopping = shell::stopping_programs(self.child, signal);
+                }
                 // Signal the process group, which includes children that did not detach.
                 sys::kill(-(self.child as i32), signal);
                 let at = Instant::now() + Duration::from_millis(grace_ms);

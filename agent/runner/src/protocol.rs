@@ -12,7 +12,7 @@ pub enum Request {
     /// `stop SIGNAL GRACE_MS`: signals the process group, and kills the whole group after the grace period. A later
     /// stop can only shorten the deadline.
     Stop { signal: i32, grace_ms: u64 },
-    /// `signal SIGNAL`: signals the main process.
+    /// `signal SIGNAL`: signals the main process, or its programs if it is a wrapper shell.
     Signal { signal: i32 },
     /// `kill`: kills the whole group immediately.
     Kill,

@@ -141,6 +141,12 @@ pub fn reap_others() {
     reap(0, |_, _| {});
 }
 
+/// Returns a process's process group ID.
+pub fn process_group(pid: u32) -> Option<u32> {
+    // SAFETY: plain getpgid(2).
+    u32::try_from(unsafe { libc::getpgid(pid as i32) }).ok()
+}
+
 /// Returns a process's session ID.
 pub fn session(pid: u32) -> Option<u32> {
     // SAFETY: plain getsid(2).

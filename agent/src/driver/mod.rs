@@ -277,7 +277,7 @@ pub trait Run: Send + Sync + 'static {
     }
     /// Extends the lease of an exclusive run to `until`, on the agent's monotonic clock.
     fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>>;
-    /// Sends a signal to the main process.
+    /// Sends a signal to the main process, or to its programs if it is a wrapper shell.
     fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>>;
     /// Executes a command inside the run until it exits or its input channel closes. Dropping the future kills the
     /// command. The error is a user-facing message.

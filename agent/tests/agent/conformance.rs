@@ -3,7 +3,7 @@
 
 use optimus_agent::isolation::cgroup_of;
 use optimus_agent::metrics::history::Subject;
-use optimus_common::attach::{AttachExit, AttachRequest};
+use optimus_common::attach::{AttachExit, AttachRequest, Signal};
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::secret::SecretValue;
@@ -66,6 +66,7 @@ impl Suite<'_> {
         self.output_and_exit_code_are_reported();
         self.oom_kill_is_reported_with_limit_and_peak();
         self.stop_sends_the_signal_and_kills_after_the_grace_period();
+        self.signals_reach_the_program_of_a_shell_line();
         self.volume_outlives_its_replica();
         self.secrets_are_masked_in_logs_and_checks();
 
@@ -169,6 +170,27 @@ impl Suite<'_> {
             stubborn.signal == Some(libc::SIGKILL) || stubborn.code == Some(128 + libc::SIGKILL),
             "{stubborn:?}"
         );
+        self.node.drop_all();
+    }
+
+    fn signals_reach_the_program_of_a_shell_line(&mut self) {
+        // The final command keeps the shell from replacing itself with the program.
+        let mut spec = (self.spec)(
+            "/bin/sh -c \"trap 'echo reloaded' HUP; trap 'sleep 0.2; echo drained; exit' TERM; echo up; \
+             while :; do sleep 0.05; done\" server; true",
+        );
+        spec.stop.grace = Span::secs(90);
+        let id = self.start(50, &spec);
+        self.node
+            .until(id, "running", |s| s.phase == Phase::Running);
+        self.node.logged(id, "up");
+        let signal = Signal::Hup;
+        self.node.attach(id, AttachRequest::Signal { signal }, b"");
+        self.node.logged(id, "reloaded");
+        self.node.stop(id);
+        self.node
+            .until(id, "stopped", |s| s.phase == Phase::Stopped);
+        self.node.logged(id, "drained");
         self.node.drop_all();
     }
 

@@ -55,6 +55,49 @@ fn program_obeying_stop_exits_at_once_with_its_detached_children() {
     );
 }
 
+/// A program that reports signals, and takes a moment to shut down.
+const SERVER: &str = "trap 'echo reloaded' HUP; trap 'echo interrupted' INT; trap 'sleep 0.2; echo drained; exit' TERM; \
+                      echo up; while :; do sleep 0.05; done";
+
+fn start_server(line: &str) -> Run {
+    let mut start = shell(line);
+    start.env.push(("SERVER".into(), SERVER.into()));
+    let run = Run::start(&start);
+    run.wait_for_output("up");
+    run
+}
+
+#[test]
+fn signals_reach_the_program_of_a_shell_line() {
+    for line in [
+        r#"cd / && sh -c "$SERVER" server"#,
+        r#"(sh -c "$SERVER" server; true) | cat"#,
+        SERVER,
+    ] {
+        let run = start_server(line);
+        for (signal, output) in [(libc::SIGHUP, "reloaded"), (libc::SIGINT, "interrupted")] {
+            run.request(Request::Signal { signal });
+            run.wait_for_output(output);
+        }
+        assert!(!is_gone(run.pid()), "{line}");
+    }
+}
+
+#[test]
+fn program_of_a_shell_line_gets_its_grace_period() {
+    let mut run = start_server(r#"sh -c "$SERVER" server; true"#);
+    run.stop(Duration::from_secs(3600));
+    assert_eq!(signal_of(&run.wait()), Some(libc::SIGTERM));
+    assert!(run.lines().iter().any(|(_, text)| text == "drained"));
+
+    // The end of the grace period still kills a program that has outlived its shell.
+    let mut run = start_server("sh -c 'trap : TERM; echo up; while :; do sleep 1; done'; true");
+    let pids = descendants(run.runner.id());
+    run.stop(Duration::from_millis(100));
+    run.wait();
+    assert!(pids.iter().all(|&pid| is_gone(pid)), "{pids:?}");
+}
+
 #[test]
 fn later_stop_only_shortens_the_deadline() {
     let mut run = Run::start(&program("stubborn 0"));

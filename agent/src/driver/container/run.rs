@@ -20,7 +20,7 @@ use optimus_common::reason::Reason;
 use optimus_common::spec::ResolvedImage;
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
-use optimus_runner::Masker;
+use optimus_runner::{Masker, signal_recipients};
 use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::Interest;
@@ -404,6 +404,30 @@ impl ContainerRun {
         *self.degraded.lock() = reason;
     }
 
+    /// Signals the programs of a wrapper shell directly, because the engine has no API for it. Signals the main process
+    /// if there are none, or if the agent cannot reach them.
+    async fn signal_program(&self, signal: i32) -> Result<(), EngineError> {
+        let group = self.group.clone();
+        let main = self.pid;
+        let sent = run_blocking(move || {
+            let mut recipients = signal_recipients(main, signal);
+            // The cgroup proves that the pids belong to this container.
+            let members = group.map(|group| group.pids()).unwrap_or_default();
+            recipients.retain(|pid| members.contains(pid));
+            let mut sent = false;
+            for pid in recipients {
+                // SAFETY: kill takes no pointers, and the pid is a positive one from the cgroup.
+                sent |= unsafe { libc::kill(pid.cast_signed(), signal) } == 0;
+            }
+            Ok(sent)
+        })
+        .await;
+        if sent.unwrap_or(false) {
+            return Ok(());
+        }
+        self.signal(signal).await
+    }
+
     /// Signals the main process through the engine, or directly if the engine is unavailable.
     async fn signal(&self, signal: i32) -> Result<(), EngineError> {
         let name = self.name.clone();
@@ -524,7 +548,7 @@ impl Run for ContainerHandle {
                 .stop_signal
                 .filter(|_| signal == libc::SIGTERM)
                 .unwrap_or(signal);
-            let signalled = self.0.signal(signal).await;
+            let signalled = self.0.signal_program(signal).await;
             signalled.map_err(|e| RunError {
                 step: "stop the container",
                 source: io::Error::other(e),
@@ -617,7 +641,7 @@ impl Run for ContainerHandle {
     }
     fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
-            let sent = self.0.signal(signal).await;
+            let sent = self.0.signal_program(signal).await;
             sent.map_err(|e| RunError {
                 step: "signal the container",
                 source: io::Error::other(e),

@@ -46,7 +46,7 @@ pub fn command(
             SHELL.to_owned(),
             "-c".to_owned(),
             SCRIPT.to_owned(),
-            "optimus".to_owned(),
+            optimus_runner::SIDECAR_SCRIPT_NAME.to_owned(),
         ],
         words,
     )
