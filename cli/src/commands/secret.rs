@@ -84,7 +84,7 @@ enum SecretCommand {
         after_help = "Examples:\n  optimus secret import .env --env prod\n  sops -d prod.env | optimus secret import - --restart"
     )]
     Import {
-        /// File of `NAME=value` lines, or `-` for standard input
+        /// File of `NAME=value` lines or a JSON object, or `-` for standard input
         file: PathBuf,
         /// Start one rolling restart of each workload that uses a changed secret
         #[arg(long)]

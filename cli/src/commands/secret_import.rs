@@ -1,4 +1,4 @@
-//! `optimus secret import`: sets one secret for each variable of an env file.
+//! `optimus secret import`: sets one secret for each variable of an env file or a JSON object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -15,8 +15,9 @@ use zeroize::Zeroizing;
 use crate::client::Session;
 use crate::flags::WaitArgs;
 use crate::project::compose;
+use crate::ui::change_report::warn;
 use crate::ui::error::{Failure, escape_control};
-use crate::ui::output::pluralize;
+use crate::ui::output::{Terminal, pluralize};
 
 /// Maximum size of an env file.
 const FILE_MAX: usize = 1024 * 1024;
@@ -41,12 +42,7 @@ pub async fn run(
         .and_then(|bytes| {
             // The env file of a Compose project also has settings, such as PORT, that cannot be secrets.
             let is_compose = find_file(compose::parent_dir(file)).is_some();
-            let parse = if is_compose {
-                envfile::parse_with_bare_names
-            } else {
-                envfile::parse
-            };
-            let mut variables: BTreeMap<String, String> = parse(&bytes)?.into_iter().collect();
+            let mut variables = parse(&bytes, is_compose, &session.terminal)?;
             variables.retain(|name, value| {
                 let cause = match secret_name_error(name) {
                     Some(_) if is_compose => "it cannot be the name of a secret",
@@ -130,8 +126,24 @@ pub(super) fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
 }
 
 /// Returns the secrets of an env file, or all of its problems. The last assignment to a name counts.
-pub(super) fn validate(bytes: &[u8]) -> Result<BTreeMap<String, SecretValue>, String> {
-    to_secrets(envfile::parse(bytes)?.into_iter().collect())
+pub(super) fn validate(
+    bytes: &[u8],
+    terminal: &Terminal,
+) -> Result<BTreeMap<String, SecretValue>, String> {
+    to_secrets(parse(bytes, false, terminal)?)
+}
+
+/// Returns the variables of a file, and prints its warnings.
+fn parse(
+    bytes: &[u8],
+    allow_bare_names: bool,
+    terminal: &Terminal,
+) -> Result<BTreeMap<String, String>, String> {
+    let file = envfile::parse_secrets(bytes, allow_bare_names)?;
+    for warning in &file.warnings {
+        warn(terminal, warning);
+    }
+    Ok(file.variables)
 }
 
 fn to_secrets(

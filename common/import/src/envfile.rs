@@ -1,5 +1,7 @@
 //! Reads env files (`.env`) in the syntax of Docker Compose. Errors never contain a value.
 
+use std::collections::BTreeMap;
+
 use crate::text::decode;
 
 /// One assignment of an env file.
@@ -8,6 +10,25 @@ pub(crate) struct Entry {
     pub name: String,
     /// `None` for a line with only a name, which takes its value from the environment.
     pub value: Option<String>,
+    /// The reason why the file's author may have meant another value.
+    ambiguity: Option<&'static str>,
+}
+
+impl Entry {
+    fn into_pair(self) -> Result<(String, String), String> {
+        match self.value {
+            Some(value) => Ok((self.name, value)),
+            None => Err(format!("line {}: expected NAME=value", self.line)),
+        }
+    }
+}
+
+/// The contents of a file of secrets.
+#[derive(Default)]
+pub struct SecretsFile {
+    pub variables: BTreeMap<String, String>,
+    /// Each warning names a variable, and never contains its value.
+    pub warnings: Vec<String>,
 }
 
 /// Returns the variables in file order, without interpolation: `$` is an ordinary character. A name that is assigned
@@ -16,22 +37,84 @@ pub(crate) struct Entry {
 /// # Errors
 /// Returns the line and the cause.
 pub fn parse(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
-    let pair = |Entry { line, name, value }| {
-        Ok((
-            name,
-            value.ok_or_else(|| format!("line {line}: expected NAME=value"))?,
-        ))
-    };
-    entries(bytes, "$")?.into_iter().map(pair).collect()
+    entries(bytes, "$")?
+        .into_iter()
+        .map(Entry::into_pair)
+        .collect()
 }
 
-/// Like [`parse`], but a line with only a name has an empty value.
+/// Reads a JSON object of strings, or an env file as [`parse`] does. The last assignment to a name counts. With
+/// `allow_bare_names`, a line with only a name has an empty value.
 ///
 /// # Errors
 /// Returns the line and the cause.
-pub fn parse_with_bare_names(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
-    let pair = |entry: Entry| (entry.name, entry.value.unwrap_or_default());
-    Ok(entries(bytes, "$")?.into_iter().map(pair).collect())
+pub fn parse_secrets(bytes: &[u8], allow_bare_names: bool) -> Result<SecretsFile, String> {
+    let text = decode(bytes)?;
+    if text.trim_start().starts_with('{') {
+        return parse_json(&text);
+    }
+    let mut file = SecretsFile::default();
+    for mut entry in entries(bytes, "$")? {
+        if let Some(ambiguity) = entry.ambiguity {
+            file.warnings.push(format!(
+                "{}: {ambiguity}; if the file is from Heroku or Railway, import their `--json` output instead",
+                entry.name
+            ));
+        }
+        if allow_bare_names {
+            entry.value.get_or_insert_default();
+        }
+        let (name, value) = entry.into_pair()?;
+        file.variables.insert(name, value);
+    }
+    Ok(file)
+}
+
+fn parse_json(text: &str) -> Result<SecretsFile, String> {
+    // The parser's own message can quote a value.
+    let object: BTreeMap<String, Option<String>> = serde_json::from_str(text).map_err(|error| {
+        format!(
+            "line {}: expected a JSON object of strings, with no comma after the last one",
+            error.line()
+        )
+    })?;
+    let mut file = SecretsFile::default();
+    for (name, value) in object {
+        match value {
+            Some(value) => drop(file.variables.insert(name, value)),
+            // Railway does not reveal the value of a sealed variable.
+            None => file.warnings.push(format!(
+                "{name}: skipped because its value is null; set it with `optimus secret set`"
+            )),
+        }
+    }
+    Ok(file)
+}
+
+/// Detects an assignment that has another meaning in the output of `heroku config --shell`, which escapes more
+/// characters than Compose, or of `railway variables --kv`, which quotes nothing. A file does not show its origin.
+fn ambiguity(assignment: &str, value: &str) -> Option<&'static str> {
+    let (_, raw) = assignment.trim_end_matches('\n').split_once(['=', ':'])?;
+    match raw.trim_start().chars().next()? {
+        '"' => {
+            let escapes = raw.replace(r"\\", "");
+            if escapes.contains(r"\!") || escapes.contains(r"\`") {
+                return Some("a backslash before `!` or a backtick was kept");
+            }
+            // Heroku escapes only the LF of a CRLF, and the CR is then read as a line end.
+            raw.contains("\n\\n")
+                .then_some("a line end before `\\n` was read as a second line feed")
+        }
+        '\'' => value
+            .contains(r"\\")
+            .then_some("a doubled backslash was kept"),
+        _ if value.is_empty() => None,
+        _ if raw.trim() != value => Some("the text from ` #` on was dropped as a comment"),
+        _ => {
+            let is_trimmed = raw != value && assignment.contains('=');
+            is_trimmed.then_some("whitespace around the value was dropped")
+        }
+    }
 }
 
 /// Returns the assignments for interpolation: each `$` that is quoted or escaped is doubled.
@@ -47,12 +130,14 @@ fn entries(bytes: &[u8], literal_dollar: &str) -> Result<Vec<Entry>, String> {
     while !rest.is_empty() {
         let (entry, after) =
             statement(rest, literal_dollar).map_err(|cause| format!("line {line}: {cause}"))?;
+        let source = &rest[..rest.len() - after.len()];
         entries.extend(entry.map(|(name, value)| Entry {
             line,
             name: name.to_owned(),
+            ambiguity: value.as_deref().and_then(|value| ambiguity(source, value)),
             value,
         }));
-        line += rest[..rest.len() - after.len()].matches('\n').count();
+        line += source.matches('\n').count();
         rest = after;
     }
     Ok(entries)
@@ -166,6 +251,49 @@ mod tests {
                 [("A".to_owned(), value.to_owned())],
                 "{line}"
             );
+        }
+    }
+
+    #[test]
+    fn ambiguous_secrets_keep_their_compose_value_and_get_a_warning() {
+        for (line, warnings) in [
+            (r#"A="hunter's\!""#, 1),
+            (r#"A="hunter's\`""#, 1),
+            ("A=\"hunter\r\\n2\"", 1),
+            (r"A='hunter\\2'", 1),
+            ("A=hunter #2", 1),
+            ("A=hunter \n", 1),
+            (r#"A="hunter\\! \$ \n #" # comment"#, 0),
+            (r"A='hunter\!'", 0),
+            ("A=hunter#2\r\n", 0),
+            ("A: hunter", 0),
+            ("A= # nothing", 0),
+        ] {
+            let file = parse_secrets(line.as_bytes(), false).unwrap();
+            assert_eq!(
+                Vec::from_iter(file.variables),
+                parse(line.as_bytes()).unwrap()
+            );
+            assert_eq!(file.warnings.len(), warnings, "{line}");
+            for warning in file.warnings {
+                assert!(warning.starts_with("A: ") && !warning.contains("hunter"));
+            }
+        }
+    }
+
+    #[test]
+    fn json_secrets_are_exact_and_errors_contain_no_value() {
+        let value = " it's \\! `a` #b\r\n";
+        let text = serde_json::json!({ "A": value, "SEALED": null }).to_string();
+        let file = parse_secrets(text.as_bytes(), false).unwrap();
+        assert_eq!(
+            Vec::from_iter(file.variables),
+            [("A".to_owned(), value.to_owned())]
+        );
+        assert!(file.warnings[0].starts_with("SEALED: "));
+        for text in [r#"{"A": 4711}"#, r#"{"A": "4711",}"#] {
+            let error = parse_secrets(text.as_bytes(), false).err().unwrap();
+            assert!(error.starts_with("line 1: ") && !error.contains("4711"));
         }
     }
 

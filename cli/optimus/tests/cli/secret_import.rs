@@ -63,6 +63,7 @@ fn import_stores_every_secret_before_it_restarts_and_prints_no_value() {
         "{}",
         output.err
     );
+    assert!(output.err.contains("warning: B: "), "{}", output.err);
     assert!(!output.err.contains("hunter") && !output.out.contains("hunter"));
 }
 

@@ -98,7 +98,7 @@ pub async fn set(args: &SetArgs, global: &GlobalArgs, terminal: Terminal) -> Res
             .push(name.to_owned());
     }
     let mut secrets = match &args.secrets_file {
-        Some(path) => read_file(path, secret_import::validate)?,
+        Some(path) => read_file(path, |bytes| secret_import::validate(bytes, &terminal))?,
         None => BTreeMap::new(),
     };
     let names: Vec<String> = secrets
@@ -224,7 +224,7 @@ async fn store_secrets(
     Ok(())
 }
 
-fn read_file<T>(path: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<T, Failure> {
+fn read_file<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, Failure> {
     let parsed = secret_import::read(path).and_then(|bytes| parse(&bytes));
     parsed.map_err(|cause| {
         Failure::usage(format!("cannot read {}", path.display())).because(escape_control(&cause))

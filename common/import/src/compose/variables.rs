@@ -153,8 +153,9 @@ impl Interpolator {
         self.service = None;
         let mut visible = outer.clone();
         let mut own = Scope::new();
-        for envfile::Entry { line, name, value } in
-            envfile::parse_templates(bytes).map_err(|cause| format!("{origin}: {cause}"))?
+        for envfile::Entry {
+            line, name, value, ..
+        } in envfile::parse_templates(bytes).map_err(|cause| format!("{origin}: {cause}"))?
         {
             let value = match value {
                 Some(value) => self
