@@ -335,7 +335,11 @@ impl Agent {
             (container.name(), Arc::clone(&container) as Arc<dyn Driver>),
         ]);
         // The facts must be set first: config files of recovered allocations can refer to them.
-        let facts = Arc::new(NodeFacts::new(facts, Arc::clone(&ctx.files)));
+        let facts = Arc::new(NodeFacts::new(
+            facts,
+            Arc::clone(&ctx.files),
+            ctx.allocs_dir.with_file_name(VOLUMES),
+        ));
         let manager = Manager::start(Arc::clone(&ctx), drivers, sealer.clone(), ledger_state).await;
         let source = Arc::new(NodeSource {
             manager: Arc::clone(&manager),

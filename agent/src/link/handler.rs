@@ -73,6 +73,9 @@ pub trait AllocHandler: Send + Sync {
 /// Provides the node's facts.
 pub trait FactsHandler: Send + Sync {
     fn facts(&self) -> NodeFingerprint;
+    /// Lists the volumes as `project/environment/name`, each with the time in Unix milliseconds at which its newest
+    /// replica on this node was placed.
+    fn volume_uses(&self) -> BoxFuture<'_, Vec<(String, u64)>>;
     /// Resolves when the facts differ from those last returned by [`FactsHandler::facts`]. Cancel-safe.
     fn facts_changed(&self) -> BoxFuture<'_, ()>;
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use optimus_common::lease;
 use optimus_common::protocol::{
     ALPN_AGENT, Blob, DesiredSetFrame, FingerprintUpdate, Hello, LeaseGrant, LeaseRequest, Message,
-    PROTOCOL, PeerRejection, Pong, RenewRequest, Report, STATUS_MAX, Welcome,
+    NodeFingerprint, PROTOCOL, PeerRejection, Pong, RenewRequest, Report, STATUS_MAX, Welcome,
 };
 use optimus_common::reason::code;
 use optimus_common::time::Span;
@@ -18,6 +18,7 @@ use optimus_host::transport::{
 };
 use parking_lot::Mutex;
 use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint};
+use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -192,11 +193,12 @@ async fn connect(
             .map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
         RenewRequest { csr }.into()
     } else {
+        let facts = encode_facts(link).await;
         Hello {
             versions: PROTOCOL,
             node: identity.node,
             generation: link.handlers.allocs.generation(),
-            facts: Blob::encode(&link.handlers.facts.facts()),
+            facts,
         }
         .into()
     };
@@ -298,11 +300,25 @@ async fn serve(
     }
 }
 
+/// The node's facts, with a field that only a restored cluster reads.
+#[derive(Serialize)]
+struct FactsWithVolumes {
+    #[serde(flatten)]
+    facts: NodeFingerprint,
+    volume_uses: Vec<(String, u64)>,
+}
+
+async fn encode_facts(link: &Link) -> Blob {
+    let volume_uses = link.handlers.facts.volume_uses().await;
+    let facts = link.handlers.facts.facts();
+    Blob::encode(&FactsWithVolumes { facts, volume_uses })
+}
+
 /// Sends changes to the node's facts within the session, so that attached clients stay connected.
 async fn send_fact_changes(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
     loop {
         link.handlers.facts.facts_changed().await;
-        let facts = Blob::encode(&link.handlers.facts.facts());
+        let facts = encode_facts(link).await;
         if out.send(FingerprintUpdate { facts }.into()).await.is_err() {
             return SessionEnd::lost("the session is ending");
         }

@@ -443,6 +443,7 @@ pub fn view(state: &State, report: &ClusterReport) -> Option<ClusterView> {
     warnings.extend(clock_skew_warnings(state));
     warnings.extend(recovery_key_warning(state));
     warnings.extend(recovery_hold_warning(state));
+    warnings.extend(crate::recovery::volumes::warnings(state));
     Some(ClusterView {
         cluster: cluster.id,
         leader: Some(report.leader).filter(|id| *id != 0),

@@ -18,6 +18,7 @@ use rustls_pki_types::CertificateDer;
 use super::leases::LEADER_CONTACT_TIMEOUT;
 use super::{HEARTBEAT, Shared, calls};
 use crate::identity::VerifiedCsr;
+use crate::recovery::volumes::add_recent_uses;
 use crate::store::ProposeError;
 
 /// How long the handshake waits for this server to catch up with the agent's generation.
@@ -205,9 +206,10 @@ pub(super) async fn welcome(
     }
     ensure_serving(shared)?;
     wait_for_generation(shared, generation).await?;
-    let said = decode_facts(&facts).map_err(|what| Rejection::new(&code::BAD_REQUEST, what))?;
+    let mut said = decode_facts(&facts).map_err(|what| Rejection::new(&code::BAD_REQUEST, what))?;
     let state = ensure_registered(shared, peer).await?;
     let row = registered_node(&state, peer)?;
+    add_recent_uses(&state, &facts, &mut said);
     let told_at = cluster_version(&state);
     if row.up
         && !is_same_host(&row.facts, &said)

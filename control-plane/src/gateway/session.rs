@@ -41,6 +41,7 @@ use super::{
     HEARTBEAT, LEASE, Shared, artifacts, discovery, grants, log_disconnect, servers, usage,
 };
 use crate::identity::SecretBox as _;
+use crate::recovery::volumes::add_recent_uses;
 
 /// Maximum frame size from an agent. Reports are the largest frames, and agents split them at 1 MiB.
 const REPORT_MAX: usize = 2 << 20;
@@ -268,9 +269,10 @@ impl ActiveSession<'_> {
                         tracing::warn!(node = %self.peer.node, "agent requests certificate renewals too quickly; request ignored");
                     }
                 }
-                Message::FingerprintUpdate(FingerprintUpdate { facts: updated }) => {
-                    match decode_facts(&updated) {
-                        Ok(updated) => {
+                Message::FingerprintUpdate(FingerprintUpdate { facts: encoded }) => {
+                    match decode_facts(&encoded) {
+                        Ok(mut updated) => {
+                            add_recent_uses(&self.shared.store.state(), &encoded, &mut updated);
                             self.proxy.on_facts(&updated);
                             facts.send_replace(Some(updated));
                         }

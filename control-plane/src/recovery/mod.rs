@@ -25,6 +25,7 @@ pub mod probe;
 pub mod recover;
 pub mod restore;
 pub mod schedule;
+pub mod volumes;
 
 pub use crypt::{CryptError, DecryptionKey, EncryptionKey};
 pub use export::{Export, ExportHeader};

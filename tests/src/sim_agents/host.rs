@@ -516,6 +516,9 @@ impl FactsHandler for Host {
     fn facts(&self) -> NodeFingerprint {
         self.facts.clone()
     }
+    fn volume_uses(&self) -> BoxFuture<'_, Vec<(String, u64)>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
     fn facts_changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use age::secrecy::ExposeSecret as _;
 use optimus_tests::harness::*;
 
 const VOLUME: &str = "shop/prod/data";
@@ -104,4 +105,71 @@ fn volume_moves_on_request_with_a_drain_and_from_a_backup() {
     let down = ["down", "shop/prod", "--volumes", "--yes"];
     sandbox.run(&down).expect(0);
     assert!(!on_b.exists());
+}
+
+#[test]
+fn restored_cluster_keeps_a_volume_that_moved_after_the_snapshot() {
+    let mut sandbox = Sandbox::new();
+    let server = sandbox.server();
+    let first = sandbox.workload_ports;
+    sandbox.another_agent("host-a", 1, &format!("{first}-{}", first + 49));
+    wait_for("the first deploy", || {
+        (deploy(&sandbox, "").code == 0).then_some(())
+    });
+    sandbox.another_agent("host-b", 2, &format!("{}-{}", first + 50, first + 99));
+    let [data, root, key, export] = ["server", "lost/root.key", "key.txt", "state.age"]
+        .map(|name| sandbox.path(name).display().to_string());
+    let starts = |sandbox: &Sandbox, host: &str| {
+        let file = sandbox.path(&format!("{host}/volumes/{VOLUME}/starts"));
+        fs::read_to_string(file).unwrap_or_default().lines().count()
+    };
+    wait_for("the first start", || {
+        (starts(&sandbox, "host-a") == 1).then_some(())
+    });
+    let identity = age::x25519::Identity::generate();
+    fs::write(&key, identity.to_string().expose_secret()).unwrap();
+    let recipient = identity.to_public().to_string();
+    sandbox
+        .run(&["cluster", "snapshot", "--to", &export, "-r", &recipient])
+        .expect(0);
+    sandbox
+        .run(&["volume", "move", VOLUME, "--to", "host-b"])
+        .expect(0);
+    wait_for("the start after the move", || {
+        (starts(&sandbox, "host-b") == 2).then_some(())
+    });
+
+    sandbox.process(server).kill();
+    fs::rename(&data, sandbox.path("lost")).unwrap();
+    sandbox
+        .run(&[
+            "cluster",
+            "restore",
+            &export,
+            "--data-dir",
+            &data,
+            "-i",
+            &key,
+            "--root-key",
+            &root,
+        ])
+        .expect(0);
+    sandbox.server();
+    // The command refuses until both nodes have reported their volumes.
+    let resumed = wait_for("the cluster to resume", || {
+        let out = sandbox.run(&["cluster", "resume"]);
+        (out.code == 0).then(|| out.all())
+    });
+    assert!(
+        resumed.contains("keep volume shop/prod/data on host-b"),
+        "{resumed}"
+    );
+    wait_for("a start on the newer data", || {
+        (starts(&sandbox, "host-b") == 3).then_some(())
+    });
+    assert_eq!(
+        starts(&sandbox, "host-a"),
+        1,
+        "the old data must not be used"
+    );
 }

@@ -342,6 +342,7 @@ impl Worker {
                 self.run = Some(Arc::clone(&run));
                 self.update_masks().await;
                 self.adopt_run(run, ready);
+                self.record_volume_use().await;
                 self.apply_limits().await;
                 self.refresh_files().await;
             }

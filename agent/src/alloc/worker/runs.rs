@@ -16,13 +16,14 @@ use super::{StartFuture, Worker, run_blocking};
 use crate::alloc::lease::{Leases, is_lease_failure};
 use crate::alloc::machine::{Action, Event, Goal, State};
 use crate::attach::one_off;
+use crate::data_dir::VOLUMES;
 use crate::driver::environment::missing_secret;
 use crate::driver::{
     ExecOutput, NetworkSetup, Run, RunEnd, StartError, StartRequest, exec_captured,
 };
 use crate::logs;
 use crate::storage::config_files;
-use crate::storage::volumes::variable_name;
+use crate::storage::volumes::{last_use, variable_name};
 
 /// The longest run that can complete a service.
 const ONE_SHOT_MAX: optimus_common::Span = optimus_common::Span::secs(3600);
@@ -232,6 +233,7 @@ impl Worker {
             Ok(run) => {
                 let attempt = run.attempt();
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "started");
+                self.record_volume_use().await;
                 self.adopt_run(run, false);
                 failpoint::hit("agent.running");
                 self.dispatch(Event::Started { attempt }).await;
@@ -256,6 +258,20 @@ impl Worker {
                 })
                 .await;
             }
+        }
+    }
+
+    /// Records that this node has the current data of the allocation's volumes.
+    pub(super) async fn record_volume_use(&mut self) {
+        if self.spec.placement.volumes.is_empty() {
+            return;
+        }
+        let dir = self.ctx.allocs_dir.with_file_name(VOLUMES);
+        let alloc = Arc::clone(&self.alloc);
+        let spec = Arc::clone(&self.spec);
+        let recorded = run_blocking(move || last_use::record(&dir, &alloc, &spec)).await;
+        if let Some(Err(error)) = recorded {
+            tracing::warn!(alloc = %self.alloc.id, %error, "failed to record the use of a volume");
         }
     }
 

@@ -4,6 +4,7 @@
 //! and agents, and is deleted only on a user's request. Its usage is reported, and limited if the file system supports
 //! it ([`quota`]).
 
+pub(crate) mod last_use;
 pub mod mounts;
 pub(crate) mod ownership;
 pub(crate) mod quota;
@@ -125,6 +126,8 @@ pub fn erase(volumes_dir: &Path, volume: &VolumeDeleteRequest) -> io::Result<()>
         return Ok(());
     }
     let _lock = optimus_runner::acquire_locks(&[dir.with_extension("lock")])?;
+    // There may be no record, and one without its volume is ignored.
+    let _ = fs::remove_file(last_use::path(volumes_dir, project, environment, name));
     paths.iter().try_for_each(optimus_host::tree::remove)
 }
 

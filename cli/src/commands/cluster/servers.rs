@@ -6,8 +6,8 @@ use optimus_api_types::v1::{
 
 use crate::client::Session;
 use crate::commands::nodes::versions;
-use crate::ui::confirm::confirm_if_interactive;
-use crate::ui::error::Failure;
+use crate::ui::confirm::{confirm_if_interactive, confirm_required};
+use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::pluralize;
 
 pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Failure> {
@@ -139,6 +139,19 @@ pub(super) async fn transfer_leader(session: &Session, to: Option<u64>) -> Resul
 pub(super) async fn resume(session: &Session, yes: bool) -> Result<(), Failure> {
     let warning = "This will resume scheduling and stop the replicas that are not in the restored state. `optimus cluster` lists them.";
     confirm_if_interactive(&session.terminal, yes, warning)?;
+    let view = session
+        .client
+        .get::<ClusterView>("/v1/cluster", &[], "cannot resume the cluster")
+        .await?
+        .value;
+    for warning in &view.warnings {
+        let risks_data = warning.starts_with("some nodes have not reported their volumes");
+        if risks_data && !yes {
+            confirm_required(&session.terminal, false, warning)?;
+        } else if risks_data || warning.starts_with("resuming will keep") {
+            session.terminal.note(&escape_control(warning));
+        }
+    }
     let response = session
         .client
         .post::<ActionResponse>(

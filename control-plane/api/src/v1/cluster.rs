@@ -4,11 +4,13 @@ use axum::response::Response;
 use optimus_api_types::v1::{
     ActionResponse, ClusterView, RotateCaRequest, StateDigest, TransferRequest, TransferResponse,
 };
+use optimus_common::RunId;
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use optimus_control_plane::cluster::admin::{self, AdminError};
+use optimus_control_plane::recovery::volumes;
 use optimus_core::ca_rotation::explain_rotation;
-use optimus_core::state::{Command, OVERLAP_BOUNDS, OVERLAP_DEFAULT, State};
+use optimus_core::state::{ApplyResult, Command, OVERLAP_BOUNDS, OVERLAP_DEFAULT, State};
 
 use super::actions;
 use crate::json;
@@ -148,7 +150,33 @@ pub(crate) async fn rotate_ca(mut ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn resume_cluster(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = actions::read_empty_body(&mut ctx).await?;
+    let query: ChangeQuery = ctx.query()?;
+    if !query.dry_run {
+        Box::pin(adopt_relocated_volumes(&ctx)).await?;
+    }
     actions::commit_action(ctx, &bytes, Command::ResumeCluster).await
+}
+
+/// Assigns volumes to the nodes that have their newest data, while the recovery hold still keeps replicas from starting.
+async fn adopt_relocated_volumes(ctx: &Ctx) -> Result<(), ApiError> {
+    let store = ctx.store();
+    let restored = store.read().await?;
+    for found in volumes::relocated(&restored) {
+        let state = store.read().await?;
+        let id = RunId(store.env.new_id());
+        let commands = volumes::adoption(&state, &found, id, store.env.clock.now());
+        for command in commands {
+            if let ApplyResult::Refused(refusal) = store.propose(command).await? {
+                let node = state.volume_node_name(found.node);
+                let detail = format!(
+                    "cannot keep volume {} on {node}, which has its newest data: {refusal}",
+                    found.key
+                );
+                return Err(ApiError::conflict(detail).hint("restore the cluster to another point"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Rotate the root key, which encrypts the CA's key. Every server must be online to receive it.

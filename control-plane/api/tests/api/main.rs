@@ -39,6 +39,7 @@ mod placement;
 mod previews;
 mod prometheus;
 mod reads;
+mod resume;
 mod secrets;
 mod security_policy;
 mod site_tokens;

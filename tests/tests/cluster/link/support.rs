@@ -499,6 +499,9 @@ impl FactsHandler for FakeWorkloads {
             ..NodeFingerprint::default()
         }
     }
+    fn volume_uses(&self) -> BoxFuture<'_, Vec<(String, u64)>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
     fn facts_changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let _ = self

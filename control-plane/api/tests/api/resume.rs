@@ -1,0 +1,131 @@
+//! Resuming a restored cluster whose volumes have changed since the restored point.
+
+use std::collections::BTreeMap;
+
+use optimus_common::join_token::Role;
+use optimus_common::protocol::Blob;
+use optimus_common::{Name, NodeId, Timestamp, TokenId};
+use optimus_control_plane::recovery::volumes::add_recent_uses;
+use optimus_core::state::{Command, RecoveryHold, Volume, VolumeKey};
+use serde_json::json;
+
+use crate::support::{NODE, TestServer, start};
+
+const OTHER: NodeId = NodeId(uuid::Uuid::from_u128(2));
+
+fn volume_key(name: &str) -> VolumeKey {
+    VolumeKey {
+        project: Name::new("shop").unwrap(),
+        environment: Name::new("prod").unwrap(),
+        name: Name::new(name).unwrap(),
+    }
+}
+
+async fn join_other_node(server: &TestServer, expires_at: Timestamp) {
+    let token = TokenId(server.store.env.new_id());
+    let mut facts = server.store.state().nodes[&NODE].facts.clone();
+    facts.name = "host-2".into();
+    for command in [
+        Command::CreateToken {
+            id: token,
+            secret_hash: vec![3],
+            expires_at,
+            uses: 1,
+            role: Role::Agent,
+        },
+        Command::AdmitNode {
+            token,
+            node: OTHER,
+            name: "host-2".into(),
+            key_fingerprint: vec![4],
+            certificate_expires_at: expires_at,
+        },
+        Command::NodeUp { node: OTHER, facts },
+    ] {
+        server.store.propose(command).await.unwrap();
+    }
+}
+
+/// Commits a node's facts as the gateway does in a handshake.
+async fn reconnect(server: &TestServer, node: NodeId, uses: &[(&str, u64)]) {
+    let state = server.store.state();
+    let mut facts = state.nodes[&node].facts.clone();
+    let encoded = Blob::encode(&BTreeMap::from([("volume_uses", uses)]));
+    add_recent_uses(&state, &encoded, &mut facts);
+    server
+        .store
+        .propose(Command::NodeUp { node, facts })
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn resume_keeps_each_volume_on_the_node_that_used_it_last() {
+    let server = start().await.upgraded().await;
+    for name in ["moved", "returned", "idle", "moving"] {
+        let volume = Volume {
+            key: volume_key(name),
+            node: NODE,
+        };
+        server
+            .store
+            .propose(Command::SetVolume { volume })
+            .await
+            .unwrap();
+    }
+    let later = server.store.env.clock.now().0 + 3_600_000;
+    join_other_node(&server, Timestamp(later)).await;
+    server.memory.edit(|state| {
+        state.cluster.as_mut().unwrap().recovery_hold = Some(RecoveryHold {
+            since: Timestamp(later + 10),
+            ..RecoveryHold::default()
+        });
+    });
+    let path = "/v1/projects/shop/envs/prod/volumes/moving:move";
+    let begun = server.post(path, &json!({"to": "host-2"})).await;
+    assert_eq!(begun.status, 200, "{}", begun.json());
+
+    reconnect(&server, NODE, &[("shop/prod/returned", later + 1)]).await;
+    let warnings = server.get("/v1/cluster").await.json()["warnings"].to_string();
+    assert!(
+        warnings.contains("not reported their volumes (1 in total): host-2"),
+        "{warnings}"
+    );
+
+    let uses = [
+        ("shop/prod/moved", later),
+        ("shop/prod/returned", later),
+        ("shop/prod/moving", later),
+        ("shop/prod/created", later),
+        ("shop/prod/idle", 1),
+        ("../invalid", later),
+    ];
+    reconnect(&server, OTHER, &uses).await;
+    let preview = server
+        .post("/v1/cluster:resume?dry_run=true", &json!({}))
+        .await;
+    assert_eq!(preview.status, 200, "{}", preview.json());
+    let warnings = server.get("/v1/cluster").await.json()["warnings"].to_string();
+    assert!(
+        warnings.contains("keep volume shop/prod/moved on host-2")
+            && !warnings.contains("not reported their"),
+        "{warnings}"
+    );
+
+    let resumed = server.post("/v1/cluster:resume", &json!({})).await;
+    assert_eq!(resumed.status, 200, "{}", resumed.json());
+    let state = server.store.state();
+    assert!(!state.is_in_recovery_hold());
+    for (name, node) in [
+        ("moved", OTHER),
+        ("moving", OTHER),
+        ("created", OTHER),
+        ("returned", NODE),
+        ("idle", NODE),
+    ] {
+        let key = volume_key(name);
+        assert_eq!(state.volumes[&key].node, node, "{name}");
+        assert!(state.locking_move(&key).is_none(), "{name}");
+    }
+    server.stop().await;
+}

@@ -1,0 +1,211 @@
+//! Finds the volumes that moved, failed over or were created after the point to which a cluster was restored.
+//!
+//! With its facts, an agent reports when each of its volumes last got a new replica. During the recovery hold, the
+//! times after the restored point are stored as node attributes, so that any server can resume the cluster. The node
+//! with the latest time has the current data.
+
+use std::collections::BTreeMap;
+
+use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
+use optimus_common::protocol::{Blob, NodeFingerprint};
+use optimus_common::{Name, NodeId, Reason, RunId, Timestamp};
+use optimus_core::state::{
+    Command, Feature, Plan, State, Volume, VolumeKey, VolumeMove, VolumeMoveStep,
+};
+use optimus_core::volume_moves::DEFAULT_DEADLINE;
+use serde::Deserialize;
+
+/// The attribute of a node that has reported its volumes. Its value identifies the restore.
+const REPORTED: &str = "restore.reported";
+/// Prefix of the attributes that hold a volume's time.
+const VOLUME_PREFIX: &str = "restore.volume.";
+/// Maximum number of volumes stored for a node. Agents send no more, newest first.
+const USES_MAX: usize = 512;
+/// Maximum number of volumes or nodes named in the warnings.
+const LISTED_MAX: usize = 50;
+
+/// The field that an agent sends beside those of its [`NodeFingerprint`].
+#[derive(Deserialize)]
+struct ReportedUses {
+    volume_uses: Vec<(String, u64)>,
+}
+
+/// Returns the start of the recovery hold, unless the cluster is too old to move volumes.
+fn hold_start(state: &State) -> Option<Timestamp> {
+    let hold = state.cluster.as_ref()?.recovery_hold.as_ref()?;
+    state.supports(Feature::VolumeMoves).then_some(hold.since)
+}
+
+fn parse_key(text: &str) -> Option<VolumeKey> {
+    let (project, rest) = text.split_once('/')?;
+    let (environment, name) = rest.split_once('/')?;
+    Some(VolumeKey {
+        project: Name::new(project).ok()?,
+        environment: Name::new(environment).ok()?,
+        name: Name::new(name).ok()?,
+    })
+}
+
+/// During a recovery hold, adds the node's recent volume uses to `facts`, which were decoded from `encoded`.
+pub fn add_recent_uses(state: &State, encoded: &Blob, facts: &mut NodeFingerprint) {
+    let Some(since) = hold_start(state) else {
+        return;
+    };
+    let Ok(reported) = encoded.decode::<ReportedUses>() else {
+        return; // The agent is older, and `warnings` names its node.
+    };
+    let event_times = state.events.values().map(|event| event.at.0);
+    let restored_to = event_times.filter(|at| *at < since.0).max().unwrap_or(0);
+    facts
+        .attributes
+        .insert(REPORTED.to_owned(), since.to_string());
+    for (volume, placed_at) in reported.volume_uses.into_iter().take(USES_MAX) {
+        let Some(key) = parse_key(&volume) else {
+            continue;
+        };
+        // Events are pruned, but a move still proves that earlier uses are outdated.
+        let last_move = state.volume_moves.get(&key).map(|row| row.started_at.0);
+        let moved_at = last_move.filter(|at| *at < since.0).unwrap_or(0);
+        if placed_at > restored_to.max(moved_at) {
+            facts
+                .attributes
+                .insert(format!("{VOLUME_PREFIX}{key}"), placed_at.to_string());
+        }
+    }
+}
+
+fn has_reported(facts: &NodeFingerprint, since: Timestamp) -> bool {
+    facts.attributes.get(REPORTED) == Some(&since.to_string())
+}
+
+/// Returns the current location of each volume that the restored state lacks, or has on another node.
+pub fn relocated(state: &State) -> Vec<Volume> {
+    let Some(since) = hold_start(state) else {
+        return Vec::new();
+    };
+    let mut newest: BTreeMap<VolumeKey, (u64, NodeId)> = BTreeMap::new();
+    for node in state
+        .nodes
+        .values()
+        .filter(|node| has_reported(&node.facts, since))
+    {
+        for (name, value) in &node.facts.attributes {
+            if let Some(key) = name.strip_prefix(VOLUME_PREFIX).and_then(parse_key)
+                && let Ok(placed_at) = value.parse::<u64>()
+                && newest.get(&key).is_none_or(|(other, _)| *other < placed_at)
+            {
+                newest.insert(key, (placed_at, node.id));
+            }
+        }
+    }
+    newest
+        .into_iter()
+        .map(|(key, (_, node))| Volume { key, node })
+        .filter(|found| {
+            state
+                .volumes
+                .get(&found.key)
+                .is_none_or(|row| row.node != found.node)
+        })
+        .collect()
+}
+
+/// Returns the commands that assign a volume to the node where it was found. They change no files. If only some are
+/// committed, the volume is still [`relocated`], and the next attempt starts again.
+pub fn adoption(state: &State, found: &Volume, id: RunId, now: Timestamp) -> Vec<Command> {
+    let key = &found.key;
+    let Some(stored) = state.volumes.get(key) else {
+        return vec![Command::SetVolume {
+            volume: found.clone(),
+        }];
+    };
+    let move_step = |id: RunId, step: VolumeMoveStep| Command::MoveVolume {
+        key: key.clone(),
+        id,
+        step,
+    };
+    let mut commands = Vec::new();
+    // A move that was in progress at the restored point would overwrite the newer data.
+    if let Some(outdated) = state.locking_move(key) {
+        let fail = VolumeMoveStep::Fail {
+            why: "the cluster was restored, and newer data was found".into(),
+            resume: vec![],
+        };
+        commands.push(move_step(outdated.id, fail));
+    }
+    let row = VolumeMove {
+        id,
+        volumes: vec![key.name.clone()],
+        from: stored.node,
+        to: found.node,
+        source: VolumeSource::Target,
+        phase: VolumeMovePhase::Stopping,
+        restores: vec![],
+        run: None,
+        data_loss: None,
+        started_at: now,
+        since: now,
+        deadline: now + DEFAULT_DEADLINE,
+        result: String::new(),
+        failover: None,
+    };
+    // The first desired set after the hold would otherwise start these replicas on the old files.
+    let stop = state
+        .volume_holders(key)
+        .map(|alloc| (alloc.id, Reason::StopRequested))
+        .collect();
+    commands.extend([
+        move_step(id, VolumeMoveStep::Begin(Box::new(row))),
+        Command::Plan(Plan {
+            stop,
+            ..Plan::default()
+        }),
+        move_step(id, VolumeMoveStep::Rebind),
+    ]);
+    commands
+}
+
+/// Names the relocated volumes, and the nodes that may have more. `optimus cluster resume` selects these warnings by
+/// their first words.
+pub fn warnings(state: &State) -> Vec<String> {
+    let Some(since) = hold_start(state) else {
+        return Vec::new();
+    };
+    let found = relocated(state);
+    let mut lines = Vec::new();
+    for volume in found.iter().take(LISTED_MAX) {
+        let node = state.volume_node_name(volume.node);
+        let reason = match state.volumes.get(&volume.key) {
+            Some(row) => format!(
+                "which has newer data than {}",
+                state.volume_node_name(row.node)
+            ),
+            None => "where it was created after the restored point".to_owned(),
+        };
+        lines.push(format!(
+            "resuming will keep volume {} on {node}, {reason}",
+            volume.key
+        ));
+    }
+    if found.len() > LISTED_MAX {
+        let more = found.len() - LISTED_MAX;
+        lines.push(format!(
+            "resuming will keep {more} more volumes on their newer nodes"
+        ));
+    }
+    let missing: Vec<&str> = state
+        .nodes
+        .values()
+        .filter(|node| !has_reported(&node.facts, since))
+        .map(|node| node.facts.name.as_str())
+        .collect();
+    if !missing.is_empty() && state.nodes.len() > 1 && !state.volumes.is_empty() {
+        lines.push(format!(
+            "some nodes have not reported their volumes ({} in total): {}; a volume that moved there after the restored point \
+             would restart from its old data, so wait for them to reconnect",
+            missing.len(),
+            missing[..missing.len().min(LISTED_MAX)].join(", ")
+        ));
+    }
+    lines
+}
