@@ -136,7 +136,8 @@ impl Pull {
             }
             let next = self.cursors.get(&log.id).map(|cursor| cursor.next);
             let backlog = backlog(&listed, next);
-            if !self.is_complete(log.id) && (backlog > 0 || log.has_ended) {
+            // A complete log grows again if a restored cluster restarts its allocation.
+            if backlog > 0 || (log.has_ended && !self.is_complete(log.id)) {
                 waiting.push((backlog, log, listed, next));
             }
         }
@@ -405,6 +406,17 @@ mod tests {
         assert_eq!(node.pull(&[]), LogBatch::default());
         optimus_host::tree::remove(node.path(1, "")).unwrap();
         assert_eq!(node.pull(&[]).gone, [id(1)]);
+    }
+
+    #[test]
+    fn ended_log_continues_when_its_allocation_runs_again() {
+        let mut node = Node::new();
+        node.write(1, "1/log.0", "a\n");
+        node.write(1, ORIGIN_FILE, &serde_json::to_string(&origin(1)).unwrap());
+        assert_eq!(text(&node.pull(&[])), "a\n$");
+        node.write(1, "2/log.0", "b\n");
+        assert_eq!(text(&node.pull(&[1])), "b\n");
+        assert_eq!(text(&node.pull(&[])), "$");
     }
 
     #[test]

@@ -56,7 +56,7 @@ impl GapReason {
             GapReason::Behind(node) => format!("are incomplete: node {node} has lines that are not stored yet"),
             GapReason::OldAgent(node) => format!("are missing: upgrade the agent of node {node} to store its logs"),
             GapReason::ServersUnreachable => "may be missing: two or more servers did not respond".into(),
-            GapReason::ServersReplaced => "may be missing: two servers that stored logs have been removed".into(),
+            GapReason::ServersReplaced => "may be missing: the servers that stored them were removed or restored".into(),
             GapReason::Unreadable => "may be missing: a server could not read them".into(),
             GapReason::Unlogged(count) => format!("lack {count} requests that exceeded the access log's rate limit"),
             GapReason::Timeout => "were not read in time; choose a shorter range".into(),

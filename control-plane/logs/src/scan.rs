@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::time::Instant;
 
 use optimus_api_types::v1::LogGap;
-use optimus_common::Timestamp;
 use optimus_common::protocol::LogPosition;
+use optimus_common::{AllocId, NodeId, Timestamp};
 use optimus_log_text::{Filter, Kind, access};
 
 use crate::gap::{GapReason, describe_gap};
@@ -122,12 +122,14 @@ pub(crate) struct Line<'t> {
 
 /// The byte ranges of each source that have been visited, as their ends by their starts.
 #[derive(Default)]
-pub(crate) struct Seen(BTreeMap<SourceId, BTreeMap<LogPosition, LogPosition>>);
+pub(crate) struct Seen(BTreeMap<(Option<NodeId>, AllocId), BTreeMap<LogPosition, LogPosition>>);
 
 impl Seen {
     /// Marks a frame as visited, and returns the parts of its text that were not.
     pub fn claim(&mut self, frame: &FrameHeader) -> Vec<Range<usize>> {
-        let ranges = self.0.entry(frame.source).or_default();
+        // A host that joins again sends its replicas' logs under a new node ID. Only an access log differs by node.
+        let node = frame.release.is_none().then_some(frame.source.node);
+        let ranges = self.0.entry((node, frame.source.log)).or_default();
         let (start, end) = (frame.start, frame.end());
         let touching = ranges
             .range(..=end)

@@ -805,3 +805,15 @@ fn golden_files_still_open() {
         log.piece(0, 10).end
     );
 }
+
+#[test]
+fn host_that_joins_again_duplicates_no_output() {
+    let servers = Servers::new();
+    let log = Log::numbered(1, 6);
+    servers.store(0, &log, 0, 4);
+    let source = (NodeId(Uuid::from_u128(2)), "web-0");
+    servers.stores[0]
+        .append(&log.key, source, log.piece(0, 6), &servers.retention, NOW)
+        .unwrap();
+    assert_eq!(servers.texts(), texts(&log));
+}

@@ -81,7 +81,14 @@ fn pass(history: &LogHistory) -> io::Result<()> {
     let shrunk = history.files.shrink_to(budget(history));
     let status = history.cluster.status();
     let state = history.cluster.state();
-    if status.leader_age.is_none_or(|age| age > STATE_AGE_MAX) || state.is_in_recovery_hold() {
+    if let Some(hold) = (state.cluster.as_ref()).and_then(|row| row.recovery_hold.as_ref()) {
+        // A restore replaces all servers, and its snapshot has no logs.
+        update_record(history, |record| {
+            record.departures = vec![hold.since; COPIES]
+        })?;
+        return shrunk;
+    }
+    if status.leader_age.is_none_or(|age| age > STATE_AGE_MAX) {
         return shrunk;
     }
     let now = history.now();
@@ -97,14 +104,19 @@ fn pass(history: &LogHistory) -> io::Result<()> {
             history.files.forget_node(node, None, now)?;
         }
     }
+    update_record(history, |record| record.observe(&state, now))?;
+    shrunk.and(maintained)
+}
+
+fn update_record(history: &LogHistory, change: impl FnOnce(&mut Record)) -> io::Result<()> {
     let mut record = history.record.lock().clone();
-    record.observe(&state, now);
+    change(&mut record);
     if record != *history.record.lock() {
         files::create_private_dir(&history.dir)?;
         files::write_private(&history.dir.join(RECORD_FILE), &codec::to_msgpack(&record))?;
         *history.record.lock() = record;
     }
-    shrunk.and(maintained)
+    Ok(())
 }
 
 /// Returns the size and the free space of the file system.

@@ -183,6 +183,10 @@ fn lost_server_is_restored_from_an_export_and_its_agent_reconnects() {
             .then_some(())
     });
     assert!(Path::new(&later).exists());
+    wait_for("a warning about the lost log history", || {
+        let out = sandbox.run(&["logs", "web", "--search", "x", "--since", "1h"]);
+        out.all().contains("removed or restored").then_some(())
+    });
     sandbox.run(&["cluster", "resume"]).expect(0);
     wait_for("what nobody knows to be stopped", || {
         (!Path::new(&later).exists()).then_some(())
