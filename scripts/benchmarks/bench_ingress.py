@@ -8,8 +8,7 @@
 The backend is nginx with a fixed response. The proxy gets half of the CPUs; the load and the backend share the others. Rounds
 are interleaved, and figures are their medians. Everything runs in a new network namespace that has only a loopback interface.
 
-The other parts run the proxy's `standalone` example. Both programs are built, unless OPTIMUS_STANDALONE names the example and
-OPTIMUS_BIN a directory with `optimus`.
+The other parts run `proxy_bench`, which is the proxy without an agent. Both programs are built, unless OPTIMUS_BIN names their directory.
 
 The peers must be in PATH. Debian has haproxy, nginx-light and nghttp2-client (h2load); conda-forge has caddy and traefik.
 """
@@ -267,8 +266,8 @@ def prepare(options: argparse.Namespace) -> None:
         return
     if "shipped" in options.parts and "OPTIMUS_BIN" not in os.environ:
         subprocess.run("cargo build --profile bench-fast --bin optimus".split(), cwd=ROOT, check=True)
-    if options.parts != ["shipped"] and "OPTIMUS_STANDALONE" not in os.environ:
-        subprocess.run("cargo build --profile bench-fast -p optimus-proxy --example standalone".split(), cwd=ROOT, check=True)
+    if options.parts != ["shipped"] and "OPTIMUS_BIN" not in os.environ:
+        subprocess.run("cargo build --profile bench-fast --bin proxy_bench".split(), cwd=ROOT, check=True)
 
 
 def main(argv: list[str]) -> None:

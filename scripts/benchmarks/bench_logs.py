@@ -6,7 +6,7 @@ usage: scripts/bench logs [--rounds 31] [PART...]
   commits   the latency of Raft commits with and without a flood of logs, and the memory of queries, in `optimus dev`
   masking   the CPU time that a runner spends on one line, with and without secrets to mask. The workload's time does not count
 
-OPTIMUS_BIN names a directory with the `optimus` and `optimus-runner` to measure. Rounds of the compared variants alternate.
+OPTIMUS_BIN names a directory with the programs to measure. Rounds of the compared variants alternate.
 """
 
 import argparse
@@ -108,6 +108,7 @@ def main(arguments: list[str], build: Callable[[], None]) -> None:
         sample = directory / "sample"
         sample.write_text(make_lines(random.Random(1), FLOOD_LINES, "db.internal"))
         if "searches" in options.parts:
+            build()
             log_history.searches(directory, sample)
         if "commits" in options.parts:
             build()

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from ingress_peers import HTTPS_PORT, TARGET, host, pinned
+from ingress_peers import BIN, HTTPS_PORT, host, pinned
 
-OPTIMUS = str(Path(os.environ.get("OPTIMUS_BIN", TARGET / "bench-fast")).resolve() / "optimus")
+OPTIMUS = str(BIN / "optimus")
 NODES = 2
 START_TIMEOUT = 120
 NGINX = """daemon off; master_process off; pid nginx.pid; events {}

@@ -12,7 +12,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
-STANDALONE = Path(os.environ.get("OPTIMUS_STANDALONE", TARGET / "bench-fast/examples/standalone")).resolve()
+BIN = Path(os.environ.get("OPTIMUS_BIN", TARGET / "bench-fast")).resolve()
 HTTPS_PORT = 8443
 BACKEND_PORT = 8080
 LISTEN = f"127.0.0.1:{HTTPS_PORT}"
@@ -46,7 +46,7 @@ def pinned(cpus: list[int], command: list[str]) -> list[str]:
 
 
 def optimus(setup: Setup) -> list[str]:
-    return [str(STANDALONE), str(setup.dir), LISTEN, str(BACKEND_PORT), str(setup.routes)]
+    return [str(BIN / "proxy_bench"), str(setup.dir), LISTEN, str(BACKEND_PORT), str(setup.routes)]
 
 
 def haproxy(setup: Setup) -> list[str]:

@@ -13,9 +13,8 @@ from pathlib import Path
 
 from database_hosts import kill_users_of, output, wait_for
 from ingress_cluster import OPTIMUS
+from ingress_peers import BIN
 
-ROOT = Path(__file__).resolve().parents[2]
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 ROUNDS = 3
 # Each search has its query and ripgrep's arguments. None matches, so all of the history is read.
 SEARCHES = {
@@ -32,12 +31,6 @@ service.flood = {{ run = "while :; do head -c 2000000 {sample}; echo; sleep 0.1;
 """
 
 
-def build() -> Path:
-    command = ["cargo", "build", "--quiet", "--profile", "bench-fast", "-p", "optimus-logs", "--example", "history_bench"]
-    subprocess.run(command, cwd=ROOT, check=True)
-    return Path(TARGET, "bench-fast/examples/history_bench")
-
-
 def usage(*command: str | Path) -> tuple[float, float]:
     """Returns the CPU seconds and the peak memory in MB of a command with its children."""
     report = subprocess.run(["time", "--quiet", "--format=%U %S %M", *command], capture_output=True, text=True, check=False).stderr
@@ -46,7 +39,7 @@ def usage(*command: str | Path) -> tuple[float, float]:
 
 
 def searches(directory: Path, sample: Path) -> None:
-    program = build()
+    program = BIN / "history_bench"
     # The time and the stream add 16 bytes to a line.
     copies = round(10**9 / (sample.stat().st_size + 16 * sample.read_text().count("\n")))
     small, large = directory / "small", directory / "large"

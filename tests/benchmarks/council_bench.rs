@@ -5,7 +5,7 @@
 //! round keeps other tasks, such as scheduling, waiting.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../../tests/support/doubles/memory_store.rs"]
+#[path = "../support/doubles/memory_store.rs"]
 mod memory_store;
 
 use std::sync::Arc;

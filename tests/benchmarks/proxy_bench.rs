@@ -1,6 +1,6 @@
 //! Runs the proxy without an agent, for `scripts/bench ingress`.
 //!
-//! Usage: `standalone DIR HTTPS_ADDRESS BACKEND_PORT ROUTES`. `DIR` contains `cert.pem` and `key.pem`. The hosts
+//! Usage: `proxy_bench DIR HTTPS_ADDRESS BACKEND_PORT ROUTES`. `DIR` contains `cert.pem` and `key.pem`. The hosts
 //! `app-0.bench.test`, `app-1.bench.test` and so on are separate services, whose one replica is on the backend port.
 //! The first service also has a service address, which is written to `DIR/service-address`.
 
@@ -27,7 +27,7 @@ const SERVICE_PORT: u16 = 80;
 async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [dir, https, backend_port, routes] = &arguments[..] else {
-        return Err("usage: standalone DIR HTTPS_ADDRESS BACKEND_PORT ROUTES".into());
+        return Err("usage: proxy_bench DIR HTTPS_ADDRESS BACKEND_PORT ROUTES".into());
     };
     let dir = PathBuf::from(dir);
     let https = https.parse::<SocketAddr>()?;
