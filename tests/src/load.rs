@@ -18,7 +18,8 @@ use crate::event_stream::{Item, Position, Stream};
 use crate::linearizability::{Op, OpKind, check};
 use crate::rng::TestRng;
 
-/// Timeout of one request. After it, the client tries another server.
+/// Timeout of one request. After it, the client tries another server. A write doubles it each time, because on a busy
+/// host the retries would otherwise keep every attempt from finishing in time.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Total time a write is retried before its outcome is recorded as unknown.
 const WRITE_DEADLINE: Duration = Duration::from_secs(15);
@@ -256,11 +257,13 @@ impl Client {
         } else {
             WRITE_DEADLINE
         };
+        let mut timeout = ATTEMPT_TIMEOUT;
         while end.is_none() {
             let server = self.server();
+            let sent_at = Instant::now();
             match self
                 .api
-                .post(server, "/v1/deploy", &key, &body, ATTEMPT_TIMEOUT)
+                .post(server, "/v1/deploy", &key, &body, timeout)
                 .await
             {
                 Ok(response) if response.is_success() => end = Some(self.now()),
@@ -269,6 +272,7 @@ impl Client {
                     "write {value} was refused: {} {}",
                     response.status, response.body
                 ),
+                Err(_) if sent_at.elapsed() >= timeout => timeout *= 2,
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
             if self.now() >= call + retry_for.as_micros() as u64 {

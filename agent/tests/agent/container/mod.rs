@@ -101,7 +101,15 @@ fn check_conformance(engine: &Engine, reports_oom: impl FnOnce(&Node) -> bool) {
     }
     .run();
     wait_for("all containers are removed", || {
-        engine.containers().is_empty().then_some(())
+        let left = engine.docker(&[
+            "ps",
+            "--all",
+            "--no-trunc",
+            "--format",
+            "{{.Names}} {{.Status}} {{.Command}}",
+        ]);
+        eprintln!("{left}");
+        left.is_empty().then_some(())
     });
     assert!(node.stop_all());
     assert!(

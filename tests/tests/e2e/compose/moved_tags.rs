@@ -111,9 +111,10 @@ fn only_a_deploy_follows_a_moved_tag_and_a_rollback_fails_without_its_image() {
     let first = engine.docker(&["image", "inspect", "--format", "{{.Id}}", TAG]);
     let sandbox = cluster(&engine, 50);
     // Only the image `broken` sets the variable. The old replica stops first, so a rollback has to start it again.
+    // A busy engine can take longer to report an exit than the shortened startup check lasts.
     let file = format!(
         "name = \"web\"\nimage = \"{TAG}\"\nrun = \"test -z \\\"$BROKEN\\\" && exec sleep 100000\"\nstop.grace = \"1s\"\n\
-         volumes = [\"data at /data\"]\nrestart.delay = \"100ms\"\ncontainer = {{ pull = \"never\", network = \"none\" }}\n"
+         volumes = [\"data at /data\"]\nupdate.min_ready = \"4s\"\ncontainer = {{ pull = \"never\", network = \"none\" }}\n"
     );
     let dir = sandbox.project("shop", &[("optimus.toml", &file)]);
     deploy(&sandbox, &dir).expect(0);
