@@ -159,6 +159,31 @@ impl Applier<'_> {
         }
     }
 
+    /// Returns whether replicas of `release` still await the restart for a rotation. A rollback must not keep them.
+    pub(super) fn has_replicas_with_old_password(&self, release: &Release) -> bool {
+        let key = &release.key;
+        let restarted_at = |(name, pinned): (&String, &u64)| {
+            password_owner(name).filter(|_| release.spec.restarts_for_secret(name))?;
+            let secret = self
+                .state
+                .secrets
+                .get(&SecretKey::for_workload(key, name))?;
+            let version = secret.versions.iter().find(|row| row.number == *pinned)?;
+            let restart = self
+                .state
+                .releases_of(key)
+                .find(|later| later.force_restart && later.created_at >= version.created_at)?;
+            let was_repinned = release.created_at < version.created_at && *pinned > 1;
+            was_repinned.then_some(restart.created_at)
+        };
+        self.state.supports(Feature::Verdicts)
+            && release.secrets.iter().filter_map(restarted_at).any(|at| {
+                self.state.allocs_of(key).any(|alloc| {
+                    alloc.run && alloc.release == release.number && alloc.created_at <= at
+                })
+            })
+    }
+
     /// Remembers the format of the data that a database leaves behind. Call it before the workload's rows are deleted.
     pub(super) fn retain_database(&mut self, key: &WorkloadKey) {
         if let Some(format) = databases::data_format(self.state, key) {

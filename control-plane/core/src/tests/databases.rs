@@ -206,6 +206,40 @@ fn clients_get_a_new_password_only_after_the_database_and_in_every_release() {
 }
 
 #[test]
+fn undoing_the_restart_of_a_rotation_keeps_no_replica_with_the_old_password() {
+    for undo in [
+        DeploymentAction::Abort,
+        DeploymentAction::RollBack { to: None },
+    ] {
+        let mut world = world(&["process"]);
+        deploy(&mut world, &format!("{DB}{WEB}")).unwrap();
+        let old = world.replicas("web")[0].id;
+        let rotate = DatabaseChange::RotatePassword {
+            sealed: vec![3; 50],
+            data_key: data_key(),
+            deployment: DeploymentId(world.next_id()),
+        };
+        let changed = DatabaseChange::PasswordChanged {
+            version: 2,
+            deployments: vec![(key("web").workload, DeploymentId(world.next_id()))],
+        };
+        for change in [rotate, changed] {
+            world.run(10);
+            world.apply(Command::Database {
+                key: key("db"),
+                change,
+            });
+        }
+        world.deployment_action("web", undo);
+        world.run(60);
+        let replicas = world.replicas("web");
+        assert_eq!(replicas.len(), 1);
+        assert!(replicas[0].is_ready());
+        assert_ne!(replicas[0].id, old);
+    }
+}
+
+#[test]
 fn password_is_not_rotated_during_a_clients_canary() {
     let mut world = world(&["process"]);
     let file = format!("{DB}{WEB}update.strategy = 'canary'\nupdate.auto_promote = false\n");
