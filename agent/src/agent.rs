@@ -100,6 +100,22 @@ pub fn cgroup_owner(node: NodeId) -> String {
     format!("optimus-{}", node.short())
 }
 
+/// Returns the [`cgroup_owner`] of the first node that used `data_dir`. A host that rejoins is a new node, but its
+/// replicas are still in the same cgroups.
+pub fn stored_cgroup_owner(data_dir: &Path, node: NodeId) -> String {
+    let path = data_dir.join("first-node");
+    let first = fs::read_to_string(&path)
+        .ok()
+        .and_then(|id| id.parse().ok());
+    if first.is_none()
+        && let Err(error) =
+            optimus_host::files::write_atomic(&path, node.to_string().as_bytes(), 0o600)
+    {
+        tracing::warn!(%error, "failed to store the name of the cgroups; a rejoin will restart the replicas");
+    }
+    cgroup_owner(first.unwrap_or(node))
+}
+
 /// Like [`cgroup_owner`], for the node of `optimus dev`.
 pub fn dev_cgroup_owner(node: NodeId) -> String {
     format!("optimus-dev-{}", node.short())

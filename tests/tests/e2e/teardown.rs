@@ -92,6 +92,29 @@ fn wait_for_notification(socket: &UnixDatagram, text: &str) {
 }
 
 #[test]
+fn rejoined_host_keeps_its_cgroups() {
+    let parent_cgroup = |pid: i32| {
+        let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+        let parent = groups.split('/').rfind(|name| name.starts_with("optimus-"));
+        parent.expect(&groups).to_owned()
+    };
+    let mut sandbox = Sandbox::new();
+    sandbox.server();
+    let agent = sandbox.agent();
+    let old = deploy_service(&sandbox);
+    let before = parent_cgroup(old);
+    terminate(&mut sandbox, agent);
+    fs::remove_dir_all(sandbox.path("agent/identity")).unwrap();
+    sandbox.agent();
+    let new = wait_for("a replica on the new node", || {
+        let replicas = sandbox.replicas("db");
+        let ready = replicas.iter().filter(|replica| replica["ready"] == true);
+        ready.map(pid_of).find(|pid| *pid != old)
+    });
+    assert_eq!(parent_cgroup(new), before);
+}
+
+#[test]
 fn replicas_stop_with_the_host_but_not_with_the_agent() {
     let mut sandbox = Sandbox::new();
     let server = sandbox.server();

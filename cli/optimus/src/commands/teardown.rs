@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use optimus_agent::agent::{cgroup_owner, dev_cgroup_owner};
+use optimus_agent::agent::{dev_cgroup_owner, stored_cgroup_owner};
 use optimus_agent::link::AgentIdentity;
 use optimus_agent::systemd::{CALL_TIMEOUT, systemctl};
 use optimus_agent::teardown::Teardown;
@@ -90,7 +90,10 @@ async fn tear_down(
     }
     let teardown = Teardown::open(data_dir)?;
     if let Some(identity) = AgentIdentity::open(data_dir)? {
-        for owner in [cgroup_owner(identity.node), dev_cgroup_owner(identity.node)] {
+        for owner in [
+            stored_cgroup_owner(data_dir, identity.node),
+            dev_cgroup_owner(identity.node),
+        ] {
             Box::pin(teardown.remove_workloads(&owner, dirs::container_engine(), HostEnv::new()))
                 .await?;
         }

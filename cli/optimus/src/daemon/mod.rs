@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use optimus_agent::agent::{Agent, cgroup_owner};
+use optimus_agent::agent::{Agent, stored_cgroup_owner};
 use optimus_agent::driver::dynamic_user::WorkloadUser;
 use optimus_agent::{link, systemd};
 use optimus_api::SOCKET_FILE;
@@ -213,7 +213,7 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
             workload_user,
             address,
             name: Some(name.clone()),
-            cgroup_owner: cgroup_owner(identity.node),
+            cgroup_owner: stored_cgroup_owner(&config.data_dir, identity.node),
             labels: BTreeMap::new(),
             mock: config.mock,
             container_engine: dirs::container_engine(),
