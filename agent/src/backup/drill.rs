@@ -12,7 +12,7 @@ use std::{fs, io};
 
 use optimus_common::backup::{
     BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind,
-    NO_DATABASE, Progress, ReplayParams, RepositoryConfig, RestoreParams, RestoreSummary,
+    NO_DATABASE, Progress, ReplayParams, RepositoryConfig, RestoreParams, RestoreSummary, WAL_GAP,
 };
 use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::spec::backup::destination::BackupDestination;
@@ -242,7 +242,7 @@ pub(super) fn missing_segment(restored: &RestoreSummary) -> Option<String> {
 
 pub(super) fn wal_gap(segment: &str) -> BackupEvent {
     let message = format!(
-        "the changes from WAL segment {segment} on cannot be restored, because it is missing; take a new backup"
+        "{WAL_GAP} {segment} on cannot be restored, because it is missing; take a new backup"
     );
     failed(FailureKind::Incomplete, message)
 }

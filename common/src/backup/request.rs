@@ -19,6 +19,10 @@ pub const MAY_NOT_RESTORE: &str = "it may not restore, because its repository is
 pub const RESTORE_WILL_FAIL: &str = "the restore will fail: ";
 /// The start of the error of a restore or a drill whose backup was taken before its database was created.
 pub const NO_DATABASE: &str = "the backup does not contain an initialized database";
+/// The start of the error of a check or a drill that has found a gap in the WAL.
+pub const WAL_GAP: &str = "the changes from WAL segment";
+/// The start of the error for WAL that cannot be decrypted.
+pub const NO_WAL_KEY: &str = "the repository has no WAL key";
 
 /// A server's request to an agent to perform a backup operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

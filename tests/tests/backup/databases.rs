@@ -138,6 +138,11 @@ impl Postgres {
         output
     }
 
+    fn wal_status(&self, destination: usize) -> Value {
+        let shown = self.sandbox.run(&["backup", "--json"]).expect(0).json();
+        shown["items"][0]["wal_destinations"][destination].clone()
+    }
+
     fn wal(&self) -> std::path::PathBuf {
         database_in(&self.sandbox.path("dev/agent/backups/shop/prod"))
     }
@@ -583,6 +588,36 @@ fn restore_drill_starts_a_server_on_the_backup() {
 }
 
 #[test]
+fn check_reports_a_lost_wal_key_until_the_next_backup() {
+    let db = Postgres::new();
+    let is_current = || db.wal_status(0)["up_to_date"] == true;
+    let check = || db.sandbox.run(&["backup", "check", "db"]);
+    wait_for("the first backup", || is_current().then_some(()));
+    check().expect(0);
+    let points = db
+        .sandbox
+        .run(&["backup", "ls", "db", "--json"])
+        .expect(0)
+        .stdout;
+    let snapshots = db.sandbox.path("dev/agent/backups/shop/prod/snapshots");
+    for file in fs::read_dir(snapshots).unwrap().flatten() {
+        if !points.contains(file.file_name().to_str().unwrap()) {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    let failed = check().expect(1).stderr;
+    assert!(failed.contains("no WAL key"), "{failed}");
+    assert!(!is_current());
+
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    db.sql("create table orders as select 1");
+    check().expect(0);
+    wait_for("a new recovery point", || is_current().then_some(()));
+    db.restore(&["--at", &db.recovery_target(), "--yes"]);
+    assert_eq!(db.sql("select count(*) from orders"), "1");
+}
+
+#[test]
 fn wal_is_replicated_to_all_copy_destinations() {
     let server = bucket::Server::new();
     let bucket = format!("s3://{BUCKET}/optimus");
@@ -653,6 +688,11 @@ fn wal_is_replicated_to_all_copy_destinations() {
     let failed = check(disk.to_str().unwrap()).expect(1).stderr;
     assert!(failed.contains(&lost), "{failed}");
     check(&bucket).expect(0);
+    let status = db.wal_status(2);
+    assert!(
+        status["recovery_point"].as_str().unwrap() < after.as_str(),
+        "{status}"
+    );
     let points = db
         .sandbox
         .run(&["backup", "ls", "db", "--json"])

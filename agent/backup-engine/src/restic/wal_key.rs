@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use age::secrecy::ExposeSecret as _;
-use optimus_common::backup::{BackupFailure, FailureKind};
+use optimus_common::backup::{BackupFailure, FailureKind, NO_WAL_KEY};
 use rustic_core::jiff::Zoned;
 use rustic_core::repofile::{BlobType, Metadata, Node, NodeType, SnapshotFile, StringList};
 use rustic_core::{BlobId, DataId, Id};
@@ -60,7 +60,7 @@ impl Restic {
             }
             return Err(BackupFailure::new(
                 FailureKind::NoSuchSnapshot,
-                "the repository has no WAL key; a backup with `continuous` creates one",
+                format!("{NO_WAL_KEY}; a backup with `continuous` creates one"),
             ));
         }
         let repository = self

@@ -523,6 +523,7 @@ impl Applier<'_> {
             row.points
                 .retain(|point| !dropped.contains(&point.snapshot));
             record_usability(row, &task, phase, &message);
+            crate::backups::record_wal_verification(row, &task, phase, &message);
         } else {
             row.points.drain(..excess);
         }

@@ -1,11 +1,14 @@
 //! Tracks the recovery point of each destination of a continuous backup.
 
-use optimus_common::backup::{UnarchivedChanges, WalBacklog};
+use optimus_common::backup::{NO_WAL_KEY, UnarchivedChanges, WAL_GAP, WalBacklog};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
-use super::policy;
 use super::wal::{base_backups, unbroken_since};
-use crate::state::{BACKUP_MESSAGE_MAX, BackupRow, BackupStep, Feature, State, WalLag, WalStatus};
+use super::{point_of, policy};
+use crate::state::{
+    BACKUP_MESSAGE_MAX, BackupPhase, BackupRow, BackupStep, BackupTask, Feature, State, WalLag,
+    WalStatus,
+};
 
 /// A change reaches a healthy destination within this time.
 const SHIPPING_DELAY: Span = Span::secs(10);
@@ -16,6 +19,7 @@ const UNCONFIRMED_MAX: Span = Span::secs(45);
 const NODE_SILENT: &str = "the database's node is not responding";
 const NEW_PRIMARY: &str =
     "the destination has no backup of the new primary yet, and not all of its WAL";
+const BROKEN: &str = "the WAL after the newest backup cannot be restored; take a new backup";
 
 /// A destination of a continuous backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +66,9 @@ pub fn update_wal_status(
 ) -> Option<BackupStep> {
     let status = |target: &WalTarget| {
         let to = target.to.as_deref();
+        if let Some(status) = status_if_broken(row, to) {
+            return status;
+        }
         if let Some(change) = row.change_without_backup(to)
             && !to.is_some_and(|to| backlog.handed_over.contains(to))
             && !has_wal_after(row, to, change.at)
@@ -103,6 +110,52 @@ pub fn update_wal_status(
         .map(status)
         .collect();
     (statuses != row.wal).then_some(BackupStep::WalStatus { statuses })
+}
+
+/// Records whether a check or a drill could read the WAL after its backup. Shipping more WAL does not close a gap.
+pub fn record_wal_verification(
+    row: &mut BackupRow,
+    task: &BackupTask,
+    phase: BackupPhase,
+    message: &str,
+) {
+    let points = &row.points;
+    row.broken_wal
+        .retain(|id| points.iter().any(|point| point.snapshot == *id));
+    let is_verification = matches!(task, BackupTask::Check { .. } | BackupTask::Drill { .. });
+    let Some(point) = point_of(row, task).filter(|_| is_verification).cloned() else {
+        return;
+    };
+    if phase == BackupPhase::Succeeded {
+        row.broken_wal.remove(&point.snapshot);
+    } else if [WAL_GAP, NO_WAL_KEY]
+        .iter()
+        .any(|cause| message.starts_with(cause))
+    {
+        row.broken_wal.insert(point.snapshot.clone());
+    }
+    if let Some(broken) = status_if_broken(row, point.to.as_deref())
+        && let Some(status) = row.wal.iter_mut().find(|status| status.to == point.to)
+    {
+        *status = broken;
+    }
+}
+
+fn status_if_broken(row: &BackupRow, to: Option<&str>) -> Option<WalStatus> {
+    let points = row.points.iter();
+    let newest = points
+        .rev()
+        .find(|point| point.continuous && point.to.as_deref() == to)?;
+    row.broken_wal
+        .contains(&newest.snapshot)
+        .then(|| WalStatus {
+            to: newest.to.clone(),
+            lag: Some(WalLag {
+                complete_until: newest.at,
+                why: BROKEN.into(),
+                silent_since: None,
+            }),
+        })
 }
 
 /// Returns whether the destination `to` is recorded as having all WAL until after `time`.

@@ -103,6 +103,9 @@ pub struct BackupRow {
     /// The IDs of the originals in which a restore or a drill has found no initialized database.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unusable: BTreeSet<String>,
+    /// The snapshots after which a check or a drill could not read all of the WAL.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub broken_wal: BTreeSet<String>,
     /// The log index at which the cluster state was last restored or recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_index: Option<u64>,
