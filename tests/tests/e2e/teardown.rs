@@ -105,7 +105,7 @@ fn rejoined_host_keeps_its_cgroups() {
     let before = parent_cgroup(old);
     terminate(&mut sandbox, agent);
     fs::remove_dir_all(sandbox.path("agent/identity")).unwrap();
-    sandbox.agent();
+    sandbox.restart_agent();
     let new = wait_for("a replica on the new node", || {
         let replicas = sandbox.replicas("db");
         let ready = replicas.iter().filter(|replica| replica["ready"] == true);
