@@ -190,6 +190,7 @@ pub async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Opt
             // A name such as `8.0.404` or `gradle-core-8.10.jar`. A symlink may hide the number.
             let own = |entry: std::io::Result<fs::DirEntry>| {
                 let path = fs::canonicalize(entry.ok()?.path()).ok()?;
+                let path = versioned_link_to(&path).unwrap_or(path);
                 let name = path.file_name()?.to_str()?;
                 // The directory holds many other libraries besides the core one.
                 let own = match *subdir {
@@ -212,6 +213,17 @@ pub async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Opt
         }
     };
     parse_version(&text)
+}
+
+/// Debian installs `maven3-core.jar`, and has the version only in the name of a link beside it.
+fn versioned_link_to(library: &Path) -> Option<PathBuf> {
+    let product = library.file_name()?.to_str()?.strip_suffix("-core.jar")?;
+    let prefix = format!("{product}-core-");
+    let entries = fs::read_dir(library.parent()?).ok()?.flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+        .map(|entry| entry.path())
+        .find(|link| fs::canonicalize(link).is_ok_and(|target| target == library))
 }
 
 /// Extracts the first version from text such as `Python 3.11.7`.

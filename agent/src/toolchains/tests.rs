@@ -149,6 +149,21 @@ fn version_is_parsed_from_program_output() {
 }
 
 #[tokio::test]
+async fn version_of_debians_maven_is_found_without_running_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let [bin, lib, java] = ["maven/bin", "maven/lib", "java"].map(|name| dir.path().join(name));
+    program(&bin.join("mvn"), "#!/bin/sh\nexit 1\n");
+    for made in [&lib, &java] {
+        fs::create_dir(made).unwrap();
+    }
+    let core = java.join("maven3-core.jar");
+    fs::write(&core, "").unwrap();
+    symlink(&core, java.join("maven3-core-3.8.7.jar")).unwrap();
+    symlink(&core, lib.join("maven-core-3.x.jar")).unwrap();
+    assert_eq!(find_in(&[bin], false).await["mvn"][0].version, "3.8.7");
+}
+
+#[tokio::test]
 async fn versions_side_by_side_are_reported_and_selected() {
     let dir = tempfile::tempdir().unwrap();
     let bin = dir.path().join("bin");
