@@ -37,14 +37,21 @@ pub fn check(before: &State, command: &Command, at: Timestamp) -> Result<(), Box
     let Some(first) = keys.first() else {
         return Ok(());
     };
-    let mut rows = before.workloads_in(&first.project, &first.environment);
-    let has_storage = rows.any(|row| {
+    let has_storage = |key: &WorkloadKey| {
         before
-            .releases_of(&row.key)
-            .any(|release| !written(&row.key, &release.spec).is_empty())
-    });
-    // A promotion can bring both writers into an empty environment.
-    if !has_storage && !matches!(command, Command::Promote { .. }) {
+            .releases_of(key)
+            .any(|release| !written(key, &release.spec).is_empty())
+    };
+    let may_conflict = match command {
+        // A promotion can bring both writers into an empty environment.
+        Command::Promote { .. } => true,
+        // Scaling creates no release, so the rest of the environment need not be read.
+        Command::Scale { key, .. } => has_storage(key),
+        _ => before
+            .workloads_in(&first.project, &first.environment)
+            .any(|row| has_storage(&row.key)),
+    };
+    if !may_conflict {
         return Ok(());
     }
     let mut after = before.clone();
