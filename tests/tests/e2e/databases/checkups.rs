@@ -93,7 +93,9 @@ fn refused_application_and_near_limits_are_reported_without_a_restart() {
     let next_transaction = "select pg_snapshot_xmax(pg_current_snapshot())";
     let idle = sql(next_transaction);
     let hold = |count: u32| {
-        let line = format!("for n in $(seq {count}); do sleep 600 | psql \"$URL\" & done; wait");
+        // A probe may have the last free connection for a moment.
+        let connect = r#"until psql "$URL" -c '\! sleep 600'; do sleep 1; done"#;
+        let line = format!("for n in $(seq {count}); do {connect} & done; wait");
         let mut command = sandbox.command(&["exec", "web", "--", "sh", "-c", &line]);
         command
             .stdin(Stdio::null())
@@ -103,7 +105,7 @@ fn refused_application_and_near_limits_are_reported_without_a_restart() {
     };
     let mut holders = vec![hold(8)];
     wait_for_fault(&sandbox, "db", "most of the database's connections");
-    holders.push(hold(4));
+    holders.push(hold(2));
     wait_for_fault(&sandbox, "db", "all of the database's connections");
     assert!(sandbox.run(&["status"]).all().contains("PgBouncer"));
     assert_eq!(
