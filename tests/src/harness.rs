@@ -533,7 +533,8 @@ impl Drop for Sandbox {
 /// Kills the replicas and proxies started by agents under `root` and removes their cgroups. Both outlive their agent by
 /// design, but must not outlive a test. The iterator yields the agents' logs.
 pub fn kill_replicas(root: &Path, agent_logs: impl Iterator<Item = String>) {
-    let pids = pids_with(&root.display().to_string());
+    let mut pids = pids_with(&root.display().to_string());
+    pids.extend(pids_working_in(root));
     for &pid in &pids {
         // SAFETY: plain kill(2).
         unsafe { libc::kill(pid, libc::SIGKILL) };
@@ -553,6 +554,16 @@ pub fn kill_replicas(root: &Path, agent_logs: impl Iterator<Item = String>) {
             let _ = fs::remove_dir_all(Path::new(memory).join(format!("{owner}.files")));
         }
     }
+}
+
+/// Returns the processes whose working directory is below `root`. This finds the Valkey of a killed `optimus dev`.
+fn pids_working_in(root: &Path) -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter(move |entry| {
+            fs::read_link(entry.path().join("cwd")).is_ok_and(|dir| dir.starts_with(root))
+        })
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// Derives the name of an agent's cgroup directory from its startup log line.
