@@ -1,7 +1,7 @@
 //! Extends the integrity check of a repository to the WAL that is stored beside it.
 
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, NO_WAL_KEY, RestoreParams, WorkerJob,
+    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, RestoreParams, WorkerJob,
 };
 use optimus_common::{Name, Timestamp};
 
@@ -27,7 +27,6 @@ impl Backups {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let is_own_archive = replay.remote_name.is_none() && request.to == request.wal_destination;
         let preview = RestoreParams {
             snapshot: snapshot.clone(),
             paths: vec![],
@@ -41,11 +40,6 @@ impl Backups {
             tokio::time::sleep(delay).await;
             let job = self.run_restore_job(repository.clone(), preview.clone(), None, requester);
             let missing = match job.await {
-                BackupEvent::Failed(failure) if failure.message.starts_with(NO_WAL_KEY) => {
-                    return BackupEvent::Failed(failure);
-                }
-                // WAL shipping watches the node's own archive for gaps.
-                _ if is_own_archive => break,
                 BackupEvent::Done(BackupTaskOutput::Restored(planned)) => missing_segment(&planned),
                 other => return other,
             };

@@ -1,6 +1,9 @@
 //! Point-in-time recovery tests with the real binary, Debian's PostgreSQL and the `examples/postgres` project. They
 //! need root and cgroups.
 
+mod copies;
+mod verification;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
@@ -8,7 +11,7 @@ use std::process::{Command, Stdio};
 use optimus_tests::harness::*;
 use serde_json::Value;
 
-use crate::bucket::{self, BUCKET, KEY, KEY_ID};
+use crate::bucket::{KEY, KEY_ID};
 use crate::engine;
 
 struct Postgres {
@@ -558,228 +561,6 @@ fn unarchived_wal_is_restored_too() {
     assert_eq!(db.sql("select count(*) from orders"), "2");
     db.restore(&["--at", &first, "--yes"]);
     assert_eq!(db.sql("select what from orders"), "just now");
-}
-
-#[test]
-fn restore_drill_starts_a_server_on_the_backup() {
-    let db = Postgres::new();
-    db.sql("create table orders (what text); insert into orders select 'x' from generate_series(1, 1000)");
-    // The first backup starts automatically, and the policy then triggers a restore drill.
-    let drilled = wait_for("the first trial", || {
-        let shown = db.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0].clone();
-        assert_ne!(shown["last_run"]["phase"], "failed", "{shown}");
-        shown["proved"].is_object().then_some(shown)
-    });
-    assert_eq!(drilled["proved"]["checked"], true);
-    assert_eq!(drilled["proved"]["id"], drilled["newest"]["id"]);
-    let said = db.sandbox.run(&["backup", "drill", "db"]).expect(0).all();
-    assert!(said.contains("check passed"), "{said}");
-    // The drill leaves nothing behind and does not affect the live database.
-    let entries_of = |dir: &str| {
-        fs::read_dir(db.sandbox.path(dir))
-            .unwrap()
-            .flatten()
-            .map(|e| e.file_name())
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(entries_of("dev/agent/volumes/shop"), ["prod"]);
-    assert_eq!(entries_of("dev/agent/allocs").len(), 1);
-    assert_eq!(db.sql("select count(*) from orders"), "1000");
-}
-
-#[test]
-fn check_reports_a_lost_wal_key_until_the_next_backup() {
-    let db = Postgres::new();
-    let is_current = || db.wal_status(0)["up_to_date"] == true;
-    let check = || db.sandbox.run(&["backup", "check", "db"]);
-    wait_for("the first backup", || is_current().then_some(()));
-    check().expect(0);
-    let points = db
-        .sandbox
-        .run(&["backup", "ls", "db", "--json"])
-        .expect(0)
-        .stdout;
-    let snapshots = db.sandbox.path("dev/agent/backups/shop/prod/snapshots");
-    for file in fs::read_dir(snapshots).unwrap().flatten() {
-        if !points.contains(file.file_name().to_str().unwrap()) {
-            fs::remove_file(file.path()).unwrap();
-        }
-    }
-    let failed = check().expect(1).stderr;
-    assert!(failed.contains("no WAL key"), "{failed}");
-    assert!(!is_current());
-
-    db.sandbox.run(&["backup", "run", "db"]).expect(0);
-    db.sql("create table orders as select 1");
-    check().expect(0);
-    wait_for("a new recovery point", || is_current().then_some(()));
-    db.restore(&["--at", &db.recovery_target(), "--yes"]);
-    assert_eq!(db.sql("select count(*) from orders"), "1");
-}
-
-#[test]
-fn wal_is_replicated_to_all_copy_destinations() {
-    let server = bucket::Server::new();
-    let bucket = format!("s3://{BUCKET}/optimus");
-    let disk = tempfile::tempdir().unwrap();
-    let disk = disk.path();
-    let db = Postgres::with_policy(&format!(
-        "copies_to = [\"{bucket}?endpoint={}\", \"{}\"]",
-        server.endpoint(),
-        disk.display()
-    ));
-    db.sql("create table orders (what text)");
-    db.sandbox.run(&["backup", "run", "db"]).expect(0);
-    wait_for("both copies", || {
-        let backups =
-            db.sandbox.run(&["backup", "ls", "--json"]).expect(0).json()["items"][0].clone();
-        backups["copies"]
-            .as_array()?
-            .iter()
-            .all(|copy| copy["missing"] == 0)
-            .then_some(())
-    });
-    let after = db.recovery_target();
-    db.sql("insert into orders values ('after the backup')"); // the WAL segment is far from full and not archived
-    let file = db.sql("select pg_walfile_name(pg_current_wal_lsn())");
-    wait_for("a part of the file in the last place", || {
-        let repository = disk.join("shop/prod");
-        let wal_entry = repository
-            .join("wal/db")
-            .exists()
-            .then(|| fs::read_dir(database_in(&repository)).ok())??;
-        wal_entry
-            .flatten()
-            .any(|wal_entry| wal_entry.file_name().to_string_lossy().starts_with(&file))
-            .then_some(())
-    });
-    // Restore the backup, the WAL key and the WAL from the bucket alone.
-    wait_for("the change in the bucket", || {
-        let output = db
-            .sandbox
-            .run(&["backup", "drill", "db", "--copies-in", &bucket])
-            .expect(0)
-            .all();
-        let last = output
-            .split("the last included change is from ")
-            .nth(1)
-            .and_then(|rest| rest.split([',', ';']).next());
-        last.is_some_and(|last| last >= after.as_str())
-            .then_some(())
-    });
-
-    // One destination loses a segment.
-    let [_, lost, newest] = [(); 3].map(|()| {
-        db.sql("insert into orders values ('later')");
-        db.sql("select pg_walfile_name(pg_switch_wal())")
-    });
-    let archive = database_in(&disk.join("shop/prod"));
-    wait_for("the newest segment on the disk", || {
-        archive
-            .join(format!("{newest}.zst.age"))
-            .exists()
-            .then_some(())
-    });
-    fs::remove_file(archive.join(format!("{lost}.zst.age"))).unwrap();
-    let check = |to: &str| {
-        db.sandbox
-            .run(&["backup", "check", "db", "--destination", to])
-    };
-    let failed = check(disk.to_str().unwrap()).expect(1).stderr;
-    assert!(failed.contains(&lost), "{failed}");
-    check(&bucket).expect(0);
-    let status = db.wal_status(2);
-    assert!(
-        status["recovery_point"].as_str().unwrap() < after.as_str(),
-        "{status}"
-    );
-    let points = db
-        .sandbox
-        .run(&["backup", "ls", "db", "--json"])
-        .expect(0)
-        .json();
-    let copy = (points["items"].as_array().unwrap().iter())
-        .filter(|point| {
-            point["to"]
-                .as_str()
-                .is_some_and(|to| to.starts_with(&bucket))
-        })
-        .max_by_key(|point| point["at"].as_str())
-        .unwrap_or_else(|| panic!("{points}"));
-    db.restore(&[
-        "--backup",
-        copy["id"].as_str().unwrap(),
-        "--at",
-        "0s",
-        "--yes",
-    ]);
-    assert_eq!(db.sql("select count(*) from orders"), "4");
-}
-
-#[test]
-fn added_destination_gets_the_wal_and_reports_its_recovery_point() {
-    let db = Postgres::new();
-    let disk = tempfile::tempdir().unwrap();
-    db.sql("create table orders (what text)");
-    db.sandbox.run(&["backup", "run", "db"]).expect(0);
-    let file = db.sandbox.project("example", &[]).join("optimus.toml");
-    fs::write(
-        &file,
-        format!(
-            "{}copies_to = [\"{}\"]\n",
-            fs::read_to_string(&file).unwrap(),
-            disk.path().display()
-        ),
-    )
-    .unwrap();
-    db.sandbox
-        .run(&[
-            "deploy",
-            file.parent().unwrap().to_str().unwrap(),
-            "--project",
-            "shop",
-            "--env",
-            "prod",
-        ])
-        .expect(0);
-    let status_with = |up_to_date: bool| {
-        let status = db.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0].clone();
-        (status["wal_destinations"][1]["up_to_date"] == up_to_date).then_some(status)
-    };
-    wait_for("the new destination to be up to date", || status_with(true));
-
-    // The preview counts a change that is only in an incomplete segment.
-    let before = db.recovery_target();
-    db.sql("insert into orders values ('after the backup')");
-    wait_for("a preview that includes the change", || {
-        let preview = db
-            .sandbox
-            .run(&[
-                "backup",
-                "restore",
-                "db",
-                "--at",
-                "0s",
-                "--dry-run",
-                "--json",
-            ])
-            .expect(0)
-            .json();
-        (preview["reached"]["last"].as_str()? >= before.as_str()).then_some(())
-    });
-
-    // The disk looks unmounted from now on. A backup makes the leader check the destinations without delay.
-    fs::remove_file(disk.path().join("shop/prod/config")).unwrap();
-    let status = wait_for("the new destination to be behind", || {
-        db.sql("insert into orders values ('lost')");
-        db.sandbox.run(&["backup", "run", "db"]).expect(0);
-        status_with(false)
-    });
-    assert!(
-        status["wal_destinations"][1]["recovery_point"].is_string()
-            && status["concern"].is_string(),
-        "{status}"
-    );
 }
 
 #[test]
