@@ -1,6 +1,7 @@
 //! The simulated cluster of a scenario: the state and its log, a clock, the leader and the modelled agents.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
@@ -577,9 +578,14 @@ impl World {
     pub(super) fn check_replay(&self) -> anyhow::Result<()> {
         let mut plain = State::default();
         let mut by_snapshots = State::default();
-        for (index, proposal) in &self.log {
-            plain.apply(*index, proposal.clone());
-            by_snapshots.apply(*index, proposal.clone());
+        let stride: NonZeroUsize = std::env::var("SCENARIO_SNAPSHOT_STRIDE")
+            .map_or(Ok(NonZeroUsize::MIN), |text| text.parse())
+            .context("SCENARIO_SNAPSHOT_STRIDE is not a positive number")?;
+        for commands in self.log.chunks(stride.get()) {
+            for (index, proposal) in commands {
+                plain.apply(*index, proposal.clone());
+                by_snapshots.apply(*index, proposal.clone());
+            }
             by_snapshots = State::from_bytes(&by_snapshots.to_bytes())?;
         }
         ensure!(

@@ -1,11 +1,12 @@
 //! The PgBouncer example.
 
+use optimus_tests::rng::number_from_env;
+
 use super::*;
 
-const CLIENTS: usize = 1000;
-
 #[test]
-fn thousand_clients_share_a_pool_across_a_failover_and_a_rotation() {
+fn clients_share_a_pool_across_a_failover_and_a_rotation() {
+    let count = number_from_env("OPTIMUS_POOLED_CLIENTS", 1000) as usize;
     let mut site = Site::start(0);
     let example = repo_root().join("examples/pgbouncer");
     let read = |name: &str| fs::read_to_string(example.join(name)).unwrap();
@@ -20,7 +21,7 @@ fn thousand_clients_share_a_pool_across_a_failover_and_a_rotation() {
     );
     let acks = site.hosts.path("acks-host-2");
     let clients = format!(
-        "run = 'ulimit -n 4096; ACKS={} exec /usr/bin/python3 $OPTIMUS_FILES/clients.py {CLIENTS}'\nuser = 'root'\ncpu = '0.1..1'\n\
+        "run = 'ulimit -n 4096; ACKS={} exec /usr/bin/python3 $OPTIMUS_FILES/clients.py {count}'\nuser = 'root'\ncpu = '0.1..1'\n\
          memory = '128M..512M'\nfiles.'clients.py'.text = {:?}\n{on_third_host}",
         acks.display(),
         include_str!("pooled_clients.py")
@@ -39,7 +40,7 @@ fn thousand_clients_share_a_pool_across_a_failover_and_a_rotation() {
                 .lines()
                 .filter_map(|line| line.split_once(' '));
             let clients: BTreeSet<&str> = clients.map(|(_, client)| client).collect();
-            (clients.len() >= CLIENTS).then_some(())
+            (clients.len() >= count).then_some(())
         });
     };
     wait_for_every_client(&site);
