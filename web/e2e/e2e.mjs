@@ -475,10 +475,9 @@ try {
   ];
   const commands = new Commands();
   // Running axe on every page, opening every action's dialog and repeating that for each role takes many minutes, so
-  // `make test` only checks that each page loads without errors, on its first tab.
+  // `make test` only checks that each page loads without errors.
   const roles = ["vera", "otto"].slice(0, Number(process.env.OPTIMUS_ROLE_SWEEPS ?? 2));
   for (const [name, path] of [...PAGES, ...here]) {
-    if (roles.length === 0 && /[?&](tab|view)=/.test(path)) continue;
     await page.goto(world.origin + path);
     await settled(page);
     if (roles.length === 0) continue;
