@@ -27,7 +27,7 @@ use self::reconcile::{HeldState, Step};
 use crate::alloc::context::AllocContext;
 use crate::alloc::worker::Worker;
 use crate::data_dir::{VOLUMES, alloc_dir, make_dir};
-use crate::driver::{Driver, Run, dynamic_user};
+use crate::driver::{Driver, dynamic_user};
 use crate::ledger::{AllocRecord, LedgerContents, Sealer};
 use crate::link::handler::{AllocHandler, OlderGeneration};
 use crate::logs;
@@ -62,7 +62,7 @@ struct Inner {
     desired: DesiredSet,
     held: BTreeMap<AllocId, AllocHandle>,
     /// Runs recovered at startup with no other record. The first desired set decides whether they are killed.
-    orphans: BTreeMap<AllocId, Arc<dyn Run>>,
+    orphans: BTreeMap<AllocId, restore::FoundRun>,
     /// Ledger records from the previous agent. Each is handed to its allocation's worker.
     records: BTreeMap<AllocId, AllocRecord>,
 }
@@ -354,12 +354,15 @@ impl Manager {
     }
 
     /// Kills recovered runs that are not in the desired set.
-    fn kill_orphans(&self, orphans: BTreeMap<AllocId, Arc<dyn Run>>) {
-        for (id, run) in orphans {
+    fn kill_orphans(&self, orphans: BTreeMap<AllocId, restore::FoundRun>) {
+        for (id, restore::FoundRun { driver, run }) in orphans {
             tracing::warn!(alloc = %id, pid = run.pid(), "killing a run that is not in the desired set");
+            let detach = self.ctx.runtime.detach.clone();
             self.ctx.runtime.spawn("orphan", async move {
                 if let Err(error) = run.kill().await {
                     tracing::error!(alloc = %id, error = %crate::ledger::error_chain(&error), "failed to kill an orphaned run");
+                } else if detach.run_until_cancelled(run.wait()).await.is_some() {
+                    driver.clean_up(id, run.attempt()).await;
                 }
             });
         }

@@ -11,22 +11,28 @@ use optimus_common::protocol::DesiredAlloc;
 
 use super::{ALLOC_FILE, Manager};
 use crate::data_dir::alloc_dir;
-use crate::driver::{RecoveredRun, Run};
+use crate::driver::{Driver, RecoveredRun, Run};
 use crate::ledger::KIND_DESIRED;
 
 /// Maximum number of directories examined at startup. Far more than ever exist.
 const DIRS_MAX: usize = 100_000;
 
+/// A live run, and the driver that recovered it.
+pub(super) struct FoundRun {
+    pub driver: Arc<dyn Driver>,
+    pub run: Arc<dyn Run>,
+}
+
 impl Manager {
     /// Recovers live runs that are not in the ledger's desired set.
     pub(super) async fn restore(&self, rebuilt: bool) {
         for id in self.unaccounted() {
-            let Some(run) = self.find_alive(id).await else {
+            let Some(found) = self.find_alive(id).await else {
                 continue;
             };
             match self.read_alloc_file(id) {
                 Some(alloc) => {
-                    tracing::warn!(alloc = %id, workload = %alloc.key, pid = run.pid(), keep = rebuilt, "found a run that is not in the ledger");
+                    tracing::warn!(alloc = %id, workload = %alloc.key, pid = found.run.pid(), keep = rebuilt, "found a run that is not in the ledger");
                     let mut inner = self.lock();
                     if rebuilt {
                         // Treat it as desired until a server says otherwise.
@@ -36,8 +42,8 @@ impl Manager {
                     }
                 }
                 None => {
-                    tracing::error!(alloc = %id, pid = run.pid(), "found a run with no allocation record; keeping it until a server sends the desired set");
-                    self.lock().orphans.insert(id, run);
+                    tracing::error!(alloc = %id, pid = found.run.pid(), "found a run with no allocation record; keeping it until a server sends the desired set");
+                    self.lock().orphans.insert(id, found);
                 }
             }
         }
@@ -60,10 +66,11 @@ impl Manager {
             .collect()
     }
 
-    async fn find_alive(&self, id: AllocId) -> Option<Arc<dyn Run>> {
+    async fn find_alive(&self, id: AllocId) -> Option<FoundRun> {
         for driver in self.drivers.values() {
             if let Some(RecoveredRun::Alive(run)) = driver.recover(id).await {
-                return Some(run);
+                let driver = Arc::clone(driver);
+                return Some(FoundRun { driver, run });
             }
         }
         None

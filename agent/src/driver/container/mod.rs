@@ -360,7 +360,13 @@ impl Shared {
         let attempts = segments::attempts(&dir).unwrap_or_default();
         let newest = attempts.last().copied()?;
         for attempt in attempts.into_iter().rev() {
-            match self.recover_attempt(alloc, attempt).await {
+            let recovery = self.recover_attempt(alloc, attempt).await;
+            if !matches!(recovery, AttemptRecovery::Alive(_)) {
+                // An allocation that is no longer desired gets no worker, so only a sweep removes its container.
+                let name = container_name(alloc, attempt);
+                self.leftovers().known.remove(&name);
+            }
+            match recovery {
                 AttemptRecovery::Nothing => {}
                 AttemptRecovery::Alive(run) => return Some(RecoveredRun::Alive(run)),
                 AttemptRecovery::Ended(reason) => {
@@ -700,7 +706,7 @@ impl Driver for ContainerDriver {
     fn sweep(&self, keep: BTreeSet<AllocId>) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
-            shared.sweep(keep.clone()).await;
+            shared.begin_sweeps(keep.clone()).await;
             shared.sweep_groups(keep).await;
         })
     }

@@ -33,14 +33,20 @@ const NOT_OURS: u16 = 403;
 /// Removals that are pending until the engine is available.
 #[derive(Default)]
 pub(super) struct Leftovers {
-    /// Containers that this agent created or recovered. Sweeps skip them.
+    /// Containers that this agent created, or found running. Sweeps skip them.
     pub known: BTreeSet<String>,
     /// Containers whose create request has not been answered.
     pending_creates: BTreeSet<String>,
     /// Pending removals by container name, with the monotonic time they were queued.
     remove: BTreeMap<String, Duration>,
-    /// The allocations to keep, for a sweep that was deferred because the engine was unavailable.
-    sweep: Option<BTreeSet<AllocId>>,
+    sweep: Option<PendingSweep>,
+}
+
+/// The sweep for containers of previous agents.
+struct PendingSweep {
+    keep: BTreeSet<AllocId>,
+    /// Monotonic time until which a request of the previous agent may still produce a container.
+    repeat_until: Duration,
 }
 
 impl Leftovers {
@@ -65,6 +71,7 @@ impl Leftovers {
     }
 
     fn remove_later(&mut self, name: &str, now: Duration) {
+        self.known.remove(name);
         self.pending_creates.remove(name);
         if self.remove.len() < LEFTOVERS_MAX {
             self.remove.insert(name.to_owned(), now);
@@ -164,22 +171,33 @@ impl Shared {
                     self.leftovers().remove.remove(&name);
                 }
             }
-            if let Some(keep) = sweep {
-                self.sweep(keep).await;
+            if let Some(sweep) = sweep {
+                self.sweep(sweep).await;
             }
         }
     }
 
-    /// Removes this agent's containers, except for the newest attempt of each allocation in `keep`.
-    pub(super) async fn sweep(self: &Arc<Self>, keep: BTreeSet<AllocId>) {
-        let names = match self.list_owned().await {
-            Ok(names) => names,
-            Err(error) if error.is_unavailable() => {
-                self.leftovers().sweep = Some(keep);
-                return;
+    /// Removes the containers that previous agents left, and keeps looking for them for [`LATE_CREATE_WINDOW`].
+    pub(super) async fn begin_sweeps(&self, keep: BTreeSet<AllocId>) {
+        let repeat_until = self.env.clock.monotonic() + LATE_CREATE_WINDOW;
+        self.sweep(PendingSweep { keep, repeat_until }).await;
+    }
+
+    async fn sweep(&self, sweep: PendingSweep) {
+        let is_last = self.env.clock.monotonic() >= sweep.repeat_until;
+        match self.remove_leaked(&sweep.keep).await {
+            Ok(()) if is_last => return,
+            Err(error) if !error.is_unavailable() => {
+                tracing::warn!(%error, "failed to look for leaked containers");
             }
-            Err(error) => return tracing::warn!(%error, "failed to look for leaked containers"),
-        };
+            _ => {}
+        }
+        self.leftovers().sweep = Some(sweep);
+    }
+
+    /// Removes this agent's unknown containers, except for the newest attempt of each allocation in `keep`.
+    async fn remove_leaked(&self, keep: &BTreeSet<AllocId>) -> Result<(), EngineError> {
+        let names = self.list_owned().await?;
         let allocs_dir = self.config.allocs_dir.clone();
         let newest = |id: &AllocId| {
             let attempt = *segments::attempts(&alloc_dir(&allocs_dir, *id))
@@ -195,10 +213,13 @@ impl Shared {
             match self.remove(&name).await {
                 Ok(()) => tracing::warn!(container = name, "removed a leaked container"),
                 Err(error) => {
-                    tracing::warn!(container = name, %error, "failed to remove a leaked container")
+                    tracing::warn!(container = name, %error, "failed to remove a leaked container; will retry later");
+                    let now = self.env.clock.monotonic();
+                    self.leftovers().remove_later(&name, now);
                 }
             }
         }
+        Ok(())
     }
 
     /// Kills and removes this agent's cgroups that have no allocation in `keep`. Runs before anything is started.

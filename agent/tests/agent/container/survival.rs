@@ -374,3 +374,48 @@ fn externally_removed_container_is_recreated() {
     assert_eq!(status.phase, Phase::Running);
     assert!(engine.containers().contains(&container_name(web.id, 2)));
 }
+
+#[test]
+fn next_agent_removes_the_containers_of_interrupted_stops_and_starts() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let mut spec = container_spec("trap '' TERM; echo up; exec sleep 1000");
+    spec.stop.grace = optimus_common::time::Span::secs(600);
+    let stopping = replica(1, &spec, None);
+    node.add_desired([stopping.clone()]);
+    node.logged(stopping.id, "up");
+    let name = container_name(stopping.id, 1);
+    let format = "optimus.owner={{index .Config.Labels \"optimus.owner\"}}";
+    let label = engine.docker(&["inspect", "--format", format, &name]);
+    node.drop_all();
+    node.crash();
+    engine.docker(&["kill", &name]);
+    engine.docker(&["wait", &name]);
+    node.start();
+    wait_for("the stopped container is removed", || {
+        engine.containers().is_empty().then_some(())
+    });
+
+    // Without its allocation file, a run is kept until the next desired set.
+    let orphan = replica(2, &spec, None);
+    node.add_desired([orphan.clone()]);
+    node.logged(orphan.id, "up");
+    node.drop_all();
+    node.crash();
+    let file = format!("allocs/{}/alloc", orphan.id);
+    std::fs::remove_file(node.config.data_dir.join(file)).unwrap();
+    node.start();
+    assert_eq!(engine.containers(), [container_name(orphan.id, 1)]);
+    node.drop_all();
+    wait_for("the orphan is removed", || {
+        engine.containers().is_empty().then_some(())
+    });
+
+    // The engine may complete a request of the dead agent after the next one has started.
+    node.crash();
+    node.start();
+    engine.docker(&["create", "--label", &label, IMAGE, "true"]);
+    wait_for("the late container is removed", || {
+        engine.containers().is_empty().then_some(())
+    });
+}
