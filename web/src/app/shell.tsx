@@ -3,6 +3,7 @@ import { Outlet, useLocation, useMatches } from "@tanstack/react-router";
 import { lazy, Suspense, useEffect, useState } from "react";
 import { start, stop } from "../api/live";
 import { useDenied, useMe, useScopesWith } from "../api/me";
+import { refresh } from "../api/refresh";
 import { touches } from "../api/touch";
 import type { Me } from "../api/types";
 import { useLogOut } from "../features/auth/session";
@@ -51,7 +52,7 @@ function useLiveUpdates(enabled: boolean) {
   useEffect(() => {
     if (!enabled) return;
     // Denied queries are retried only when the stream restarts, which happens when the user's roles change.
-    start((subjects) => client.invalidateQueries({ predicate: ({ queryKey: [path], state }) => !(subjects && isRefused(state.error)) && touches(String(path), subjects) }, { cancelRefetch: false }));
+    start((subjects) => refresh(client, ({ queryKey: [path], state }) => !(subjects && isRefused(state.error)) && touches(String(path), subjects)));
     return stop;
   }, [client, enabled]);
 }
