@@ -5,12 +5,6 @@ import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { freePort, open, start, until } from "./harness.mjs";
 
-/**
- * A page must say within a second that it is cut off. That is counted in its own turns of so many milliseconds: on a machine that is busy
- * they take longer, as all that the page does. Half of those that a second has: a turn is never shorter, but often longer.
- */
-const TURN_MS = 10;
-const SAID_TURNS = 50;
 const NAMES = ["one", "two", "three"];
 
 /** Every event that the stream gives a page, in its order. */
@@ -70,16 +64,10 @@ export async function failover(optimus) {
     await page.getByText("Live", { exact: true }).waitFor();
     await run(0);
 
-    console.log("  says at once that its own server is gone, and goes on when it is back");
-    const said = page.evaluate(async (turn) => {
-      const began = performance.now();
-      let turns = 0;
-      for (; !document.body.innerText.includes("Disconnected for"); turns++) await new Promise((next) => setTimeout(next, turn));
-      return { turns, after: performance.now() - began };
-    }, TURN_MS);
+    console.log("  says that its own server is gone, and goes on when it is back");
+    // src/api/live.test.ts checks that this does not wait for a timer.
     servers[1].process.kill("SIGKILL");
-    const { turns, after } = await said;
-    assert.ok(turns <= SAID_TURNS, `it took ${turns} turns to say so, ${after.toFixed(0)} ms`);
+    await page.getByText("Disconnected for").waitFor();
     await until("the others to take a change", () => deploy(2, "sweep"));
     await run(1);
     await page.getByText("Live", { exact: true }).waitFor();
@@ -91,7 +79,6 @@ export async function failover(optimus) {
     const all = await events();
     await until("the newest event", () => heard.includes(all.at(-1)));
     assert.deepEqual(heard.slice(0, all.length), all);
-    console.log(`  (${all.length} events; cut off was said after ${after.toFixed(0)} ms)`);
   } finally {
     await world.end();
     for (const server of servers) rmSync(server.dir, { recursive: true, force: true });

@@ -161,6 +161,17 @@ async function fresh(context, origin) {
   );
 }
 
+/** Runs in the page. As on a busy machine, reads then finish in any order, and a change is visible before its response arrives. */
+function delayResponses(maxMs) {
+  const send = window.fetch;
+  window.fetch = async (url, options) => {
+    const response = await send(url, options);
+    const isRead = (options?.method ?? "GET") === "GET";
+    await new Promise((resolve) => setTimeout(resolve, maxMs * (isRead ? Math.random() ** 3 : 1)));
+    return response;
+  };
+}
+
 /** A page of a browser of its own, where nobody is logged in. */
 export async function stranger(world) {
   // Without reduced motion, axe could measure the contrast of a dialog that is still fading in.
@@ -168,6 +179,7 @@ export async function stranger(world) {
   // Also of pages that are opened later.
   context.setDefaultTimeout(PATIENCE);
   if (process.env.OPTIMUS_SITE === "fresh") await fresh(context, world.origin);
+  if (process.env.OPTIMUS_JITTER_MS) await context.addInitScript(delayResponses, Number(process.env.OPTIMUS_JITTER_MS));
   const page = await context.newPage();
   return { page, context };
 }

@@ -81,6 +81,8 @@ export async function activityGroupsJobRuns(world, page) {
       await page.getByRole("button", { name: "Run now" }).click();
       await page.getByRole("dialog").getByText("This will start a run of greet.").waitFor();
       await page.getByRole("dialog").getByRole("button", { name: "Run now" }).click();
+      // The run's events can arrive before the response that closes the dialog.
+      await page.getByRole("dialog").waitFor({ state: "detached" });
       await page.getByRole("row").filter({ hasText: `#${number}` }).getByText("Succeeded").waitFor();
     }
 
