@@ -10,6 +10,13 @@ import { editorText, setEditorText } from "./flows/editor.mjs";
 import { flows } from "./flows/index.mjs";
 import { choose, expectToast, freePort, noViolations, open, PAGES, settled, start, stranger, tabTo, until } from "./harness.mjs";
 
+// CI may keep only the last lines of the output, so they repeat the start of the error and its location.
+process.on("uncaughtException", (error) => {
+  const lines = String(error?.stack ?? error).split("\n");
+  console.error(error, ["\n---- failed", ...lines.slice(0, 6), ...lines.filter((line) => /^ +at .*\/e2e\//.test(line)).slice(0, 4)].join("\n"));
+  process.exit(1);
+});
+
 const [optimus] = process.argv.slice(2);
 const root = new URL("../../", import.meta.url).pathname;
 const world = await start(optimus, [], (dir) => {
@@ -552,16 +559,14 @@ try {
 } catch (error) {
   const shown = world.browser.contexts().flatMap((context) => context.pages());
   for (const page of shown) console.error(`---- ${page.url()}\n${await page.locator("body").innerText().catch(() => "")}`);
-  console.error(error, `\n---- optimus dev\n${world.said().slice(-3000)}`);
-  process.exitCode = 1;
+  console.error(`---- optimus dev\n${world.said().slice(-3000)}`);
+  throw error;
 } finally {
   await world.end();
 }
-if (!process.exitCode) {
-  await flows(optimus);
-  console.log("and in each feature's flows");
-  await failover(optimus);
-  console.log("and with three");
-  await elsewhere(optimus);
-  console.log("and with an identity provider");
-}
+await flows(optimus);
+console.log("and in each feature's flows");
+await failover(optimus);
+console.log("and with three");
+await elsewhere(optimus);
+console.log("and with an identity provider");
