@@ -9,6 +9,7 @@ use optimus_common::workload_text::{self, MARK};
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 
 use crate::auth::{Permission, Principal, Scope};
 
@@ -45,6 +46,23 @@ impl LogAccess {
         Filtered {
             access: self,
             value,
+        }
+    }
+
+    /// Returns the JSON of [`LogAccess::filtered`], but serializes `value` only once.
+    pub fn encode<T: Serialize>(&self, value: &T) -> serde_json::Result<String> {
+        if matches!(self, LogAccess::All) {
+            return serde_json::to_string(value);
+        }
+        let json = workload_text::to_marked_json(value)?;
+        Ok(self.filter_encoded(&json)?.unwrap_or(json))
+    }
+
+    /// Like [`LogAccess::encode`], for an item of a list.
+    pub fn encode_item<T: Serialize>(&self, item: &T) -> serde_json::Result<Box<RawValue>> {
+        match self {
+            LogAccess::All => to_raw_value(item),
+            LogAccess::Limited { .. } => RawValue::from_string(self.encode(item)?),
         }
     }
 

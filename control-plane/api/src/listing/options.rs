@@ -14,6 +14,7 @@ use optimus_common::time::SpanError;
 use optimus_control_plane::filter::{self, Filter};
 use serde::Serialize;
 use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::item_schema::ItemSchema;
 use super::projection::project_fields;
@@ -308,9 +309,9 @@ impl ListOptions {
         ))
     }
 
-    fn project_item<T: Serialize>(&self, item: &T) -> Result<Value, serde_json::Error> {
+    fn project_item<T: Serialize>(&self, item: &T) -> serde_json::Result<Box<RawValue>> {
         if self.fields.is_empty() {
-            return serde_json::to_value(item);
+            return to_raw_value(item);
         }
         let names: Vec<&str> = self
             .fields
@@ -318,7 +319,7 @@ impl ListOptions {
             .filter_map(|path| path.first())
             .map(String::as_str)
             .collect();
-        Ok(apply_field_mask(
+        to_raw_value(&apply_field_mask(
             &project_fields(item, &names)?,
             &self.fields.iter().map(Vec::as_slice).collect::<Vec<_>>(),
         ))
@@ -327,7 +328,7 @@ impl ListOptions {
 
 /// One page of a filtered, sorted or projected list.
 pub(crate) struct SelectedPage {
-    pub items: Vec<Value>,
+    pub items: Vec<Box<RawValue>>,
     /// Cursor of the last item, if there are more pages.
     pub next: Option<String>,
     /// Number of scanned rows that matched the filter.
@@ -383,15 +384,15 @@ impl DirectedSortKey {
     }
 }
 
-/// A page of typed items, or of JSON values if list options were applied or workload text was checked.
+/// A page whose items are already filtered for the reader and encoded.
 #[derive(Debug, Serialize)]
-#[serde(untagged)]
-pub(crate) enum ListPage<T> {
-    Whole(Page<T>),
-    Shaped(Page<Value>),
-}
+pub(crate) struct ListPage(pub(super) Page<Box<RawValue>>);
 
-impl<T: Serialize> ListPage<T> {
+impl ListPage {
+    pub fn index(&self) -> u64 {
+        self.0.index
+    }
+
     /// Serializes the page's contents, for comparing pages from different points in time.
     pub fn content_bytes(&self) -> Result<Vec<u8>, ApiError> {
         let mut body = to_json(self)?;
@@ -408,15 +409,6 @@ pub(crate) fn without_index(body: &[u8]) -> &[u8] {
         .windows(INDEX_KEY.len())
         .rposition(|window| window == INDEX_KEY);
     &body[..end.unwrap_or(body.len())]
-}
-
-impl<T> ListPage<T> {
-    pub fn index(&self) -> u64 {
-        match self {
-            ListPage::Whole(page) => page.index,
-            ListPage::Shaped(page) => page.index,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -510,6 +502,7 @@ mod tests {
                 .unwrap();
             assert_eq!(page.matched, 25);
             seen.extend(page.items.iter().map(|item| {
+                let item: Value = serde_json::from_str(item.get()).unwrap();
                 (
                     item["copies_ready"].as_i64().unwrap(),
                     item["n"].as_i64().unwrap(),

@@ -146,7 +146,7 @@ impl PageRequest {
         mut rows: impl Iterator<Item = R>,
         key: impl Fn(&R) -> String,
         render: impl Fn(R) -> Option<T>,
-    ) -> Result<ListPage<T>, ApiError> {
+    ) -> Result<ListPage, ApiError> {
         if self.options.is_plain() {
             let page: Vec<R> = rows.by_ref().take(self.size).collect();
             let rest = match self.total {
@@ -158,20 +158,13 @@ impl PageRequest {
                 .last()
                 .filter(|_| rest > 0)
                 .map(|last| self.token(&key(last), total_size_estimate));
-            let items = page.into_iter().filter_map(render);
-            if matches!(self.log_access, LogAccess::All) {
-                return Ok(ListPage::Whole(Page {
-                    items: items.collect(),
-                    next_page_token,
-                    index,
-                    total_size_estimate,
-                }));
-            }
-            let items = items
-                .map(|item| serde_json::to_value(self.log_access.filtered(item)))
+            let items = page
+                .into_iter()
+                .filter_map(render)
+                .map(|item| self.log_access.encode_item(&item))
                 .collect::<Result<_, _>>()
                 .map_err(ApiError::internal)?;
-            return Ok(ListPage::Shaped(Page {
+            return Ok(ListPage(Page {
                 items,
                 next_page_token,
                 index,
@@ -201,7 +194,7 @@ impl PageRequest {
         key: impl Fn(&R) -> String,
         summary: impl Fn(&R) -> G,
         render: impl Fn(R) -> T,
-    ) -> Result<ListPage<T>, ApiError> {
+    ) -> Result<ListPage, ApiError> {
         let keyed = |row: R| Some((key(&row), row));
         self.filter_and_sort(
             index,
@@ -213,7 +206,7 @@ impl PageRequest {
         )
     }
 
-    fn filter_and_sort<R, S, V: Serialize, T>(
+    fn filter_and_sort<R, S, V: Serialize>(
         &self,
         index: u64,
         mut rows: impl Iterator<Item = R>,
@@ -221,7 +214,7 @@ impl PageRequest {
         project: impl Fn(&S, &[&str]) -> Result<Value, serde_json::Error>,
         sort_key: impl Fn(&S, &[String]) -> Result<SortKey, serde_json::Error>,
         render_item: impl Fn(S) -> V,
-    ) -> Result<ListPage<T>, ApiError> {
+    ) -> Result<ListPage, ApiError> {
         let mut scanned = 0u64;
         let found = {
             let keyed = rows.by_ref().inspect(|_| scanned += 1).filter_map(keyed);
@@ -242,7 +235,7 @@ impl PageRequest {
         let next_page_token = found
             .next
             .map(|cursor| self.token(&cursor, total_size_estimate));
-        Ok(ListPage::Shaped(Page {
+        Ok(ListPage(Page {
             items: found.items,
             next_page_token,
             index,
@@ -331,11 +324,13 @@ mod tests {
                 .iter()
                 .copied()
                 .filter(|n| after.is_none_or(|after| *n > after));
-            let ListPage::Whole(page) = request.list(7, rest, u32::to_string, Some).unwrap() else {
-                panic!("expected a typed page")
-            };
+            let ListPage(page) = request.list(7, rest, u32::to_string, Some).unwrap();
             assert_eq!(page.total_size_estimate, 25);
-            seen.extend(page.items);
+            seen.extend(
+                page.items
+                    .iter()
+                    .map(|item| item.get().parse::<u32>().unwrap()),
+            );
             match page.next_page_token {
                 Some(next) => token = Some(next),
                 None => break,
@@ -359,9 +354,7 @@ mod tests {
             LogAccess::All,
         )
         .unwrap();
-        let ListPage::Whole(page) = first.list(7, rows(0), u32::to_string, Some).unwrap() else {
-            panic!("expected a typed page")
-        };
+        let ListPage(page) = first.list(7, rows(0), u32::to_string, Some).unwrap();
         assert_eq!(
             (page.items.len(), page.total_size_estimate, scanned.take()),
             (100, 10_000, 100)
@@ -374,14 +367,44 @@ mod tests {
             LogAccess::All,
         )
         .unwrap();
-        let ListPage::Whole(page) = second.list(7, rows(100), u32::to_string, Some).unwrap() else {
-            panic!("expected a typed page")
-        };
+        let ListPage(page) = second.list(7, rows(100), u32::to_string, Some).unwrap();
         assert_eq!(
-            (page.items[0], page.total_size_estimate, scanned.take()),
-            (100, 10_000, 101),
+            (
+                page.items[0].get(),
+                page.total_size_estimate,
+                scanned.take()
+            ),
+            ("100", 10_000, 101),
             "one extra row is scanned to detect a next page"
         );
+    }
+
+    #[test]
+    fn items_are_serialized_once_for_a_reader_without_logs() {
+        struct Item<'a>(&'a std::cell::Cell<u32>, &'a str);
+
+        impl Serialize for Item<'_> {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                self.0.set(self.0.get() + 1);
+                serializer.serialize_str(self.1)
+            }
+        }
+
+        let count = std::cell::Cell::new(0);
+        let access = LogAccess::new(&crate::auth::Principal::anonymous(), None);
+        let request =
+            PageRequest::new(None, None, "list".into(), ListOptions::default(), access).unwrap();
+        let rows = ["ready", "last log line: hunter2"].into_iter();
+        let page = request
+            .list(7, rows, ToString::to_string, |text| {
+                Some(Item(&count, text))
+            })
+            .unwrap();
+        assert_eq!(
+            serde_json::to_value(page).unwrap()["items"],
+            serde_json::json!(["ready", "last log line: [hidden: needs logs permission]"])
+        );
+        assert_eq!(count.get(), 2);
     }
 
     #[test]

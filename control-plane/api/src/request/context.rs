@@ -147,7 +147,8 @@ impl Ctx {
 
     /// Serializes a response body, without the workload text that the principal may not read.
     pub fn render<T: Serialize>(&self, value: &T) -> Result<Vec<u8>, ApiError> {
-        to_json(&self.log_access().filtered(value))
+        let json = self.log_access().encode(value);
+        json.map(String::into_bytes).map_err(ApiError::internal)
     }
 
     /// Returns whether the principal may see a workload. Lists call this for every row.
@@ -315,7 +316,7 @@ impl Ctx {
     }
 
     /// Responds with one page of a list and an ETag of its contents, or with 304 if the client's ETag matches.
-    pub fn page<T: Serialize>(&self, page: &ListPage<T>) -> Result<Response, ApiError> {
+    pub fn page(&self, page: &ListPage) -> Result<Response, ApiError> {
         // `PageRequest` has already filtered the items.
         let body = to_json(page)?;
         Ok(self.respond_with_etag(page.index(), etag(options::without_index(&body)), body))
