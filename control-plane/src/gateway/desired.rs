@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::ordmap::DiffItem;
 use optimus_common::{AllocId, NodeId};
@@ -13,6 +14,17 @@ use optimus_core::reconciler::desired_allocs;
 use optimus_core::state::{Alloc, State};
 
 use super::Shared;
+
+/// Waking fewer sessions than this causes no pause, so a small cluster never waits.
+const PACED_SESSIONS_MIN: u32 = 100;
+const PAUSE_PER_SESSION: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the pause after waking many sessions. A plan spreads its replicas over the nodes, so without a pause, every
+/// replica of a large deployment costs a message, a status report and several scans of its node's set.
+fn pause_after_waking(sessions: u32) -> Option<Duration> {
+    (sessions >= PACED_SESSIONS_MIN).then(|| (PAUSE_PER_SESSION * sessions).min(PAUSE_MAX))
+}
 
 /// Returns the nodes whose desired set may differ between two states.
 fn affected_nodes(before: &State, now: &State) -> BTreeSet<NodeId> {
@@ -97,12 +109,18 @@ pub async fn run(shared: Arc<Shared>) {
             changed = applied.changed() => if changed.is_err() { return },
         }
         let now = shared.store.state();
+        let mut woken = 0;
         for node in affected_nodes(&before, &now) {
             if let Some(session) = shared.sessions.get(node) {
                 session.wake.notify_one();
+                woken += 1;
             }
         }
         before = now;
+        if let Some(pause) = pause_after_waking(woken) {
+            let sleep = shared.store.env.clock.sleep(pause);
+            shared.stop.run_until_cancelled(sleep).await;
+        }
     }
 }
 
@@ -165,6 +183,13 @@ mod tests {
             }
         };
         allocs.map(convert).collect()
+    }
+
+    #[test]
+    fn only_large_changes_delay_the_next_and_by_at_most_a_second() {
+        assert_eq!(pause_after_waking(99), None);
+        assert_eq!(pause_after_waking(500), Some(Duration::from_millis(500)));
+        assert_eq!(pause_after_waking(u32::MAX), Some(Duration::from_secs(1)));
     }
 
     #[test]
