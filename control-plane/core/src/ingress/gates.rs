@@ -57,7 +57,7 @@ pub(crate) fn auth_methods(state: &State, key: &WorkloadKey) -> Vec<String> {
 }
 
 /// Returns whether the workload's environment or repository connection requires login.
-fn is_login_required(state: &State, key: &WorkloadKey) -> bool {
+pub(crate) fn is_login_required(state: &State, key: &WorkloadKey) -> bool {
     state.rules_of(key).is_some_and(|rules| rules.require_login)
         || (has_private_previews(state, &key.project)
             && state

@@ -33,7 +33,7 @@ mod unprotected;
 mod volumes;
 
 use std::cell::{Cell, OnceCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use optimus_api_types::pipelines::is_pipeline_job;
@@ -50,6 +50,7 @@ pub use self::releases::release_failure;
 pub(crate) use self::releases::{last_change, needs_alert};
 pub(crate) use self::replicas::WorkloadFacts;
 pub(crate) use self::requests::{has_collapsed, rejections};
+use crate::ingress::gates::is_login_required;
 use crate::ingress::{BlockedTunnel, blocked_tunnels};
 use crate::observation::Observation;
 use crate::state::{AlertKey, AlertSubject, Alloc, Event, Node, State, Workload};
@@ -223,7 +224,10 @@ impl<'a> Health<'a> {
     }
 
     /// Returns whether a workload may have a problem that its own rows do not show. See [`is_steady`].
-    pub(crate) fn is_flagged(&self, key: &WorkloadKey) -> bool {
+    pub(crate) fn is_flagged(&self, key: &WorkloadKey, features: SpecFeatures) -> bool {
+        let may_be_private = features.is_private || is_login_required(self.state, key);
+        let has_references =
+            features.has_bindings || self.state.databases.rotations.contains_key(key);
         self.observation.is_some_and(|seen| {
             seen.failing_requests.contains_key(key)
                 || seen.logs.new_errors.contains_key(key)
@@ -231,8 +235,8 @@ impl<'a> Health<'a> {
         }) || self.logged_oom_kill(key).is_some()
             || self.has_recorded_problem(key)
             || self.suspected(key).is_some()
-            || !private_sites::problems(self.state, key).is_empty()
-            || !references::problems(self.state, key, self.now).is_empty()
+            || (may_be_private && !private_sites::problems(self.state, key).is_empty())
+            || (has_references && !references::problems(self.state, key, self.now).is_empty())
             || !self.certificate_problems(Some(key)).is_empty()
             || self
                 .firing
@@ -270,6 +274,35 @@ impl<'a> Health<'a> {
         let done = self.node_searches.get();
         self.node_searches.set(done.saturating_add(1));
         (done < NODE_SEARCHES_MAX).then(search).flatten()
+    }
+}
+
+/// What the active releases of a workload use. Caching it saves [`Health::is_flagged`] from reading the releases and
+/// replicas of most workloads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct SpecFeatures {
+    is_private: bool,
+    has_bindings: bool,
+}
+
+impl SpecFeatures {
+    pub(crate) fn of(state: &State, row: &Workload, live: &[&Arc<Alloc>]) -> Self {
+        let mut numbers = BTreeSet::from([row.release]);
+        numbers.extend(
+            state
+                .claiming_releases(row)
+                .map(|(_, release)| release.number),
+        );
+        numbers.extend(live.iter().map(|alloc| alloc.release));
+        let mut features = SpecFeatures::default();
+        for release in numbers
+            .into_iter()
+            .filter_map(|number| state.release(&row.key, number))
+        {
+            features.is_private |= release.spec.network.ingress.is_private();
+            features.has_bindings |= !release.spec.bindings.is_empty();
+        }
+        features
     }
 }
 

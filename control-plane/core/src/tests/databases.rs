@@ -289,6 +289,10 @@ fn changed_public_url_is_reported_until_a_restart() {
     assert_eq!(problem_codes(&world, "worker"), [""; 0]);
     deploy(&mut world, &api("new.test")).unwrap();
     assert_eq!(problem_codes(&world, "worker"), ["reference_outdated"]);
+    let health = problems::Health::new(&world.state, None, world.now);
+    let summaries = view::SummaryCache::new(&world.state);
+    let listed = view::problems(&health, &summaries, 10, |scope| scope.workload.is_some());
+    assert_eq!(listed.problems[0].code, "reference_outdated");
     let deployment = DeploymentId(world.next_id());
     world.apply(Command::Restart {
         key: key("worker"),

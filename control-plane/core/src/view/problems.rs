@@ -17,7 +17,7 @@ pub(super) fn workload_problems(
     row: &Workload,
     summary: WorkloadSummary,
 ) -> Vec<Problem> {
-    if summary.is_steady && !health.is_flagged(&row.key) {
+    if summary.is_steady && !health.is_flagged(&row.key, summary.features) {
         return vec![];
     }
     health.workload(row)
@@ -49,7 +49,7 @@ pub fn problems(
         all.extend(state.nodes.values().flat_map(|node| health.node(node)));
     }
     for (row, summary) in summaries.all(state) {
-        let needs_check = !summary.is_steady || health.is_flagged(&row.key);
+        let needs_check = !summary.is_steady || health.is_flagged(&row.key, summary.features);
         if needs_check && is_selected(&AlertScope::of_workload(&row.key)) {
             all.extend(health.workload(row));
         }

@@ -12,8 +12,8 @@ use optimus_common::protocol::Phase;
 use optimus_common::spec::Kind;
 
 use super::fleet;
-use crate::problems::is_steady;
 use crate::problems::readiness::live_allocs;
+use crate::problems::{SpecFeatures, is_steady};
 use crate::state::{State, Workload, is_node_reachable};
 use crate::state_diff::ChangedObject;
 
@@ -31,6 +31,7 @@ pub struct WorkloadSummary {
     pub(super) deployments: u32,
     /// Whether the workload's own rows rule out a problem at any time.
     pub(super) is_steady: bool,
+    pub(super) features: SpecFeatures,
 }
 
 impl WorkloadSummary {
@@ -61,6 +62,7 @@ impl WorkloadSummary {
             is_steady: phase == WorkloadPhase::Ready
                 && deployments == 0
                 && is_steady(state, row, &live),
+            features: SpecFeatures::of(state, row, &live),
         }
     }
 }
