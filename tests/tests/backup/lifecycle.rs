@@ -694,15 +694,17 @@ fn backup_fails_after_a_check_found_corruption_until_the_destination_changes() {
     let bank = Bank::new("");
     bank.back_up();
     let packs = bank.agent().join("backups/shop/prod/data");
-    let largest = fs::read_dir(packs)
+    // A check skips packs that no snapshot uses, so damage every data pack. Tree packs are small.
+    let data_packs = fs::read_dir(packs)
         .unwrap()
         .flat_map(|dir| fs::read_dir(dir.unwrap().path()).unwrap())
         .map(|pack| pack.unwrap().path())
-        .max_by_key(|pack| pack.metadata().unwrap().len())
-        .unwrap();
-    let mut bytes = fs::read(&largest).unwrap();
-    bytes[20] ^= 1;
-    fs::write(largest, bytes).unwrap();
+        .filter(|pack| pack.metadata().unwrap().len() > 2048);
+    for pack in data_packs {
+        let mut bytes = fs::read(&pack).unwrap();
+        bytes[20] ^= 1;
+        fs::write(pack, bytes).unwrap();
+    }
     let check = ["backup", "check", "db", "--read-data"];
     bank.sandbox.run(&check).expect(1);
     let refused = bank.sandbox.run(&["backup", "run", "db"]).expect(1).stderr;
