@@ -277,7 +277,7 @@ impl<'a> Health<'a> {
     }
 }
 
-/// What the active releases of a workload use. Caching it saves [`Health::is_flagged`] from reading the releases and
+/// The features that a workload's active releases use. With these cached, [`Health::is_flagged`] skips the releases and
 /// replicas of most workloads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SpecFeatures {
