@@ -83,6 +83,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         file,
         volume_sources,
     } = request;
+    super::first_node::wait(&ctx, &spec).await;
     super::image_declarations::record(&ctx, &mut spec, pull || !dry_run).await?;
     let declared = DeclaredWorkloads::new(&spec, file.as_deref());
     let source: Option<Arc<str>> = source.map(Into::into);

@@ -30,6 +30,7 @@ pub(crate) mod endpoints;
 pub(crate) mod environments;
 pub(crate) mod events;
 pub(crate) mod export;
+mod first_node;
 pub(crate) mod fleet;
 pub(crate) mod git_hooks;
 pub(crate) mod history;

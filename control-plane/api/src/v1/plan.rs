@@ -50,6 +50,7 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
             request.spec.environment.clone(),
         ),
     )?;
+    super::first_node::wait(&ctx, &request.spec).await;
     super::image_declarations::record(&ctx, &mut request.spec, false).await?;
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();

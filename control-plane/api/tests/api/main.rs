@@ -18,6 +18,7 @@ mod environments;
 mod error_pages;
 mod errors;
 mod fake_provider;
+mod first_node;
 mod gateway;
 mod history;
 mod host_owners;

@@ -95,6 +95,14 @@ pub(crate) fn data_format(state: &State, key: &WorkloadKey) -> Option<DataFormat
         .then_some(format)
 }
 
+/// Returns whether any node has reported what it can run. A node has only a name until its agent first connects.
+pub fn has_node_facts(state: &State) -> bool {
+    state
+        .nodes
+        .values()
+        .any(|node| !node.facts.drivers.is_empty())
+}
+
 /// Chooses a database's driver and the kind of its port. Both stay the same once the database has data, and so does a
 /// version that it was upgraded to.
 pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpec) {
@@ -127,7 +135,7 @@ pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpe
         Some(stable) => stable.ports.is_empty(),
         None => {
             driver == DatabaseDriver::Container
-                || state.nodes.is_empty()
+                || !has_node_facts(state)
                 || state.nodes.values().any(has_names)
         }
     };
