@@ -238,6 +238,39 @@ fn redis_as_a_process() {
     exercise_process(&format!("engine = 'redis'\nversion = {version}"), &VALKEY);
 }
 
+#[test]
+fn valkey_keeps_earlier_writes_when_killed_after_appendonly_no() {
+    let mut sandbox = Sandbox::new();
+    dev(&mut sandbox);
+    let file =
+        format!("[database.db]\nengine = 'valkey'\nversion = 9\ndriver = 'process'\n{CLIENT}");
+    deploy(&sandbox, &file).expect(0);
+    wait_for_first_backup(&sandbox);
+    let send = |request: &str| in_client(&sandbox, VALKEY.client, request);
+    for (value, awaits_rewrite) in [("first", false), ("second", true)] {
+        let server = pid_of(&sandbox.ready_replicas("db", 1)[0]);
+        send(&format!("set note {value}")).expect(0);
+        // Saving a key takes ten minutes, so the rewrite that turns the log back on cannot finish.
+        send("config set rdb-key-save-delay 600000000 appendonly no").expect(0);
+        if awaits_rewrite {
+            wait_for("the rewrite", || {
+                send("info")
+                    .stdout
+                    .contains("aof_rewrite_in_progress:1")
+                    .then_some(())
+            });
+        }
+        send_signal(server, libc::SIGKILL);
+        wait_for("a new server", || {
+            (pid_of(&sandbox.ready_replicas("db", 1)[0]) != server).then_some(())
+        });
+        wait_for("the earlier write", || {
+            (send(VALKEY.read).stdout.trim() == value).then_some(())
+        });
+        assert!(send("info").expect(0).stdout.contains("aof_enabled:1"));
+    }
+}
+
 /// Gives the engines an image under the official image's name. `tar` is a path for its files.
 pub(crate) fn import_postgres_image(engines: &[&Engine], tar: &std::path::Path) {
     let (dir, version) = debian_postgres();
