@@ -10,7 +10,7 @@ usage: scripts/bench builds [--json] [--runs 3] [LANGUAGE...]
 Registries are those of this machine's own settings (PIP_..., ~/.npmrc, GOPROXY), as a node's `[build]` would have them.
 OPTIMUS_BIN names a directory with `optimus` to measure; unset, it is built.
 """
-import argparse, json, os, shutil, socket, statistics, subprocess, sys, tempfile, time, urllib.request
+import argparse, json, os, shutil, socket, statistics, subprocess, sys, tempfile, time, urllib.parse, urllib.request
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TARGET = os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target"))
@@ -124,7 +124,10 @@ class Cluster:
             subprocess.run(LOCKS[name], cwd=folder, check=True)
         began = time.monotonic()
         said = self.run("deploy", folder)
-        with HERE.open(said.split()[-1], timeout=10) as answer:
+        url = urllib.parse.urlsplit(said.split()[-1])
+        # Not every resolver knows the subdomains of `localhost`.
+        request = urllib.request.Request(f"http://127.0.0.1:{url.port or 80}/", headers={"Host": url.netloc})
+        with HERE.open(request, timeout=10) as answer:
             text = answer.read().decode()
         return time.monotonic() - began, text
 

@@ -4,10 +4,12 @@ The two peers run the same client in the database's own network namespace. The t
 """
 
 import contextlib
+import json
 import os
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from database_hosts import kill_users_of, output, wait_for
 from database_patroni import POSTGRES
@@ -59,6 +61,7 @@ def node(directory: Path) -> Iterator[Callable[..., str]]:
         dev = subprocess.Popen([OPTIMUS, "dev"], env=env, stdout=log, stderr=log)
     try:
         wait_for("the cluster", lambda: cli("domains", "set", "--acme=off") is not None)
+        wait_for("the node", lambda: json.loads(cli("api", "/v1/status"))["nodes_up"] == 1)
         cli("deploy", str(directory / "project"))
         for name, port in PORTS.items():
             config = directory / f"{name}.cfg"
@@ -73,17 +76,22 @@ def node(directory: Path) -> Iterator[Callable[..., str]]:
         kill_users_of(directory)
 
 
+def on_loopback(url: str, port: int) -> str:
+    parts = urlsplit(url)
+    return parts._replace(netloc=f"{parts.username}:{parts.password}@127.0.0.1:{port}").geturl()
+
+
 def measure(directory: Path, runs: int) -> Iterator[tuple[str, dict[str, list[float]]]]:
     """Yields each load with its rates by `name`, `direct` and through `HAProxy`."""
     with node(directory) as cli:
         urls = {name: cli("exec", "client", "--", "printenv", name) for name in PORTS}
         cli("exec", "client", "--", f"{POSTGRES}/pgbench", "--initialize", "--scale=5", urls["db"])
         for load, (database, line) in LOADS.items():
-            url, address = urls[database], f"@{database}:{PORTS[database]}"
+            url = urls[database]
             paths = {
                 "name": ("client", url),
-                "direct": (database, url.replace(address, f"@127.0.0.1:{PORTS[database]}")),
-                "HAProxy": (database, url.replace(address, f"@127.0.0.1:{HAPROXY_PORT}")),
+                "direct": (database, on_loopback(url, PORTS[database])),
+                "HAProxy": (database, on_loopback(url, HAPROXY_PORT)),
             }
             rates: dict[str, list[float]] = {path: [] for path in paths}
             for _ in range(runs):
