@@ -297,7 +297,7 @@ try {
   const kept = world.cli("deploy", db);
   assert.equal(kept.status, 0, kept.stderr);
   await page.goto(`${world.origin}/services/shop/dev/db?tab=backups`);
-  await page.getByRole("button", { name: "Back up now" }).press("Enter");
+  // A new schedule starts its first backup at once. The roles below each add one.
   await page.getByRole("heading", { name: "1 backup", exact: true }).waitFor();
   // A chosen second: the backup before it is taken.
   await page.getByRole("button", { name: "Restore selected point" }).press("Enter");
