@@ -27,9 +27,8 @@ use crate::store::Store;
 const TICK: Duration = Duration::from_millis(100);
 /// Time after which a session without a reply is replaced. It may lead through a server that is lost.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for an open session to a standby, which a failover waits for. Its probe takes at most two seconds.
+/// The same for an open session to a standby, which a failover waits for.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for a new session to a primary that commits alone. It repeats all steps, which is slow on a busy host.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between probes of a suspected primary's agent.
@@ -286,7 +285,7 @@ impl Watcher {
     ) -> Reply {
         let requested_at = self.store.env.clock.monotonic();
         let timeout = match (&session, instruction.action) {
-            (Some(_), Action::Follow) if instruction.probe => PROBE_TIMEOUT,
+            (Some(_), Action::Follow) if instruction.probe => standby::PROBE_TIMEOUT,
             (Some(_), Action::Follow) => STANDBY_TIMEOUT,
             (None, Action::Adopt | Action::Alone) => SETUP_TIMEOUT,
             _ => REPLY_TIMEOUT,

@@ -26,7 +26,7 @@ mod queries;
 mod transitions;
 
 pub use messages::{Action, Instruction, Link, PendingCommit, Report, Role};
-pub use monitor::{Conditions, Isolated, Monitor};
+pub use monitor::{Conditions, Isolated, Monitor, PROBE_TIMEOUT};
 use optimus_common::{NodeId, WorkloadKey};
 pub(crate) use prediction::next_pair_step;
 pub(crate) use queries::{

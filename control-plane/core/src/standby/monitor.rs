@@ -10,6 +10,8 @@ use crate::state::{HandoverCause, Pair, PairHealth, PairPhase, PairRequest, Tran
 /// Pause between two requests to an instance, normally and while a transition is expected.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_SHORT: Duration = Duration::from_millis(200);
+/// Deadline for the standby's reply to a probe, which waits up to two seconds for the primary.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Silence of the primary after which the standby probes it, and the leader probes its agent.
 const SUSPECT_AFTER: Duration = Duration::from_millis(1300);
 /// Silence of both the primary and its agent after which the node counts as lost.
@@ -374,15 +376,15 @@ impl Monitor {
             return false;
         }
         let is_present = self.recent(Role::Standby, now).is_some();
+        let may_be_isolated = conditions
+            .isolated
+            .is_some_and(|isolated| isolated != Isolated::Standby);
         match self.probe_since_stall() {
+            // The last report can expire while the first probe waits for a primary that drops its packets.
+            None if may_be_isolated => now < standby.received_at + POLL_INTERVAL + PROBE_TIMEOUT,
             None => is_present,
             Some(true) => is_present && self.wrote_at <= since,
-            Some(false) => {
-                now < standby.received_at + CUT_OFF_SILENCE_MAX
-                    && conditions
-                        .isolated
-                        .is_some_and(|isolated| isolated != Isolated::Standby)
-            }
+            Some(false) => may_be_isolated && now < standby.received_at + CUT_OFF_SILENCE_MAX,
         }
     }
 

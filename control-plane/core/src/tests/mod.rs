@@ -72,6 +72,7 @@ mod rollouts;
 mod routing;
 mod secrets;
 mod stacks;
+mod standby_monitor;
 mod unprotected;
 mod users;
 mod verdicts;
