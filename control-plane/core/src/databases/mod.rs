@@ -5,13 +5,14 @@ pub mod upgrade;
 
 use std::sync::Arc;
 
+use optimus_common::protocol::Phase;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::database::DatabaseDriver;
 use optimus_common::{NodeId, WorkloadKey};
 
 use crate::scheduler::check_constraints;
 use crate::standby;
-use crate::state::{Alloc, DataFormat, DatabaseError, Node, Release, State, VolumeKey};
+use crate::state::{Alloc, DataFormat, DatabaseError, Feature, Node, Release, State, VolumeKey};
 
 /// Returns the target release of a database, or `None` if the workload is not one.
 pub fn release<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s Arc<Release>> {
@@ -80,13 +81,28 @@ fn stable_spec<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s WorkloadSp
     Some(&state.release(key, state.workload(key)?.stable?)?.spec)
 }
 
-/// Returns the format of the data in a database's volume. It is unknown until a deployment has succeeded, so that a wrong
+/// Returns the spec of the newest release that has a matching replica.
+fn replica_spec<'s>(
+    state: &'s State,
+    key: &WorkloadKey,
+    matches: impl Fn(&Alloc) -> bool,
+) -> Option<&'s WorkloadSpec> {
+    let replicas = state.allocs_of(key).filter(|alloc| matches(alloc));
+    let release = replicas.map(|alloc| alloc.release).max()?;
+    Some(&state.release(key, release)?.spec)
+}
+
+/// Returns the format of the data in a database's volume. It is unknown until the database is ready, so that a wrong
 /// version or driver can still be corrected. The replica checks the data itself too.
 pub(crate) fn data_format(state: &State, key: &WorkloadKey) -> Option<DataFormat> {
     let before_upgrade = upgrade::in_progress(state, key)
         .and_then(|upgrade| Some(&*state.release(key, upgrade.release)?.spec));
     let format = before_upgrade
         .or_else(|| stable_spec(state, key))
+        .or_else(|| {
+            replica_spec(state, key, Alloc::is_ready)
+                .filter(|_| state.supports(Feature::DatabaseCare))
+        })
         .and_then(DataFormat::of);
     let format = format.or_else(|| state.databases.retained.get(key).cloned())?;
     state
@@ -115,15 +131,26 @@ pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpe
             .as_ref()
             .is_some_and(|proxy| proxy.service_names)
     };
+    // An existing volume leaves no choice of node, even while that node is down.
+    let home = volume_node(state, key).filter(|node| state.nodes.contains_key(node));
+    let nodes = || {
+        let all = state.nodes.values();
+        all.filter(|node| home.is_none_or(|home| node.id == home))
+    };
+    // A replica may be creating the data.
+    let has_started = |alloc: &Alloc| {
+        let status = alloc.status.as_ref();
+        status.is_some_and(|status| status.phase == Phase::Running || status.last_exit.is_some())
+    };
+    let started = replica_spec(state, key, has_started).and_then(DataFormat::of);
     let driver = required
-        .or(data_format(state, key).map(|format| format.driver))
+        .or(data_format(state, key)
+            .or(started)
+            .map(|format| format.driver))
         .unwrap_or_else(|| {
             let mut container = spec.clone();
             container.set_database_driver(DatabaseDriver::Container);
-            let mut nodes = state
-                .nodes
-                .values()
-                .filter(|node| node.up && has_names(node));
+            let mut nodes = nodes().filter(|node| (node.up || home.is_some()) && has_names(node));
             match nodes.any(|node| check_constraints(node, &container).is_ok()) {
                 true => DatabaseDriver::Container,
                 false => DatabaseDriver::Process,
@@ -134,9 +161,7 @@ pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpe
     let is_private = match stable_spec(state, key) {
         Some(stable) => stable.ports.is_empty(),
         None => {
-            driver == DatabaseDriver::Container
-                || !has_node_facts(state)
-                || state.nodes.values().any(has_names)
+            driver == DatabaseDriver::Container || !has_node_facts(state) || nodes().any(has_names)
         }
     };
     // A standby reaches its primary by the service name.

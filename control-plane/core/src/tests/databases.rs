@@ -45,6 +45,12 @@ pub(super) fn support_databases(world: &mut World, host: u128, drivers: &[&str])
 
 /// Deploys a project file as the API does, and returns the refusal if there is one.
 pub(super) fn deploy(world: &mut World, text: &str) -> Result<(), String> {
+    submit(world, text)?;
+    world.run(30);
+    Ok(())
+}
+
+pub(super) fn submit(world: &mut World, text: &str) -> Result<(), String> {
     let WorkloadKey {
         project,
         environment,
@@ -79,7 +85,6 @@ pub(super) fn deploy(world: &mut World, text: &str) -> Result<(), String> {
     if let ApplyResult::Refused(refusal) = world.apply(command) {
         return Err(refusal.to_string());
     }
-    world.run(30);
     Ok(())
 }
 

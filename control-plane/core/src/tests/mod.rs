@@ -36,6 +36,7 @@ mod council;
 mod crash_loops;
 mod crons;
 mod daemons_and_jobs;
+mod database_defaults;
 mod databases;
 mod deployment_alerts;
 mod deployments;
