@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use futures_util::future::BoxFuture;
 use optimus_common::protocol::DesiredAlloc;
+use optimus_common::reason::PRIVATE_PORTS;
 use optimus_common::spec::{ContainerNetwork, Driver as SpecDriver, WorkloadSpec};
 use optimus_common::{AllocId, Name, Reason, Span};
 use optimus_host::net::namespace::{NetworkNamespace, RESOLVER};
@@ -182,7 +183,7 @@ impl RunNetworks {
     pub fn unenforced(&self, alloc: AllocId, spec: &WorkloadSpec) -> Option<String> {
         let is_unenforced =
             self.0.is_some() && !spec.network.expose.is_empty() && !self.is_private(alloc);
-        is_unenforced.then(|| format!("private ports: {NO_PRIVATE_NETWORKS}"))
+        is_unenforced.then(|| format!("{PRIVATE_PORTS}: {NO_PRIVATE_NETWORKS}"))
     }
 }
 
@@ -198,7 +199,7 @@ impl Proxy {
         let exposes_ports = !spec.network.expose.is_empty();
         if exposes_ports && !has_names && !self.allow_unenforced {
             let reason = Reason::LimitNotEnforceable {
-                what: "private ports".to_owned(),
+                what: PRIVATE_PORTS.to_owned(),
                 why: NO_PRIVATE_NETWORKS.to_owned(),
             };
             return Err(StartError::retryable(reason));

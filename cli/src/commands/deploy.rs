@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use optimus_api_types::v1::{DeployRequest, DeployResponse, Deployment, DeploymentPhase, Workload};
+use optimus_api_types::v1::{
+    Allocation, DeployRequest, DeployResponse, Deployment, DeploymentPhase, Workload,
+};
 use optimus_common::WorkloadKey;
 use optimus_common::spec::{ParsedProject, ProjectSpec};
 use optimus_import::ImportedSecret;
@@ -590,10 +592,20 @@ async fn print_endpoints(session: &Session, keys: &[WorkloadKey]) -> Result<(), 
         for endpoint in endpoints::public(&workload) {
             session.terminal.line(&format!("{key} {endpoint}"))?;
         }
-        for endpoint in endpoints::private(&workload) {
+        let private = endpoints::private(&workload);
+        if private.is_empty() {
+            continue;
+        }
+        let path = format!("{}/allocations", target::path(key));
+        let replicas = session
+            .client
+            .list::<Allocation>(&path, &[], "cannot read the endpoints")
+            .await?;
+        let privacy = endpoints::privacy(&replicas.items);
+        for endpoint in private {
             session
                 .terminal
-                .note(&format!("{key} {endpoint} (private)"));
+                .note(&format!("{key} {endpoint} ({privacy})"));
         }
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! Formats the addresses at which a workload is reached.
 
-use optimus_api_types::v1::Workload;
+use optimus_api_types::v1::{Allocation, Workload};
+use optimus_common::reason::PRIVATE_PORTS;
 
 use super::error::escape_control;
 
@@ -26,4 +27,14 @@ pub fn private(workload: &Workload) -> Vec<String> {
         .iter()
         .map(|exposed| format!("{}:{}", workload.key.workload, exposed.port))
         .collect()
+}
+
+/// Says whether the exposed ports of these replicas are private.
+pub fn privacy(replicas: &[Allocation]) -> &'static str {
+    let mut unenforced = replicas.iter().flat_map(|replica| &replica.unenforced);
+    if unenforced.any(|limit| limit.starts_with(PRIVATE_PORTS)) {
+        "not private: the node cannot isolate ports, so this one is open on its host"
+    } else {
+        "private"
+    }
 }

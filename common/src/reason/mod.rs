@@ -23,6 +23,9 @@ use crate::workload_text::WorkloadText;
 /// problem and its fix, separated by a semicolon.
 pub const EXECUTE_STEP: &str = "execute the file";
 
+/// The name of the isolation of exposed ports, among the limits that a node cannot enforce.
+pub const PRIVATE_PORTS: &str = "private ports";
+
 /// The exit status of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Exit {

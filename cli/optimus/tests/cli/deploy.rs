@@ -158,6 +158,36 @@ fn a_deploy_waits_and_prints_the_endpoints() {
 }
 
 #[test]
+fn port_is_called_private_only_if_its_node_enforces_that() {
+    for (unenforced, label) in [
+        ("memory: no cgroup", "web:5432 (private)"),
+        ("private ports: not root", "web:5432 (not private"),
+    ] {
+        let done = || deployment(1, "shop/dev/web", DeploymentPhase::Succeeded, 2);
+        let fake = FakeApi::start(move |request| match request.path() {
+            "/v1/deploy" => Reply::json(DeployResponse {
+                deployments: vec![done()],
+                ..DeployResponse::default()
+            }),
+            path if path.ends_with(ID) => Reply::json(done()),
+            path if path.ends_with("/allocations") => Reply::json(page(vec![Allocation {
+                unenforced: vec![unenforced.into()],
+                ..allocation("shop/dev/web", 0, Phase::Running, true)
+            }])),
+            path if path.ends_with("/workloads/web") => {
+                let mut web = workload("shop/dev/web");
+                std::sync::Arc::make_mut(&mut web.spec).network.expose =
+                    serde_json::from_value(json!([{"name": "sql", "port": 5432}])).unwrap();
+                Reply::json(web)
+            }
+            _ => Reply::problem(404, "OPT-1104", &request.target),
+        });
+        let output = project_env(&fake).run(&["deploy"]).expect(0);
+        assert!(output.err.contains(label), "{}", output.err);
+    }
+}
+
+#[test]
 fn terminal_shows_a_live_line_for_each_workload() {
     let fake = succeeding();
     let output = project_env(&fake)
