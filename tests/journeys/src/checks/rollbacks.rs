@@ -79,7 +79,13 @@ impl Rollbacks {
             // A job whose run has failed stays, so that the failure remains visible.
             let has_failed = |run: &Run| run.upload == *upload && run.outcome == Outcome::Failed;
             unit.members.retain(|app| {
-                !step.names(*app) && !step.after.of(*app).runs.iter().any(has_failed)
+                // A second rollback of the deploy undoes the first.
+                let is_restored = step.touches(*app)
+                    && !runs_upload(step.before.of(*app), *upload)
+                    && runs_upload(step.after.of(*app), *upload);
+                !step.names(*app)
+                    && !is_restored
+                    && !step.after.of(*app).runs.iter().any(has_failed)
             });
         }
         if let Action::Deploy(deploy) = step.action {
