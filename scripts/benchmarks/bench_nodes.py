@@ -4,9 +4,10 @@
 OPTIMUS_BIN names a directory with `optimus` and `agents-sim` to measure; unset, they are built. OPTIMUS_BENCH_KEEP=1
 keeps the servers' logs.
 
-usage: scripts/bench nodes [--json] [--nodes 1000] [--copies 100000] [--losses 10] [--runs 3] [--part connect|place|lost|leader|all]
+usage: scripts/bench nodes [--json] [--nodes 1000] [--copies 100000] [--losses 10] [--runs 3] [--part connect|route|place|lost|leader|all]
 
   connect  one server: all nodes join and connect, without proxies and with them, until every proxy has every node
+  route    one server: time from the start of `optimus domains add` until the last proxy has the route
   place    one server: all nodes join, all copies are placed and run; time, memory and CPU of the server
   lost     one server: a node loses power; time until all its copies run elsewhere, from the moment of the loss
   leader   three servers: the same, and the leader is killed in the same moment
@@ -141,7 +142,7 @@ class Agents:
         token = servers.call("POST", "/v1/join-tokens", dict(uses=nodes))["token"]
         self.log = open(servers.dir + "/agents.log", "w")
         args = [BIN + "/agents-sim", "--join", token, "--agents", str(nodes), "--dir", servers.dir + "/agents", "--proxies", json.dumps(proxies)]
-        self.process = subprocess.Popen(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.log, text=True)
+        self.process = subprocess.Popen(args, env=servers.env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.log, text=True)
 
     def answer(self):
         line = self.process.stdout.readline()
@@ -190,6 +191,22 @@ def bench_connect(args: argparse.Namespace) -> Iterator[tuple[str, str, float]]:
         yield f"connect {args.nodes} nodes, {metric}, without proxies", "s", plain
         yield f"connect {args.nodes} nodes, {metric}, with proxies", "s", proxied
         yield f"connect {args.nodes} nodes, {metric}, ratio", "x", proxied / plain
+
+
+def bench_route(args: argparse.Namespace) -> Iterator[tuple[str, str, float]]:
+    with Servers(1) as servers, Agents(servers, args.nodes, proxies=True) as agents:
+        agents.answer()
+        agents.ask(f"wait {args.nodes} peers")
+        servers.run("domains", "set", "--acme=off")
+        folder = servers.dir + "/web"
+        os.mkdir(folder)
+        with open(folder + "/optimus.toml", "w") as file:
+            file.write('project = "bench"\nname = "web"\nrun = ["sleep", "100000"]\nport = "auto"\n')
+        servers.run("deploy", folder)
+        add = f"{BIN}/optimus domains add --project bench"
+        times = [agents.ask(f"route r{n}.test {add} r{n}.test web")["last_ms"] for n in range(args.runs)]
+        yield f"route to {args.nodes} proxies, median", "ms", statistics.median(times)
+        yield f"route to {args.nodes} proxies, slowest", "ms", max(times)
 
 
 def bench_place(args):
@@ -284,7 +301,7 @@ def bench_leader(args):
     yield from report(f"node and leader lost, 3 servers, {args.nodes} nodes, {copies} copies", first, last)
 
 
-PARTS = {"connect": bench_connect, "place": bench_place, "lost": bench_lost, "leader": bench_leader}
+PARTS = {"connect": bench_connect, "route": bench_route, "place": bench_place, "lost": bench_lost, "leader": bench_leader}
 
 
 def main(argv, build=lambda: None):
