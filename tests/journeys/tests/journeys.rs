@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_journeys::action::{Action, Deploy};
+use optimus_journeys::action::{Action, Deploy, Rollback};
 use optimus_journeys::checks::Violation;
 use optimus_journeys::driver::{Driver, Outcome};
 use optimus_journeys::fast::governance::{self, Step};
@@ -163,6 +163,17 @@ fn regression_journeys_have_no_violation() {
             Wait(30),
             SetVariable(App::Web),
             Wait(480),
+        ],
+        vec![
+            deploy(App::Web, Flaw::CrashesLater),
+            Action::RebootHost(2100),
+            Recover,
+        ],
+        vec![
+            Action::Deploy(Deploy::sound()),
+            Action::RollBack(App::Web, Rollback::Deploy),
+            Wait(150),
+            Action::RollBack(App::Web, Rollback::Deploy),
         ],
     ] {
         let script = [start.as_slice(), rest.as_slice()].concat();

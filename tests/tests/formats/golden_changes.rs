@@ -647,6 +647,16 @@ fn deployments() -> Samples {
                     },
                 },
             ),
+            (
+                "plan_judge_missed",
+                DeploymentStep::Judge {
+                    key: key(),
+                    release: 2,
+                    finding: optimus_core::state::ReleaseFinding::WatchMissed {
+                        since: optimus_common::Timestamp(1_000),
+                    },
+                },
+            ),
         ],
     ));
     samples

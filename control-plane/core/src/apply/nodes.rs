@@ -171,6 +171,7 @@ impl Applier<'_> {
                 None,
             );
             self.bump_endpoints_on(node);
+            self.update_watch_clocks(self.watched_on(node));
         }
         for message in raised {
             self.event(
@@ -214,6 +215,7 @@ impl Applier<'_> {
             Some(reason),
         );
         self.bump_endpoints_on(node);
+        self.update_watch_clocks(self.watched_on(node));
         self.done()
     }
 
@@ -248,6 +250,7 @@ impl Applier<'_> {
         let detail = EventDetail::NodeRemoved {
             replicas: alloc_ids.len() as u32,
         };
+        self.update_watch_clocks(self.watched_on(node));
         for id in alloc_ids {
             self.state.remove_alloc(id);
         }

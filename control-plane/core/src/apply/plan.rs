@@ -47,12 +47,17 @@ impl Applier<'_> {
             }
             changed |= drained;
         }
+        let stopped = stop
+            .iter()
+            .filter_map(|(id, _)| Some(&self.state.allocs.get(id)?.key));
+        let watched = self.watched_among(stopped.chain(place.iter().map(|new| &new.key)));
         for (id, reason) in stop {
             changed |= self.stop_alloc(id, reason);
         }
         for placement in with_injected_order(place) {
             changed |= self.place(placement);
         }
+        self.update_watch_clocks(watched);
         for step in deployments {
             changed |= self.deployment_step(step);
         }

@@ -1,5 +1,7 @@
 //! Keeps the records of releases: their watch periods, what servers have seen of them, and their verdicts.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::deployments::{unit, watch};
 use crate::state::{
@@ -99,7 +101,30 @@ impl Applier<'_> {
         Some(())
     }
 
-    /// Runs the clock of a watch period only while its release has replicas.
+    /// Returns the watched workloads that have an allocation on a node.
+    pub(super) fn watched_on(&self, node: NodeId) -> BTreeSet<WorkloadKey> {
+        self.watched_among(self.state.allocs_on(node).map(|alloc| &alloc.key))
+    }
+
+    pub(super) fn watched_among<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k WorkloadKey>,
+    ) -> BTreeSet<WorkloadKey> {
+        let verdicts = &self.state.verdicts;
+        keys.filter(|key| verdicts.get(*key).is_some_and(|row| row.watch.is_some()))
+            .cloned()
+            .collect()
+    }
+
+    pub(super) fn update_watch_clocks(&mut self, keys: BTreeSet<WorkloadKey>) {
+        for key in keys {
+            if let Some(workload) = self.state.workload(&key).cloned() {
+                self.update_watch_clock(&workload);
+            }
+        }
+    }
+
+    /// Runs the clock of a watch period only while its release has a replica on a node that is up.
     pub(super) fn update_watch_clock(&mut self, workload: &Workload) -> Option<()> {
         let key = &workload.key;
         let mut watch = self.state.verdicts.get(key)?.watch?;
@@ -107,7 +132,10 @@ impl Applier<'_> {
             && workload.replicas > 0
             && self
                 .state
-                .are_equivalent(key, watch.release, workload.release);
+                .are_equivalent(key, watch.release, workload.release)
+            && self.state.allocs_of(key).any(|alloc| {
+                alloc.run && !alloc.is_release_step() && is_node_reachable(self.state, alloc)
+            });
         match (watch.running_since, runs) {
             (None, true) => watch.running_since = Some(self.at),
             (Some(since), false) => {
@@ -187,6 +215,13 @@ impl Applier<'_> {
                 let baseline =
                     watch::restorable_release(self.state, &deployment, at).unwrap_or(baseline);
                 self.return_to_baseline(workload, baseline, Reason::AnalysisFailed { what });
+            }
+            ReleaseFinding::WatchMissed { since } => {
+                let mut watch = self.state.verdicts.get(key)?.watch.filter(|watch| {
+                    watch.release == release && watch.running_since == Some(since)
+                })?;
+                watch.running_since = Some(at);
+                self.verdicts_mut(key)?.watch = Some(watch);
             }
             ReleaseFinding::WatchEnded { has_errors, period } => {
                 let period = period.unwrap_or(WATCH_PERIOD);

@@ -32,6 +32,8 @@ const KEPT_FOR: Span = Span::secs(3600);
 pub struct ErrorWatch {
     /// A shorter watch period, for tests.
     pub period: Option<Span>,
+    /// When this server started.
+    pub started_at: Timestamp,
     releases: BTreeMap<(WorkloadKey, u64), CountedRelease>,
     suspects: BTreeSet<DeploymentId>,
     not_found: NotFoundWatch,
@@ -223,6 +225,12 @@ impl ErrorWatch {
         let ended = state.verdicts.iter().filter_map(|(key, row)| {
             let period = self.period.unwrap_or(watch::WATCH_PERIOD);
             let watch = row.watch.filter(|watch| now >= watch.ends_after(period))?;
+            if let Some(since) = watch.running_since
+                && since.max(watch.ends_after(period)) < self.started_at
+            {
+                let finding = ReleaseFinding::WatchMissed { since };
+                return Some(judge(key, watch.release, finding));
+            }
             let counted = self.releases.get(&(key.clone(), watch.release));
             let has_errors = self.lapses.contains(key)
                 || counted.is_some_and(|counted| counted.responses.is_degraded());

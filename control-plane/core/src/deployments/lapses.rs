@@ -114,7 +114,8 @@ impl<'s> Subject<'s> {
         let was_ready_briefly = |alloc: &&Alloc| {
             Some(alloc.created_at) <= succeeded_at
                 && restarts(alloc) == 0
-                && since < alloc.created_at.max(running_since) + SOON
+                && (since < alloc.created_at + SOON
+                    || since + self.watch.ran < running_since + SOON)
         };
         if now.since(since) >= UNREADY_MIN && self.replicas.iter().all(was_ready_briefly) {
             return Some(
@@ -124,7 +125,7 @@ impl<'s> Subject<'s> {
         // A release that was deployed without replicas first runs when it is scaled up.
         let has_never_run = self.watch.ran == Span(0)
             && running_since > self.watch.began_at
-            && self.deployment.created_at == running_since
+            && self.deployment.created_at <= running_since
             && self.deployment.phase == DeploymentPhase::Failed;
         has_never_run.then(|| "its first replicas never passed their readiness check".to_owned())
     }

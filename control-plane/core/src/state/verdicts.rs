@@ -124,6 +124,11 @@ pub enum ReleaseFinding {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         period: Option<Span>,
     },
+    /// The watch period ran out while the servers were down. The replicas may have been down too, so the time from
+    /// `since` on does not count.
+    WatchMissed {
+        since: Timestamp,
+    },
 }
 
 /// A rollback that waits for the rollbacks of the workloads that list this one in `after`.

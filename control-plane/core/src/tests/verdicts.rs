@@ -248,6 +248,59 @@ fn release_works_after_its_watch_period() {
 }
 
 #[test]
+fn watch_does_not_count_an_outage() {
+    fn on_all_nodes(site: &mut Site, command: impl Fn(NodeId, NodeFingerprint) -> Command) {
+        for (node, row) in site.world.state.nodes.clone() {
+            site.world.apply(command(node, row.facts.clone()));
+        }
+    }
+    let outages: [Action; 3] = [
+        |site| {
+            on_all_nodes(site, |node, _| Command::NodeDown { node });
+            site.idle(400);
+            on_all_nodes(site, |node, facts| Command::NodeUp { node, facts });
+        },
+        |site| {
+            let deadline = Some(site.world.now);
+            on_all_nodes(site, |node, _| Command::ChangeNode {
+                node,
+                change: NodeChange::Drain {
+                    deadline,
+                    keep_daemons: false,
+                },
+            });
+            site.idle(400);
+            assert_eq!(site.world.ready("web"), 0);
+            for change in [NodeChange::CancelDrain, NodeChange::Uncordon] {
+                on_all_nodes(site, |node, _| Command::ChangeNode {
+                    node,
+                    change: change.clone(),
+                });
+            }
+        },
+        // The servers are down too, so nothing records the outage.
+        |site| {
+            site.world.now = site.world.now + Span::secs(400);
+            site.watch = ErrorWatch::default();
+            site.watch.started_at = site.world.now;
+        },
+    ];
+    for (index, outage) in outages.into_iter().enumerate() {
+        for (program, survivor) in [(2, 2), (500, 1)] {
+            let mut site = Site::new();
+            site.deploy(version(program));
+            outage(&mut site);
+            site.idle(5);
+            assert!(!site.record(2).is_working(), "outage {index}");
+            site.serve(40);
+            site.idle(300);
+            assert_eq!(site.running().number, survivor, "outage {index}");
+            assert_eq!(site.record(2).is_working(), survivor == 2, "outage {index}");
+        }
+    }
+}
+
+#[test]
 fn proposer_shortens_the_watch_period() {
     let mut site = Site::new();
     site.idle(30);

@@ -15,6 +15,7 @@ pub(super) async fn run(shared: &Shared) {
     let clock = &shared.store.env.clock;
     let period = Span::from(shorten(WATCH_PERIOD.as_duration()));
     shared.proxies.error_watch.lock().period = (period != WATCH_PERIOD).then_some(period);
+    shared.proxies.error_watch.lock().started_at = clock.now();
     loop {
         clock.sleep(EVALUATION_INTERVAL).await;
         let state = shared.store.state();
