@@ -170,6 +170,12 @@ fn regression_journeys_have_no_violation() {
             Recover,
         ],
         vec![
+            Traffic(false),
+            deploy(App::Web, Flaw::Errors),
+            Wait(2100),
+            Recover,
+        ],
+        vec![
             Action::Deploy(Deploy::sound()),
             Action::RollBack(App::Web, Rollback::Deploy),
             Wait(150),

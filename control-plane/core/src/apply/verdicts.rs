@@ -275,9 +275,7 @@ impl Applier<'_> {
             .stable
             .filter(|stable| !self.state.are_equivalent(key, *stable, next))?;
         let record = self.record_mut(key, stable)?;
-        // A watch period without requests does not show that a release can serve any.
-        let has_only_failed = record.is_failing && record.served.is_none();
-        if (record.is_proven() && !has_only_failed) || record.is_rejected() {
+        if (record.is_proven() && !record.has_only_failed()) || record.is_rejected() {
             return None;
         }
         let reason = self.failure_of(key, stable)?;

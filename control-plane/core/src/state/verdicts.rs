@@ -169,6 +169,11 @@ impl ReleaseRecord {
     pub fn is_proven(&self) -> bool {
         self.is_working() || (self.served.is_some() && !self.has_crashed)
     }
+
+    /// Returns whether its requests fail and have never been served well. It may have passed a watch period without any.
+    pub fn has_only_failed(&self) -> bool {
+        self.is_failing && self.served.is_none()
+    }
 }
 
 impl State {

@@ -261,9 +261,11 @@ fn bad_release(
 
 /// Returns whether a release is known to fail, and has never been seen to work.
 fn has_failed(state: &State, key: &WorkloadKey, release: u64) -> bool {
-    state
-        .release_record(key, release)
-        .is_some_and(|record| record.is_rejected() || (record.is_failing && !record.is_proven()))
+    state.release_record(key, release).is_some_and(|record| {
+        record.is_rejected()
+            || record.has_only_failed()
+            || (record.is_failing && !record.is_proven())
+    })
 }
 
 /// Returns the earliest failed release whose changes `release` still has. Settings that were changed after the failure
