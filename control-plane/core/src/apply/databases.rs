@@ -184,6 +184,16 @@ impl Applier<'_> {
             })
     }
 
+    /// Remembers the format of a database that is ready, and so accepts writes, before any deployment has succeeded.
+    pub(super) fn record_first_format(&mut self, key: &WorkloadKey, release: u64) -> Option<()> {
+        let format = DataFormat::of(&self.state.release(key, release)?.spec)?;
+        if self.state.supports(Feature::DatabaseCare) && self.state.workload(key)?.stable.is_none()
+        {
+            self.state.databases.retained.insert(key.clone(), format);
+        }
+        Some(())
+    }
+
     /// Remembers the format of the data that a database leaves behind. Call it before the workload's rows are deleted.
     pub(super) fn retain_database(&mut self, key: &WorkloadKey) {
         if let Some(format) = databases::data_format(self.state, key) {

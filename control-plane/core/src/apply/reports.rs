@@ -98,6 +98,9 @@ impl Applier<'_> {
         if routable && was_ready != (new.ready && new.phase == Phase::Running) {
             self.bump_endpoints(&slot.0);
         }
+        if new.ready && !was_ready && !is_one_off {
+            self.record_first_format(&slot.0, release);
+        }
         if new.ready
             && let Some(slot_failures) = self.state.failures.remove(&slot)
         {

@@ -12,7 +12,7 @@ use optimus_common::{NodeId, WorkloadKey};
 
 use crate::scheduler::check_constraints;
 use crate::standby;
-use crate::state::{Alloc, DataFormat, DatabaseError, Feature, Node, Release, State, VolumeKey};
+use crate::state::{Alloc, DataFormat, DatabaseError, Node, Release, State, VolumeKey};
 
 /// Returns the target release of a database, or `None` if the workload is not one.
 pub fn release<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s Arc<Release>> {
@@ -81,15 +81,14 @@ fn stable_spec<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s WorkloadSp
     Some(&state.release(key, state.workload(key)?.stable?)?.spec)
 }
 
-/// Returns the spec of the newest release that has a matching replica.
-fn replica_spec<'s>(
-    state: &'s State,
-    key: &WorkloadKey,
-    matches: impl Fn(&Alloc) -> bool,
-) -> Option<&'s WorkloadSpec> {
-    let replicas = state.allocs_of(key).filter(|alloc| matches(alloc));
-    let release = replicas.map(|alloc| alloc.release).max()?;
-    Some(&state.release(key, release)?.spec)
+/// Returns the format of the newest release that has started a replica, and so may have created data.
+fn started_format(state: &State, key: &WorkloadKey) -> Option<DataFormat> {
+    let started = state.allocs_of(key).filter(|alloc| {
+        let status = alloc.status.as_ref();
+        status.is_some_and(|status| status.phase == Phase::Running || status.last_exit.is_some())
+    });
+    let release = started.map(|alloc| alloc.release).max()?;
+    DataFormat::of(&state.release(key, release)?.spec)
 }
 
 /// Returns the format of the data in a database's volume. It is unknown until the database is ready, so that a wrong
@@ -99,10 +98,6 @@ pub(crate) fn data_format(state: &State, key: &WorkloadKey) -> Option<DataFormat
         .and_then(|upgrade| Some(&*state.release(key, upgrade.release)?.spec));
     let format = before_upgrade
         .or_else(|| stable_spec(state, key))
-        .or_else(|| {
-            replica_spec(state, key, Alloc::is_ready)
-                .filter(|_| state.supports(Feature::DatabaseCare))
-        })
         .and_then(DataFormat::of);
     let format = format.or_else(|| state.databases.retained.get(key).cloned())?;
     state
@@ -137,16 +132,9 @@ pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpe
         let all = state.nodes.values();
         all.filter(|node| home.is_none_or(|home| node.id == home))
     };
-    // A replica may be creating the data.
-    let has_started = |alloc: &Alloc| {
-        let status = alloc.status.as_ref();
-        status.is_some_and(|status| status.phase == Phase::Running || status.last_exit.is_some())
-    };
-    let started = replica_spec(state, key, has_started).and_then(DataFormat::of);
+    let format = data_format(state, key).or_else(|| started_format(state, key));
     let driver = required
-        .or(data_format(state, key)
-            .or(started)
-            .map(|format| format.driver))
+        .or(format.map(|format| format.driver))
         .unwrap_or_else(|| {
             let mut container = spec.clone();
             container.set_database_driver(DatabaseDriver::Container);

@@ -14,7 +14,7 @@ use super::{Pair, PairChange, PairHistory, Upgrade, UpgradeChange, VolumeKey, Wr
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Databases {
-    /// The formats of removed databases, until their volumes are deleted.
+    /// The formats of databases, until their volumes are deleted. They apply while a database is removed or has no stable release.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub retained: OrdMap<WorkloadKey, DataFormat>,
     /// The databases that have not confirmed their new password yet.

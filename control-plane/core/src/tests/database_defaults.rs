@@ -49,6 +49,23 @@ fn format_can_be_corrected_only_until_the_database_is_ready() {
 }
 
 #[test]
+fn format_outlives_an_interrupted_first_deployment() {
+    for command in [
+        Command::RemoveWorkload { key: key("db") },
+        Command::StopWorkload { key: key("db") },
+    ] {
+        let mut world = starting(Behaviour::Ready);
+        world.apply(command);
+        world.run(30);
+        support_databases(&mut world, 0, BOTH);
+        let refusal = submit(&mut world, &DB.replace("17", "18")).unwrap_err();
+        assert!(refusal.contains("holds data of PostgreSQL 17"), "{refusal}");
+        deploy(&mut world, DB).unwrap();
+        assert_eq!(defaults(&world), (DatabaseDriver::Process, true));
+    }
+}
+
+#[test]
 fn driver_suits_the_node_of_the_volume() {
     let mut world = starting(Behaviour::NeverReady);
     world.apply(Command::RemoveWorkload { key: key("db") });
