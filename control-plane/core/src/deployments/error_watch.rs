@@ -22,6 +22,8 @@ use crate::state::{Deployment, DeploymentStep, Feature, ReleaseFinding, ReleaseR
 const RELEASES_MAX: usize = 4000;
 /// Maximum number of findings in one evaluation. The others are reported by the next ones.
 const FINDINGS_MAX: usize = 500;
+/// The longest part of a watch period that counts although it preceded this server's start.
+const UNSEEN_MAX: Span = Span::secs(30);
 /// A release that has responded with nothing but this many 404 counts as broken.
 const NOT_FOUND_MIN: u64 = 10;
 /// The counts of a release are dropped after this time without a request.
@@ -224,12 +226,15 @@ impl ErrorWatch {
             });
         let ended = state.verdicts.iter().filter_map(|(key, row)| {
             let period = self.period.unwrap_or(watch::WATCH_PERIOD);
-            let watch = row.watch.filter(|watch| now >= watch.ends_after(period))?;
+            let watch = row.watch?;
             if let Some(since) = watch.running_since
-                && since.max(watch.ends_after(period)) < self.started_at
+                && since + UNSEEN_MAX < self.started_at
             {
                 let finding = ReleaseFinding::WatchMissed { since };
                 return Some(judge(key, watch.release, finding));
+            }
+            if now < watch.ends_after(period) {
+                return None;
             }
             let counted = self.releases.get(&(key.clone(), watch.release));
             let has_errors = self.lapses.contains(key)

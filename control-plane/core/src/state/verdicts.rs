@@ -124,7 +124,7 @@ pub enum ReleaseFinding {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         period: Option<Span>,
     },
-    /// The watch period ran out while the servers were down. The replicas may have been down too, so the time from
+    /// A server has started during the watch period. The whole cluster may have been down, so the time from
     /// `since` on does not count.
     WatchMissed {
         since: Timestamp,

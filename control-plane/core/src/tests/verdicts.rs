@@ -254,7 +254,13 @@ fn watch_does_not_count_an_outage() {
             site.world.apply(command(node, row.facts.clone()));
         }
     }
-    let outages: [Action; 3] = [
+    // The servers are down too, so nothing records the outage.
+    fn cut_power(site: &mut Site, seconds: u64) {
+        site.world.now = site.world.now + Span::secs(seconds);
+        site.watch = ErrorWatch::default();
+        site.watch.started_at = site.world.now;
+    }
+    let outages: [Action; 4] = [
         |site| {
             on_all_nodes(site, |node, _| Command::NodeDown { node });
             site.idle(400);
@@ -278,12 +284,8 @@ fn watch_does_not_count_an_outage() {
                 });
             }
         },
-        // The servers are down too, so nothing records the outage.
-        |site| {
-            site.world.now = site.world.now + Span::secs(400);
-            site.watch = ErrorWatch::default();
-            site.watch.started_at = site.world.now;
-        },
+        |site| cut_power(site, 270),
+        |site| cut_power(site, 400),
     ];
     for (index, outage) in outages.into_iter().enumerate() {
         for (program, survivor) in [(2, 2), (500, 1)] {
@@ -291,6 +293,7 @@ fn watch_does_not_count_an_outage() {
             site.deploy(version(program));
             outage(&mut site);
             site.idle(5);
+            site.idle(60);
             assert!(!site.record(2).is_working(), "outage {index}");
             site.serve(40);
             site.idle(300);
