@@ -511,7 +511,8 @@ fn killed_replica_is_restarted() {
 /// Each failure mode gives one clear reason in `deploy`, `status`, `explain` and the API.
 #[test]
 fn failures_report_their_reason() {
-    let mut sandbox = Sandbox::new();
+    // On a busy machine, the report of an exit can take longer than the shortened check.
+    let mut sandbox = Sandbox::with_full_startup_check();
     sandbox.dev(&[]);
     let taken = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
     let port = taken.local_addr().unwrap().port();
