@@ -207,7 +207,8 @@ fn clients_get_a_new_password_only_after_the_database_and_in_every_release() {
     assert_eq!(pinned_passwords(&world, "web"), [2, 2, 2]);
     assert_eq!(replica(&world, "db"), before.0);
     assert_ne!(replica(&world, "web"), before.1);
-    assert!(world.state.databases.rotations.is_empty());
+    assert!(world.state.databases.retained.remove(&key("db")).is_some());
+    assert!(world.state.databases.is_empty());
 }
 
 #[test]
