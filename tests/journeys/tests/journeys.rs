@@ -176,6 +176,17 @@ fn regression_journeys_have_no_violation() {
             Recover,
         ],
         vec![
+            Traffic(false),
+            deploy(App::Web, Flaw::Errors),
+            Traffic(true),
+            Wait(7),
+            Traffic(false),
+            deploy(App::Api, Flaw::None),
+            Action::RestartServer,
+            Traffic(true),
+            Wait(480),
+        ],
+        vec![
             Action::Deploy(Deploy::sound()),
             Action::RollBack(App::Web, Rollback::Deploy),
             Wait(150),

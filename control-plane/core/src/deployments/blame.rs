@@ -223,14 +223,13 @@ impl Inquiry<'_> {
             .record
             .is_failing
             .then_some(self.record.failing_changed_at);
-        match self.failure {
-            Failure::Replicas { since } => since,
+        let observed = match self.failure {
+            Failure::Replicas { since } => return since,
             Failure::Regression { since } => Some(since),
-            Failure::Requests(seen) => {
-                let observed = seen.and_then(|seen| seen.since);
-                observed.into_iter().chain(recorded).min()
-            }
-        }
+            Failure::Requests(seen) => seen.and_then(|seen| seen.since),
+        };
+        // A server's observations begin with its start, but the record survives a restart.
+        observed.into_iter().chain(recorded).min()
     }
 
     /// Returns whether the failure began while the baseline was still the workload's release.

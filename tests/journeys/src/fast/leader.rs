@@ -39,7 +39,10 @@ pub(super) struct Leader {
 
 impl Leader {
     pub fn new(now: Timestamp) -> Self {
+        let mut error_watch = ErrorWatch::default();
+        error_watch.started_at = now;
         Leader {
+            error_watch,
             wake_at: Some(now),
             observations: LeaderObservations {
                 checks_startup_since: Some(now),
