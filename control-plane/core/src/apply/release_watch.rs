@@ -2,7 +2,7 @@
 
 use super::deployments::DeploymentParams;
 use super::*;
-use crate::deployments::lapses::has_lapsed;
+use crate::deployments::lapses::{UNREADY_MIN, has_lapsed};
 use crate::deployments::restore::{Kept, restored};
 use crate::deployments::unit::has_same_code;
 use crate::deployments::watch::{self, CRASH_LOOP_CRASHES};
@@ -50,6 +50,14 @@ impl Applier<'_> {
         }
         let reason = watch::crash_loop(*crashes, cause);
         let deployment = row.clone();
+        // A release that stays must not pass its watch between two crashes.
+        let at = self.at;
+        if let Some(watch) = self
+            .verdicts_mut(&alloc.key)
+            .and_then(|row| row.watch.as_mut())
+        {
+            watch.reset_clock(at);
+        }
         if let Some(exit) = &new.last_exit {
             self.skip_short_lived_baseline(&workload, exit.ran_for);
         }
@@ -70,7 +78,8 @@ impl Applier<'_> {
             return None;
         }
         if has_lapsed(self.state, key) {
-            let uptime = self.at.since(watch.running_since?);
+            // The baseline must also have run for the time that it takes to confirm a lapse.
+            let uptime = Span(watch.running_time(self.at).0.saturating_add(UNREADY_MIN.0));
             return self.skip_short_lived_baseline(workload, uptime);
         }
         let earlier = self

@@ -10,6 +10,10 @@ impl Applier<'_> {
         statuses: Vec<AllocStatus>,
         gone: Vec<AllocId>,
     ) -> ApplyResult {
+        let reported = statuses
+            .iter()
+            .filter_map(|status| self.state.allocs.get(&status.id));
+        let watched = self.watched_among(reported.map(|alloc| &alloc.key));
         let mut changed = false;
         for status in statuses {
             changed |= self.update_status(node, status);
@@ -36,6 +40,7 @@ impl Applier<'_> {
             changed |= self.update_status(node, status);
         }
         if changed {
+            self.update_watch_clocks(watched);
             self.done()
         } else {
             self.unchanged()

@@ -124,7 +124,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Runs the clock of a watch period only while its release has a replica on a node that is up.
+    /// Runs the clock of a watch period only while its release has a ready replica on a node that is up.
     pub(super) fn update_watch_clock(&mut self, workload: &Workload) -> Option<()> {
         let key = &workload.key;
         let mut watch = self.state.verdicts.get(key)?.watch?;
@@ -134,12 +134,15 @@ impl Applier<'_> {
                 .state
                 .are_equivalent(key, watch.release, workload.release)
             && self.state.allocs_of(key).any(|alloc| {
-                alloc.run && !alloc.is_release_step() && is_node_reachable(self.state, alloc)
+                alloc.run
+                    && (alloc.is_ready() || alloc.is_completed())
+                    && is_node_reachable(self.state, alloc)
+                    && self.state.are_equivalent(key, watch.release, alloc.release)
             });
         match (watch.running_since, runs) {
             (None, true) => watch.running_since = Some(self.at),
-            (Some(since), false) => {
-                watch.ran = Span(watch.ran.0.saturating_add(self.at.since(since).0));
+            (Some(_), false) => {
+                watch.ran = watch.running_time(self.at);
                 watch.running_since = None;
             }
             _ => return None,
@@ -217,10 +220,14 @@ impl Applier<'_> {
                 self.return_to_baseline(workload, baseline, Reason::AnalysisFailed { what });
             }
             ReleaseFinding::WatchMissed { since } => {
-                let mut watch = self.state.verdicts.get(key)?.watch.filter(|watch| {
-                    watch.release == release && watch.running_since == Some(since)
-                })?;
-                watch.running_since = Some(at);
+                let mut watch = self
+                    .state
+                    .verdicts
+                    .get(key)?
+                    .watch
+                    .filter(|watch| watch.release == release && watch.began_at == since)?;
+                watch.began_at = at;
+                watch.reset_clock(at);
                 self.verdicts_mut(key)?.watch = Some(watch);
             }
             ReleaseFinding::WatchEnded { has_errors, period } => {
@@ -229,10 +236,9 @@ impl Applier<'_> {
                     self.state.verdicts.get(key)?.watch.filter(|watch| {
                         watch.release == release && at >= watch.ends_after(period)
                     })?;
-                let has_run = watch.ran.0
-                    + watch.running_since.map_or(0, |since| at.since(since).0)
-                    >= period.0;
-                let has_passed = has_run && !has_errors && self.failure_of(key, release).is_none();
+                let has_passed = watch.running_time(at) >= period
+                    && !has_errors
+                    && self.failure_of(key, release).is_none();
                 self.verdicts_mut(key)?.watch = None;
                 if has_passed {
                     self.record_mut(key, release)?.verdict = Verdict::Working { at };

@@ -227,9 +227,8 @@ impl ErrorWatch {
         let ended = state.verdicts.iter().filter_map(|(key, row)| {
             let period = self.period.unwrap_or(watch::WATCH_PERIOD);
             let watch = row.watch?;
-            if let Some(since) = watch.running_since
-                && since + UNSEEN_MAX < self.started_at
-            {
+            let since = watch.began_at;
+            if since + UNSEEN_MAX < self.started_at && watch.running_time(now) > Span(0) {
                 let finding = ReleaseFinding::WatchMissed { since };
                 return Some(judge(key, watch.release, finding));
             }

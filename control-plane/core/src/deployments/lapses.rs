@@ -17,7 +17,7 @@ use crate::state::{Alloc, Deployment, Release, State, Watch, is_node_reachable};
 /// Replicas that have been ready for longer are not blamed for failing their check.
 const SOON: Span = Span::secs(60);
 /// Replicas that are not ready get no requests, so overloaded ones recover within this time.
-const UNREADY_MIN: Span = Span::secs(30);
+pub(crate) const UNREADY_MIN: Span = Span::secs(30);
 
 /// The lapses in progress.
 #[derive(Debug, Default)]
@@ -110,12 +110,13 @@ impl<'s> Subject<'s> {
             .deployment
             .ended_at
             .filter(|_| self.deployment.phase == DeploymentPhase::Succeeded);
-        let running_since = self.watch.running_since?;
+        // The watch pauses during a lapse. After a long one, a restarted server no longer knows what it began with.
+        let is_recent = succeeded_at.is_some_and(|at| now < at + watch::WATCH_PERIOD);
         let was_ready_briefly = |alloc: &&Alloc| {
-            Some(alloc.created_at) <= succeeded_at
+            is_recent
+                && Some(alloc.created_at) <= succeeded_at
                 && restarts(alloc) == 0
-                && (since < alloc.created_at + SOON
-                    || since + self.watch.ran < running_since + SOON)
+                && (since < alloc.created_at + SOON || self.watch.ran < SOON)
         };
         if now.since(since) >= UNREADY_MIN && self.replicas.iter().all(was_ready_briefly) {
             return Some(
@@ -124,8 +125,7 @@ impl<'s> Subject<'s> {
         }
         // A release that was deployed without replicas first runs when it is scaled up.
         let has_never_run = self.watch.ran == Span(0)
-            && running_since > self.watch.began_at
-            && self.deployment.created_at <= running_since
+            && self.deployment.created_at > self.watch.began_at
             && self.deployment.phase == DeploymentPhase::Failed;
         has_never_run.then(|| "its first replicas never passed their readiness check".to_owned())
     }

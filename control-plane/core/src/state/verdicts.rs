@@ -92,7 +92,7 @@ pub struct RequestSample {
     pub errors: u64,
 }
 
-/// The watch period of a release. Only the time in which the release has replicas counts.
+/// The watch period of a release. Only the time in which the release has a ready replica counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
     pub release: u64,
@@ -124,8 +124,8 @@ pub enum ReleaseFinding {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         period: Option<Span>,
     },
-    /// A server has started during the watch period. The whole cluster may have been down, so the time from
-    /// `since` on does not count.
+    /// A server has started during the watch period. The whole cluster may have been down, so the watch that began at
+    /// `since` starts again.
     WatchMissed {
         since: Timestamp,
     },
@@ -142,6 +142,18 @@ pub struct PendingRollback {
 impl Watch {
     pub fn ends_at(&self) -> Timestamp {
         self.ends_after(WATCH_PERIOD)
+    }
+
+    /// Discards the time that has counted until `now`.
+    pub fn reset_clock(&mut self, now: Timestamp) {
+        self.ran = Span(0);
+        self.running_since = self.running_since.and(Some(now));
+    }
+
+    /// Returns the time that has counted until `now`.
+    pub fn running_time(&self, now: Timestamp) -> Span {
+        let current = self.running_since.map_or(0, |since| now.since(since).0);
+        Span(self.ran.0.saturating_add(current))
     }
 
     /// Returns when the release will have run for `period`.

@@ -260,7 +260,13 @@ fn watch_does_not_count_an_outage() {
         site.watch = ErrorWatch::default();
         site.watch.started_at = site.world.now;
     }
-    let outages: [Action; 4] = [
+    fn stay_unready(site: &mut Site, seconds: u64) {
+        site.world.behaviour.insert(2, Behaviour::NeverReady);
+        site.idle(seconds);
+        assert_eq!(site.world.ready("web"), 0);
+        site.world.behaviour.clear();
+    }
+    let outages: [Action; 7] = [
         |site| {
             on_all_nodes(site, |node, _| Command::NodeDown { node });
             site.idle(400);
@@ -286,6 +292,25 @@ fn watch_does_not_count_an_outage() {
         },
         |site| cut_power(site, 270),
         |site| cut_power(site, 400),
+        // The agent reports before the restarted server evaluates the watch.
+        |site| {
+            cut_power(site, 400);
+            stay_unready(site, 1);
+        },
+        // The replica moves, and starts slowly.
+        |site| {
+            let node = site.world.replicas("web")[0].node;
+            let change = NodeChange::Drain {
+                deadline: Some(site.world.now),
+                keep_daemons: false,
+            };
+            site.world.apply(Command::ChangeNode { node, change });
+            stay_unready(site, 280);
+        },
+        |site| {
+            site.idle(70);
+            stay_unready(site, 200);
+        },
     ];
     for (index, outage) in outages.into_iter().enumerate() {
         for (program, survivor) in [(2, 2), (500, 1)] {
@@ -301,6 +326,20 @@ fn watch_does_not_count_an_outage() {
             assert_eq!(site.record(2).is_working(), survivor == 2, "outage {index}");
         }
     }
+}
+
+#[test]
+fn crash_looping_release_does_not_pass_its_watch_between_two_crashes() {
+    let mut site = Site::new();
+    let mut bad = version(2);
+    bad.update.auto_rollback = false;
+    site.deploy(bad);
+    for _ in 0..8 {
+        crash_loop(&mut site);
+        assert!(!site.record(2).is_working());
+    }
+    site.idle(300);
+    assert!(site.record(2).is_working());
 }
 
 #[test]
