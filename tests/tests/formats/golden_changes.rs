@@ -648,6 +648,22 @@ fn deployments() -> Samples {
                 },
             ),
             (
+                "plan_judge_degraded",
+                DeploymentStep::Judge {
+                    key: key(),
+                    release: 2,
+                    finding: optimus_core::state::ReleaseFinding::Degraded(true),
+                },
+            ),
+            (
+                "plan_judge_ended_failure",
+                DeploymentStep::Judge {
+                    key: key(),
+                    release: 2,
+                    finding: optimus_core::state::ReleaseFinding::EndedFailure { baseline: 1 },
+                },
+            ),
+            (
                 "plan_judge_missed",
                 DeploymentStep::Judge {
                     key: key(),

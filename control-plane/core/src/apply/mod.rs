@@ -63,6 +63,7 @@ mod volume_moves;
 mod volume_sources;
 mod volume_users;
 mod volumes;
+mod watch_clock;
 mod webhooks;
 mod workloads;
 

@@ -2,11 +2,11 @@
 
 use super::deployments::DeploymentParams;
 use super::*;
-use crate::deployments::lapses::{UNREADY_MIN, has_lapsed};
+use crate::deployments::lapses::has_lapsed;
 use crate::deployments::restore::{Kept, restored};
 use crate::deployments::unit::has_same_code;
 use crate::deployments::watch::{self, CRASH_LOOP_CRASHES};
-use crate::state::Departure;
+use crate::state::{Departure, Watch};
 
 impl Applier<'_> {
     /// Handles a replica's change of status from `old` to `new`.
@@ -45,19 +45,22 @@ impl Applier<'_> {
         };
         let crashes = row.crashes.entry(alloc.index).or_default();
         *crashes += 1;
-        if *crashes < CRASH_LOOP_CRASHES {
-            return;
-        }
-        let reason = watch::crash_loop(*crashes, cause);
+        let crashes = *crashes;
         let deployment = row.clone();
-        // A release that stays must not pass its watch between two crashes.
+        // A release must not pass its watch between two crashes. Among many replicas, a single crash says little.
+        let is_looping = crashes >= CRASH_LOOP_CRASHES;
         let at = self.at;
-        if let Some(watch) = self
-            .verdicts_mut(&alloc.key)
-            .and_then(|row| row.watch.as_mut())
+        if (is_looping || deployment.crashes.len() * 2 >= workload.replicas as usize)
+            && let Some(watch) = self
+                .verdicts_mut(&alloc.key)
+                .and_then(|row| row.watch.as_mut())
         {
             watch.reset_clock(at);
         }
+        if !is_looping {
+            return;
+        }
+        let reason = watch::crash_loop(crashes, cause);
         if let Some(exit) = &new.last_exit {
             self.skip_short_lived_baseline(&workload, exit.ran_for);
         }
@@ -78,8 +81,9 @@ impl Applier<'_> {
             return None;
         }
         if has_lapsed(self.state, key) {
-            // The baseline must also have run for the time that it takes to confirm a lapse.
-            let uptime = Span(watch.running_time(self.at).0.saturating_add(UNREADY_MIN.0));
+            // This includes the time that it took to confirm the lapse.
+            let newest = self.state.deployments.get(&workload.deployment?)?;
+            let uptime = self.at.since(newest.ended_at?);
             return self.skip_short_lived_baseline(workload, uptime);
         }
         let earlier = self
@@ -190,9 +194,12 @@ impl Applier<'_> {
         row.crashes.clear();
         row.from_release = Some(previous);
         let deployment = row.clone();
+        let is_job = self.state.job(&key).is_some();
         if let Some(row) = self.verdicts_mut(&key) {
-            row.watch = None;
-            row.releases.entry(previous).or_default().ran_at = Some(at);
+            let record = row.releases.entry(previous).or_default();
+            record.ran_at = Some(at);
+            let needs_watch = !is_job && record.verdict == crate::state::Verdict::Unverified;
+            row.watch = needs_watch.then(|| Watch::new(previous, None, at));
         }
         workload.stable = Some(previous);
         self.roll_back(&deployment, workload, previous, reason);

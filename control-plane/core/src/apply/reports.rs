@@ -125,6 +125,7 @@ impl Applier<'_> {
         // The client of a one-off command sees its result, which says nothing about the workload.
         if !is_one_off {
             self.status_events(&subject, old.as_deref(), &new);
+            self.watch_readiness(old.as_deref(), &new);
             self.watch_release(old.as_deref(), &new);
         }
         true

@@ -1,9 +1,9 @@
 //! Keeps the records of releases: their watch periods, what servers have seen of them, and their verdicts.
 
-use std::collections::BTreeSet;
-
 use super::*;
-use crate::deployments::{unit, watch};
+use crate::deployments::blame::was_dependency_deployed_since;
+use crate::deployments::lapses::UNREADY_MIN;
+use crate::deployments::{has_dependency_outage, unit, watch};
 use crate::state::{
     Departure, ReleaseFinding, ReleaseRecord, Verdict, Verdicts, WATCH_PERIOD, Watch,
 };
@@ -71,6 +71,16 @@ impl Applier<'_> {
             });
             return Some(());
         }
+        if let Some(Watch {
+            release: replaced,
+            lapsed_at: Some(since),
+            ..
+        }) = watched
+            && since + UNREADY_MIN <= deployment.created_at
+            && !was_dependency_deployed_since(self.state, &release, since)
+        {
+            self.reject_replaced(key, replaced, "its replicas failed their readiness check");
+        }
         let is_rollback = deployment.trigger == "rollback";
         if !is_rollback && stable.is_some_and(|stable| stable.spec == release.spec) {
             self.record_rotated_secrets(key, number);
@@ -91,63 +101,8 @@ impl Applier<'_> {
                 && record.is_none_or(|record| record.ran_at.is_none() && !record.is_rejected())
         });
         let baseline = self.state.baseline_for(key, number).or(served_before);
-        self.verdicts_mut(key)?.watch = needs_watch.then_some(Watch {
-            release: number,
-            baseline: baseline.filter(|_| !is_trusted),
-            began_at: at,
-            ran: Span(0),
-            running_since: None,
-        });
-        Some(())
-    }
-
-    /// Returns the watched workloads that have an allocation on a node.
-    pub(super) fn watched_on(&self, node: NodeId) -> BTreeSet<WorkloadKey> {
-        self.watched_among(self.state.allocs_on(node).map(|alloc| &alloc.key))
-    }
-
-    pub(super) fn watched_among<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k WorkloadKey>,
-    ) -> BTreeSet<WorkloadKey> {
-        let verdicts = &self.state.verdicts;
-        keys.filter(|key| verdicts.get(*key).is_some_and(|row| row.watch.is_some()))
-            .cloned()
-            .collect()
-    }
-
-    pub(super) fn update_watch_clocks(&mut self, keys: BTreeSet<WorkloadKey>) {
-        for key in keys {
-            if let Some(workload) = self.state.workload(&key).cloned() {
-                self.update_watch_clock(&workload);
-            }
-        }
-    }
-
-    /// Runs the clock of a watch period only while its release has a ready replica on a node that is up.
-    pub(super) fn update_watch_clock(&mut self, workload: &Workload) -> Option<()> {
-        let key = &workload.key;
-        let mut watch = self.state.verdicts.get(key)?.watch?;
-        let runs = !workload.stopped
-            && workload.replicas > 0
-            && self
-                .state
-                .are_equivalent(key, watch.release, workload.release)
-            && self.state.allocs_of(key).any(|alloc| {
-                alloc.run
-                    && (alloc.is_ready() || alloc.is_completed())
-                    && is_node_reachable(self.state, alloc)
-                    && self.state.are_equivalent(key, watch.release, alloc.release)
-            });
-        match (watch.running_since, runs) {
-            (None, true) => watch.running_since = Some(self.at),
-            (Some(_), false) => {
-                watch.ran = watch.running_time(self.at);
-                watch.running_since = None;
-            }
-            _ => return None,
-        }
-        self.verdicts_mut(key)?.watch = Some(watch);
+        self.verdicts_mut(key)?.watch =
+            needs_watch.then(|| Watch::new(number, baseline.filter(|_| !is_trusted), at));
         Some(())
     }
 
@@ -230,6 +185,23 @@ impl Applier<'_> {
                 watch.reset_clock(at);
                 self.verdicts_mut(key)?.watch = Some(watch);
             }
+            ReleaseFinding::Degraded(is_degraded) => {
+                let watch =
+                    self.state.verdicts.get(key)?.watch.filter(|watch| {
+                        watch.release == release && watch.is_degraded != is_degraded
+                    })?;
+                self.verdicts_mut(key)?.watch = Some(Watch {
+                    is_degraded,
+                    ..watch
+                });
+            }
+            ReleaseFinding::EndedFailure { baseline } => {
+                let watch = watch::active_watch(self.state, &workload, at)
+                    .filter(|watch| watch.release == release && watch.baseline == Some(baseline))?;
+                self.reject_replaced(key, baseline, "its requests failed");
+                let baseline = self.state.baseline_for(key, release);
+                self.verdicts_mut(key)?.watch = Some(Watch { baseline, ..watch });
+            }
             ReleaseFinding::WatchEnded { has_errors, period } => {
                 let period = period.unwrap_or(WATCH_PERIOD);
                 let watch =
@@ -238,6 +210,7 @@ impl Applier<'_> {
                     })?;
                 let has_passed = watch.running_time(at) >= period
                     && !has_errors
+                    && !watch.is_degraded
                     && self.failure_of(key, release).is_none();
                 self.verdicts_mut(key)?.watch = None;
                 if has_passed {
@@ -280,6 +253,13 @@ impl Applier<'_> {
         let stable = workload
             .stable
             .filter(|stable| !self.state.are_equivalent(key, *stable, next))?;
+        // The next release will become ready when the dependency returns, which says nothing against this one.
+        let newest = self.state.deployments_of(key).next_back();
+        if newest.is_some_and(|row| has_dependency_outage(self.state, row, self.at))
+            && let Some(watch) = &mut self.verdicts_mut(key)?.watch
+        {
+            watch.lapsed_at = None;
+        }
         let record = self.record_mut(key, stable)?;
         if (record.is_proven() && !record.has_only_failed()) || record.is_rejected() {
             return None;
@@ -287,6 +267,15 @@ impl Applier<'_> {
         let reason = self.failure_of(key, stable)?;
         self.reject(key, stable, &reason);
         Some(())
+    }
+
+    /// Rejects a release whose failure ended with its replacement, unless it has a verdict.
+    fn reject_replaced(&mut self, key: &WorkloadKey, release: u64, failure: &str) {
+        let record = self.state.release_record(key, release);
+        if record.is_some_and(|record| record.verdict == Verdict::Unverified) {
+            let what = format!("{failure} until it was replaced");
+            self.reject(key, release, &Reason::AnalysisFailed { what });
+        }
     }
 
     /// Rejects a release, and those that differ from it only by a restart.

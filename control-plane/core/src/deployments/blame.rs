@@ -148,6 +148,57 @@ pub(crate) fn untried_dependency<'s>(
     })
 }
 
+/// Returns whether a deployment of a service that `client` may use was in progress at any time from `at` on.
+pub(crate) fn was_dependency_deployed_since(
+    state: &State,
+    client: &Release,
+    at: Timestamp,
+) -> bool {
+    services_used_by(state, client)
+        .flat_map(|(other, _)| state.deployments_of(&other.key))
+        .any(|row| row.ended_at.is_none_or(|ended_at| ended_at >= at))
+}
+
+/// Returns when the repair of a suspected dependency ended, or `now` while it is in progress. A dependency is suspected
+/// if it changed after the release and before its failure was `seen_at`. Until then, the failure says nothing about
+/// the release.
+pub(super) fn repaired_at(
+    state: &State,
+    key: &WorkloadKey,
+    release: u64,
+    seen_at: Timestamp,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let client = state.release(key, release)?;
+    let changed_at = last_change(state, key, release)?.created_at;
+    let since = failing_since(&record_of(state, key, release), Some(seen_at))?;
+    let repairs = services_used_by(state, client)
+        .filter(|(other, _)| names(client, &other.key))
+        .filter_map(|(other, _)| {
+            let mut later = changes(state, &other.key).filter(|row| row.created_at > changed_at);
+            let suspect = later.next().filter(|row| row.created_at <= since)?;
+            let is_undone = !state.are_equivalent(&other.key, suspect.release, other.release);
+            later.next_back().or(is_undone.then_some(suspect))
+        });
+    repairs
+        .filter(|row| row.phase != DeploymentPhase::Held)
+        .map(|row| row.ended_at.unwrap_or(now))
+        .max()
+}
+
+/// Returns whether `client` has a workload in its `after` or in its variables.
+fn names(client: &Release, other: &WorkloadKey) -> bool {
+    let name = &other.workload;
+    client.spec.update.after.contains(name) || client.spec.mentions_host(name.as_str())
+}
+
+/// Returns when a release's requests began to fail. A server's observations begin with its start, but the record
+/// survives a restart.
+fn failing_since(record: &ReleaseRecord, observed: Option<Timestamp>) -> Option<Timestamp> {
+    let recorded = record.is_failing.then_some(record.failing_changed_at);
+    observed.into_iter().chain(recorded).min()
+}
+
 /// Returns the running services that `client` may use, apart from databases, with their releases.
 fn services_used_by<'s>(
     state: &'s State,
@@ -219,17 +270,13 @@ struct Inquiry<'s> {
 
 impl Inquiry<'_> {
     fn since(&self) -> Option<Timestamp> {
-        let recorded = self
-            .record
-            .is_failing
-            .then_some(self.record.failing_changed_at);
-        let observed = match self.failure {
-            Failure::Replicas { since } => return since,
-            Failure::Regression { since } => Some(since),
-            Failure::Requests(seen) => seen.and_then(|seen| seen.since),
-        };
-        // A server's observations begin with its start, but the record survives a restart.
-        observed.into_iter().chain(recorded).min()
+        match self.failure {
+            Failure::Replicas { since } => since,
+            Failure::Regression { since } => failing_since(&self.record, Some(since)),
+            Failure::Requests(seen) => {
+                failing_since(&self.record, seen.and_then(|seen| seen.since))
+            }
+        }
     }
 
     /// Returns whether the failure began while the baseline was still the workload's release.
@@ -293,9 +340,7 @@ impl Inquiry<'_> {
         let server = state
             .release(&other.key, other.release)
             .filter(|server| server.spec.kind == Kind::Service && server.spec.database.is_none())?;
-        let name = &other.key.workload;
-        let is_named =
-            client.spec.update.after.contains(name) || client.spec.mentions_host(name.as_str());
+        let is_named = names(client, &other.key);
         // A client that has never worked is a suspect itself, so the case against its dependency must be stronger.
         let is_candidate = match self.record.is_proven() {
             true => is_named || may_use(client, server),

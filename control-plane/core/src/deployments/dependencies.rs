@@ -132,7 +132,7 @@ fn is_restarting_with(state: &State, dependency: &WorkloadKey, release: &Release
 
 /// Returns whether a workload that the deployed release uses is not ready. Besides those in `after`, these are the
 /// services of its environment that have worked before, and that expose a private port or are named in its variables.
-pub(super) fn has_dependency_outage(
+pub(crate) fn has_dependency_outage(
     state: &State,
     deployment: &Deployment,
     now: Timestamp,

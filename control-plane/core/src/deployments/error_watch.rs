@@ -9,21 +9,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use optimus_common::routing::Traffic;
 use optimus_common::{DeploymentId, Reason, Span, Timestamp, WorkloadKey};
 
-use super::blame::{Blame, Failure, blame};
+use super::blame::{
+    Blame, COUNTS_SETTLE, Failure, blame, repaired_at, was_dependency_deployed_since,
+};
 use super::dependencies::has_dependency_outage;
 use super::lapses::Lapses;
 use super::not_found::NotFoundWatch;
 use super::proportion::Proportion;
 use super::responses::Responses;
 use super::watch;
-use crate::state::{Deployment, DeploymentStep, Feature, ReleaseFinding, ReleaseRecord, State};
+use crate::state::{
+    Deployment, DeploymentStep, Feature, ReleaseFinding, ReleaseRecord, State, Verdict, Watch,
+};
 
 /// Maximum number of releases with counts. Further releases are not compared.
 const RELEASES_MAX: usize = 4000;
 /// Maximum number of findings in one evaluation. The others are reported by the next ones.
 const FINDINGS_MAX: usize = 500;
-/// The longest part of a watch period that counts although it preceded this server's start.
+/// The longest part of a watch period that counts although it preceded this server's start, or had excused errors.
 const UNSEEN_MAX: Span = Span::secs(30);
+/// Older counts must not overrule those of another server.
+const FRESH_FOR: Span = Span::secs(10);
 /// A release that has responded with nothing but this many 404 counts as broken.
 const NOT_FOUND_MIN: u64 = 10;
 /// The counts of a release are dropped after this time without a request.
@@ -109,19 +115,10 @@ impl ErrorWatch {
 
     /// Drops expired counts, and returns the steps that fail the deployments of bad releases.
     pub fn evaluate(&mut self, state: &State, now: Timestamp) -> Vec<DeploymentStep> {
-        self.releases.retain(|(key, number), counted| {
-            // Errors during a dependency's outage must not count after its recovery either.
-            let is_excused = || {
-                compared_deployment(state, &(key.clone(), *number), now)
-                    .is_some_and(|deployment| has_dependency_outage(state, deployment, now))
-            };
-            now.since(counted.responses.last_at()) < KEPT_FOR
-                && state.release(key, *number).is_some()
-                && !(counted.responses.has_errors() && is_excused())
-        });
+        let excused = self.drop_counts(state, now);
         let mut suspects = BTreeSet::new();
         let lapsed = self.lapses.evaluate(state, now);
-        let mut steps = self.findings(state, now);
+        let mut steps = self.findings(state, &excused, now);
         steps.extend(
             lapsed
                 .into_iter()
@@ -177,7 +174,9 @@ impl ErrorWatch {
             };
             let since = counted.responses.first_at().unwrap_or(now);
             let blamed = blame(state, key, *number, Failure::Regression { since }, now);
-            if matches!(blamed, Blame::Dependency { .. }) {
+            if matches!(blamed, Blame::Dependency { .. })
+                || repaired_at(state, key, *number, since, now) >= Some(since)
+            {
                 continue;
             }
             let is_watched = state
@@ -195,6 +194,30 @@ impl ErrorWatch {
         steps
     }
 
+    /// Drops the counts that have expired, and those with errors from a dependency's outage or from before its repair.
+    /// Returns the workloads with many such errors.
+    fn drop_counts(&mut self, state: &State, now: Timestamp) -> BTreeSet<WorkloadKey> {
+        let mut excused = BTreeSet::new();
+        self.releases.retain(|release, counted| {
+            let (key, number) = release;
+            let responses = &counted.responses;
+            let since = responses.first_at().unwrap_or(now);
+            let is_excused = responses.has_errors()
+                && compared_deployment(state, release, now).is_some_and(|deployment| {
+                    has_dependency_outage(state, deployment, now)
+                        || repaired_at(state, key, *number, since, now)
+                            .is_some_and(|at| (since..now).contains(&at))
+                });
+            if is_excused && responses.has_many_errors() {
+                excused.insert(key.clone());
+            }
+            !is_excused
+                && now.since(responses.last_at()) < KEPT_FOR
+                && state.release(key, *number).is_some()
+        });
+        excused
+    }
+
     fn responses_of(
         &self,
         state: &State,
@@ -208,7 +231,12 @@ impl ErrorWatch {
     }
 
     /// Returns the steps that bring the records of releases up to date.
-    fn findings(&self, state: &State, now: Timestamp) -> Vec<DeploymentStep> {
+    fn findings(
+        &self,
+        state: &State,
+        excused: &BTreeSet<WorkloadKey>,
+        now: Timestamp,
+    ) -> Vec<DeploymentStep> {
         if !state.supports(Feature::Verdicts) {
             return Vec::new();
         }
@@ -224,30 +252,58 @@ impl ErrorWatch {
                 });
                 Some(judge(key, *release, finding?))
             });
-        let ended = state.verdicts.iter().filter_map(|(key, row)| {
+        let watched = state.verdicts.iter().filter_map(|(key, row)| {
             let period = self.period.unwrap_or(watch::WATCH_PERIOD);
             let watch = row.watch?;
             let since = watch.began_at;
-            if since + UNSEEN_MAX < self.started_at && watch.running_time(now) > Span(0) {
-                let finding = ReleaseFinding::WatchMissed { since };
-                return Some(judge(key, watch.release, finding));
-            }
-            if now < watch.ends_after(period) {
-                return None;
-            }
-            let counted = self.releases.get(&(key.clone(), watch.release));
-            let has_errors = self.lapses.contains(key)
-                || counted.is_some_and(|counted| counted.responses.is_degraded());
-            Some(judge(
-                key,
-                watch.release,
+            let ran = watch.running_time(now);
+            let is_missed = (since + UNSEEN_MAX < self.started_at && ran > Span(0))
+                || (excused.contains(key) && ran > UNSEEN_MAX);
+            let finding = if is_missed {
+                ReleaseFinding::WatchMissed { since }
+            } else if now < watch.ends_after(period) {
+                self.interim_finding(state, key, watch, now)?
+            } else {
+                let counted = self.releases.get(&(key.clone(), watch.release));
+                let has_errors = self.lapses.contains(key)
+                    || counted.is_some_and(|counted| counted.responses.is_degraded());
                 ReleaseFinding::WatchEnded {
                     has_errors,
                     period: self.period,
-                },
-            ))
+                }
+            };
+            Some(judge(key, watch.release, finding))
         });
-        counted.chain(ended).take(FINDINGS_MAX).collect()
+        counted.chain(watched).take(FINDINGS_MAX).collect()
+    }
+
+    /// Returns what the latest responses add to a watch that is in progress.
+    fn interim_finding(
+        &self,
+        state: &State,
+        key: &WorkloadKey,
+        watch: Watch,
+        now: Timestamp,
+    ) -> Option<ReleaseFinding> {
+        let responses = |release| Some(&self.releases.get(&(key.clone(), release))?.responses);
+        let own = responses(watch.release).filter(|own| now.since(own.last_at()) < FRESH_FOR)?;
+        let has_changed = match watch.is_degraded {
+            true => own.is_sound(),
+            false => own.is_degraded(),
+        };
+        if has_changed {
+            return Some(ReleaseFinding::Degraded(!watch.is_degraded));
+        }
+        let baseline = watch::active_watch(state, state.workload(key)?, now)?.baseline?;
+        let previous = responses(baseline)?;
+        let has_ended_failure = state.release_record(key, baseline)?.verdict == Verdict::Unverified
+            && own.ends_failure_of(previous)
+            && !was_dependency_deployed_since(
+                state,
+                state.release(key, baseline)?,
+                previous.last_at() - COUNTS_SETTLE,
+            );
+        has_ended_failure.then_some(ReleaseFinding::EndedFailure { baseline })
     }
 
     /// Returns the deployments that should not succeed yet, because their first requests have failed.

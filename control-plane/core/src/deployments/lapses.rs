@@ -1,23 +1,25 @@
 //! Finds watched releases that stop working without a crash: all replicas fail their readiness check soon after their
 //! start, or keep exiting with status 0.
 //!
-//! An outage can cause the same symptoms, so a lapse counts only if no dependency was down at any time during it.
+//! An outage can cause the same symptoms, so a lapse counts only if it outlasts the outage or repair of a dependency.
 
 use std::collections::BTreeMap;
 
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 
-use super::blame::{Blame, Failure, blame};
+use super::blame::{Blame, Failure, blame, repaired_at};
 use super::dependencies::has_dependency_outage;
 use super::readiness::failed_check;
 use super::watch::{self, CRASH_LOOP_CRASHES};
 use crate::state::{Alloc, Deployment, Release, State, Watch, is_node_reachable};
 
 /// Replicas that have been ready for longer are not blamed for failing their check.
-const SOON: Span = Span::secs(60);
+pub(crate) const SOON: Span = Span::secs(60);
 /// Replicas that are not ready get no requests, so overloaded ones recover within this time.
 pub(crate) const UNREADY_MIN: Span = Span::secs(30);
+/// Replicas get this time to reconnect to a dependency that has returned.
+const RECONNECT_MAX: Span = Span::secs(120);
 
 /// The lapses in progress.
 #[derive(Debug, Default)]
@@ -27,7 +29,8 @@ pub(super) struct Lapses(BTreeMap<WorkloadKey, Lapse>);
 struct Lapse {
     release: u64,
     since: Timestamp,
-    is_excused: bool,
+    /// The last time at which a dependency could explain the lapse.
+    excused_at: Option<Timestamp>,
 }
 
 /// A watched release whose replicas all fail in the same way.
@@ -59,13 +62,21 @@ impl Lapses {
             let mut lapse = known.unwrap_or(Lapse {
                 release,
                 since: now,
-                is_excused: false,
+                excused_at: None,
             });
-            lapse.is_excused |= has_dependency_outage(state, subject.deployment, now);
+            let began_at = subject.watch.lapsed_at.unwrap_or(lapse.since);
+            let outage_at = has_dependency_outage(state, subject.deployment, now).then_some(now);
+            let repair_at =
+                repaired_at(state, key, release, began_at, now).filter(|at| *at >= began_at);
+            lapse.excused_at = lapse.excused_at.max(outage_at).max(repair_at);
             self.0.insert(key.clone(), lapse);
+            // A replica's last exit stays on record after it has recovered.
+            let is_excused = lapse
+                .excused_at
+                .is_some_and(|at| subject.exits || now.since(at) < RECONNECT_MAX);
             let what = subject
                 .fault(state, lapse.since, now)
-                .filter(|_| !lapse.is_excused && subject.can_roll_back(state, lapse.since, now));
+                .filter(|_| !is_excused && subject.can_roll_back(state, began_at, now));
             failed.extend(what.map(|what| (subject.release, what)));
         }
         failed
@@ -105,26 +116,15 @@ impl<'s> Subject<'s> {
             });
             return (!is_usual).then(|| "its replicas keep exiting with status 0".to_owned());
         }
-        // A replica that was restarted or replaced, for example after the loss of its node, may still be starting.
-        let succeeded_at = self
-            .deployment
-            .ended_at
-            .filter(|_| self.deployment.phase == DeploymentPhase::Succeeded);
-        // The watch pauses during a lapse. After a long one, a restarted server no longer knows what it began with.
-        let is_recent = succeeded_at.is_some_and(|at| now < at + watch::WATCH_PERIOD);
-        let was_ready_briefly = |alloc: &&Alloc| {
-            is_recent
-                && Some(alloc.created_at) <= succeeded_at
-                && restarts(alloc) == 0
-                && (since < alloc.created_at + SOON || self.watch.ran < SOON)
-        };
-        if now.since(since) >= UNREADY_MIN && self.replicas.iter().all(was_ready_briefly) {
-            return Some(
-                "its replicas fail their readiness check soon after their start".to_owned(),
-            );
+        if self.watch.lapsed_at.is_some() {
+            let is_early = !self.watch.has_lapsed_late && now.since(since) >= UNREADY_MIN;
+            return is_early.then(|| {
+                "its replicas fail their readiness check soon after their start".to_owned()
+            });
         }
         // A release that was deployed without replicas first runs when it is scaled up.
         let has_never_run = self.watch.ran == Span(0)
+            && !self.watch.has_lapsed_late
             && self.deployment.created_at > self.watch.began_at
             && self.deployment.phase == DeploymentPhase::Failed;
         has_never_run.then(|| "its first replicas never passed their readiness check".to_owned())

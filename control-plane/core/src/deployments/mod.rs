@@ -38,7 +38,7 @@ mod step;
 pub mod unit;
 pub mod watch;
 
-pub(crate) use dependencies::awaited_dependency;
+pub(crate) use dependencies::{awaited_dependency, has_dependency_outage};
 pub use error_watch::ErrorWatch;
 pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
 pub(crate) use preflight::{

@@ -29,6 +29,10 @@ const FAILING_REQUESTS: u64 = 5;
 const FAILING_AGAIN_AFTER: Span = Span::secs(10);
 /// A release that serves well is recorded after each of these numbers of requests: early, and with a useful sample.
 const SERVED_REQUESTS: [u64; 2] = [5, 50];
+/// Minimum number of requests that show the end of a partial failure.
+const SOUND_REQUESTS: u64 = 10;
+/// After a longer time without requests, a failure may have ended by itself.
+const GAP_MAX: Span = Span::secs(30);
 
 /// The responses of one release.
 #[derive(Debug, Clone, Default)]
@@ -132,6 +136,31 @@ impl Responses {
             .is_some_and(|tail| tail.bad >= FAILING_REQUESTS && tail.fraction() > MIN_EFFECT)
     }
 
+    /// Returns whether hardly any of the latest requests failed.
+    pub fn is_sound(&self) -> bool {
+        self.tails()
+            .last()
+            .is_some_and(|tail| tail.total >= SOUND_REQUESTS && tail.fraction() <= MIN_EFFECT / 2.0)
+    }
+
+    /// Returns whether the previous release failed its requests until this one took over, and this one has failed none.
+    pub fn ends_failure_of(&self, previous: &Responses) -> bool {
+        let last = previous.tails().find(|tail| tail.total >= FAILING_REQUESTS);
+        !self.has_errors()
+            && self.is_sound()
+            && self.first_at <= Some(previous.last_at() + GAP_MAX)
+            && last.is_some_and(|tail| tail.fraction() > MIN_EFFECT)
+            && previous
+                .tails()
+                .last()
+                .is_some_and(|tail| tail.clearly_exceeds(self.total, MIN_EFFECT))
+    }
+
+    /// Returns whether a notable share of all requests failed.
+    pub fn has_many_errors(&self) -> bool {
+        self.total.fraction() > MIN_EFFECT
+    }
+
     pub fn has_errors(&self) -> bool {
         self.total.bad > 0
     }
@@ -177,7 +206,7 @@ impl Responses {
     /// Describes the regression, if this release is to blame for its errors.
     pub fn regression_from(&self, previous: &Responses) -> Option<String> {
         let new = self.total;
-        if new.fraction() <= MIN_EFFECT {
+        if !self.has_many_errors() {
             return None;
         }
         let old = previous.tails().last()?;

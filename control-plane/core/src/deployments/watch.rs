@@ -2,7 +2,7 @@
 //! [`super::ErrorWatch`] does the same for a release whose requests fail.
 //!
 //! Crashes are counted in the row of the workload's newest deployment, as agents report them. A release returns to its
-//! baseline, which is not watched again, so automatic rollbacks never go further back.
+//! baseline, whose own watch then has no baseline, so automatic rollbacks never go further back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -102,6 +102,15 @@ pub struct Watch {
     /// The running time before `running_since`.
     pub ran: Span,
     pub running_since: Option<Timestamp>,
+    /// When the last ready replica failed its readiness check, unless a replica has started or become ready since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lapsed_at: Option<Timestamp>,
+    /// A replica had been ready for a while when it failed its check, so the cause may be an outage.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lapsed_late: bool,
+    /// A notable share of the latest requests failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_degraded: bool,
 }
 
 /// A change in what a server knows about a release.
@@ -124,10 +133,15 @@ pub enum ReleaseFinding {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         period: Option<Span>,
     },
-    /// A server has started during the watch period. The whole cluster may have been down, so the watch that began at
-    /// `since` starts again.
+    /// The watch that began at `since` starts again, because the cluster or a dependency may have been down.
     WatchMissed {
         since: Timestamp,
+    },
+    /// Sets [`Watch::is_degraded`].
+    Degraded(bool),
+    /// Its requests succeed, and those of its baseline failed until the switch.
+    EndedFailure {
+        baseline: u64,
     },
 }
 
@@ -140,6 +154,19 @@ pub struct PendingRollback {
 }
 
 impl Watch {
+    pub fn new(release: u64, baseline: Option<u64>, began_at: Timestamp) -> Self {
+        Watch {
+            release,
+            baseline,
+            began_at,
+            ran: Span(0),
+            running_since: None,
+            lapsed_at: None,
+            has_lapsed_late: false,
+            is_degraded: false,
+        }
+    }
+
     pub fn ends_at(&self) -> Timestamp {
         self.ends_after(WATCH_PERIOD)
     }

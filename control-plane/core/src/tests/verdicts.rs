@@ -1,5 +1,7 @@
 //! The second action: what a restart, an edit, a further deploy or a rollback does after a release has gone wrong.
 
+mod interruptions;
+
 use optimus_common::artifact::Digest;
 use optimus_common::routing::{self, RequestCounts};
 use optimus_common::spec::network::IngressAuth;
@@ -988,15 +990,19 @@ fn unit_returns_past_a_deploy_that_never_finished() {
 
 /// Crashes `web` three times, each after 20 seconds.
 fn crash_loop(site: &mut Site) {
+    crash_every(site, 20);
+}
+
+fn crash_every(site: &mut Site, seconds: u64) {
     for _ in 0..3 {
-        site.idle(20);
+        site.idle(seconds);
         let replica = site.world.replicas("web").remove(0);
         let exit = Exit {
             code: Some(1),
             signal: None,
             oom: None,
             at: site.world.now,
-            ran_for: Span::secs(20),
+            ran_for: Span::secs(seconds),
         };
         site.world.seq += 1;
         let status = AllocStatus {
