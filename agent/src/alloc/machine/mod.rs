@@ -40,6 +40,8 @@ pub const STOP_MARGIN: Duration = Duration::from_secs(5);
 pub const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before a start after a lease failure. It does not grow, so that a replica returns soon after its servers do.
 const LEASE_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The least delay after a failed liveness check. The exit shows only a signal, so the backoff must report the cause.
+const LIVENESS_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// Number of consecutive restarts from which the reason is reported as a crash loop.
 pub const CRASH_LOOP_THRESHOLD: u32 = 3;
@@ -661,7 +663,10 @@ impl Machine {
                 vec![],
             );
         }
-        let restart_delay = backoff::delay(&self.policy.restart, self.restart_streak, jitter);
+        let mut restart_delay = backoff::delay(&self.policy.restart, self.restart_streak, jitter);
+        if matches!(reason, Reason::LivenessFailed { .. }) {
+            restart_delay = restart_delay.max(LIVENESS_DELAY_MIN);
+        }
         self.restart_streak = self.restart_streak.saturating_add(1);
         if restart_delay.is_zero() {
             return self.start(attempt, now);

@@ -62,6 +62,34 @@ fn pull_renews_the_start_deadline_until_a_stop_is_requested() {
 }
 
 #[test]
+fn first_liveness_failure_is_reported_with_its_exit() {
+    let mut m = Machine::new(policy(), 0);
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
+    let reason = Reason::LivenessFailed {
+        probe: "GET /".into(),
+        last: "timed out".into(),
+    };
+    m.handle(
+        Event::LivenessFailed {
+            attempt: 1,
+            reason: reason.clone(),
+        },
+        at(70_000),
+    )
+    .unwrap();
+    m.handle(ended(1, 143), at(70_001)).unwrap();
+    assert_eq!(
+        *m.state(),
+        State::Backoff {
+            attempt: 2,
+            until: at(71_001).mono,
+            reason
+        }
+    );
+}
+
+#[test]
 fn first_restart_is_immediate_and_later_ones_back_off() {
     let mut m = Machine::new(policy(), 0);
     assert_eq!(
