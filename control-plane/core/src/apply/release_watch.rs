@@ -242,6 +242,7 @@ impl Applier<'_> {
             let record = self.record_mut(&key, number)?;
             record.verdict = crate::state::Verdict::Unverified;
             record.is_failing = false;
+            record.served = None;
         }
         if self.state.job(&key).is_some() {
             let first = self.state.runs_count_from(&stored);

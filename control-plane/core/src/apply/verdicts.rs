@@ -1,7 +1,7 @@
 //! Keeps the records of releases: their watch periods, what servers have seen of them, and their verdicts.
 
 use super::*;
-use crate::deployments::blame::was_dependency_deployed_since;
+use crate::deployments::blame::{repaired_dependencies, was_dependency_deployed_since};
 use crate::deployments::lapses::UNREADY_MIN;
 use crate::deployments::{has_dependency_outage, unit, watch};
 use crate::state::{
@@ -77,6 +77,7 @@ impl Applier<'_> {
             ..
         }) = watched
             && since + UNREADY_MIN <= deployment.created_at
+            && self.became_ready_promptly(key, number)
             && !was_dependency_deployed_since(self.state, &release, since)
         {
             self.reject_replaced(key, replaced, "its replicas failed their readiness check");
@@ -104,6 +105,17 @@ impl Applier<'_> {
         self.verdicts_mut(key)?.watch =
             needs_watch.then(|| Watch::new(number, baseline.filter(|_| !is_trusted), at));
         Some(())
+    }
+
+    /// Returns whether no replica of a release was unready for long. Otherwise it may have waited for an outage to end.
+    fn became_ready_promptly(&self, key: &WorkloadKey, release: u64) -> bool {
+        let replicas = self
+            .state
+            .allocs_of(key)
+            .filter(|alloc| alloc.release == release);
+        replicas
+            .filter_map(|alloc| Some(alloc.status.as_ref()?.ready_since?.since(alloc.created_at)))
+            .all(|waited| waited < UNREADY_MIN)
     }
 
     /// Applies a finding. Returns `None` if it is outdated or already known.
@@ -159,6 +171,8 @@ impl Applier<'_> {
                 }
                 if is_failing {
                     record.last_failed_at = at;
+                } else if known.is_failing {
+                    self.reject_repaired_dependencies(key, release, known.failing_changed_at);
                 }
             }
             ReleaseFinding::NotFound if known.finds_nothing || known.is_proven() => return None,
@@ -196,11 +210,9 @@ impl Applier<'_> {
                 });
             }
             ReleaseFinding::EndedFailure { baseline } => {
-                let watch = watch::active_watch(self.state, &workload, at)
+                watch::active_watch(self.state, &workload, at)
                     .filter(|watch| watch.release == release && watch.baseline == Some(baseline))?;
                 self.reject_replaced(key, baseline, "its requests failed");
-                let baseline = self.state.baseline_for(key, release);
-                self.verdicts_mut(key)?.watch = Some(Watch { baseline, ..watch });
             }
             ReleaseFinding::WatchEnded { has_errors, period } => {
                 let period = period.unwrap_or(WATCH_PERIOD);
@@ -269,13 +281,36 @@ impl Applier<'_> {
         Some(())
     }
 
-    /// Rejects a release whose failure ended with its replacement, unless it has a verdict.
-    fn reject_replaced(&mut self, key: &WorkloadKey, release: u64, failure: &str) {
-        let record = self.state.release_record(key, release);
-        if record.is_some_and(|record| record.verdict == Verdict::Unverified) {
-            let what = format!("{failure} until it was replaced");
-            self.reject(key, release, &Reason::AnalysisFailed { what });
+    /// Rejects the releases of backends that made a client fail from `since` until now.
+    fn reject_repaired_dependencies(
+        &mut self,
+        key: &WorkloadKey,
+        release: u64,
+        since: Timestamp,
+    ) -> Option<()> {
+        let client = self.state.release(key, release)?;
+        let failure = format!("its client {} failed requests", key.workload);
+        for (backend, broken) in repaired_dependencies(self.state, client, since, self.at) {
+            if self.has_ready_replica(&backend, self.state.workload(&backend)?.release) {
+                self.reject_replaced(&backend, broken, &failure);
+            }
         }
+        Some(())
+    }
+
+    /// Rejects a release whose failure ended with its replacement, unless it has a verdict.
+    fn reject_replaced(&mut self, key: &WorkloadKey, release: u64, failure: &str) -> Option<()> {
+        self.state
+            .release_record(key, release)
+            .filter(|record| record.verdict == Verdict::Unverified)?;
+        let what = format!("{failure} until it was replaced");
+        self.reject(key, release, &Reason::AnalysisFailed { what });
+        let watch = self.state.verdicts.get(key)?.watch?;
+        if self.state.are_equivalent(key, watch.baseline?, release) {
+            let baseline = self.state.baseline_for(key, watch.release);
+            self.verdicts_mut(key)?.watch = Some(Watch { baseline, ..watch });
+        }
+        Some(())
     }
 
     /// Rejects a release, and those that differ from it only by a restart.

@@ -52,10 +52,11 @@ impl Applier<'_> {
         Some(())
     }
 
-    fn has_ready_replica(&self, key: &WorkloadKey, release: u64) -> bool {
+    pub(super) fn has_ready_replica(&self, key: &WorkloadKey, release: u64) -> bool {
         self.state.allocs_of(key).any(|alloc| {
             alloc.run
-                && (alloc.is_ready() || alloc.is_completed())
+                && alloc.is_ready()
+                && !alloc.is_completed()
                 && is_node_reachable(self.state, alloc)
                 && self.state.are_equivalent(key, release, alloc.release)
         })

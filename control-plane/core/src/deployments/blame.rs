@@ -186,6 +186,43 @@ pub(super) fn repaired_at(
         .max()
 }
 
+/// Returns the releases of dependencies whose deployment began a client's failure at `since`, and whose replacement has
+/// just ended it.
+pub(crate) fn repaired_dependencies(
+    state: &State,
+    client: &Release,
+    since: Timestamp,
+    now: Timestamp,
+) -> Vec<(WorkloadKey, u64)> {
+    let repaired = services_used_by(state, client).filter_map(|(other, _)| {
+        let key = &other.key;
+        let broken = changes(state, key).rfind(|row| row.created_at <= since)?;
+        let repair = last_change(state, key, other.release)?;
+        let is_proven = since < broken.ended_at? + SUSPECTED_FOR
+            && repair.created_at > since
+            && repair.ended_at.is_none_or(|at| now < at + COUNTS_SETTLE)
+            && broken.from_release.is_some()
+            && state.are_equivalent(key, repair.from_release?, broken.release);
+        (is_proven && names(client, key)).then(|| (key.clone(), broken.release))
+    });
+    repaired.collect()
+}
+
+/// Returns the current releases of the running workloads that may use a release.
+pub(super) fn clients_of<'s>(
+    state: &'s State,
+    server: &'s Release,
+) -> impl Iterator<Item = &'s Release> {
+    let key = &server.key;
+    state
+        .workloads_in(&key.project, &key.environment)
+        .filter(move |other| other.key != *key && !other.stopped)
+        .filter_map(|other| Some(&**state.release(&other.key, other.release)?))
+        .filter(move |client| {
+            server.spec.database.is_none() && (names(client, key) || may_use(client, server))
+        })
+}
+
 /// Returns whether `client` has a workload in its `after` or in its variables.
 fn names(client: &Release, other: &WorkloadKey) -> bool {
     let name = &other.workload;

@@ -10,7 +10,7 @@ use optimus_common::routing::Traffic;
 use optimus_common::{DeploymentId, Reason, Span, Timestamp, WorkloadKey};
 
 use super::blame::{
-    Blame, COUNTS_SETTLE, Failure, blame, repaired_at, was_dependency_deployed_since,
+    Blame, COUNTS_SETTLE, Failure, blame, clients_of, repaired_at, was_dependency_deployed_since,
 };
 use super::dependencies::has_dependency_outage;
 use super::lapses::Lapses;
@@ -266,6 +266,7 @@ impl ErrorWatch {
             } else {
                 let counted = self.releases.get(&(key.clone(), watch.release));
                 let has_errors = self.lapses.contains(key)
+                    || self.has_failing_client(state, key, watch.release)
                     || counted.is_some_and(|counted| counted.responses.is_degraded());
                 ReleaseFinding::WatchEnded {
                     has_errors,
@@ -275,6 +276,23 @@ impl ErrorWatch {
             Some(judge(key, watch.release, finding))
         });
         counted.chain(watched).take(FINDINGS_MAX).collect()
+    }
+
+    /// Calls by service name are not counted, so only the clients of a backend show whether it works.
+    fn has_failing_client(&self, state: &State, key: &WorkloadKey, release: u64) -> bool {
+        let is_backend = state
+            .release_record(key, release)
+            .is_some_and(|record| record.served.is_none());
+        let server = state.release(key, release).filter(|_| is_backend);
+        server
+            .into_iter()
+            .flat_map(|server| clients_of(state, server))
+            .any(|client| {
+                let record = state.release_record(&client.key, client.number);
+                let counted = self.releases.get(&(client.key.clone(), client.number));
+                record.is_some_and(|record| record.is_failing)
+                    || counted.is_some_and(|counted| counted.responses.is_degraded())
+            })
     }
 
     /// Returns what the latest responses add to a watch that is in progress.

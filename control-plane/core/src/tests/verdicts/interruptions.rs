@@ -241,3 +241,83 @@ fn restored_baseline_is_watched_but_stays() {
         assert!(site.record(2).is_working());
     }
 }
+
+#[test]
+fn backend_that_breaks_its_client_neither_works_nor_returns() {
+    let api = key("api");
+    for (status, baseline) in [(200, 1), (500, 2)] {
+        let mut site = Site::with_backend();
+        site.serve(30);
+        site.world.deploy("api", version(500));
+        site.idle(5);
+        site.respond(&[500], 320);
+        assert!(
+            !site
+                .world
+                .state
+                .release_record(&api, 2)
+                .unwrap()
+                .is_working()
+        );
+        site.world.deploy("api", version(3));
+        site.idle(5);
+        site.respond(&[status], 60);
+        site.serve(10);
+        let state = &site.world.state;
+        assert_eq!(state.baseline_for(&api, 3), Some(baseline));
+        assert_eq!(state.verdicts[&api].watch.unwrap().baseline, Some(baseline));
+    }
+}
+
+#[test]
+fn release_is_not_rejected_if_its_successor_was_unready_too() {
+    let mut site = Site::new();
+    site.deploy(version(2));
+    site.serve(80);
+    site.fail_checks(2, 60);
+    site.world.deploy("web", version(3));
+    site.fail_checks(3, 40);
+    site.world.behaviour.remove(&3);
+    site.idle(10);
+    assert_eq!(site.running().number, 3);
+    assert!(!site.record(2).is_rejected());
+}
+
+#[test]
+fn service_that_has_exited_does_not_pass_its_watch() {
+    let mut site = Site::new();
+    let replica = site.world.replicas("web").remove(0);
+    let exit = Exit {
+        code: Some(0),
+        signal: None,
+        oom: None,
+        at: site.world.now,
+        ran_for: Span::secs(15),
+    };
+    site.world.seq += 1;
+    let status = AllocStatus {
+        seq: site.world.seq,
+        pid: None,
+        reason: Some(Reason::Exited { exit }),
+        ..replica.status.as_deref().unwrap().clone()
+    };
+    site.world.apply(Command::Report {
+        node: replica.node,
+        statuses: vec![status],
+        gone: vec![],
+    });
+    site.idle(400);
+    assert!(!site.record(1).is_working());
+}
+
+#[test]
+fn old_code_with_new_settings_is_watched() {
+    let mut site = Site::new();
+    site.serve(30);
+    site.deploy(with_debug_logs(version(2)));
+    site.world
+        .deployment_action("web", DeploymentAction::RollBackCode { to: None });
+    site.serve(10);
+    crash_loop(&mut site);
+    assert_eq!(*site.running().spec, version(1));
+}
