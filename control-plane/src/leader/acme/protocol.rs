@@ -46,6 +46,16 @@ pub enum FailureKind {
     Other,
 }
 
+impl Failure {
+    /// Classifies the error of a challenge. A CAA error keeps its own advice.
+    fn of_validation(mut self) -> Self {
+        if self.kind != FailureKind::Caa {
+            self.kind = FailureKind::Validation;
+        }
+        self
+    }
+}
+
 impl From<String> for Failure {
     fn from(message: String) -> Self {
         Failure {
@@ -215,8 +225,17 @@ pub async fn validate(order: &mut Order, kind: &ChallengeType) -> Result<(), Fai
         if let Some(mut challenge) = authorization
             .challenge(kind.clone())
             .filter(|c| matches!(c.status, ChallengeStatus::Pending))
+            && let Err(error) = challenge.set_ready().await
         {
-            challenge.set_ready().await?;
+            // A fast CA responds with the result. `unauthorized` may also be a refusal of the request itself.
+            let failure = Failure::from(error);
+            let is_result =
+                failure.kind == FailureKind::Other && challenge_error(order).await.is_some();
+            return Err(if is_result {
+                failure.of_validation()
+            } else {
+                failure
+            });
         }
     }
     let failure = match order.poll_ready(&POLLING).await {
@@ -227,13 +246,7 @@ pub async fn validate(order: &mut Order, kind: &ChallengeType) -> Result<(), Fai
     };
     // Let's Encrypt reports the cause only on the challenge.
     let failure = challenge_error(order).await.map_or(failure, Failure::from);
-    if failure.kind == FailureKind::Caa {
-        return Err(failure);
-    }
-    Err(Failure {
-        kind: FailureKind::Validation,
-        ..failure
-    })
+    Err(failure.of_validation())
 }
 
 async fn challenge_error(order: &mut Order) -> Option<Error> {
@@ -310,7 +323,8 @@ mod tests {
 
     use super::*;
 
-    /// A CA whose order has each status in turn, and keeps the last. The status `down` fails the request.
+    /// A CA that gives each status in turn to the order or its challenge, and keeps the last. The status `down` fails
+    /// the request.
     struct ScriptedCa(parking_lot::Mutex<VecDeque<&'static str>>);
 
     impl ScriptedCa {
@@ -329,14 +343,25 @@ mod tests {
             request: http::Request<BodyWrapper<Bytes>>,
         ) -> BoxFuture<'static, Result<BytesResponse, Error>> {
             let url = |path: &str| format!("https://ca.test/{path}");
+            let challenge = || {
+                let status = self.next_status();
+                let error = (status == "invalid").then(|| {
+                    json!({ "type": "urn:ietf:params:acme:error:unauthorized", "detail": "no record" })
+                });
+                json!({ "type": "dns-01", "url": url("challenge"), "token": "t", "status": status, "error": error })
+            };
             let body = match request.uri().path() {
+                "/challenge" => challenge(),
+                "/authorization" => {
+                    json!({ "identifier": { "type": "dns", "value": "a.test" }, "status": "pending", "challenges": [challenge()] })
+                }
                 "/directory" => {
                     json!({ "newNonce": url("nonce"), "newAccount": url("account"), "newOrder": url("new") })
                 }
                 "/order" => match self.next_status() {
                     "down" => return Box::pin(async { Err(Error::Other("refused".into())) }),
                     status => {
-                        json!({ "status": status, "authorizations": [], "finalize": url("finalize"), "certificate": url("chain") })
+                        json!({ "status": status, "authorizations": [url("authorization")], "finalize": url("finalize"), "certificate": url("chain") })
                     }
                 },
                 _ => json!("chain"),
@@ -351,7 +376,7 @@ mod tests {
         }
     }
 
-    async fn certificate_after(statuses: Vec<&'static str>) -> Result<String, Failure> {
+    async fn order_with(statuses: Vec<&'static str>) -> Order {
         let ca = ScriptedCa(parking_lot::Mutex::new(statuses.into()));
         let key = rcgen::KeyPair::generate().unwrap().serialize_der();
         let account = Account::builder_with_http(Box::new(ca))
@@ -362,8 +387,22 @@ mod tests {
             )
             .await
             .unwrap();
-        let mut order = account.order("https://ca.test/order".into()).await.unwrap();
-        Box::pin(wait_for_certificate(&mut order)).await
+        account.order("https://ca.test/order".into()).await.unwrap()
+    }
+
+    async fn certificate_after(statuses: Vec<&'static str>) -> Result<String, Failure> {
+        Box::pin(wait_for_certificate(&mut order_with(statuses).await)).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_validation_is_recognised_however_soon_the_ca_reports_it() {
+        for response in ["processing", "invalid"] {
+            let mut order = order_with(vec!["pending", "pending", response, "invalid"]).await;
+            let outcome = Box::pin(validate(&mut order, &ChallengeType::Dns01)).await;
+            let failure = outcome.unwrap_err();
+            assert_eq!(failure.kind, FailureKind::Validation, "{response}");
+            assert!(failure.message.contains("no record"), "{failure:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -208,15 +208,18 @@ impl Scenario {
     }
 
     fn wait_error(&self, host: &str, error: &str) {
+        let mut last = String::new();
         wait_for(&format!("{host} to report {error:?}"), || {
             let domain = self
                 .cli(&format!("domains show {host} --json"))
                 .expect(0)
                 .json();
-            domain["certificate"]["reason"]
-                .as_str()?
-                .contains(error)
-                .then_some(())
+            let reason = domain["certificate"]["reason"].as_str()?;
+            if reason != last {
+                eprintln!("{host} reports: {reason}");
+                last = reason.to_owned();
+            }
+            reason.contains(error).then_some(())
         });
     }
 
