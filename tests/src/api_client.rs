@@ -67,6 +67,8 @@ impl ApiClient {
             .https_only(true)
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
+            // A request fails if the server closes its idle connection at the same moment.
+            .pool_idle_timeout(optimus_api::limits::HEADER_TIMEOUT / 2)
             .build()?;
         Ok(Self {
             http,

@@ -117,6 +117,7 @@ impl Cluster {
             let client = reqwest::Client::builder()
                 .tls_backend_preconfigured(client_tls)
                 .read_timeout(DEADLINE)
+                .pool_idle_timeout(Limits::default().header / 2)
                 .build()
                 .unwrap();
             api_servers.push(ApiServer {

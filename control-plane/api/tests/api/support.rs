@@ -457,6 +457,8 @@ pub async fn start_with(limits: Limits) -> TestServer {
         reqwest::Client::builder()
             .tls_backend_preconfigured(client_tls.clone())
             .read_timeout(DEADLINE)
+            // A request fails if the server closes its idle connection at the same moment.
+            .pool_idle_timeout(limits.header / 2)
     };
     let client = builder().build().unwrap();
     let root = builder()
