@@ -52,6 +52,7 @@ pub const PRIMARY_ERROR: &str = "primary_error";
 pub const SOURCE_INCOMPLETE: &str = "source_incomplete";
 pub const PROXY_FAILING: &str = "proxy_failing";
 pub const QUORUM_AT_RISK: &str = "quorum_at_risk";
+pub const READINESS_FLAPPING: &str = "readiness_flapping";
 pub const REBOOT_REQUIRED: &str = "reboot_required";
 pub const RECOVERING: &str = "recovering";
 pub const RECOVERY_HOLD: &str = "recovery_hold";

@@ -132,7 +132,9 @@ fn merge_symptoms(mut problems: Vec<Problem>) -> Vec<Problem> {
             .into_iter()
             .partition(|problem| match problem.code.as_str() {
                 codes::REQUESTS_FAILING => is_down,
-                codes::DEPLOYMENT_FAILED | codes::REPLICA_WARNING => true,
+                codes::DEPLOYMENT_FAILED | codes::READINESS_FLAPPING | codes::REPLICA_WARNING => {
+                    true
+                }
                 code => SYMPTOMS.contains(&code),
             });
     for effect in effects {

@@ -12,6 +12,7 @@ mod databases;
 mod deliveries;
 mod dns;
 mod failover;
+mod flapping;
 mod live_alerts;
 mod local_data;
 mod maintenance;
@@ -71,6 +72,7 @@ pub struct Health<'a> {
     /// The alerts that have fired and not resolved.
     firing: BTreeMap<&'a AlertSubject, Vec<&'a AlertKey>>,
     tunnels: Vec<BlockedTunnel>,
+    readiness_losses: OnceCell<flapping::Losses>,
     suspects: OnceCell<BTreeMap<WorkloadKey, Problem>>,
     node_searches: Cell<u32>,
     /// Searches for a free node have their own limit, so that notices cannot use up that of failures.
@@ -106,6 +108,7 @@ impl<'a> Health<'a> {
             certificates: certificates::problems(state, now),
             firing,
             tunnels: blocked_tunnels(state),
+            readiness_losses: OnceCell::new(),
             suspects: OnceCell::new(),
             node_searches: Cell::new(0),
             spread_searches: Cell::new(0),

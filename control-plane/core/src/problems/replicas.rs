@@ -8,7 +8,7 @@ use optimus_common::spec::Kind;
 use optimus_common::{Reason, Span, Timestamp};
 
 use super::readiness::{allocation_reason, failed_runs, live_allocs, wanted_and_ready};
-use super::{Health, codes, stalled_jobs, symptom};
+use super::{Health, codes, flapping, stalled_jobs, symptom};
 use crate::state::{Alloc, Node, Release, State, Workload, is_node_reachable};
 use crate::{jobs, reconciler, standby};
 
@@ -128,7 +128,10 @@ pub(super) fn problems(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Vec<Pr
             job_failed(facts).or_else(|| stalled_jobs::problem(health.state, facts, health.now)),
             job_blocked(health, facts),
         ],
-        _ => [not_ready(health, facts), warning(facts)],
+        _ => [
+            not_ready(health, facts).or_else(|| flapping::problem(health, facts)),
+            warning(facts),
+        ],
     };
     found.into_iter().flatten().collect()
 }
