@@ -217,7 +217,7 @@ fields! {
     "io.read_ops", "a number", "no limit", "io = { read_ops = 1000 }", true, "The maximum read operations per second (IOPS).";
     "io.write_ops", "a number", "no limit", "io = { write_ops = 500 }", true, "The maximum write operations per second (IOPS).";
     "restart", "a table", "see its fields", "restart = { delay = \"1s\", delay_max = \"1m\" }", true,
-        "The restart policy. A service is restarted immediately the first time, then with exponential backoff.";
+        "The restart policy. A service is restarted immediately the first time (after 1 s for a failed liveness check), then with exponential backoff.";
     "restart.when", "always or on-failure", "always", "restart = { when = \"on-failure\" }", true,
         "With on-failure, a replica that exits with status 0 is complete, and runs again only with the next release or restart. It is still \
          restarted if it has a readiness check, had run for over an hour, or exited while the agent or the container engine was down.";
