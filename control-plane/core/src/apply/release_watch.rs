@@ -139,7 +139,17 @@ impl Applier<'_> {
     /// Rejects a watched release, and leaves it together with the releases that ran between it and its baseline.
     pub(super) fn return_to_baseline(&mut self, workload: Workload, baseline: u64, reason: Reason) {
         let key = workload.key.clone();
-        let row = self.state.verdicts_of(&key);
+        let left = self.leave_releases_since(&workload, baseline);
+        self.reject(&key, workload.release, &reason);
+        self.undo_release(workload, baseline, Kept::LiveSettings, reason);
+        self.roll_back_units(&key, &left);
+        self.start_pending_rollbacks();
+    }
+
+    /// Records that an automatic rollback leaves the releases that ran after `baseline`, and returns them.
+    pub(super) fn leave_releases_since(&mut self, workload: &Workload, baseline: u64) -> Vec<u64> {
+        let key = &workload.key;
+        let row = self.state.verdicts_of(key);
         let since = row.releases.get(&baseline).and_then(|record| record.ran_at);
         let between = row.releases.iter().filter(|(_, record)| {
             since.is_some() && record.ran_at > since && record.left.is_none()
@@ -147,14 +157,11 @@ impl Applier<'_> {
         let mut left: Vec<u64> = between.map(|(number, _)| *number).collect();
         left.push(workload.release);
         for &number in &left {
-            if let Some(record) = self.record_mut(&key, number) {
+            if let Some(record) = self.record_mut(key, number) {
                 record.left = Some(Departure::Automatic);
             }
         }
-        self.reject(&key, workload.release, &reason);
-        self.undo_release(workload, baseline, Kept::LiveSettings, reason);
-        self.roll_back_units(&key, &left);
-        self.start_pending_rollbacks();
+        left
     }
 
     /// Rolls back a release whose own deployment has succeeded.

@@ -173,9 +173,14 @@ impl Applier<'_> {
     }
 
     /// Returns the newest different release that was deployed successfully and is still stored. Rejected releases,
-    /// and those that an automatic rollback has left, are skipped.
+    /// and those that an automatic rollback has left, are skipped. So is one that was rolled back while its requests
+    /// failed, unless the current release fails too.
     fn previous_good_release(&self, workload: &Workload, kept: Kept) -> Option<u64> {
         let current = self.state.release(&workload.key, workload.release)?;
+        let fails_too = self
+            .state
+            .release_record(&workload.key, workload.release)
+            .is_some_and(|record| record.is_failing);
         let succeeded = |d: &&Arc<Deployment>| {
             d.phase == DeploymentPhase::Succeeded && d.release != workload.release
         };
@@ -186,7 +191,12 @@ impl Applier<'_> {
                 .filter(|r| {
                     let record = self.state.release_record(&r.key, r.number);
                     record.is_none_or(|record| {
-                        !record.is_rejected() && record.left != Some(Departure::Automatic)
+                        let may_return = match record.left {
+                            Some(Departure::Automatic) => false,
+                            Some(Departure::Manual) => !record.is_failing || fails_too,
+                            None => true,
+                        };
+                        may_return && !record.is_rejected()
                     })
                 })
                 .filter(|r| !self.state.has_only_failed_runs(&r.key, r.number))

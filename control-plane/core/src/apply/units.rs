@@ -143,6 +143,7 @@ impl Applier<'_> {
                     && (is_member || self.state.are_equivalent(&key, row.release, pending.from))
             });
             if let Some(workload) = unchanged.map(|row| Workload::clone(row)) {
+                self.leave_releases_since(&workload, pending.to);
                 self.undo_release(
                     workload,
                     pending.to,

@@ -321,3 +321,68 @@ fn old_code_with_new_settings_is_watched() {
     crash_loop(&mut site);
     assert_eq!(*site.running().spec, version(1));
 }
+
+#[test]
+fn flapping_readiness_is_diagnosed_while_the_replica_is_ready() {
+    let is_diagnosed = |site: &Site| {
+        let World { state, now, .. } = &site.world;
+        let case = crate::diagnosis::Case::new(state, None, &key("web"), &|_| true, *now);
+        let findings = crate::diagnosis::diagnose(&case.unwrap()).findings;
+        assert_eq!(site.has_problem("readiness_flapping"), !findings.is_empty());
+        !findings.is_empty()
+    };
+    let recoveries: [Action; 3] = [
+        |site| site.idle(180),
+        Site::restart,
+        |site| site.deploy(version(2)),
+    ];
+    for recover in recoveries {
+        let mut site = Site::new();
+        site.idle(400);
+        // The later failures are only counted, and get no events of their own.
+        for failures in 1..50 {
+            site.fail_checks(1, 10);
+            site.world.behaviour.clear();
+            site.idle(30);
+            assert_eq!(is_diagnosed(&site), failures >= 3, "{failures}");
+        }
+        recover(&mut site);
+        assert!(!is_diagnosed(&site));
+    }
+}
+
+#[test]
+fn second_rollback_returns_to_a_failing_release_only_if_the_first_did_not_help() {
+    for served in [100, 400] {
+        for (status, expected) in [(200, 1), (500, 3)] {
+            let mut site = Site::new();
+            for n in [2, 3] {
+                site.deploy(version(n));
+                site.serve(served);
+            }
+            site.respond(&[500], 60);
+            site.roll_back();
+            site.respond(&[status], 60);
+            assert_eq!(site.running().number, 2);
+            site.roll_back();
+            assert_eq!(site.running().number, expected, "{served} {status}");
+        }
+    }
+}
+
+#[test]
+fn no_workload_returns_to_a_deploy_that_an_automatic_rollback_passed() {
+    for name in ["web", "api"] {
+        let mut site = site_with_secret();
+        deploy_pair(&mut site.world, 1, version(1));
+        site.idle(400);
+        deploy_pair(&mut site.world, 2, version(1));
+        deploy_pair(&mut site.world, 3, version(1));
+        crash_every(&mut site, 60);
+        site.idle(30);
+        assert_eq!(uploads(&site.world), [1, 1]);
+        let action = DeploymentAction::RollBackDeploy { code_only: false };
+        let result = site.world.deployment_action(name, action);
+        assert!(matches!(result, ApplyResult::Refused(_)), "{name}");
+    }
+}
