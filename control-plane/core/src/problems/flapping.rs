@@ -32,7 +32,7 @@ pub(super) fn problem(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Option<
             "{} is ready now, but keeps failing its readiness check",
             alloc.name()
         ),
-        format!("optimus explain {}", alloc.key),
+        format!("optimus logs {}", alloc.key),
     ))
 }
 

@@ -323,6 +323,9 @@ pub(crate) fn is_steady(state: &State, row: &Workload, live: &[&Arc<Alloc>]) -> 
                 .is_none()
     });
     is_stateless_service
+        && !live
+            .iter()
+            .any(|alloc| state.event_series.contains_key(&alloc.id))
         && !spread::is_crowded(live.iter().map(|alloc| Arc::as_ref(alloc)))
         && live
             .iter()

@@ -227,7 +227,7 @@ pub enum DeploymentActionError {
     #[error("the latest deployment did not fail")]
     NotFailed,
     #[error(
-        "no other release was deployed successfully, or it was rejected, was rolled back automatically, had only failed runs or is no longer retained; select one with `--to`"
+        "no other release was deployed successfully, or it was rejected, was rolled back automatically or while failing, had only failed runs or is no longer retained; select one with `--to`"
     )]
     NoOtherRelease,
     #[error("release {0} is already the current release")]

@@ -328,7 +328,13 @@ fn flapping_readiness_is_diagnosed_while_the_replica_is_ready() {
         let World { state, now, .. } = &site.world;
         let case = crate::diagnosis::Case::new(state, None, &key("web"), &|_| true, *now);
         let findings = crate::diagnosis::diagnose(&case.unwrap()).findings;
-        assert_eq!(site.has_problem("readiness_flapping"), !findings.is_empty());
+        let health = problems::Health::new(state, None, *now);
+        let listed = view::problems(&health, &view::SummaryCache::new(state), 10, |_| true);
+        let mut codes = listed.problems.iter().map(|problem| &problem.code);
+        assert_eq!(
+            codes.any(|code| code == "readiness_flapping"),
+            !findings.is_empty()
+        );
         !findings.is_empty()
     };
     let recoveries: [Action; 3] = [
