@@ -609,11 +609,20 @@ fn data_of_a_lost_host_is_restored_from_a_backup_copy() {
         .expect(0);
     cluster.deploy("\"0 3 * * *\"").expect(0);
     cluster.sandbox.ready_replicas("db", 1);
-    let said = cluster
-        .sandbox
-        .run(&["backup", "restore", "db", "--yes"])
-        .expect(0)
-        .all();
-    assert!(said.contains("in place"), "{said}");
-    assert!(fs::read(cluster.volume("host-b").join("file")).unwrap() == noise(3_000_000));
+    wait_for("the first backup of the empty volume", || {
+        (cluster.backups()["count"] == 2).then_some(())
+    });
+    let file = cluster.volume("host-b").join("file");
+    let restore = || {
+        let args = ["backup", "restore", "db", "--yes"];
+        let said = cluster.sandbox.run(&args).expect(0).all();
+        assert!(said.contains("in place"), "{said}");
+        fs::read(&file).expect(&said)
+    };
+    assert!(restore() == noise(3_000_000));
+    assert!(restore() == noise(3_000_000));
+
+    fs::write(&file, "newer").unwrap();
+    cluster.sandbox.run(&["backup", "run", "db"]).expect(0);
+    assert_eq!(restore(), b"newer");
 }

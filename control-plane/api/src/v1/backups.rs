@@ -415,10 +415,7 @@ fn select_point<'a>(
             );
             ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
         }),
-        (None, None) => row
-            .current_points()
-            .next_back()
-            .or(row.points.last())
+        (None, None) => state.default_recovery_point(key)
             .map(or_copy)
             .ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
     }?;

@@ -560,10 +560,14 @@ impl BackupRow {
     /// Returns the ID for the next automatic run. It is deterministic and cannot collide with the ID of a scheduled
     /// time. Agents identify runs by their ID.
     pub fn next_id(&self, key: &WorkloadKey) -> RunId {
+        self.id_after(key, self.newest)
+    }
+    /// Returns the ID of an automatic run that follows run `number`.
+    pub(super) fn id_after(&self, key: &WorkloadKey, number: u64) -> RunId {
         // Snapshots are identified by these IDs, and another cluster has counted its runs in the same way.
         let offset = self.attached.as_ref().map_or(0, |attached| attached.at.0);
         // A restored state must not repeat the IDs of the runs that it has lost.
-        let position = u64::MAX - self.restored_index.unwrap_or(self.created_index) - self.newest;
+        let position = u64::MAX - self.restored_index.unwrap_or(self.created_index) - number;
         scheduled_run_id(key, Timestamp(position.saturating_sub(offset)))
     }
     pub fn run(&self, number: u64) -> Option<&Arc<BackupRun>> {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use optimus_common::{Name, Span, Timestamp};
+use optimus_common::{Name, Span, Timestamp, WorkloadKey};
 
-use super::{BackupRow, RecoveryPoint};
+use super::{BackupRow, BackupTask, RecoveryPoint, State, Trigger};
 
 /// Retention keeps the last backup of a removed volume for at least this long after the removal.
 const LAST_BACKUP_KEPT: Span = Span::secs(30 * 24 * 3600);
@@ -14,7 +14,42 @@ fn taken_at(point: &RecoveryPoint) -> Timestamp {
     point.at.min(point.reported_at)
 }
 
+impl State {
+    /// Returns the backup to restore if a request names none.
+    pub fn default_recovery_point(&self, key: &WorkloadKey) -> Option<&Arc<RecoveryPoint>> {
+        let row = self.backups.get(key)?;
+        // A new database gets the data of a removed one only on an explicit request.
+        row.displaced_by_first_backup(key)
+            .filter(|point| !point.continuous && crate::databases::release(self, key).is_none())
+            .or_else(|| row.current_points().next_back())
+            .or(row.points.last())
+    }
+}
+
 impl BackupRow {
+    /// Returns the last backup of removed volumes, while their replacements have only the backup that follows a deploy.
+    /// That one is taken before anyone can restore, and so has none of the data.
+    fn displaced_by_first_backup(&self, key: &WorkloadKey) -> Option<&Arc<RecoveryPoint>> {
+        let first = self.current_points().next()?;
+        let removals: Option<Vec<_>> = first
+            .volumes
+            .iter()
+            .map(|volume| self.removed_volumes.get_key_value(volume))
+            .collect();
+        let (volume, &removed_at) = removals?.into_iter().min_by_key(|(_, at)| **at)?;
+        let run = self.runs.iter().find(|run| {
+            run.task == BackupTask::Backup && run.ended_at == Some(first.reported_at)
+        })?;
+        let follows_deploy = run.trigger == Trigger::Schedule
+            && run.id == self.id_after(key, run.number.saturating_sub(1));
+        let is_only = self
+            .current_points()
+            .all(|point| point.original() == first.original());
+        let was_restored = self.rewinds.iter().any(|rewind| rewind.at > removed_at);
+        self.last_before_removal(volume, removed_at)
+            .filter(|point| follows_deploy && is_only && !was_restored && self.is_selectable(point))
+    }
+
     /// Returns the row after the removal of a volume, or `None` if no backup can have that volume.
     pub(crate) fn with_removed_volume(&self, volume: &Name, at: Timestamp) -> Option<BackupRow> {
         let has_backup = |name: &Name| self.points.iter().any(|point| point.volumes.contains(name));
