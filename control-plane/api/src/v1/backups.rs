@@ -415,7 +415,12 @@ fn select_point<'a>(
             );
             ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
         }),
-        (None, None) => state.default_recovery_point(key)
+        (None, None) => row
+            .displaced_by_first_backup(key)
+            .filter(|point| !point.continuous)
+            .filter(|_| optimus_core::databases::release(state, key).is_none())
+            .or_else(|| row.current_points().next_back())
+            .or(row.points.last())
             .map(or_copy)
             .ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
     }?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use optimus_common::{Name, Span, Timestamp, WorkloadKey};
 
-use super::{BackupRow, BackupTask, RecoveryPoint, State, Trigger};
+use super::{BackupRow, BackupTask, RecoveryPoint, Trigger};
 
 /// Retention keeps the last backup of a removed volume for at least this long after the removal.
 const LAST_BACKUP_KEPT: Span = Span::secs(30 * 24 * 3600);
@@ -14,22 +14,10 @@ fn taken_at(point: &RecoveryPoint) -> Timestamp {
     point.at.min(point.reported_at)
 }
 
-impl State {
-    /// Returns the backup to restore if a request names none.
-    pub fn default_recovery_point(&self, key: &WorkloadKey) -> Option<&Arc<RecoveryPoint>> {
-        let row = self.backups.get(key)?;
-        // A new database gets the data of a removed one only on an explicit request.
-        row.displaced_by_first_backup(key)
-            .filter(|point| !point.continuous && crate::databases::release(self, key).is_none())
-            .or_else(|| row.current_points().next_back())
-            .or(row.points.last())
-    }
-}
-
 impl BackupRow {
     /// Returns the last backup of removed volumes, while their replacements have only the backup that follows a deploy.
     /// That one is taken before anyone can restore, and so has none of the data.
-    fn displaced_by_first_backup(&self, key: &WorkloadKey) -> Option<&Arc<RecoveryPoint>> {
+    pub fn displaced_by_first_backup(&self, key: &WorkloadKey) -> Option<&Arc<RecoveryPoint>> {
         let first = self.current_points().next()?;
         let removals: Option<Vec<_>> = first
             .volumes
