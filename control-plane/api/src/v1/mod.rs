@@ -67,6 +67,7 @@ pub(crate) mod recommendations;
 pub(crate) mod releases;
 pub(crate) mod repositories;
 mod restore_as;
+pub(crate) mod restores;
 pub(crate) mod secrets;
 pub(crate) mod security_policy;
 pub(crate) mod sessions;

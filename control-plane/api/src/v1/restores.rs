@@ -1,0 +1,335 @@
+//! Handlers for previewing and starting a restore.
+
+use std::sync::Arc;
+
+use axum::response::Response;
+use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
+use optimus_common::backup::{BackupOperation, BackupTaskOutput};
+use optimus_common::{Timestamp, WorkloadKey};
+use optimus_core::backups::drift::{self, DriftError};
+use optimus_core::backups::{rescan, versions};
+use optimus_core::state::{self, BackupTask, CommandError, State};
+use optimus_core::view;
+
+use super::backups::{backup_row, call_agent, find_point, request_run_for};
+use super::restore_as;
+use crate::auth::{Permission, Scope};
+use crate::json;
+use crate::problem::ApiError;
+use crate::request::commit::ChangeQuery;
+use crate::request::context::{Ctx, Freshness};
+use crate::request::lookup::find_node;
+
+/// How far a client's clock may be ahead when it requests a restore to the present.
+const CLOCK_SKEW_MAX: optimus_common::Span = optimus_common::Span::secs(10);
+
+/// Selects the recovery point for a restore request. Unless the request names one, a copy at another destination
+/// substitutes for an unavailable original.
+fn select_point<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
+    let row = backup_row(state, key)?;
+    let check = |point: &state::RecoveryPoint| {
+        optimus_core::backups::check_restore(state, row, point, request.at)
+    };
+    let is_available = |point: &&Arc<state::RecoveryPoint>| {
+        let node = optimus_core::backups::node_for_repository(state, point)
+            .ok()
+            .and_then(|node| state.nodes.get(&node));
+        node.is_some_and(|node| node.up) && check(point).is_ok()
+    };
+    let or_copy = |point: &'a Arc<state::RecoveryPoint>| {
+        let copy = || {
+            row.points
+                .iter()
+                .filter(|copy| copy.copy_of.as_ref() == Some(&point.snapshot))
+                .find(is_available)
+        };
+        if is_available(&point) {
+            point
+        } else {
+            copy().unwrap_or(point)
+        }
+    };
+    if request.backup.is_none()
+        && let Some(unread) = rescan::unread(state, key)
+            .iter()
+            .find(|unread| unread.is_pending())
+    {
+        return Err(ApiError::conflict(unread.describe()).hint(rescan::RETRY_HINT));
+    }
+    let point = match (&request.backup, request.at) {
+        (Some(id), Some(at)) => find_point(row, key, id)
+            .ok()
+            .filter(|point| point.continuous)
+            .filter(|point| row.point_before(at).is_some_and(|base| base.at == point.at))
+            .ok_or_else(|| {
+                ApiError::bad_request("with `at`, `backup` must be the database's newest backup before that time, or a copy of it")
+            }),
+        (Some(id), None) => find_point(row, key, id),
+        (None, Some(at)) => row.point_before(at).map(or_copy).ok_or_else(|| {
+            let oldest = row.points.first().map_or_else(
+                || "it has no backups".to_owned(),
+                |point| format!("the oldest is from {}", point.at),
+            );
+            ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
+        }),
+        (None, None) => row
+            .displaced_by_first_backup(key)
+            .filter(|point| !point.continuous)
+            .filter(|_| optimus_core::databases::release(state, key).is_none())
+            .or_else(|| row.current_points().next_back())
+            .or(row.points.last())
+            .map(or_copy)
+            .ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
+    }?;
+    versions::check_restore(state, key, point, request.at, !request.beside)
+        .map_err(|error| ApiError::conflict(error.to_string()))?;
+    // A new database gets the data of a removed one only on an explicit request.
+    if request.backup.is_none()
+        && !request.beside
+        && optimus_core::databases::release(state, key).is_some()
+        && !row.covers(point, request.at.unwrap_or(Timestamp(u64::MAX)))
+        && let Some(choices) = describe_removal(state, key, point)
+    {
+        return Err(ApiError::conflict(format!(
+            "the current data of {key} has no backup for that time"
+        ))
+        .hint(choices));
+    }
+    check(point).map_err(ApiError::conflict)?;
+    if let Some(at) = request.at.filter(|_| replays_wal(request)) {
+        drift::check_archiving(state, key, point, at)
+            .map_err(|error| ApiError::conflict(error.to_string()))?;
+    }
+    Ok(point)
+}
+
+/// Individual files are restored as the backup has them.
+fn replays_wal(request: &RestoreRequest) -> bool {
+    !request.beside || request.paths.is_empty()
+}
+
+/// Returns the paths to restore, or none for the whole backup.
+fn select_paths(
+    state: &State,
+    key: &WorkloadKey,
+    point: &state::RecoveryPoint,
+    request: &RestoreRequest,
+) -> Result<Vec<String>, ApiError> {
+    if request.beside {
+        return Ok(request.paths.clone());
+    }
+    drift::in_place_paths(state, key, point, &request.paths).map_err(|error| match error {
+        DriftError::NotAVolume => ApiError::bad_request(error.to_string()),
+        _ => ApiError::conflict(error.to_string()),
+    })
+}
+
+/// Explains whether a backup is from before its volume was removed, or before its database changed its version.
+fn describe_removal(
+    state: &State,
+    key: &WorkloadKey,
+    point: &state::RecoveryPoint,
+) -> Option<String> {
+    if state
+        .databases
+        .upgrades
+        .get(key)
+        .is_none_or(|row| row.former.is_empty())
+    {
+        return state.backups.get(key)?.describe_removal(point);
+    }
+    let Some(former) = versions::former_server(state, key, point) else {
+        let changed_at = state.databases.upgrades.get(key)?.former.last()?.until;
+        return (point.reported_at <= changed_at).then(|| {
+            format!(
+                "backup {:.8} is of a removed database of the same name; `--backup` selects it",
+                point.snapshot
+            )
+        });
+    };
+    if drift::origin(state, key, point).is_none() {
+        return Some(format!(
+            "backup {:.8} is from before the change of the version at {}, and its version was not recorded; `--backup` selects it",
+            point.snapshot, former.until
+        ));
+    }
+    Some(format!(
+        "backup {:.8} has the data of PostgreSQL {} from before the change of the version at {}; `--backup` selects it",
+        point.snapshot, former.server.version, former.until
+    ))
+}
+
+async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest), ApiError> {
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true)
+        .await?
+        .to_vec();
+    let mut request = if bytes.is_empty() {
+        RestoreRequest::default()
+    } else {
+        json::parse(&bytes)?
+    };
+    let now = ctx.store().env.clock.now();
+    if let Some(at) = request.at.filter(|at| *at > now + CLOCK_SKEW_MAX) {
+        return Err(ApiError::bad_request(format!(
+            "{at} is in the future; the server's time is {now}"
+        ))
+        .hint("check the date and the time zone, or pass `--at 0s` for the latest state"));
+    }
+    request.beside |= request.new_database.is_some();
+    Ok((bytes, request))
+}
+
+/// Restore a backup in place, into new volumes, or as a new database. An in-place restore keeps the replaced data
+/// alongside. It replaces the volumes that the workload still mounts, or the whole volumes in `paths`, such as `/data`.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:restore", tag = "backups", operation_id = "restore",
+    params(ChangeQuery), request_body = Option<RestoreRequest>, responses((status = 200, body = BackupRunResponse)))]
+pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let (bytes, request) = read_restore_request(&mut ctx).await?;
+    if !request.beside && (request.into.is_some() || request.on.is_some()) {
+        return Err(ApiError::bad_request(
+            "an in-place restore cannot target another environment or node; set `to_new_volume`",
+        ));
+    }
+    if let Some(environment) = &request.into {
+        ctx.require(
+            Permission::Backup,
+            &Scope::Environment(key.project.clone(), environment.clone()),
+        )?;
+    }
+    let new_database = restore_as::authorize(&ctx, &key, &request)?;
+    request_run_for(&ctx, &bytes, &key, new_database, |state| {
+        restore_task(state, &key, &request)
+    })
+    .await
+}
+
+fn restore_task(
+    state: &State,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+) -> Result<BackupTask, ApiError> {
+    let point = select_point(state, key, request)?;
+    let snapshot = point.snapshot.clone();
+    let paths = select_paths(state, key, point, request)?;
+    let on = request
+        .on
+        .as_ref()
+        .map(|node| find_node(state, node))
+        .transpose()?
+        .map(|node| node.id);
+    let RestoreRequest {
+        backup: _,
+        at: until,
+        paths: _,
+        beside,
+        into,
+        on: _,
+        new_database: _,
+        rehearsal: _,
+    } = request.clone();
+    Ok(BackupTask::Restore {
+        snapshot,
+        paths,
+        in_place: !beside,
+        until,
+        into,
+        on,
+    })
+}
+
+/// Preview what a restore would write.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:preview-restore", tag = "backups",
+    operation_id = "preview_restore", request_body = Option<RestoreRequest>, responses((status = 200, body = RestorePreview)))]
+pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let (_, mut request) = read_restore_request(&mut ctx).await?;
+    let state = ctx.read(Freshness::default()).await?;
+    if let Some(target) = restore_as::authorize(&ctx, &key, &request)? {
+        restore_as::plan(
+            &ctx,
+            &state,
+            &key,
+            &target,
+            &restore_task(&state, &key, &request)?,
+        )?;
+    }
+    let point = select_point(&state, &key, &request)?.clone();
+    // Individual files can be previewed without `to_new_volume`.
+    request.beside |= drift::replaced_volumes(&point, &request.paths).len() < request.paths.len();
+    let paths = select_paths(&state, &key, &point, &request)?;
+    let until = request
+        .at
+        .filter(|_| point.continuous && replays_wal(&request));
+    let replaces_data = !request.beside;
+    // Let the agent refuse a swap before the workload stops. With `until`, the flag would also select the live WAL
+    // directory, which a preview must not write to.
+    let in_place = replaces_data
+        && until.is_none()
+        && optimus_core::backups::policy(&state, &key)
+            .is_none_or(|(_, policy)| policy.dump.is_none());
+    let operation = BackupOperation::Restore {
+        snapshot: point.snapshot.clone(),
+        paths: paths.clone(),
+        volumes: if replaces_data {
+            drift::replaced_volumes(&point, &paths)
+        } else {
+            point.volumes.clone()
+        },
+        directories: point.directories.clone(),
+        in_place,
+        dry_run: true,
+        until,
+        load: None,
+        into: None,
+    };
+    let previewed = call_agent(&ctx, &state, &key, &point, operation).await;
+    let copy = (backup_row(&state, &key)?.points.iter())
+        .find(|other| other.at == point.at && other.snapshot != point.snapshot);
+    let name_copy = |error: ApiError| {
+        match copy {
+        Some(copy) => error.hint(format!(
+            "if this destination is lost or damaged, use the backup's copy in another one: add `--backup {:.10}`",
+            copy.snapshot
+        )),
+        None => error,
+    }
+    };
+    match previewed.map_err(name_copy)? {
+        BackupTaskOutput::Restored(preview) => {
+            let backup = view::recovery_point(&state, &point);
+            let mut loses = optimus_core::backups::restore_losses(
+                &state,
+                &key,
+                &point,
+                request.at,
+                preview.replay_end.as_ref(),
+                replaces_data,
+            );
+            if replaces_data {
+                loses.extend(drift::volume_warnings(&state, &key, &point, &paths));
+            }
+            ctx.json(
+                state.index,
+                &RestorePreview {
+                    warning: describe_removal(&state, &key, &point),
+                    backup,
+                    files: preview.files,
+                    bytes: preview.bytes,
+                    reached: preview.replay_end,
+                    loses: rescan::unread(&state, &key)
+                        .iter()
+                        .map(rescan::UnreadRepository::describe)
+                        .chain(loses)
+                        .collect(),
+                },
+            )
+        }
+        _ => Err(ApiError::internal("unexpected response from the agent")),
+    }
+}
