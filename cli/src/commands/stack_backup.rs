@@ -380,7 +380,17 @@ async fn preview<'m>(
     let mut warnings = Vec::new();
     for member in sources {
         let headline = format!("cannot restore {}", member.key);
-        let Some(planned) = Box::pin(preview_member(target, member, members, at)).await? else {
+        let preview_at = |at| Box::pin(preview_member(target, member, members, at));
+        let mut planned = preview_at(at).await;
+        // The server's advice for a deleted volume names `--backup`, which this command does not have.
+        if at.is_none()
+            && matches!(&planned, Err(failure) if failure.exit == Exit::Conflict)
+            && let Ok(Some(newest)) = preview_at(Some(now())).await
+            && newest.warning.is_some()
+        {
+            planned = Ok(Some(newest));
+        }
+        let Some(planned) = planned? else {
             continue;
         };
         if let Some(warning) = planned.warning.as_ref().filter(|_| at.is_none()) {

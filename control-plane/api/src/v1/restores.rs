@@ -7,7 +7,7 @@ use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
 use optimus_common::backup::{BackupOperation, BackupTaskOutput};
 use optimus_common::{Timestamp, WorkloadKey};
 use optimus_core::backups::drift::{self, DriftError};
-use optimus_core::backups::{rescan, versions};
+use optimus_core::backups::{default_point, rescan, versions};
 use optimus_core::state::{self, BackupTask, CommandError, State};
 use optimus_core::view;
 
@@ -29,6 +29,7 @@ fn select_point<'a>(
     state: &'a State,
     key: &WorkloadKey,
     request: &RestoreRequest,
+    now: Timestamp,
 ) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let row = backup_row(state, key)?;
     let check = |point: &state::RecoveryPoint| {
@@ -76,14 +77,7 @@ fn select_point<'a>(
             );
             ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
         }),
-        (None, None) => row
-            .displaced_by_first_backup(key)
-            .filter(|point| !point.continuous)
-            .filter(|_| optimus_core::databases::release(state, key).is_none())
-            .or_else(|| row.current_points().next_back())
-            .or(row.points.last())
-            .map(or_copy)
-            .ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
+        (None, None) => select_default(state, key, request, now).map(or_copy),
     }?;
     versions::check_restore(state, key, point, request.at, !request.beside)
         .map_err(|error| ApiError::conflict(error.to_string()))?;
@@ -105,6 +99,27 @@ fn select_point<'a>(
             .map_err(|error| ApiError::conflict(error.to_string()))?;
     }
     Ok(point)
+}
+
+fn select_default<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+    now: Timestamp,
+) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
+    let row = backup_row(state, key)?;
+    let newest = row.current_points().next_back().or(row.points.last());
+    let newest = newest.ok_or_else(|| CommandError::NoBackups(key.clone()))?;
+    // An upgrade is always rehearsed on the current data.
+    if request.rehearsal {
+        return Ok(newest);
+    }
+    default_point(state, key, row, newest, now).map_err(|error| {
+        let choices = row.describe_removal(newest).unwrap_or_default();
+        ApiError::conflict(error.to_string()).hint(format!(
+            "{choices}; `optimus backup ls {key}` lists all backups"
+        ))
+    })
 }
 
 /// Individual files are restored as the backup has them.
@@ -204,7 +219,7 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let new_database = restore_as::authorize(&ctx, &key, &request)?;
     request_run_for(&ctx, &bytes, &key, new_database, |state| {
-        restore_task(state, &key, &request)
+        restore_task(state, &key, &request, ctx.store().env.clock.now())
     })
     .await
 }
@@ -213,8 +228,9 @@ fn restore_task(
     state: &State,
     key: &WorkloadKey,
     request: &RestoreRequest,
+    now: Timestamp,
 ) -> Result<BackupTask, ApiError> {
-    let point = select_point(state, key, request)?;
+    let point = select_point(state, key, request, now)?;
     let snapshot = point.snapshot.clone();
     let paths = select_paths(state, key, point, request)?;
     let on = request
@@ -250,16 +266,17 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     let key = ctx.workload_key()?;
     let (_, mut request) = read_restore_request(&mut ctx).await?;
     let state = ctx.read(Freshness::default()).await?;
+    let now = ctx.store().env.clock.now();
     if let Some(target) = restore_as::authorize(&ctx, &key, &request)? {
         restore_as::plan(
             &ctx,
             &state,
             &key,
             &target,
-            &restore_task(&state, &key, &request)?,
+            &restore_task(&state, &key, &request, now)?,
         )?;
     }
-    let point = select_point(&state, &key, &request)?.clone();
+    let point = select_point(&state, &key, &request, now)?.clone();
     // Individual files can be previewed without `to_new_volume`.
     request.beside |= drift::replaced_volumes(&point, &request.paths).len() < request.paths.len();
     let paths = select_paths(&state, &key, &point, &request)?;

@@ -7,6 +7,7 @@
 mod attached;
 mod catalog;
 pub mod corruption;
+mod default_point;
 mod deletion;
 mod destinations;
 pub mod drift;
@@ -42,6 +43,7 @@ pub use attached::{
     BackupPause, attach_command, attached_repositories, is_read_only_point, pause, read_only_pause,
 };
 pub use catalog::catalog_imports;
+pub use default_point::{AmbiguousRestore, default_point};
 pub use deletion::{PRUNE_GRACE_PERIOD, deletion_warnings};
 use destinations::can_forget_now;
 pub use destinations::{

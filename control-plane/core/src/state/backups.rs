@@ -562,8 +562,12 @@ impl BackupRow {
     pub fn next_id(&self, key: &WorkloadKey) -> RunId {
         self.id_after(key, self.newest)
     }
+    /// Returns whether the run was started by neither a user nor a scheduled time.
+    pub(crate) fn is_automatic(&self, key: &WorkloadKey, run: &BackupRun) -> bool {
+        run.id == self.id_after(key, run.number.saturating_sub(1))
+    }
     /// Returns the ID of an automatic run that follows run `number`.
-    pub(super) fn id_after(&self, key: &WorkloadKey, number: u64) -> RunId {
+    fn id_after(&self, key: &WorkloadKey, number: u64) -> RunId {
         // Snapshots are identified by these IDs, and another cluster has counted its runs in the same way.
         let offset = self.attached.as_ref().map_or(0, |attached| attached.at.0);
         // A restored state must not repeat the IDs of the runs that it has lost.

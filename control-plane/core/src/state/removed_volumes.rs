@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use optimus_common::{Name, Span, Timestamp, WorkloadKey};
+use optimus_common::{Name, Span, Timestamp};
 
-use super::{BackupRow, BackupTask, RecoveryPoint, Trigger};
+use super::{BackupRow, RecoveryPoint};
 
 /// Retention keeps the last backup of a removed volume for at least this long after the removal.
 const LAST_BACKUP_KEPT: Span = Span::secs(30 * 24 * 3600);
@@ -15,29 +15,6 @@ fn taken_at(point: &RecoveryPoint) -> Timestamp {
 }
 
 impl BackupRow {
-    /// Returns the last backup of removed volumes, while their replacements have only the backup that follows a deploy.
-    /// That one is taken before anyone can restore, and so has none of the data.
-    pub fn displaced_by_first_backup(&self, key: &WorkloadKey) -> Option<&Arc<RecoveryPoint>> {
-        let first = self.current_points().next()?;
-        let removals: Option<Vec<_>> = first
-            .volumes
-            .iter()
-            .map(|volume| self.removed_volumes.get_key_value(volume))
-            .collect();
-        let (volume, &removed_at) = removals?.into_iter().min_by_key(|(_, at)| **at)?;
-        let run = self.runs.iter().find(|run| {
-            run.task == BackupTask::Backup && run.ended_at == Some(first.reported_at)
-        })?;
-        let follows_deploy = run.trigger == Trigger::Schedule
-            && run.id == self.id_after(key, run.number.saturating_sub(1));
-        let is_only = self
-            .current_points()
-            .all(|point| point.original() == first.original());
-        let was_restored = self.rewinds.iter().any(|rewind| rewind.at > removed_at);
-        self.last_before_removal(volume, removed_at)
-            .filter(|point| follows_deploy && is_only && !was_restored && self.is_selectable(point))
-    }
-
     /// Returns the row after the removal of a volume, or `None` if no backup can have that volume.
     pub(crate) fn with_removed_volume(&self, volume: &Name, at: Timestamp) -> Option<BackupRow> {
         let has_backup = |name: &Name| self.points.iter().any(|point| point.volumes.contains(name));
@@ -108,14 +85,34 @@ impl BackupRow {
             .collect()
     }
 
-    /// Explains whether a backup is from before or after the removal of its volume, and how to select the other data.
-    pub fn describe_removal(&self, point: &RecoveryPoint) -> Option<String> {
-        let (volume, at) = self
+    /// Returns the latest removal of one of the point's volumes: its name, the time and its last backup.
+    fn last_removal(
+        &self,
+        point: &RecoveryPoint,
+    ) -> Option<(&Name, Timestamp, &Arc<RecoveryPoint>)> {
+        let (volume, &at) = self
             .removed_volumes
             .iter()
             .filter(|(volume, _)| point.volumes.contains(volume) && !self.is_unrestored(point))
             .max_by_key(|(_, at)| **at)?;
-        let last = self.last_before_removal(volume, *at)?;
+        Some((volume, at, self.last_before_removal(volume, at)?))
+    }
+
+    /// Returns the time and the last backup of a recent removal of one of the point's volumes, unless an in-place
+    /// restore has followed it.
+    pub(crate) fn unrestored_removal(
+        &self,
+        point: &RecoveryPoint,
+        now: Timestamp,
+    ) -> Option<(Timestamp, &Arc<RecoveryPoint>)> {
+        let (_, at, last) = self.last_removal(point)?;
+        let was_restored = self.rewinds.iter().any(|rewind| rewind.at > at);
+        (!was_restored && now.since(at) < LAST_BACKUP_KEPT).then_some((at, last))
+    }
+
+    /// Explains whether a backup is from before or after the removal of its volume, and how to select the other data.
+    pub fn describe_removal(&self, point: &RecoveryPoint) -> Option<String> {
+        let (volume, at, last) = self.last_removal(point)?;
         let removed = match last.continuous {
             true => format!("`--at {at}`"),
             false => format!("`--backup {:.8}`", last.snapshot),
@@ -129,7 +126,7 @@ impl BackupRow {
                 )
             },
         );
-        let origin = match taken_at(point) > *at {
+        let origin = match taken_at(point) > at {
             true => format!("the new volume {volume}, not of the one that was removed at {at}"),
             false => format!("an earlier volume {volume}, which was removed at {at}"),
         };

@@ -35,6 +35,8 @@ pub(super) struct BackupHarness {
     restore_duration: Span,
     /// How far the node's clock is ahead.
     clock_ahead: Span,
+    /// The volumes in each backup. Without any, the backups are continuous.
+    pub(super) volumes: Vec<Name>,
     done: Vec<(Timestamp, BackupTask)>,
 }
 
@@ -64,11 +66,12 @@ impl BackupHarness {
             error: "the disk is full",
             restore_duration: Span::secs(60),
             clock_ahead: Span(0),
+            volumes: vec![],
             done: vec![],
         }
     }
 
-    fn row(&self) -> &BackupRow {
+    pub(super) fn row(&self) -> &BackupRow {
         &self.world.state.backups[&key("db")]
     }
 
@@ -93,7 +96,7 @@ impl BackupHarness {
     }
 
     /// Runs all backup work that is due now.
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         for _ in 0..20 {
             let now = self.world.now;
             let decision = backups::decide(&self.world.state, now, &mut || DeploymentId(id(9)));
@@ -133,14 +136,14 @@ impl BackupHarness {
             reported_at: at,
             node,
             to: None,
-            volumes: vec![],
+            volumes: self.volumes.clone(),
             directories: vec![],
             files: 1,
             bytes: 1,
             stored_bytes: 1,
             frozen: None,
             skipped_files: 0,
-            continuous: true,
+            continuous: self.volumes.is_empty(),
             copy_of: None,
         };
         let drill_record = |snapshot: &String| DrillRecord {
@@ -179,7 +182,7 @@ impl BackupHarness {
     }
 }
 
-fn keeping(last: u32, cron: Option<&str>) -> BackupPolicy {
+pub(super) fn keeping(last: u32, cron: Option<&str>) -> BackupPolicy {
     let mut policy = policy();
     policy.keep.last = last;
     policy.schedule = cron.map(Schedule::from_cron);

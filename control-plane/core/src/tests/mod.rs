@@ -38,6 +38,7 @@ mod crons;
 mod daemons_and_jobs;
 mod database_defaults;
 mod databases;
+mod default_point;
 mod deployment_alerts;
 mod deployments;
 mod diagnosis;

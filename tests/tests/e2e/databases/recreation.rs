@@ -55,9 +55,20 @@ fn recreate(engine: &str, version: &str, write: fn(&Sandbox, &str), read: &[&str
             .expect(0)
             .all()
     };
-    let output = restore("");
-    assert_eq!(shell(&sandbox, read), "new");
+    for options in ["--as copy", "--to-new-volume", "--dry-run"] {
+        let refused = run(&format!("backup restore db {options}"));
+        assert_fails(&refused, "needs `--backup` or `--at`");
+    }
+    assert_fails(
+        &run("stack restore -p shop -e dev --yes"),
+        "choose its data with `--at`",
+    );
+    let refused = run("backup restore db --yes");
+    assert_fails(&refused, "needs `--backup` or `--at`");
+    let output = refused.all();
     let (_, advice) = output.split_once("is of the new volume").expect(&output);
+    restore(advice.split('`').nth(3).unwrap());
+    assert_eq!(shell(&sandbox, read), "new");
     let output = restore(advice.split('`').nth(1).unwrap());
     assert!(output.contains("is of an earlier volume"), "{output}");
     assert_eq!(shell(&sandbox, read), "old");
