@@ -378,26 +378,14 @@ async fn preview<'m>(
     let client = &target.session.client;
     let mut restores = Vec::new();
     let mut warnings = Vec::new();
+    let mut removals = Vec::new();
     for member in sources {
-        let headline = format!("cannot restore {}", member.key);
-        let preview_at = |at| Box::pin(preview_member(target, member, members, at));
-        let mut planned = preview_at(at).await;
-        // The server's advice for a deleted volume names `--backup`, which this command does not have.
-        if at.is_none()
-            && matches!(&planned, Err(failure) if failure.exit == Exit::Conflict)
-            && let Ok(Some(newest)) = preview_at(Some(now())).await
-            && newest.warning.is_some()
-        {
-            planned = Ok(Some(newest));
-        }
-        let Some(planned) = planned? else {
+        let Some(planned) = Box::pin(preview_member(target, member, members, at)).await? else {
             continue;
         };
         if let Some(warning) = planned.warning.as_ref().filter(|_| at.is_none()) {
             let origin = warning.split("; ").next().unwrap_or(warning);
-            return Err(Failure::new(Exit::Conflict, headline)
-                .because(format!("a volume was deleted: {origin}"))
-                .hint("choose its data with `--at`: a time before the deletion, or `--at 0s` for the newest backups"));
+            removals.push(format!("{}: {origin}", member.key.workload));
         }
         let gap = planned.reached.filter(|reached| reached.missing.is_some());
         let gap = gap.map(|reached| {
@@ -408,6 +396,11 @@ async fn preview<'m>(
         }
         let backup = planned.backup;
         restores.push(Restore { member, backup });
+    }
+    if !removals.is_empty() {
+        return Err(Failure::new(Exit::Conflict, "cannot restore the stack, because a volume was deleted")
+            .because(removals.join("; "))
+            .hint("choose its data with `--at`: a time before the first deletion, or `--at 0s` for the newest backups"));
     }
     let restores = select(restores);
     for (key, warning) in warnings {

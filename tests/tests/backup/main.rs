@@ -11,6 +11,7 @@ mod failover;
 mod freeze;
 mod lifecycle;
 mod new_cluster;
+mod recreated_volumes;
 mod schedule;
 mod support;
 mod volume_moves;

@@ -624,7 +624,20 @@ fn commands() -> Vec<(&'static str, Command)> {
                 },
             },
         ),
-        ("remove_volume", Command::RemoveVolume { key: volume_key() }),
+        (
+            "remove_volume",
+            Command::RemoveVolume {
+                key: volume_key(),
+                keeps_files: false,
+            },
+        ),
+        (
+            "remove_volume_keeping_files",
+            Command::RemoveVolume {
+                key: volume_key(),
+                keeps_files: true,
+            },
+        ),
         ("move_volume", begin_volume_move(node)),
         (
             "council",

@@ -1,6 +1,7 @@
 //! `optimus backup restore`: previews, confirms and starts a restore.
 
 use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
+use optimus_common::backup::RESTORE_WILL_FAIL;
 
 use super::args::RestoreArgs;
 use super::format::{format_destination, format_size, short_id};
@@ -84,7 +85,9 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         return Ok(());
     }
     confirm_required(&terminal, skip_prompt, &warning)?;
-    if !backup.continuous || request.at.is_none() {
+    // Naming the backup would hide from the server that the user has not chosen one.
+    let will_fail = loses.iter().any(|loss| loss.starts_with(RESTORE_WILL_FAIL));
+    if !will_fail && (!backup.continuous || request.at.is_none()) {
         // Restore the previewed backup, even if a newer one has appeared since.
         request.backup = Some(backup.id.clone());
         request.at = None;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
-use optimus_common::backup::{BackupOperation, BackupTaskOutput};
+use optimus_common::backup::{BackupOperation, BackupTaskOutput, RESTORE_WILL_FAIL};
 use optimus_common::{Timestamp, WorkloadKey};
 use optimus_core::backups::drift::{self, DriftError};
-use optimus_core::backups::{default_point, rescan, versions};
+use optimus_core::backups::{AmbiguousRestore, Removals, rescan, versions};
 use optimus_core::state::{self, BackupTask, CommandError, State};
 use optimus_core::view;
 
@@ -27,7 +27,7 @@ const CLOCK_SKEW_MAX: optimus_common::Span = optimus_common::Span::secs(10);
 /// substitutes for an unavailable original.
 fn select_point<'a>(
     state: &'a State,
-    key: &WorkloadKey,
+    key: &'a WorkloadKey,
     request: &RestoreRequest,
     now: Timestamp,
 ) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
@@ -70,14 +70,7 @@ fn select_point<'a>(
                 ApiError::bad_request("with `at`, `backup` must be the database's newest backup before that time, or a copy of it")
             }),
         (Some(id), None) => find_point(row, key, id),
-        (None, Some(at)) => row.point_before(at).map(or_copy).ok_or_else(|| {
-            let oldest = row.points.first().map_or_else(
-                || "it has no backups".to_owned(),
-                |point| format!("the oldest is from {}", point.at),
-            );
-            ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
-        }),
-        (None, None) => select_default(state, key, request, now).map(or_copy),
+        (None, _) => select_unnamed(state, key, request, now).map(|selection| or_copy(selection.point)),
     }?;
     versions::check_restore(state, key, point, request.at, !request.beside)
         .map_err(|error| ApiError::conflict(error.to_string()))?;
@@ -101,25 +94,55 @@ fn select_point<'a>(
     Ok(point)
 }
 
-fn select_default<'a>(
+struct Selection<'a> {
+    point: &'a Arc<state::RecoveryPoint>,
+    /// Why the point can only be previewed, and the commands to choose from.
+    ambiguity: Option<(AmbiguousRestore, String)>,
+}
+
+/// Selects the recovery point for a request that names none.
+fn select_unnamed<'a>(
     state: &'a State,
+    key: &'a WorkloadKey,
+    request: &RestoreRequest,
+    now: Timestamp,
+) -> Result<Selection<'a>, ApiError> {
+    let row = backup_row(state, key)?;
+    let point = match request.at {
+        Some(at) => row.point_before(at).ok_or_else(|| {
+            let oldest = row.points.first().map_or_else(
+                || "it has no backups".to_owned(),
+                |point| format!("the oldest is from {}", point.at),
+            );
+            ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
+        })?,
+        None => (row.current_points().next_back())
+            .or(row.points.last())
+            .ok_or_else(|| CommandError::NoBackups(key.clone()))?,
+    };
+    let removals = Removals::new(state, key, row, point, now);
+    let selected = match request.at {
+        // An upgrade is always rehearsed on the current data.
+        _ if request.rehearsal => Ok(point),
+        Some(at) => removals.check_time(at).map(|()| point),
+        None => removals.default_point(),
+    };
+    Ok(Selection {
+        point: selected.unwrap_or(point),
+        ambiguity: selected.err().map(|error| (error, removals.choices())),
+    })
+}
+
+fn find_ambiguity(
+    state: &State,
     key: &WorkloadKey,
     request: &RestoreRequest,
     now: Timestamp,
-) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
-    let row = backup_row(state, key)?;
-    let newest = row.current_points().next_back().or(row.points.last());
-    let newest = newest.ok_or_else(|| CommandError::NoBackups(key.clone()))?;
-    // An upgrade is always rehearsed on the current data.
-    if request.rehearsal {
-        return Ok(newest);
+) -> Option<(AmbiguousRestore, String)> {
+    match request.backup {
+        Some(_) => None,
+        None => select_unnamed(state, key, request, now).ok()?.ambiguity,
     }
-    default_point(state, key, row, newest, now).map_err(|error| {
-        let choices = row.describe_removal(newest).unwrap_or_default();
-        ApiError::conflict(error.to_string()).hint(format!(
-            "{choices}; `optimus backup ls {key}` lists all backups"
-        ))
-    })
 }
 
 /// Individual files are restored as the backup has them.
@@ -219,7 +242,12 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let new_database = restore_as::authorize(&ctx, &key, &request)?;
     request_run_for(&ctx, &bytes, &key, new_database, |state| {
-        restore_task(state, &key, &request, ctx.store().env.clock.now())
+        let now = ctx.store().env.clock.now();
+        let task = restore_task(state, &key, &request, now)?;
+        match find_ambiguity(state, &key, &request, now) {
+            Some((error, choices)) => Err(ApiError::conflict(error.to_string()).hint(choices)),
+            None => Ok(task),
+        }
     })
     .await
 }
@@ -331,10 +359,14 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             if replaces_data {
                 loses.extend(drift::volume_warnings(&state, &key, &point, &paths));
             }
+            let ambiguity = find_ambiguity(&state, &key, &request, now);
+            loses.extend(ambiguity.map(|(error, _)| format!("{RESTORE_WILL_FAIL}{error}")));
             ctx.json(
                 state.index,
                 &RestorePreview {
-                    warning: describe_removal(&state, &key, &point),
+                    warning: Removals::new(&state, &key, backup_row(&state, &key)?, &point, now)
+                        .warning()
+                        .or_else(|| describe_removal(&state, &key, &point)),
                     backup,
                     files: preview.files,
                     bytes: preview.bytes,

@@ -172,7 +172,10 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
                 ApiError::conflict(detail).hint("try again when its last replica has stopped")
             );
         }
-        Ok(Command::RemoveVolume { key: key.clone() })
+        Ok(Command::RemoveVolume {
+            key: key.clone(),
+            keeps_files: !files && state.supports(state::Feature::VolumeRemovals),
+        })
     })
     .await?;
     if !files || dry_run {

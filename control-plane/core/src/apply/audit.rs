@@ -168,7 +168,7 @@ fn audit_target(command: &Command) -> Option<AuditTarget> {
         Command::SetPool { pool } => AuditTarget::Pool(pool.name.clone()),
         Command::RemovePool { name } => AuditTarget::Pool(name.clone()),
         Command::SetVolume { volume } => AuditTarget::Volume(volume.key.clone()),
-        Command::RemoveVolume { key } => AuditTarget::Volume(key.clone()),
+        Command::RemoveVolume { key, .. } => AuditTarget::Volume(key.clone()),
         Command::SetRebalance { .. } => AuditTarget::Rebalance,
         Command::Council(
             CouncilChange::Apply { key, .. } | CouncilChange::Conclude { key, .. },

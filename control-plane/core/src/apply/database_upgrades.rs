@@ -142,7 +142,7 @@ impl Applier<'_> {
         let excess = row.former.len().saturating_sub(FORMER_SERVERS_MAX);
         row.former.drain(..excess);
         if let Some(volume) = VolumeKey::of_database(key) {
-            self.record_removal(&volume);
+            self.record_removal(&volume, false);
         }
     }
 

@@ -297,7 +297,7 @@ impl Applier<'_> {
             Command::SetPool { pool } => self.set_pool(pool),
             Command::RemovePool { name } => self.remove_pool(&name),
             Command::SetVolume { volume } => self.set_volume(volume),
-            Command::RemoveVolume { key } => self.remove_volume(&key),
+            Command::RemoveVolume { key, keeps_files } => self.remove_volume(&key, keeps_files),
             Command::MoveVolume { key, id, step } => self.volume_move_step(&key, id, step),
             Command::SetSecret {
                 key,

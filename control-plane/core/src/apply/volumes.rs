@@ -34,7 +34,7 @@ impl Applier<'_> {
         }
         self.dissolve_pair_of(&volume.key);
         // A volume that is created again on another node leaves its data behind.
-        self.record_removal(&volume.key);
+        self.record_removal(&volume.key, true);
         self.state
             .volumes
             .insert(volume.key.clone(), Arc::new(volume));
@@ -67,10 +67,12 @@ impl Applier<'_> {
     }
 
     /// Ensures that the backups of an existing volume will not count for a later one of the same name.
-    pub(super) fn record_removal(&mut self, volume: &VolumeKey) {
-        if !self.state.supports(Feature::Failover) || !self.state.volumes.contains_key(volume) {
+    pub(super) fn record_removal(&mut self, volume: &VolumeKey, keeps_files: bool) {
+        let node = self.state.volumes.get(volume).map(|row| row.node);
+        let Some(node) = node.filter(|_| self.state.supports(Feature::Failover)) else {
             return;
-        }
+        };
+        let has_details = self.state.supports(Feature::VolumeRemovals);
         let rows: Vec<_> = self
             .state
             .backups
@@ -79,17 +81,30 @@ impl Applier<'_> {
                 key.project == volume.project && key.environment == volume.environment
             })
             .filter_map(|(key, row)| {
-                Some((key.clone(), row.with_removed_volume(&volume.name, self.at)?))
+                // The mounts of a removed workload are no longer known.
+                let was_mounted = self.state.workload(key).is_none()
+                    || (self.state.releases_of(key))
+                        .any(|release| release.spec.placement.volumes.contains(&volume.name));
+                Some((
+                    key.clone(),
+                    row.with_removed_volume(&volume.name, self.at, has_details && was_mounted)?,
+                ))
             })
             .collect();
         for (key, mut row) in rows {
             // The recorded status is that of the removed volume's WAL.
             row.wal.clear();
+            let files = (volume.name.clone(), node);
+            if has_details && keeps_files {
+                row.kept_files.insert(files);
+            } else {
+                row.kept_files.remove(&files);
+            }
             self.state.backups.insert(key, Arc::new(row));
         }
     }
 
-    pub(super) fn remove_volume(&mut self, key: &VolumeKey) -> ApplyResult {
+    pub(super) fn remove_volume(&mut self, key: &VolumeKey, keeps_files: bool) -> ApplyResult {
         if self.state.volumes.contains_key(key)
             && let Some(by) = self.state.volume_user(key)
         {
@@ -99,7 +114,7 @@ impl Applier<'_> {
                 moving: false,
             });
         }
-        self.record_removal(key);
+        self.record_removal(key, keeps_files);
         self.forget_database(key);
         self.state.volume_moves.remove(key);
         match self.state.volumes.remove(key) {

@@ -7,13 +7,13 @@
 mod attached;
 mod catalog;
 pub mod corruption;
-mod default_point;
 mod deletion;
 mod destinations;
 pub mod drift;
 pub mod new_database;
 mod pairs;
 mod recovery_key;
+mod removals;
 mod replication;
 pub mod rescan;
 mod restore_check;
@@ -43,7 +43,6 @@ pub use attached::{
     BackupPause, attach_command, attached_repositories, is_read_only_point, pause, read_only_pause,
 };
 pub use catalog::catalog_imports;
-pub use default_point::{AmbiguousRestore, default_point};
 pub use deletion::{PRUNE_GRACE_PERIOD, deletion_warnings};
 use destinations::can_forget_now;
 pub use destinations::{
@@ -52,6 +51,7 @@ pub use destinations::{
 pub use pairs::check_restore;
 pub(crate) use pairs::{is_outdated_node, is_paired, replaces_data};
 pub use recovery_key::{RepositoryId, UsedRepository, used_repositories};
+pub use removals::{AmbiguousRestore, Removals};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
 pub use restores::{

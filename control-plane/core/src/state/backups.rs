@@ -64,6 +64,9 @@ pub struct BackupRow {
     /// The time at which each backed-up volume was last removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removed_volumes: BTreeMap<Name, Timestamp>,
+    /// The nodes on which those volumes left their files. A new volume of the same name starts with them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_files: BTreeSet<(Name, NodeId)>,
     /// The newest backup that passed a restore drill.
     #[serde(rename = "proof", default, skip_serializing_if = "Option::is_none")]
     pub last_successful_drill: Option<DrillRecord>,

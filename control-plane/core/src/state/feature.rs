@@ -145,6 +145,8 @@ features! {
     VolumeSources = 8;
     /// A new backup schedule starts with a backup, and a restore stops the other users of a shared volume.
     StackBackups = 8;
+    /// The removal of a volume is recorded for dumps too, and records whether the files stay on the node.
+    VolumeRemovals = 8;
     /// Host paths and engine volumes tie their users to a node, unless they are declared as shared.
     LocalData = 8;
     /// Containers are kept off the ports that a node's ingress holds.

@@ -9,23 +9,55 @@ use super::{BackupRow, RecoveryPoint};
 /// Retention keeps the last backup of a removed volume for at least this long after the removal.
 const LAST_BACKUP_KEPT: Span = Span::secs(30 * 24 * 3600);
 
-/// A backup cannot be newer than the time it was reported, regardless of its node's clock.
-fn taken_at(point: &RecoveryPoint) -> Timestamp {
-    point.at.min(point.reported_at)
+impl RecoveryPoint {
+    /// A backup cannot be newer than the time it was reported, regardless of its node's clock.
+    pub(crate) fn taken_at(&self) -> Timestamp {
+        self.at.min(self.reported_at)
+    }
+
+    /// Returns whether this is the output of a `dump` command.
+    pub(crate) fn is_dump(&self) -> bool {
+        self.volumes.is_empty() && self.directories.is_empty() && !self.continuous
+    }
+
+    /// A dump can have the data of any volume.
+    pub(crate) fn may_contain(&self, volume: &Name) -> bool {
+        self.is_dump() || self.volumes.contains(volume)
+    }
+
+    /// Returns the option of `backup restore` that selects this backup, with its WAL up to `until`.
+    pub(crate) fn restore_option(&self, until: Timestamp) -> String {
+        match self.continuous {
+            true => format!("--at {until}"),
+            false => format!("--backup {:.8}", self.snapshot),
+        }
+    }
 }
 
 impl BackupRow {
-    /// Returns the row after the removal of a volume, or `None` if no backup can have that volume.
-    pub(crate) fn with_removed_volume(&self, volume: &Name, at: Timestamp) -> Option<BackupRow> {
+    /// Returns the row after the removal of a volume, or `None` if no backup can have that volume. `was_mounted` decides
+    /// that for dumps.
+    pub(crate) fn with_removed_volume(
+        &self,
+        volume: &Name,
+        at: Timestamp,
+        was_mounted: bool,
+    ) -> Option<BackupRow> {
         let has_backup = |name: &Name| self.points.iter().any(|point| point.volumes.contains(name));
         let is_first_running = self.points.is_empty() && self.live().next().is_some();
-        if !has_backup(volume) && !is_first_running {
+        let has_dump = was_mounted && self.points.iter().any(|point| point.is_dump());
+        if !(has_backup(volume) || is_first_running || has_dump) {
             return None;
         }
         let mut row = self.clone();
-        row.removed_volumes
-            .retain(|name, _| is_first_running || has_backup(name));
+        row.removed_volumes.retain(|name, removed| {
+            is_first_running
+                || has_backup(name)
+                || (has_dump && at.since(*removed) < LAST_BACKUP_KEPT)
+        });
         row.removed_volumes.insert(volume.clone(), at);
+        row.kept_files
+            .retain(|(name, _)| row.removed_volumes.contains_key(name));
         Some(row)
     }
 
@@ -52,7 +84,7 @@ impl BackupRow {
                 restored = Some(rewind.to);
             }
         }
-        taken_at(point) > since || (restored == Some(point.at) && !point.continuous)
+        point.taken_at() > since || (restored == Some(point.at) && !point.continuous)
     }
 
     /// Like [`Self::covers_volume`], for all volumes of the point.
@@ -70,10 +102,16 @@ impl BackupRow {
             .filter(|point| self.is_selectable(point) && self.covers(point, Timestamp(u64::MAX)))
     }
 
+    /// Returns the backups of the data as it was at `at`, newest first.
+    fn history_at(&self, at: Timestamp) -> impl Iterator<Item = &Arc<RecoveryPoint>> {
+        self.points
+            .iter()
+            .rev()
+            .filter(move |point| point.taken_at() <= at && !self.is_rewound(point, at))
+    }
+
     fn last_before_removal(&self, volume: &Name, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
-        self.points.iter().rfind(|point| {
-            point.volumes.contains(volume) && taken_at(point) <= at && !self.is_rewound(point, at)
-        })
+        self.history_at(at).find(|point| point.may_contain(volume))
     }
 
     /// Returns the IDs of the originals that the backups of a new, empty volume must not displace yet.
@@ -81,42 +119,39 @@ impl BackupRow {
         self.removed_volumes
             .iter()
             .filter(|(_, at)| now.since(**at) < LAST_BACKUP_KEPT)
-            .filter_map(|(volume, at)| Some(self.last_before_removal(volume, *at)?.original()))
+            .flat_map(|(volume, &at)| {
+                // A later dump may lack the volume's data, so the last backup of its files stays too.
+                let files = self
+                    .history_at(at)
+                    .find(|point| point.volumes.contains(volume));
+                let dump = self
+                    .last_before_removal(volume, at)
+                    .filter(|point| point.is_dump());
+                files.into_iter().chain(dump)
+            })
+            .map(|point| point.original())
             .collect()
     }
 
-    /// Returns the latest removal of one of the point's volumes: its name, the time and its last backup.
-    fn last_removal(
+    /// Returns when a volume was removed, and its last backup, for as long as retention protects that backup.
+    pub(crate) fn recent_removal(
         &self,
-        point: &RecoveryPoint,
-    ) -> Option<(&Name, Timestamp, &Arc<RecoveryPoint>)> {
+        volume: &Name,
+        now: Timestamp,
+    ) -> Option<(Timestamp, &Arc<RecoveryPoint>)> {
+        let at = *self.removed_volumes.get(volume)?;
+        let last = self.last_before_removal(volume, at)?;
+        (now.since(at) < LAST_BACKUP_KEPT).then_some((at, last))
+    }
+
+    /// Explains whether a backup is from before or after the removal of its volume, and how to select the other data.
+    pub fn describe_removal(&self, point: &RecoveryPoint) -> Option<String> {
         let (volume, &at) = self
             .removed_volumes
             .iter()
             .filter(|(volume, _)| point.volumes.contains(volume) && !self.is_unrestored(point))
             .max_by_key(|(_, at)| **at)?;
-        Some((volume, at, self.last_before_removal(volume, at)?))
-    }
-
-    /// Returns the time and the last backup of a recent removal of one of the point's volumes, unless an in-place
-    /// restore has followed it.
-    pub(crate) fn unrestored_removal(
-        &self,
-        point: &RecoveryPoint,
-        now: Timestamp,
-    ) -> Option<(Timestamp, &Arc<RecoveryPoint>)> {
-        let (_, at, last) = self.last_removal(point)?;
-        let was_restored = self.rewinds.iter().any(|rewind| rewind.at > at);
-        (!was_restored && now.since(at) < LAST_BACKUP_KEPT).then_some((at, last))
-    }
-
-    /// Explains whether a backup is from before or after the removal of its volume, and how to select the other data.
-    pub fn describe_removal(&self, point: &RecoveryPoint) -> Option<String> {
-        let (volume, at, last) = self.last_removal(point)?;
-        let removed = match last.continuous {
-            true => format!("`--at {at}`"),
-            false => format!("`--backup {:.8}`", last.snapshot),
-        };
+        let removed = self.last_before_removal(volume, at)?.restore_option(at);
         let current = self.current_points().next_back().map_or_else(
             || "the current data has no backup yet".to_owned(),
             |newest| {
@@ -126,12 +161,12 @@ impl BackupRow {
                 )
             },
         );
-        let origin = match taken_at(point) > at {
+        let origin = match point.taken_at() > at {
             true => format!("the new volume {volume}, not of the one that was removed at {at}"),
             false => format!("an earlier volume {volume}, which was removed at {at}"),
         };
         Some(format!(
-            "backup {:.8} is of {origin}; {removed} selects the last data of the removed volume, and {current}",
+            "backup {:.8} is of {origin}; `{removed}` selects the last backup of the removed volume, and {current}",
             point.snapshot
         ))
     }

@@ -156,7 +156,7 @@ fn backup_that_was_due_before_the_attachment_does_not_start() {
 fn removing_the_empty_volume_keeps_attached_backups_selected() {
     let harness = attached();
     let now = harness.world.now;
-    let removed = row(&harness).with_removed_volume(&Name::new("data").unwrap(), now);
+    let removed = row(&harness).with_removed_volume(&Name::new("data").unwrap(), now, true);
     assert_awaits_restore(&removed.unwrap(), now + Span::secs(60));
 }
 

@@ -162,7 +162,10 @@ fn data_keeps_its_engine_version_and_driver_until_the_volume_is_deleted() {
         refusal.contains(&format!("`optimus volume rm {volume} --files`")),
         "{refusal}"
     );
-    world.apply(Command::RemoveVolume { key: volume });
+    world.apply(Command::RemoveVolume {
+        key: volume,
+        keeps_files: false,
+    });
     deploy(&mut world, &changes[0]).unwrap();
     assert_eq!(driver(&world), DatabaseDriver::Container);
 }

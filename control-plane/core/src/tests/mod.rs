@@ -38,7 +38,6 @@ mod crons;
 mod daemons_and_jobs;
 mod database_defaults;
 mod databases;
-mod default_point;
 mod deployment_alerts;
 mod deployments;
 mod diagnosis;
@@ -78,6 +77,7 @@ mod standby_monitor;
 mod unprotected;
 mod users;
 mod verdicts;
+mod volume_removals;
 
 fn id(n: u128) -> uuid::Uuid {
     uuid::Uuid::from_u128(n)

@@ -35,6 +35,7 @@ fn volume_is_not_created_automatically_while_a_node_has_outdated_files() {
     world.apply(command(VolumeMoveStep::Rebind));
     world.apply(Command::RemoveVolume {
         key: volume.clone(),
+        keeps_files: false,
     });
     assert_eq!(world.state.nodes_with_outdated_files(&volume), [host(0)]);
     assert_eq!(

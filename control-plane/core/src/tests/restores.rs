@@ -179,6 +179,7 @@ fn backup_keeps_its_version_when_the_database_is_recreated_and_upgraded() {
     world.run(30);
     world.apply(Command::RemoveVolume {
         key: VolumeKey::of_database(&db).unwrap(),
+        keeps_files: false,
     });
     deploy(&mut world, &DATABASE.replace("17", "15")).unwrap();
     let origin = drift::other_origin(&world.state, &db, &point)

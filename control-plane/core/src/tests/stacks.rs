@@ -352,7 +352,10 @@ fn rollback_warns_of_a_volume_that_was_removed() {
         fleet.advance(30);
     }
     let old = fleet.state.volumes.keys().next().unwrap().clone();
-    fleet.apply(Command::RemoveVolume { key: old });
+    fleet.apply(Command::RemoveVolume {
+        key: old,
+        keeps_files: false,
+    });
     let before = fleet.state.workloads[&key("web")].clone();
     fleet.apply(Command::ControlDeployment {
         key: key("web"),

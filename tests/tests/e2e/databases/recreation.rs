@@ -55,7 +55,12 @@ fn recreate(engine: &str, version: &str, write: fn(&Sandbox, &str), read: &[&str
             .expect(0)
             .all()
     };
-    for options in ["--as copy", "--to-new-volume", "--dry-run"] {
+    let preview = restore("--dry-run");
+    assert!(
+        preview.contains("is of the new volume") && preview.contains("will fail"),
+        "{preview}"
+    );
+    for options in ["--as copy", "--to-new-volume"] {
         let refused = run(&format!("backup restore db {options}"));
         assert_fails(&refused, "needs `--backup` or `--at`");
     }
@@ -66,10 +71,15 @@ fn recreate(engine: &str, version: &str, write: fn(&Sandbox, &str), read: &[&str
     let refused = run("backup restore db --yes");
     assert_fails(&refused, "needs `--backup` or `--at`");
     let output = refused.all();
-    let (_, advice) = output.split_once("is of the new volume").expect(&output);
-    restore(advice.split('`').nth(3).unwrap());
+    let advice = |index| {
+        let command = output
+            .split("`optimus backup restore shop/dev/db ")
+            .nth(index);
+        command.expect(&output).split('`').next().unwrap()
+    };
+    restore(advice(2));
     assert_eq!(shell(&sandbox, read), "new");
-    let output = restore(advice.split('`').nth(1).unwrap());
+    let output = restore(advice(1));
     assert!(output.contains("is of an earlier volume"), "{output}");
     assert_eq!(shell(&sandbox, read), "old");
 

@@ -251,6 +251,9 @@ pub enum Command {
     },
     RemoveVolume {
         key: VolumeKey,
+        /// The files stay on the node.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keeps_files: bool,
     },
     /// Like [`Command::AckEndpoints`], with the router's traffic counts since its last report.
     CountTraffic {

@@ -98,7 +98,6 @@ impl Gated for Command {
             | Self::SetPool { .. }
             | Self::RemovePool { .. }
             | Self::SetVolume { .. }
-            | Self::RemoveVolume { .. }
             | Self::CountTraffic { .. }
             | Self::Rewrap(_)
             | Self::SetSecret { .. }
@@ -109,6 +108,10 @@ impl Gated for Command {
             | Self::SetBackupKey { .. }
             | Self::RefreshSecrets { .. }
             | Self::RecordDuplicateNode { .. } => Feature::FirstRelease,
+            Self::RemoveVolume { keeps_files, .. } => newest_used(
+                Feature::Orchestration,
+                [(Feature::VolumeRemovals, *keeps_files)],
+            ),
             Self::Audit(_) => Feature::Audit,
             Self::RemoveEnvironment { .. } => Feature::Environments,
             Self::PurgeLogs { .. } => Feature::LogPurges,
