@@ -120,8 +120,22 @@ export async function settingsSurvivePush(world, page) {
     await tab("Backups");
     await page.getByText("Sundays at 03:00 UTC").waitFor();
 
+    // A control that moves when the preview arrives would make a click miss it.
+    const rollback = /:rollback/;
+    let sendPreview;
+    const measured = new Promise((resolve) => {
+      sendPreview = resolve;
+    });
+    await page.route(rollback, (route) => measured.then(() => route.continue()));
     await choose(page, "More actions", "Roll back");
-    await dialog.getByLabel("Code and settings").check();
+    const withSettings = dialog.getByLabel("Code and settings");
+    await withSettings.waitFor();
+    const position = await withSettings.boundingBox();
+    sendPreview();
+    await dialog.getByText("Data is not rolled back").waitFor();
+    await page.unroute(rollback);
+    assert.deepEqual(await withSettings.boundingBox(), position);
+    await withSettings.check();
     await dialog.getByLabel("Target release").selectOption("1");
     for (const removed of ["backup policy", host, "notes-data"]) await dialog.getByRole("list", { name: "Removals" }).getByText(removed).waitFor();
     await inspect(page, "rollback");

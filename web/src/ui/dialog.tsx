@@ -31,13 +31,14 @@ interface DialogProps {
   children: ReactNode;
 }
 
+/** It is anchored at the top, so that its controls stay in place while content loads below them. */
 export function Dialog({ title, size = "md", footer, onClose, children }: DialogProps) {
   const titleId = useId();
   return (
     <Modal
       aria-labelledby={titleId}
       onClose={onClose}
-      className={`m-auto max-h-[calc(100dvh-2rem)] max-w-[calc(100vw-1.5rem)] scroll-pb-20 rounded-xl border border-line bg-card shadow-overlay motion-safe:animate-enter ${WIDTHS[size]}`}
+      className={`mx-auto mt-[4dvh] max-h-[92dvh] max-w-[calc(100vw-1.5rem)] scroll-pb-20 rounded-xl border border-line bg-card shadow-overlay motion-safe:animate-enter ${WIDTHS[size]}`}
     >
       <div className="flex items-start justify-between gap-3 px-5 pt-4">
         <h2 id={titleId} className="min-w-0 pt-0.5 text-lg font-semibold break-words">
