@@ -79,3 +79,31 @@ test("a page knows that it is cut off in the moment its server goes", async () =
   await vi.advanceTimersByTimeAsync(0);
   expect(Channel.told.at(-1)).toMatchObject({ live: { state: "reconnecting", since: Date.now() } });
 });
+
+/** Loses a working socket, and then fails to open the next one, although the server answers HTTP requests. */
+async function failOneReconnect() {
+  browser();
+  const requests = vi.fn((path: string) => (path.startsWith("/v1/events") ? new Promise(() => {}) : Promise.resolve(Response.json({ index: 9 }))));
+  vi.stubGlobal("fetch", requests);
+  start(async () => {});
+  Socket.all[0]?.say({ type: "welcome", epoch: 0, index: 7 });
+  for (const index of [0, 1]) {
+    Socket.all[index]?.onclose();
+    await vi.advanceTimersByTimeAsync(1_000);
+  }
+  return () => requests.mock.calls.map(([path]) => path).filter((path) => path.startsWith("/v1/events"));
+}
+
+test("resumes over a socket if the server returns just after a failed attempt", async () => {
+  const streams = await failOneReconnect();
+  expect(streams()).toEqual([]);
+  Socket.all[2]?.say({ type: "welcome", epoch: 0, index: 9 });
+  expect(Socket.all[2]?.heard).toMatchObject([{ type: "sub", since: { seq: 7 } }]);
+});
+
+test("falls back to HTTP if sockets stop working while the server answers", async () => {
+  const streams = await failOneReconnect();
+  Socket.all[2]?.onclose();
+  await vi.advanceTimersByTimeAsync(0);
+  expect(streams()).toEqual(["/v1/events?follow=true&since=7"]);
+});

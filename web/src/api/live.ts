@@ -8,7 +8,7 @@
 import { useSyncExternalStore } from "react";
 import { pauseBefore } from "../lib/backoff";
 import { Lines } from "../lib/lines";
-import { get, problemOf, withQuery } from "./client";
+import { ApiError, get, problemOf, withQuery } from "./client";
 import type { Event, Problem, Status } from "./types";
 
 export type Live = { state: "connecting" | "live" } | { state: "reconnecting"; since: number };
@@ -151,13 +151,21 @@ const pauseOrHurry = (ms: number) =>
   });
 
 async function follow(stopped: AbortSignal) {
+  let hadSocket = false;
   for (let failures = 0; !stopped.aborted; failures++) {
     let asked = 0;
     const works = () => {
       failures = 0;
     };
     try {
-      const ended = await overSocket(stopped, works);
+      let ended = await overSocket(stopped, works);
+      if (hadSocket && !ended.spoke) {
+        // The fallback is permanent, so first rule out that the server was only restarting.
+        const probe = await fetch("/v1/me", { signal: AbortSignal.any([stopped, AbortSignal.timeout(SILENT_LINES_MS)]) });
+        if (!probe.ok) throw new ApiError(await problemOf(probe));
+        ended = await overSocket(stopped, works);
+      }
+      hadSocket = ended.spoke;
       asked = ended.asked;
       // One that spoke comes through: the server may only not be ready for us.
       if (!ended.spoke) await overLines(stopped, works);
