@@ -4,6 +4,8 @@
   old_backups.py RELEASED BINARIES
 """
 
+import json
+import subprocess
 import sys
 from pathlib import Path
 
@@ -23,10 +25,34 @@ def moment(host: Host) -> str:
     return sql(host, """select to_char(now() + '2 ms', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"') from pg_sleep(0.01)""")
 
 
+def create_database(host: Host) -> None:
+    host.cli("db", "create", "db", "--project", "crm", "--env", "prod", "--engine", "postgres", "--version", 17)
+
+
+def read_rows(host: Host) -> str:
+    return sql(host, "select string_agg(n::text, ' ' order by n) from events", "reports")
+
+
 def expect_restore(host: Host, time: str, rows: str) -> None:
     host.cli("backup", "restore", DATABASE, "--at", time, "--yes")
-    found = sql(host, "select string_agg(n::text, ' ' order by n) from events", "reports")
+    found = read_rows(host)
     assert found == rows, (time, found)
+
+
+def check_released_cli(host: Host, released: Path, time: str, rows: str) -> None:
+    """The released CLI must not take the empty first backup of a recreated database for the removed data."""
+    def newest_backup() -> str:
+        return str(json.loads(host.cli("backup", "ls", DATABASE, "--json"))["items"][0]["id"])
+
+    host.cli("stack", "rm", "crm/prod", "--volumes", "--yes")
+    last = newest_backup()
+    create_database(host)
+    until("the new database has a backup", lambda: newest_backup() != last)
+    command = [str(released / "optimus"), "backup", "restore", DATABASE, "--yes"]
+    refused = subprocess.run(command, env=host.env, capture_output=True, text=True, check=False)
+    assert refused.returncode == 5 and "needs `--backup` or `--at`" in refused.stderr, refused
+    subprocess.run([*command, "--at", time], env=host.env, check=True)
+    assert read_rows(host) == rows
 
 
 def main() -> None:
@@ -40,7 +66,7 @@ def main() -> None:
         crm.configure_agent(host)
         host.start("agent", "--join", host.cli("nodes", "join-token").strip())
         until("the node is up", lambda: host.is_up(host.name))
-        host.cli("db", "create", "db", "--project", "crm", "--env", "prod", "--engine", "postgres", "--version", 17)
+        create_database(host)
         host.cli("backup", "run", DATABASE)
         sql(host, "create database reports")
         sql(host, "create table events as select 1 as n", "reports")
@@ -60,6 +86,8 @@ def main() -> None:
         expect_restore(host, second, "1 3")
         expect_restore(host, first, "1")
         print("the release's backup restores to a point in time")
+        check_released_cli(host, released, second, "1 3")
+        print("the release's CLI recovers a removed database")
 
 
 main()

@@ -145,6 +145,16 @@ fn find_ambiguity(
     }
 }
 
+/// Before 0.4.0, the CLI names the previewed backup in every restore, as if the user had chosen it. Only a failed
+/// preview stops it.
+fn client_pins_preview(headers: &http::HeaderMap) -> bool {
+    let agent = headers.get(http::header::USER_AGENT);
+    matches!(
+        agent.and_then(|agent| agent.to_str().ok()?.split_once('/')),
+        Some(("optimus" | "optimus-mcp", "0.1.0" | "0.2.0" | "0.3.0"))
+    )
+}
+
 /// Individual files are restored as the backup has them.
 fn replays_wal(request: &RestoreRequest) -> bool {
     !request.beside || request.paths.is_empty()
@@ -305,6 +315,12 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
         )?;
     }
     let point = select_point(&state, &key, &request, now)?.clone();
+    let ambiguity = find_ambiguity(&state, &key, &request, now);
+    if let Some((error, choices)) = &ambiguity
+        && client_pins_preview(&ctx.parts.headers)
+    {
+        return Err(ApiError::conflict(error.to_string()).hint(choices.clone()));
+    }
     // Individual files can be previewed without `to_new_volume`.
     request.beside |= drift::replaced_volumes(&point, &request.paths).len() < request.paths.len();
     let paths = select_paths(&state, &key, &point, &request)?;
@@ -359,7 +375,6 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             if replaces_data {
                 loses.extend(drift::volume_warnings(&state, &key, &point, &paths));
             }
-            let ambiguity = find_ambiguity(&state, &key, &request, now);
             loses.extend(ambiguity.map(|(error, _)| format!("{RESTORE_WILL_FAIL}{error}")));
             ctx.json(
                 state.index,
