@@ -33,6 +33,8 @@ enum Action {
     /// Backs up the database in the shared volume, which is the first.
     BackUp,
     Restore,
+    /// Deletes the stack with its volumes, deploys it with scheduled backups, and restores after the first of them.
+    Recreate,
 }
 
 /// The state of the Compose file.
@@ -42,6 +44,7 @@ struct Stack {
     has_extra_mount: bool,
     is_unshared: bool,
     has_reader: bool,
+    has_schedule: bool,
 }
 
 impl Stack {
@@ -67,6 +70,11 @@ impl Stack {
         } else {
             ""
         };
+        let schedule = if self.has_schedule {
+            ", x-optimus: { backup: { schedule: '0 3 29 2 *' } }"
+        } else {
+            ""
+        };
         // PostgreSQL's own lock file does not work across containers. Its processes inherit this lock.
         let file = format!(
             r#"
@@ -86,7 +94,7 @@ x-database: &database
       exec postgres -D pg -k /tmp
 x-idle: &idle {{ image: "{IMAGE}", command: sleep 100000, restart: always, stop_grace_period: 1s }}
 services:
-  named: {{ <<: *database, volumes: ['data:{DATA}'{first}] }}
+  named: {{ <<: *database, volumes: ['data:{DATA}'{first}]{schedule} }}
   hostpath: {{ <<: *database, volumes: ['{host}:{DATA}'{second}] }}
   backup: {{ <<: *idle, volumes: [{shared}] }}
 {reader}volumes: {{ data: {{}}, first: {{}}, second: {{}} }}
@@ -94,6 +102,23 @@ services:
         );
         let dir = sandbox.project("ledger", &[("compose.yaml", &file)]);
         sandbox.run(&["deploy", dir.to_str().unwrap()])
+    }
+
+    fn recreate(&mut self, sandbox: &Sandbox) {
+        let newest_backup = || {
+            let output = sandbox.run(&["backup", "ls", DATABASES[0], "--json"]);
+            output.expect(0).json()["items"][0]["id"].clone()
+        };
+        let last = newest_backup();
+        sandbox
+            .run(&["stack", "rm", "ledger", "-v", "--yes"])
+            .expect(0);
+        self.has_schedule = true;
+        self.deploy(sandbox).expect(0);
+        wait_for("the first backup", || {
+            (newest_backup() != last).then_some(())
+        });
+        self.perform(Action::Restore, sandbox);
     }
 
     fn perform(&mut self, action: Action, sandbox: &Sandbox) {
@@ -114,6 +139,7 @@ services:
             Action::RollBack => return for_each_database("rollback"),
             Action::Restart => return for_each_database("restart"),
             Action::RestartAgent => return,
+            Action::Recreate => return self.recreate(sandbox),
             Action::BackUp => return drop(sandbox.run(&["backup", "run", DATABASES[0]]).expect(0)),
             Action::Restore => {
                 return drop(
@@ -174,6 +200,7 @@ fn script(seed: u64) -> Vec<Action> {
         Restore,
     );
     script.extend([AddReader, RollBack, AddMount, BackUp, RemoveMount, Restore]);
+    script.extend([BackUp, Recreate]);
     script
 }
 
@@ -200,11 +227,12 @@ fn stack_keeps_every_row_and_has_one_writer() {
             client.ledgers[0].record_backup();
         }
         let last_row = client.row;
-        let is_restore = matches!(action, Action::Restore);
+        let is_recreation = matches!(action, Action::Recreate);
+        let is_restore = is_recreation || matches!(action, Action::Restore);
         // Rows are at risk while a replica is being replaced, so the client keeps writing.
         std::thread::scope(|scope| {
             let command = scope.spawn(|| stack.perform(action, &sandbox));
-            while !command.is_finished() {
+            while !is_recreation && !command.is_finished() {
                 // Until a restore has ended, only the rows of its backup are promised.
                 if is_restore {
                     client.ledgers[0].record_restore();
