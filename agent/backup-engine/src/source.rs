@@ -145,6 +145,21 @@ impl SourceRoot {
         Ok(SourceRoot { dir: dir.into() })
     }
 
+    /// Fails unless the source's path still leads to this directory.
+    pub fn check_in_place(&self, source: &BackupSource) -> io::Result<()> {
+        let identity = |root: &SourceRoot| root.dir.metadata().map(|meta| (meta.dev(), meta.ino()));
+        let current = match SourceRoot::for_source(source) {
+            Ok(root) => Some(identity(&root)?),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        if current == Some(identity(self)?) {
+            Ok(())
+        } else {
+            Err(io::Error::other("deleted or replaced during the backup"))
+        }
+    }
+
     pub fn open(&self, relative_path: &Path, flags: OFlags) -> io::Result<File> {
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         Ok(openat2(

@@ -32,7 +32,11 @@ pub fn back_up(
     storage: Arc<dyn Storage>,
     freeze: Option<FreezeParams>,
 ) -> Result<CreatedSnapshot, BackupFailure> {
-    open(repository, storage)?.backup(&BackupParams {
+    open(repository, storage)?.backup(&params(data, freeze))
+}
+
+pub fn params(data: PathBuf, freeze: Option<FreezeParams>) -> BackupParams {
+    BackupParams {
         id: String::new(),
         workload: "shop/prod/db".into(),
         host: "host-1".into(),
@@ -46,7 +50,7 @@ pub fn back_up(
         tolerate: vec![],
         exclude: vec![],
         online: None,
-    })
+    }
 }
 
 struct HookedStorage<F> {

@@ -333,6 +333,14 @@ impl BackupFailure {
             problems: vec![],
         }
     }
+
+    /// The failure of a backup whose snapshot does not match the repeated request for it.
+    pub fn settings_changed() -> Self {
+        BackupFailure::new(
+            FailureKind::Incomplete,
+            "the backup settings changed while the backup was running; run it again",
+        )
+    }
 }
 
 #[cfg(test)]

@@ -71,6 +71,8 @@ pub struct Archiver {
     pub settled_before: Timestamp,
     /// State of each directory after the previous pass, by snapshot path.
     dir_states: BTreeMap<PathBuf, DirState>,
+    /// The directories that the first pass read, by source name. They stay open, so that their inodes are not reused.
+    first_roots: BTreeMap<String, SourceRoot>,
 }
 
 #[derive(Clone, Copy)]
@@ -217,6 +219,7 @@ impl Archiver {
             counters,
             settled_before,
             dir_states: BTreeMap::new(),
+            first_roots: BTreeMap::new(),
         }
     }
 
@@ -253,7 +256,12 @@ impl Archiver {
             });
             match opened {
                 Ok((root, root_dir)) => {
-                    root_nodes.extend(self.walk(&source, &root, root_dir, &mut context)?)
+                    root_nodes.extend(self.walk(&source, &root, root_dir, &mut context)?);
+                    // The walk skips deleted files, so a deleted source would look like a small or an empty one.
+                    let first_root = self.first_roots.entry(source.name.clone()).or_insert(root);
+                    if let Err(error) = first_root.check_in_place(&source) {
+                        context.pass.skipped.problems.add(&source.path, error);
+                    }
                 }
                 Err(error) => context.pass.skipped.problems.add(&source.path, error),
             }

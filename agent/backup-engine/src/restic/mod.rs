@@ -474,10 +474,17 @@ impl Engine for Restic {
         let lock = self.lock(false)?;
         let guard = self.new_guard();
         let existing_snapshots = self.snapshot_files(&guard)?;
+        let mut paths = StringList::default();
+        for source in &request.sources {
+            paths.add(format!("/{}", source.name));
+        }
         if let Some(existing) = existing_snapshots
             .iter()
             .find(|s| !request.id.is_empty() && s.label == request.id)
         {
+            if existing.paths != paths {
+                return Err(BackupFailure::settings_changed());
+            }
             let SnapshotInfo {
                 id,
                 at,
@@ -540,12 +547,7 @@ impl Engine for Restic {
         summary.data_added_packed = stored_bytes;
         summary.backup_end = Zoned::now();
         let mut tags = StringList::default();
-        let mut paths = StringList::default();
         tags.add(request.workload.clone());
-        request
-            .sources
-            .iter()
-            .for_each(|source| paths.add(format!("/{}", source.name)));
         let snapshot = SnapshotFile {
             time: at,
             hostname: request.host.clone(),

@@ -183,8 +183,59 @@ mod tests {
     use optimus_common::backup::{FreezeParams, FreezeSwitch};
 
     use super::*;
+    use crate::engine::Engine as _;
     use crate::storage::Kind;
-    use crate::testing::{back_up, hooked_storage};
+    use crate::testing::{back_up, hooked_storage, open, params};
+
+    #[test]
+    fn source_that_is_deleted_or_replaced_fails_this_pass_and_the_next() {
+        for is_replaced in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let [data, repository] = ["data", "repository"].map(|name| dir.path().join(name));
+            fs::create_dir(&data).unwrap();
+            fs::write(data.join("file"), "content").unwrap();
+            let restic = open(&repository, hooked_storage(&repository, |_| ())).unwrap();
+            let store = restic.open_blob_store(&restic.new_guard()).unwrap();
+            let request = params(data.clone(), None);
+            let mut archive = Archiver::new(
+                store,
+                &request,
+                restic.counters.clone(),
+                last_settled_time(),
+            );
+            let delete = || {
+                if data.join("file").exists() {
+                    optimus_host::tree::remove(&data).unwrap();
+                    if is_replaced {
+                        fs::create_dir(&data).unwrap();
+                    }
+                }
+                true
+            };
+            for _ in 0..2 {
+                let mut packer = archive.store.packer(false).unwrap();
+                let pass = archive.read(None, &mut packer, &delete).unwrap();
+                assert_eq!(pass.skipped.problems.count, 1, "replaced: {is_replaced}");
+            }
+        }
+    }
+
+    #[test]
+    fn repeated_request_does_not_get_a_snapshot_of_other_sources() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, repository] = ["data", "repository"].map(|name| dir.path().join(name));
+        fs::create_dir(&data).unwrap();
+        let restic = open(&repository, hooked_storage(&repository, |_| ())).unwrap();
+        let mut request = params(data, None);
+        request.id = "run".into();
+        let first = restic.backup(&request).unwrap();
+        assert_eq!(restic.backup(&request).unwrap().snapshot, first.snapshot);
+        request.sources[0].name = "uploads".into();
+        assert_eq!(
+            restic.backup(&request).unwrap_err().kind,
+            FailureKind::Incomplete
+        );
+    }
 
     #[test]
     fn backup_fails_if_its_lock_is_removed() {
