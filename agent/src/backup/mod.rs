@@ -25,6 +25,7 @@ mod previous_data;
 mod rehearsal;
 mod remote;
 mod repositories;
+mod settings;
 mod staging;
 mod standby;
 mod tablespaces;
@@ -55,6 +56,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::dump::Spool;
 use self::repositories::Tunnels;
+use self::settings::RecordedSettings;
 use self::staging::Staging;
 use crate::driver::registry::RunRegistry;
 use crate::driver::{Run, exec_captured};
@@ -146,6 +148,7 @@ struct RequestKey {
 struct TrackedRequest {
     events: watch::Receiver<BackupEvent>,
     cancel: CancellationToken,
+    settings: Option<RecordedSettings>,
 }
 
 fn cancelled() -> BackupFailure {
@@ -269,6 +272,7 @@ impl Backups {
             TrackedRequest {
                 events: receiver.clone(),
                 cancel: requester.cancel.clone(),
+                settings: RecordedSettings::of(&request),
             },
         );
         drop(requests);

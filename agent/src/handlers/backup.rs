@@ -71,9 +71,11 @@ impl BackupRequests {
                 driver: Arc::clone(driver),
             })
         });
-        let mut latest = backups.begin(request, runs, drill_target, &self.ctx.for_backups());
+        let mut latest =
+            backups.begin(request.clone(), runs, drill_target, &self.ctx.for_backups());
         loop {
             let event = latest.borrow_and_update().clone();
+            let event = backups.check_settings(&request, event);
             let is_final = !matches!(event, BackupEvent::Progress(_));
             if out.send(event).await.is_err() || is_final {
                 return;

@@ -307,7 +307,10 @@ fn in_place_node(
     point: &RecoveryPoint,
     paths: &[String],
 ) -> Result<NodeId, String> {
-    // A deploy may have changed the volumes since the request.
+    // A deploy may have changed the volumes or removed the dump commands since the request.
+    if point.is_dump() {
+        return Err(DriftError::Dump.to_string());
+    }
     if paths.is_empty()
         && let Some(name) = drift::unmounted_volumes(state, key, point).pop()
     {

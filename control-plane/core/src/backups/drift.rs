@@ -66,7 +66,7 @@ pub fn in_place_paths(
         if uses_dump_command(state, key) {
             return Ok(vec![]);
         }
-        if volumes.is_empty() && point.directories.is_empty() {
+        if point.is_dump() {
             return Err(DriftError::Dump);
         }
         let unmounted = unmounted_volumes(state, key, point);

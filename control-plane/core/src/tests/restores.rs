@@ -128,7 +128,8 @@ fn restore_replaces_an_unmounted_volume_only_by_name() {
     let (mut world, _) = backed_up();
     let both = set_backed_up_volumes(&mut world, &["data", "old"]);
     let old = set_backed_up_volumes(&mut world, &["old"]);
-    let dump = set_backed_up_volumes(&mut world, &[]);
+    let mut dump = set_backed_up_volumes(&mut world, &[]);
+    Arc::make_mut(&mut dump).continuous = false;
     let paths = |point: &RecoveryPoint, named: &[String]| {
         drift::in_place_paths(&world.state, &key("db"), point, named)
     };

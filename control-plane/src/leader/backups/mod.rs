@@ -298,6 +298,11 @@ async fn request_run(
     let Some(node) = run.node else {
         return Ok(Err("the run is not assigned to a node".into()));
     };
+    // A removed workload has no policy left, so the backup would get other data and another destination.
+    let is_removed = state.workload(key).is_none_or(|workload| workload.removing);
+    if run.task == BackupTask::Backup && is_removed && !run.cancelled {
+        return Ok(Err(format!("{key} was removed before the backup ended")));
+    }
     let request = match request_for_run(&state, keys, key, run, node) {
         Ok(request) => request,
         Err(why) => return Ok(Err(why)),
