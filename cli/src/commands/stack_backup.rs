@@ -548,7 +548,7 @@ pub(super) async fn restore(
     let (exited, resumed): (Vec<&Name>, Vec<&Name>) = stack
         .workloads
         .iter()
-        .filter(|workload| !workload.stopped && !workload.removing)
+        .filter(|workload| (!workload.stopped || workload.suspended) && !workload.removing)
         .map(|workload| &workload.name)
         .partition(|name| {
             let is_exited = |member: &Member| member.is_completed && member.key.workload == **name;

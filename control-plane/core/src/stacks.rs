@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 
+use crate::backups::suspended_workloads;
 use crate::state::{Command, EnvironmentKey, Feature, RunPhase, State, Workload};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +33,7 @@ pub fn commands(
         .filter_map(|row| state.release(&row.key, row.release))
         .flat_map(|release| &release.spec.update.after)
         .collect();
+    let suspended = suspended_workloads(state, &stack.project, &stack.environment);
     let command = |row: &Workload| {
         let key = row.key.clone();
         let release = state.release(&key, row.release)?;
@@ -44,9 +46,10 @@ pub fn commands(
                     .runs_of(&row.key)
                     .any(|run| run.release == row.release && run.phase == RunPhase::Succeeded)
         };
+        let will_start = row.held.is_some() || suspended.contains(&key.workload);
         Some(match action {
             StackAction::Remove => Command::RemoveWorkload { key },
-            StackAction::Stop if row.stopped && row.held.is_none() => return None,
+            StackAction::Stop if row.stopped && !will_start => return None,
             StackAction::Stop => Command::StopWorkload { key },
             // Its first deployment waits for a build or an approval, and will start it.
             _ if release.held && row.held.is_some() => return None,

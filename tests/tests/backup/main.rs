@@ -3,6 +3,7 @@
 
 #[path = "../../../agent/backup-engine/tests/engine/bucket.rs"]
 mod bucket;
+mod concurrent_changes;
 mod databases;
 mod destinations;
 #[path = "../../../agent/tests/agent/container/engine.rs"]

@@ -58,6 +58,9 @@ pub struct StartStackRequest {
 pub struct StackWorkload {
     pub name: Name,
     pub stopped: bool,
+    /// The workload is stopped only for a backup or a restore, which will start it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspended: bool,
     pub removing: bool,
     /// The number of replicas that have not been reported as ended.
     pub running: u32,

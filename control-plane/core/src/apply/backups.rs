@@ -436,6 +436,8 @@ impl Applier<'_> {
         {
             return None; // A repeated report from a sender that missed the acknowledgement.
         }
+        // A user may have stopped the workload since the leader read the run.
+        let start = start.filter(|_| run.stopped);
         if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) =
             (&outcome, start, previous_phase, &task)
         {

@@ -227,7 +227,7 @@ impl Applier<'_> {
             Command::SetMaintenance { key, enabled, page } => {
                 self.set_maintenance(&key, enabled, page)
             }
-            Command::StopWorkload { key } => self.stop_workload(key),
+            Command::StopWorkload { key } => self.stop_on_request(&key),
             Command::RemoveWorkload { key } => self.remove_workload(key),
             Command::Plan(plan) => self.apply_plan(plan),
             Command::Report {

@@ -1,4 +1,5 @@
-//! Stops the other users of a shared volume while a restore replaces it, and starts them again afterwards.
+//! Stops the other users of a shared volume while a restore replaces it, and starts them again afterwards, unless a user
+//! has stopped them meanwhile.
 
 use optimus_common::DeploymentId;
 
@@ -49,6 +50,31 @@ impl Applier<'_> {
         {
             Arc::make_mut(row).stopped_users = stopped;
         }
+    }
+
+    /// Stops a workload. If a backup or a restore has already stopped it, that run will leave it stopped.
+    pub(super) fn stop_on_request(&mut self, key: &WorkloadKey) -> ApplyResult {
+        let result = self.stop_workload(key.clone());
+        let owners: Vec<WorkloadKey> =
+            crate::backups::suspensions(self.state, &key.project, &key.environment)
+                .into_iter()
+                .filter(|suspension| *suspension.workload == key.workload)
+                .map(|suspension| suspension.owner.clone())
+                .collect();
+        if owners.is_empty() || matches!(result, ApplyResult::Refused(_)) {
+            return result;
+        }
+        for owner in owners {
+            let Some(row) = self.state.backups.get_mut(&owner).map(Arc::make_mut) else {
+                continue;
+            };
+            row.stopped_users.remove(&key.workload);
+            let live = row.runs.iter_mut().filter(|run| !run.phase.is_final());
+            for run in live.filter(|_| owner == *key) {
+                Arc::make_mut(run).stopped = false;
+            }
+        }
+        self.done()
     }
 
     /// Derives an ID that sorts by time, because the proposer does not know which workloads will start.

@@ -21,6 +21,7 @@ mod restores;
 mod retention;
 mod schedule;
 mod shared_volumes;
+mod suspensions;
 mod verification;
 pub mod versions;
 mod wal;
@@ -63,6 +64,7 @@ use retention::expired_snapshots;
 use schedule::BackupSchedule;
 pub(crate) use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
+pub(crate) use suspensions::{suspended_workloads, suspensions};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
     DEFAULT_RPO, WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config,

@@ -1058,7 +1058,7 @@ fn restore_stops_and_restarts_the_running_users_of_a_shared_volume() {
     sharing.replicas = Some(1);
     sharing.placement.volumes = vec![data.clone()];
     sharing.placement.shared = vec![data.clone()];
-    for name in ["db", "web", "idle"] {
+    for name in ["db", "web", "idle", "halted"] {
         harness.world.deploy(name, sharing.clone());
     }
     harness.world.run(30);
@@ -1079,13 +1079,17 @@ fn restore_stops_and_restarts_the_running_users_of_a_shared_volume() {
         on: None,
     });
     let stopped = |harness: &BackupHarness| {
-        ["db", "web", "idle"].map(|name| harness.world.state.workloads[&key(name)].stopped)
+        ["db", "web", "idle", "halted"]
+            .map(|name| harness.world.state.workloads[&key(name)].stopped)
     };
-    assert_eq!((stopped(&harness), harness.done.len()), ([true; 3], 1));
+    assert_eq!((stopped(&harness), harness.done.len()), ([true; 4], 1));
+    harness
+        .world
+        .apply(Command::StopWorkload { key: key("halted") });
     harness.world.run(10);
     harness.settle();
     assert_eq!(
         (stopped(&harness), harness.done.len()),
-        ([true, false, true], 2)
+        ([true, false, true, true], 2)
     );
 }

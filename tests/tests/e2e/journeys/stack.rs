@@ -33,6 +33,8 @@ enum Action {
     /// Backs up the database in the shared volume, which is the first.
     BackUp,
     Restore,
+    /// Stops the stack while a restore is under way, and starts it when the restore has ended.
+    StopDuringRestore,
     /// Deletes the stack with its volumes, deploys it with scheduled backups, and restores after the first of them.
     Recreate,
 }
@@ -139,6 +141,7 @@ services:
             Action::RollBack => return for_each_database("rollback"),
             Action::Restart => return for_each_database("restart"),
             Action::RestartAgent => return,
+            Action::StopDuringRestore => return stop_during_restore(sandbox),
             Action::Recreate => return self.recreate(sandbox),
             Action::BackUp => return drop(sandbox.run(&["backup", "run", DATABASES[0]]).expect(0)),
             Action::Restore => {
@@ -151,6 +154,38 @@ services:
         }
         self.deploy(sandbox).expect(0);
     }
+}
+
+fn stop_during_restore(sandbox: &Sandbox) {
+    let run = |line: &str| sandbox.run(&line.split(' ').collect::<Vec<_>>()).expect(0);
+    let stopped = || {
+        let stack = run("api /v1/projects/ledger/envs/dev/stack").json();
+        let workloads = stack["workloads"].as_array().unwrap().iter();
+        workloads
+            .map(|workload| workload["stopped"] == true)
+            .collect::<Vec<_>>()
+    };
+    let started = run("backup restore named --yes --no-wait --json").json();
+    let number = &started["number"];
+    let restore = || {
+        run(&format!(
+            "api /v1/projects/ledger/envs/dev/workloads/named/backup-runs/{number}"
+        ))
+        .json()
+    };
+    wait_for("the restore to stop the database", || {
+        (stopped().contains(&true) || !restore()["ended_at"].is_null()).then_some(())
+    });
+    run("stack stop ledger");
+    let ended = wait_for("the restore to end", || {
+        Some(restore()).filter(|run| !run["ended_at"].is_null())
+    });
+    assert_eq!(ended["phase"], "succeeded", "{ended}");
+    assert!(
+        !stopped().contains(&false),
+        "the restore started a stopped workload"
+    );
+    run("stack start ledger");
 }
 
 fn exec(sandbox: &Sandbox, name: &str, script: &str) -> CliOutput {
@@ -200,7 +235,7 @@ fn script(seed: u64) -> Vec<Action> {
         Restore,
     );
     script.extend([AddReader, RollBack, AddMount, BackUp, RemoveMount, Restore]);
-    script.extend([BackUp, Recreate]);
+    script.extend([BackUp, StopDuringRestore, Recreate]);
     script
 }
 
@@ -228,7 +263,8 @@ fn stack_keeps_every_row_and_has_one_writer() {
         }
         let last_row = client.row;
         let is_recreation = matches!(action, Action::Recreate);
-        let is_restore = is_recreation || matches!(action, Action::Restore);
+        let is_restore =
+            is_recreation || matches!(action, Action::Restore | Action::StopDuringRestore);
         // Rows are at risk while a replica is being replaced, so the client keeps writing.
         std::thread::scope(|scope| {
             let command = scope.spawn(|| stack.perform(action, &sandbox));

@@ -1,0 +1,188 @@
+//! Backups and restores of a workload that is updated, stopped or removed meanwhile.
+
+use std::fs;
+
+use optimus_tests::harness::{CliOutput, Sandbox, wait_for};
+use serde_json::Value;
+
+/// Makes a backup wait until its volume has the file `go`.
+const GATE: &str =
+    "backup.pre = 'cd $OPTIMUS_VOLUME_DATA; touch waiting; until test -e go; do sleep 0.1; done'";
+
+struct Shop(Sandbox);
+
+impl Shop {
+    /// Starts a cluster in which a backup of `web` is under way.
+    fn start() -> Self {
+        let mut sandbox = Sandbox::new();
+        sandbox.server();
+        let ports = format!("{}-{}", sandbox.workload_ports, sandbox.workload_ports + 49);
+        sandbox.another_agent("host", 1, &ports);
+        let shop = Self(sandbox);
+        shop.deploy(
+            "web",
+            &format!("run = 'exec sleep 6000'\nvolumes = ['data']\n{GATE}"),
+        );
+        shop.block_backups();
+        shop
+    }
+
+    /// Starts a backup of `web` that occupies the repository until `finish`.
+    fn block_backups(&self) {
+        let data = self.0.path("host/volumes/shop/prod/data");
+        for name in ["go", "waiting"] {
+            let _ = fs::remove_file(data.join(name));
+        }
+        self.run("backup run web --no-wait");
+        wait_for("the backup to start", || {
+            data.join("waiting").exists().then_some(())
+        });
+    }
+
+    fn run(&self, line: &str) -> CliOutput {
+        self.0
+            .run(&line.split_whitespace().collect::<Vec<_>>())
+            .expect(0)
+    }
+
+    fn deploy(&self, name: &str, settings: &str) {
+        let file = format!("project = 'shop'\n[service.{name}]\ncpu = 0.1\n{settings}");
+        let dir = self.0.project(name, &[("optimus.toml", &file)]);
+        self.0
+            .run(&["deploy", dir.to_str().unwrap(), "--env", "prod"])
+            .expect(0);
+    }
+
+    /// Lets the backups continue, and returns one of the workload's runs when it has ended.
+    fn finish(&self, name: &str, number: u64) -> Value {
+        fs::write(self.0.path("host/volumes/shop/prod/data/go"), "").unwrap();
+        let request =
+            format!("api /v1/projects/shop/envs/prod/workloads/{name}/backup-runs/{number}");
+        wait_for("the backup to end", || {
+            Some(self.run(&request).json()).filter(|run| !run["ended_at"].is_null())
+        })
+    }
+
+    fn worker(&self) -> Value {
+        self.run("api /v1/projects/shop/envs/prod/stack").json()["workloads"][1].clone()
+    }
+
+    /// Starts an operation, and waits until it stops `worker`.
+    fn suspend(&self, operation: &str) {
+        self.run(&format!("{operation} --no-wait"));
+        wait_for("the worker to be stopped", || {
+            (self.worker()["stopped"] == true).then_some(())
+        });
+    }
+
+    fn release(&self) {
+        fs::write(self.0.path("host/volumes/shop/prod/files/end"), "").unwrap();
+    }
+}
+
+#[test]
+fn restarted_server_does_not_record_a_backup_under_newer_settings() {
+    let mut shop = Shop::start();
+    let to = shop.0.path("elsewhere");
+    fs::create_dir(&to).unwrap();
+    shop.run("backup keys create");
+    shop.deploy(
+        "web",
+        &format!(
+            "run = 'exec sleep 6000'\nvolumes = ['data']\n{GATE}\nbackup.to = '{}'",
+            to.display()
+        ),
+    );
+    shop.0.process(0).kill();
+    shop.0.server();
+    let run = shop.finish("web", 1);
+    assert_eq!(run["phase"], "failed", "{run}");
+    assert!(run.to_string().contains("settings changed"), "{run}");
+    shop.run("backup run web");
+    shop.run("backup restore web --to-new-volume --yes");
+}
+
+#[test]
+fn queued_backup_of_a_removed_workload_fails() {
+    let shop = Shop::start();
+    shop.deploy(
+        "worker",
+        "run = 'trap \"\" TERM; until test -e $OPTIMUS_VOLUME_FILES/end; do sleep 0.1; done'
+        stop.grace = '5m'
+        volumes = ['files']
+        backup.dump = 'echo rows'
+        backup.load = 'cat'",
+    );
+    shop.run("backup run worker --no-wait");
+    shop.run("rm worker --yes");
+    let run = shop.finish("worker", 1);
+    shop.release();
+    assert_eq!(run["phase"], "failed", "{run}");
+    assert!(run.to_string().contains("was removed"), "{run}");
+}
+
+#[test]
+fn queued_restore_of_a_dump_fails_once_its_load_command_is_gone() {
+    let shop = Shop::start();
+    let worker = "run = 'exec sleep 6000'\nvolumes = ['files']";
+    shop.deploy(
+        "worker",
+        &format!("{worker}\nbackup.dump = 'echo rows'\nbackup.load = 'cat'"),
+    );
+    shop.run("backup run worker --no-wait");
+    assert_eq!(shop.finish("worker", 1)["phase"], "succeeded");
+
+    shop.block_backups();
+    shop.run("backup restore worker --yes --no-wait");
+    shop.deploy("worker", worker);
+    let run = shop.finish("worker", 2);
+    assert_eq!(run["phase"], "failed", "{run}");
+    assert!(run.to_string().contains("is a dump"), "{run}");
+}
+
+/// Starts a cluster whose `worker` is backed up while it is stopped, and stops only when `release` is called.
+fn shop_with_slow_worker() -> Shop {
+    let shop = Shop::start();
+    shop.finish("web", 1);
+    shop.deploy(
+        "worker",
+        "run = 'trap \"\" TERM; cd $OPTIMUS_VOLUME_FILES; until rm end 2>/dev/null; do sleep 0.1; done'
+        stop.grace = '5m'
+        volumes = ['files']
+        backup.consistency = 'stopped'",
+    );
+    shop
+}
+
+#[test]
+fn workload_that_is_stopped_during_a_backup_or_a_restore_stays_stopped() {
+    let shop = shop_with_slow_worker();
+    for (number, operation, stop) in [
+        (1, "backup run worker", "stop worker"),
+        (2, "backup restore worker --yes", "stack stop shop/prod"),
+    ] {
+        shop.run("stack start shop/prod");
+        shop.suspend(operation);
+        shop.run(&format!("{stop} --no-wait"));
+        shop.release();
+        assert_eq!(shop.finish("worker", number)["phase"], "succeeded");
+        assert_eq!(shop.worker()["stopped"], true, "{operation}");
+    }
+}
+
+#[test]
+fn stack_restore_starts_a_workload_that_a_backup_had_stopped() {
+    let shop = shop_with_slow_worker();
+    shop.suspend("backup run worker");
+    assert_eq!(shop.worker()["suspended"], true);
+    std::thread::scope(|scope| {
+        scope.spawn(|| shop.run("stack restore shop/prod --yes"));
+        wait_for("the stack to be stopped", || {
+            shop.worker()["suspended"].is_null().then_some(())
+        });
+        shop.release();
+    });
+    assert_eq!(shop.worker()["stopped"], false);
+    shop.run("stop worker --no-wait");
+    shop.release();
+}
