@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::RunId;
-use optimus_common::backup::BackupFailure;
+use optimus_common::backup::{BackupFailure, PARTLY_LOADED};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
@@ -45,7 +45,8 @@ impl Drop for Spool {
     }
 }
 
-/// A dump of the data as it was before a restore. It is kept until the next restore.
+/// A dump of the data as it was before a restore. It is kept until the next restore, or longer if its own
+/// restore did not complete, because the next dump then has only part of the data.
 pub struct SafetyDump {
     dir: PathBuf,
     restore: String,
@@ -54,6 +55,10 @@ pub struct SafetyDump {
 /// File that holds the ID of the restore that the dump belongs to. It is written last, and before the restore changes
 /// anything.
 const RESTORE_ID_FILE: &str = "of";
+/// File that exists from before a load until it has succeeded or has been undone.
+const INCOMPLETE_FILE: &str = "incomplete";
+/// Directory of the dumps from before the incomplete restores that led up to the latest one.
+const EARLIER_DIR: &str = "earlier";
 
 impl SafetyDump {
     pub fn new(dir: PathBuf, restore: RunId) -> Self {
@@ -79,11 +84,48 @@ impl SafetyDump {
             .recursive(true)
             .mode(0o700)
             .create(&self.dir)?;
+        self.keep_earlier()?;
         fs::rename(dump_file, self.path())?;
+        fs::File::create(self.dir.join(INCOMPLETE_FILE))?;
         let mut id_file = fs::File::create(self.dir.join(RESTORE_ID_FILE))?;
         id_file.write_all(self.restore.as_bytes())?;
         id_file.sync_all()?;
         fs::File::open(&self.dir)?.sync_all()
+    }
+
+    /// Moves the existing dump aside if its restore did not complete. Otherwise the earlier dumps are deleted.
+    fn keep_earlier(&self) -> io::Result<()> {
+        let earlier = self.dir.join(EARLIER_DIR);
+        if !self.dir.join(INCOMPLETE_FILE).exists() {
+            let _ = optimus_host::tree::remove(&earlier); // there may be none
+            return Ok(());
+        }
+        if !self.path().exists() {
+            return Ok(());
+        }
+        fs::create_dir_all(&earlier)?;
+        let number = fs::read_dir(&earlier)?.count() + 1;
+        let mut names = (number..).map(|number| earlier.join(format!("{FILE}-{number}")));
+        let free = names.find(|name| !name.exists()).unwrap_or_default();
+        fs::rename(self.path(), free)?;
+        fs::File::open(earlier)?.sync_all()
+    }
+
+    /// Records that the workload has whole data again.
+    pub fn mark_complete(&self) {
+        let _ = fs::remove_file(self.dir.join(INCOMPLETE_FILE)); // a leftover only keeps more dumps
+    }
+
+    /// Returns the end of a message that says where the data from before earlier, incomplete restores is.
+    pub fn earlier_note(&self) -> String {
+        let earlier = self.dir.join(EARLIER_DIR);
+        match earlier.exists() {
+            true => format!(
+                "; the data from before an incomplete restore is in {}",
+                earlier.display()
+            ),
+            false => String::new(),
+        }
     }
 
     /// Loads the safety dump back and adds the outcome to `failure`. Used when a previous agent died during a load and
@@ -101,11 +143,15 @@ impl SafetyDump {
             Ok(()) => {
                 // Roll back only once: a repeated request would discard later writes.
                 let _ = fs::remove_file(self.dir.join(RESTORE_ID_FILE));
+                // After an earlier incomplete restore, the data that was put back is itself incomplete.
+                if self.earlier_note().is_empty() {
+                    self.mark_complete();
+                }
                 format!("{cause}; the previous data was restored, and a copy is in {dump_path}")
             }
             Err(reason) => {
                 format!(
-                    "{cause}; the backup may be partly loaded: the previous data is in {dump_path}, but the command to load it {reason}"
+                    "{cause}; {PARTLY_LOADED}: the previous data is in {dump_path}, but the command to load it {reason}"
                 )
             }
         };

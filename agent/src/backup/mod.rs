@@ -42,8 +42,8 @@ use std::time::Duration;
 
 use optimus_common::backup::{
     BackupEvent, BackupFailure, BackupOperation, BackupRequest, BackupTaskOutput, CopyParams,
-    DumpCommands, FailureKind, Progress, ReplayParams, RepositoryConfig, RestoreParams,
-    RestoreSummary, WorkerJob, WorkerTask,
+    DumpCommands, FailureKind, PARTLY_LOADED, Progress, ReplayParams, RepositoryConfig,
+    RestoreParams, RestoreSummary, WorkerJob, WorkerTask,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::backup::directory;
@@ -760,18 +760,20 @@ impl Backups {
                 );
             }
         }
-        let safety_dump = safety_dump.path();
+        let previous = safety_dump.path();
+        let earlier = safety_dump.earlier_note();
         if let Err(reason) =
             dump::load(runs, &load.load, &target.join(dump::FILE).join(dump::FILE)).await
         {
             return refused(format!(
-                "the `backup.load` command {reason}; the previous data is in {}",
-                safety_dump.display()
+                "{PARTLY_LOADED}: the `backup.load` command {reason}; the previous data is in {}{earlier}",
+                previous.display()
             ));
         }
+        safety_dump.mark_complete();
         restored.location = format!(
-            "loaded by the `backup.load` command; the previous data is kept in {} until the next restore",
-            safety_dump.display()
+            "loaded by the `backup.load` command; the previous data is kept in {} until the next restore{earlier}",
+            previous.display()
         );
         BackupEvent::Done(BackupTaskOutput::Restored(restored))
     }

@@ -396,6 +396,7 @@ async fn start(target: &Target, action: &str, wait: &WaitArgs) -> Result<(), Fai
     };
     let document = |last: &DeployResponse| StackActionResponse {
         deployments: last.deployments.clone(),
+        suspended: response.suspended.clone(),
         ..response
     };
     Box::pin(super::deploy::follow_with_document(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use optimus_api_types::v1::{
     BackupRunResponse, CreateBackupRequest, RecoveryPoint, RestorePreview, RestoreRequest, Stack,
-    StackActionResponse, StartStackRequest, Workload, WorkloadBackups,
+    StackActionResponse, StartStackRequest, StopStackRequest, Workload, WorkloadBackups,
 };
 use optimus_common::backup::RESTORE_WILL_FAIL;
 use optimus_common::spec::{Kind, MountSource, WorkloadSpec};
@@ -620,7 +620,12 @@ async fn apply(
             return Err(failure);
         }
     }
-    target.post("stop").await?;
+    let request = StopStackRequest { suspend: true };
+    let headline = format!("cannot restore {target}, so nothing was changed");
+    let client = &target.session.client;
+    let stopped = client
+        .post::<StackActionResponse>(&target.path("stack:stop"), &request, &headline)
+        .await?;
     let replaced = async {
         target.wait_until_ended(false, limit).await?;
         for restore in restores
@@ -633,12 +638,28 @@ async fn apply(
     };
     if let Err(failure) = replaced.await {
         let next = format!(
-            "{target} stays stopped, because its restore is incomplete; run this command again, and then `optimus stack start {target}`"
+            "the restore of {target} is incomplete, so its workloads are not started; run this command again, or `optimus stack start {target}`"
         );
         warn(&target.session.terminal, &next);
         return Err(failure);
     }
-    start(target, resumed, limit).await?;
+    let current = target.get().await?.workloads;
+    let is_suspended = |name: &Name| {
+        current
+            .iter()
+            .any(|workload| workload.name == *name && workload.suspended)
+    };
+    let (taken_over, resumed): (Vec<&Name>, Vec<&Name>) = resumed
+        .iter()
+        .partition(|name| stopped.value.suspended.contains(name) && !is_suspended(name));
+    if !taken_over.is_empty() {
+        let message = format!(
+            "another command has stopped or started these workloads, so they are left as they are: {}",
+            join(&taken_over)
+        );
+        warn(&target.session.terminal, &message);
+    }
+    start(target, &resumed, limit).await?;
     for restore in restores.iter().filter(|restore| restore.member.uses_dump()) {
         run_restore(target, restore, args.at, wait).await?;
     }

@@ -15,6 +15,8 @@ pub const EXACT_RESTORES_ATTRIBUTE: &str = "agent.exact_restores";
 pub const CORRUPT_REPOSITORY: &str = "the repository is corrupt";
 /// The start of the result of a backup in such a repository.
 pub const MAY_NOT_RESTORE: &str = "it may not restore, because its repository is corrupt; ";
+/// Part of the error of a restore whose load command did not succeed.
+pub const PARTLY_LOADED: &str = "the backup may be partly loaded";
 /// The start of a preview's warning that the restore cannot run.
 pub const RESTORE_WILL_FAIL: &str = "the restore will fail: ";
 /// The start of the error of a restore or a drill whose backup was taken before its database was created.

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 
-use crate::backups::suspended_workloads;
 use crate::state::{Command, EnvironmentKey, Feature, RunPhase, State, Workload};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StackAction {
     Stop,
+    /// Stops the running workloads for a restore.
+    Suspend,
     Start,
     Restart,
     Remove,
@@ -33,7 +34,6 @@ pub fn commands(
         .filter_map(|row| state.release(&row.key, row.release))
         .flat_map(|release| &release.spec.update.after)
         .collect();
-    let suspended = suspended_workloads(state, &stack.project, &stack.environment);
     let command = |row: &Workload| {
         let key = row.key.clone();
         let release = state.release(&key, row.release)?;
@@ -46,11 +46,17 @@ pub fn commands(
                     .runs_of(&row.key)
                     .any(|run| run.release == row.release && run.phase == RunPhase::Succeeded)
         };
-        let will_start = row.held.is_some() || suspended.contains(&key.workload);
+        let will_start = row.held.is_some() || row.is_suspended();
         Some(match action {
             StackAction::Remove => Command::RemoveWorkload { key },
+            StackAction::Suspend if !row.is_meant_to_run() => return None,
+            StackAction::Suspend
+                if state.supports(Feature::Suspensions) && !stays_stopped(state, &key) =>
+            {
+                Command::SuspendWorkload { key }
+            }
             StackAction::Stop if row.stopped && !will_start => return None,
-            StackAction::Stop => Command::StopWorkload { key },
+            StackAction::Stop | StackAction::Suspend => Command::StopWorkload { key },
             // Its first deployment waits for a build or an approval, and will start it.
             _ if release.held && row.held.is_some() => return None,
             StackAction::Start if !row.stopped => return None,

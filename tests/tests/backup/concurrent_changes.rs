@@ -9,6 +9,13 @@ use serde_json::Value;
 const GATE: &str =
     "backup.pre = 'cd $OPTIMUS_VOLUME_DATA; touch waiting; until test -e go; do sleep 0.1; done'";
 
+/// A service that is stopped for its backups, and that ends only after `Shop::release`.
+const SLOW_WORKER: &str =
+    "run = 'trap \"\" TERM; cd $OPTIMUS_VOLUME_FILES; until rm end 2>/dev/null; do sleep 0.1; done'
+    stop.grace = '5m'
+    volumes = ['files']
+    backup.consistency = 'stopped'";
+
 struct Shop(Sandbox);
 
 impl Shop {
@@ -46,10 +53,14 @@ impl Shop {
     }
 
     fn deploy(&self, name: &str, settings: &str) {
+        self.deploy_with(name, settings, &[]);
+    }
+
+    fn deploy_with(&self, name: &str, settings: &str, flags: &[&str]) {
         let file = format!("project = 'shop'\n[service.{name}]\ncpu = 0.1\n{settings}");
         let dir = self.0.project(name, &[("optimus.toml", &file)]);
         self.0
-            .run(&["deploy", dir.to_str().unwrap(), "--env", "prod"])
+            .run(&[&["deploy", dir.to_str().unwrap(), "--env", "prod"], flags].concat())
             .expect(0);
     }
 
@@ -63,8 +74,19 @@ impl Shop {
         })
     }
 
+    fn stack(&self) -> Value {
+        self.run("api /v1/projects/shop/envs/prod/stack").json()["workloads"].clone()
+    }
+
     fn worker(&self) -> Value {
-        self.run("api /v1/projects/shop/envs/prod/stack").json()["workloads"][1].clone()
+        self.stack()[1].clone()
+    }
+
+    fn wait_for_mark(&self, mark: &str) {
+        wait_for("the worker's release", || {
+            let output = self.0.run(&["exec", "worker", "--", "printenv", "MARK"]);
+            (output.stdout.trim() == mark).then_some(())
+        });
     }
 
     /// Starts an operation, and waits until it stops `worker`.
@@ -140,17 +162,10 @@ fn queued_restore_of_a_dump_fails_once_its_load_command_is_gone() {
     assert!(run.to_string().contains("is a dump"), "{run}");
 }
 
-/// Starts a cluster whose `worker` is backed up while it is stopped, and stops only when `release` is called.
 fn shop_with_slow_worker() -> Shop {
     let shop = Shop::start();
     shop.finish("web", 1);
-    shop.deploy(
-        "worker",
-        "run = 'trap \"\" TERM; cd $OPTIMUS_VOLUME_FILES; until rm end 2>/dev/null; do sleep 0.1; done'
-        stop.grace = '5m'
-        volumes = ['files']
-        backup.consistency = 'stopped'",
-    );
+    shop.deploy("worker", SLOW_WORKER);
     shop
 }
 
@@ -178,11 +193,116 @@ fn stack_restore_starts_a_workload_that_a_backup_had_stopped() {
     std::thread::scope(|scope| {
         scope.spawn(|| shop.run("stack restore shop/prod --yes"));
         wait_for("the stack to be stopped", || {
-            shop.worker()["suspended"].is_null().then_some(())
+            (shop.stack()[0]["stopped"] == true).then_some(())
         });
         shop.release();
     });
     assert_eq!(shop.worker()["stopped"], false);
     shop.run("stop worker --no-wait");
     shop.release();
+}
+
+#[test]
+fn stack_that_is_stopped_during_its_restore_stays_stopped() {
+    let shop = shop_with_slow_worker();
+    std::thread::scope(|scope| {
+        let restore = scope.spawn(|| shop.run("stack restore shop/prod --yes"));
+        wait_for("web to stop", || {
+            (shop.stack()[0]["running"] == 0).then_some(())
+        });
+        shop.run("stack stop shop/prod --no-wait");
+        shop.release();
+        let output = restore.join().unwrap().all();
+        assert!(output.contains("left as they are: web, worker"), "{output}");
+    });
+    assert_eq!(shop.worker()["stopped"], true);
+}
+
+#[test]
+fn deploy_fails_a_backup_that_is_stopping_its_workload() {
+    let shop = shop_with_slow_worker();
+    shop.suspend("backup run worker");
+    shop.deploy_with(
+        "worker",
+        &format!("{SLOW_WORKER}\nenv.MARK = 'new'"),
+        &["--no-wait"],
+    );
+    let run = shop.finish("worker", 1);
+    assert!(
+        run["phase"] == "failed" && run.to_string().contains("deployed or started"),
+        "{run}"
+    );
+
+    let refused = shop
+        .0
+        .run(&["stack", "restore", "shop/prod", "--yes"])
+        .expect(5)
+        .all();
+    assert!(
+        refused.contains("a deployment of shop/prod/worker is in progress"),
+        "{refused}"
+    );
+    shop.release();
+    shop.wait_for_mark("new");
+    let history = shop.run("history worker").stdout;
+    assert!(!history.contains("cancelled"), "{history}");
+    shop.release();
+}
+
+#[test]
+fn stopped_backup_cancels_neither_a_rollback_nor_a_held_deployment() {
+    let shop = Shop::start();
+    shop.finish("web", 1);
+    let worker = |run: &str, mark: &str| {
+        format!(
+            "run = '{run}'\nenv.MARK = '{mark}'\nvolumes = ['files']\nbackup.consistency = 'stopped'"
+        )
+    };
+    shop.deploy("worker", &worker("exec sleep 6000", "first"));
+    shop.deploy_with("worker", &worker("exit 1", "broken"), &["--no-wait"]);
+    shop.run("backup run worker");
+    shop.wait_for_mark("first");
+
+    shop.run("env set shop/prod --freeze-until 2099-01-01T00:00:00Z");
+    shop.deploy("worker", &worker("exec sleep 6000", "held"));
+    shop.run("backup run worker");
+    shop.run("stack restore shop/prod --yes");
+    shop.wait_for_mark("first");
+    shop.run("env set shop/prod --unfreeze");
+    shop.wait_for_mark("held");
+}
+
+#[test]
+fn retry_of_an_incomplete_load_keeps_the_original_data() {
+    let shop = Shop::start();
+    shop.finish("web", 1);
+    shop.deploy(
+        "worker",
+        "run = 'exec sleep 6000'
+        volumes = ['files']
+        backup.dump = 'cat $OPTIMUS_VOLUME_FILES/rows'
+        backup.load = 'cd $OPTIMUS_VOLUME_FILES; if rm broken; then head -c 1 >rows; exit 1; fi; cat >rows'",
+    );
+    let files = shop.0.path("host/volumes/shop/prod/files");
+    fs::write(files.join("rows"), "123").unwrap();
+    shop.run("backup run worker");
+    let good = shop.run("backup ls worker --json").json()["items"][0]["id"].clone();
+    fs::write(files.join("rows"), "1234").unwrap();
+    fs::write(files.join("broken"), "").unwrap();
+    let restore = || shop.0.run(&["backup", "restore", "worker", "--yes"]);
+    let failed = restore().expect(1).all();
+    assert!(failed.contains("partly loaded"), "{failed}");
+
+    shop.run("backup run worker");
+    let refused = restore().expect(5).all();
+    let option = format!("--backup {:.8}", good.as_str().unwrap());
+    assert!(refused.contains(&option), "{refused}");
+    let retry = format!("backup restore worker --yes {option}");
+    let output = shop.run(&retry).all();
+    let earlier = shop.0.path("host/backups/shop/prod/before/worker/earlier");
+    assert!(output.contains(earlier.to_str().unwrap()), "{output}");
+    assert_eq!(fs::read_to_string(files.join("rows")).unwrap(), "123");
+    assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
+    shop.run(&retry);
+    assert!(!earlier.exists());
 }

@@ -1282,7 +1282,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 10] {
+fn stack_commands() -> [(&'static str, Command); 11] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,
@@ -1320,6 +1320,7 @@ fn stack_commands() -> [(&'static str, Command); 10] {
                 }],
             },
         ),
+        ("suspend_workload", Command::SuspendWorkload { key: key() }),
         (
             "purge_logs",
             Command::PurgeLogs {

@@ -45,6 +45,16 @@ impl Stack {
     }
 }
 
+/// The optional body of `stack:stop`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StopStackRequest {
+    /// Mark the running workloads as `suspended`, for a restore after which the client starts them again. This keeps held
+    /// deployments, and is refused during a rollout. A later stop removes the mark.
+    #[serde(default)]
+    pub suspend: bool,
+}
+
 /// The optional body of `stack:start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -81,4 +91,7 @@ pub struct StackActionResponse {
     pub changed: bool,
     /// After a start or restart, the deployments of the stack that are in progress.
     pub deployments: Vec<Deployment>,
+    /// The workloads that are now stopped only for a backup or a restore.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspended: Vec<Name>,
 }

@@ -7,7 +7,7 @@ use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
 use optimus_common::backup::{BackupOperation, BackupTaskOutput, RESTORE_WILL_FAIL};
 use optimus_common::{Timestamp, WorkloadKey};
 use optimus_core::backups::drift::{self, DriftError};
-use optimus_core::backups::{AmbiguousRestore, Removals, rescan, versions};
+use optimus_core::backups::{AmbiguousRestore, Removals, incomplete_load_before, rescan, versions};
 use optimus_core::state::{self, BackupTask, CommandError, State};
 use optimus_core::view;
 
@@ -121,6 +121,14 @@ fn select_unnamed<'a>(
             .ok_or_else(|| CommandError::NoBackups(key.clone()))?,
     };
     let removals = Removals::new(state, key, row, point, now);
+    if let Some(loaded) = incomplete_load_before(row, point).filter(|_| request.at.is_none()) {
+        let choices = format!(
+            "`optimus backup restore {key} --backup {:.8}` repeats that restore; `--backup {:.8}` restores the backup of {}",
+            loaded.snapshot, point.snapshot, point.at
+        );
+        let ambiguity = Some((AmbiguousRestore::PartlyLoaded, choices));
+        return Ok(Selection { point, ambiguity });
+    }
     let selected = match request.at {
         // An upgrade is always rehearsed on the current data.
         _ if request.rehearsal => Ok(point),

@@ -1,8 +1,9 @@
 //! Handlers for a stack, which is all workloads of an environment.
 
 use axum::response::Response;
-use optimus_api_types::v1::{Stack, StackActionResponse, StartStackRequest};
+use optimus_api_types::v1::{Stack, StackActionResponse, StartStackRequest, StopStackRequest};
 use optimus_common::DeploymentId;
+use optimus_core::backups::Overlap;
 use optimus_core::stacks::{self, StackAction};
 use optimus_core::state::{Command, EnvironmentKey, State};
 use optimus_core::view;
@@ -32,7 +33,7 @@ pub(crate) async fn get_stack(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Stop all workloads of an environment. A protected environment also requires the `approve` permission.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/stack:stop", tag = "environments", operation_id = "stop_stack",
-    params(ChangeQuery), responses((status = 200, body = StackActionResponse)))]
+    params(ChangeQuery), request_body = Option<StopStackRequest>, responses((status = 200, body = StackActionResponse)))]
 pub(crate) async fn stop_stack(ctx: Ctx) -> Result<Response, ApiError> {
     act(ctx, StackAction::Stop).await
 }
@@ -61,15 +62,19 @@ pub(crate) async fn remove_stack(ctx: Ctx) -> Result<Response, ApiError> {
 
 async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
     let key = environment_key(&ctx)?;
-    let bytes = if action == StackAction::Start {
+    let bytes = if matches!(action, StackAction::Start | StackAction::Stop) {
         let body = ctx.take_body();
         json::body_bytes(&ctx.parts.headers, body, true).await?
     } else {
         actions::read_empty_body(&mut ctx).await?
     };
-    let StartStackRequest { workloads } = match bytes.is_empty() {
-        true => StartStackRequest::default(),
-        false => json::parse(&bytes)?,
+    let (action, workloads) = match action {
+        _ if bytes.is_empty() => (action, vec![]),
+        StackAction::Start => (action, json::parse::<StartStackRequest>(&bytes)?.workloads),
+        StackAction::Stop if json::parse::<StopStackRequest>(&bytes)?.suspend => {
+            (StackAction::Suspend, vec![])
+        }
+        _ => (action, vec![]),
     };
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
@@ -89,6 +94,11 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
         }
         if let Some(name) = workloads.iter().find(|name| stack.workloads.iter().all(|workload| workload.name != **name)) {
             return Err(ApiError::not_found(format!("workload {key}/{name} not found")));
+        }
+        if action == StackAction::Suspend
+            && let Some(row) = state.workloads_in(&key.project, &key.environment).find(|row| state.rollout_of(&row.key).is_some())
+        {
+            return Err(ApiError::conflict(Overlap::Rollout(row.key.clone()).to_string()));
         }
         let mut commands = stacks::commands(state, &key, action, || DeploymentId(ctx.store().env.new_id()));
         commands.retain(|command| match command {
@@ -115,6 +125,11 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
         index,
         changed: committed.has_changed(),
         deployments,
+        suspended: state
+            .workloads_in(&key.project, &key.environment)
+            .filter(|row| row.is_suspended())
+            .map(|row| row.key.workload.clone())
+            .collect(),
     };
     committed.respond(&ctx, &response)
 }

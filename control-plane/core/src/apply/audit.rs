@@ -131,6 +131,7 @@ fn audit_target(command: &Command) -> Option<AuditTarget> {
         | Command::Database { key, .. }
         | Command::SetMaintenance { key, .. }
         | Command::StopWorkload { key }
+        | Command::SuspendWorkload { key }
         | Command::RemoveWorkload { key }
         | Command::ControlDeployment { key, .. } => AuditTarget::Workloads(vec![key.clone()]),
         Command::SetSecret { key, .. }

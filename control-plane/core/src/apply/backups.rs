@@ -86,6 +86,13 @@ impl Applier<'_> {
             );
         }
         let had_deleted_backups = !row.deleted.is_empty();
+        let begins_stop = matches!(
+            step,
+            BackupStep::EnterPhase {
+                phase: BackupPhase::Stopping,
+                ..
+            }
+        );
         let done = match step {
             BackupStep::Arm {
                 release,
@@ -269,15 +276,19 @@ impl Applier<'_> {
             return self.unchanged();
         }
         self.resume_attached(&mut row);
-        let stops = row.live().any(|run| run.phase == BackupPhase::Stopping);
+        // A workload that is started again makes the run fail, unless the run is putting the previous data back.
+        let may_stop = begins_stop
+            || row.live().any(|run| run.undo.is_some())
+            || !self.state.supports(Feature::Suspensions);
+        let stops = may_stop && row.live().any(|run| run.phase == BackupPhase::Stopping);
         self.state.backups.insert(key.clone(), Arc::new(row));
         if had_deleted_backups && self.state.workload(&key).is_none() {
             self.forget_backups(&key);
         }
         if stops {
-            self.stop_workload(key.clone()); // The workload may already be stopped.
+            self.suspend(key.clone(), StopCause::Backup); // The workload may already be stopped.
         }
-        self.follow_shared_restore(&key);
+        self.follow_shared_restore(&key, may_stop);
         self.done()
     }
 
@@ -436,8 +447,7 @@ impl Applier<'_> {
         {
             return None; // A repeated report from a sender that missed the acknowledgement.
         }
-        // A user may have stopped the workload since the leader read the run.
-        let start = start.filter(|_| run.stopped);
+        let start = start.filter(|_| self.awaits_resumption(key));
         if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) =
             (&outcome, start, previous_phase, &task)
         {
@@ -450,7 +460,7 @@ impl Applier<'_> {
                 run.cancelled = false; // A pending cancellation came too late.
             })?;
             self.follow_restore(key, row, &run, true);
-            self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
+            self.resume_workload(key, deployment);
             return Some(());
         }
         let (phase, outcome) = match outcome {
@@ -659,7 +669,7 @@ impl Applier<'_> {
             !drop
         });
         if let Some(deployment) = start {
-            self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
+            self.resume_workload(key, deployment);
         }
         let detail = match phase {
             BackupPhase::Cancelled => EventDetail::BackupCancelled { message },

@@ -42,7 +42,7 @@ impl Applier<'_> {
         workload
             .stable
             .or_else(unproven)
-            .filter(|_| !workload.stopped)
+            .filter(|_| workload.is_meant_to_run())
     }
 
     /// Builds a deployment row in `phase`. A plain scale has nothing to prepare and starts in `Placing`.

@@ -56,6 +56,7 @@ mod side_effects;
 mod standby;
 mod standby_backups;
 mod subscribers;
+mod suspensions;
 mod template_sources;
 mod units;
 mod verdicts;
@@ -227,7 +228,8 @@ impl Applier<'_> {
             Command::SetMaintenance { key, enabled, page } => {
                 self.set_maintenance(&key, enabled, page)
             }
-            Command::StopWorkload { key } => self.stop_on_request(&key),
+            Command::StopWorkload { key } => self.stop_workload(key),
+            Command::SuspendWorkload { key } => self.suspend(key, StopCause::StackRestore),
             Command::RemoveWorkload { key } => self.remove_workload(key),
             Command::Plan(plan) => self.apply_plan(plan),
             Command::Report {

@@ -34,7 +34,7 @@ impl Applier<'_> {
         let id = params.id;
         let release = params.release;
         let stays_stopped = self.stays_stopped(workload, kind);
-        if workload.stopped
+        if !workload.is_meant_to_run()
             && workload.stable.is_some()
             && !stays_stopped
             && let Some(row) = self.verdicts_mut(&workload.key)
@@ -60,7 +60,7 @@ impl Applier<'_> {
             .get(&workload.key)
             .is_some_and(|row| row.resumes_on_deploy);
         self.state.supports(Feature::Verdicts)
-            && workload.stopped
+            && !workload.is_meant_to_run()
             && workload.stable.is_some()
             && (kind == ChangeKind::Settings || (self.is_job(workload) && !resumes))
     }

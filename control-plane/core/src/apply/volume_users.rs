@@ -1,13 +1,13 @@
-//! Stops the other users of a shared volume while a restore replaces it, and starts them again afterwards, unless a user
-//! has stopped them meanwhile.
+//! Stops the other users of a shared volume while a restore replaces it, and starts them again afterwards.
 
 use optimus_common::DeploymentId;
 
 use super::*;
 
 impl Applier<'_> {
-    /// Brings the other users of a workload's volumes into line with its backup runs. Repeating this changes nothing.
-    pub(super) fn follow_shared_restore(&mut self, key: &WorkloadKey) {
+    /// Brings the other users of a workload's volumes into line with its backup runs. Running ones are stopped only if
+    /// `may_stop` is set. Repeating this changes nothing.
+    pub(super) fn follow_shared_restore(&mut self, key: &WorkloadKey, may_stop: bool) {
         let Some(row) = self.state.backups.get(key).cloned() else {
             return;
         };
@@ -21,12 +21,14 @@ impl Applier<'_> {
                 if self
                     .state
                     .workload(&user)
-                    .is_some_and(|workload| !workload.stopped)
+                    .is_some_and(|workload| may_stop && !workload.stopped)
                 {
-                    if !crate::stacks::stays_stopped(self.state, &user) {
+                    if crate::stacks::stays_stopped(self.state, &user) {
+                        self.suspend(user, StopCause::User);
+                    } else {
                         stopped.insert(user.workload.clone());
+                        self.suspend(user, StopCause::Backup);
                     }
-                    self.stop_workload(user);
                 }
             }
         } else {
@@ -39,9 +41,10 @@ impl Applier<'_> {
                     .state
                     .workload(&user)
                     .is_some_and(|workload| workload.stopped)
+                    && self.awaits_resumption(&user)
                 {
                     let deployment = self.deployment_id_for(&user);
-                    self.restart(user, deployment, true); // Rejected if the workload is being removed.
+                    self.resume_workload(&user, deployment);
                 }
             }
         }
@@ -50,31 +53,6 @@ impl Applier<'_> {
         {
             Arc::make_mut(row).stopped_users = stopped;
         }
-    }
-
-    /// Stops a workload. If a backup or a restore has already stopped it, that run will leave it stopped.
-    pub(super) fn stop_on_request(&mut self, key: &WorkloadKey) -> ApplyResult {
-        let result = self.stop_workload(key.clone());
-        let owners: Vec<WorkloadKey> =
-            crate::backups::suspensions(self.state, &key.project, &key.environment)
-                .into_iter()
-                .filter(|suspension| *suspension.workload == key.workload)
-                .map(|suspension| suspension.owner.clone())
-                .collect();
-        if owners.is_empty() || matches!(result, ApplyResult::Refused(_)) {
-            return result;
-        }
-        for owner in owners {
-            let Some(row) = self.state.backups.get_mut(&owner).map(Arc::make_mut) else {
-                continue;
-            };
-            row.stopped_users.remove(&key.workload);
-            let live = row.runs.iter_mut().filter(|run| !run.phase.is_final());
-            for run in live.filter(|_| owner == *key) {
-                Arc::make_mut(run).stopped = false;
-            }
-        }
-        self.done()
     }
 
     /// Derives an ID that sorts by time, because the proposer does not know which workloads will start.

@@ -106,7 +106,10 @@ impl Applier<'_> {
 
     pub(super) fn remove_volume(&mut self, key: &VolumeKey, keeps_files: bool) -> ApplyResult {
         if self.state.volumes.contains_key(key)
-            && let Some(by) = self.state.volume_user(key)
+            && let Some(by) = self
+                .state
+                .volume_user(key)
+                .or_else(|| crate::backups::restore_of_volume(self.state, key))
         {
             return ApplyResult::Refused(CommandError::VolumeInUse {
                 volume: key.clone(),

@@ -358,6 +358,7 @@ impl Applier<'_> {
                 stable: None,
                 replicas,
                 stopped: holds, // Nothing runs yet.
+                stop_cause: None,
                 removing: false,
                 created_at: self.at,
                 updated_at: self.at,
@@ -725,13 +726,26 @@ impl Applier<'_> {
             self.cancel_held_with(&key);
         }
         let held = self.drop_held(&mut workload, DeploymentPhase::Cancelled, reason);
-        if workload.stopped && !held {
+        if workload.stopped && !held && !workload.is_suspended() {
             return self.unchanged();
         }
-        // An unproven release is aborted, so a later start uses the previous release.
-        let unproven = self
-            .running_deployment(&workload)
-            .filter(|_| self.is_release_unproven(&workload));
+        // A pipeline stops the jobs of a run that failed, and the next run deploys them again.
+        self.halt(workload, StopCause::User, is_pipeline)
+    }
+
+    /// Stops a workload's replicas, and cancels its running deployment.
+    pub(super) fn halt(
+        &mut self,
+        mut workload: Workload,
+        cause: StopCause,
+        resumes_on_deploy: bool,
+    ) -> ApplyResult {
+        let key = workload.key.clone();
+        // An unproven release is aborted, so a later start uses the previous release. An automatic start must not
+        // deliver any cancelled release.
+        let is_aborted = self.is_release_unproven(&workload)
+            || (cause != StopCause::User && self.state.rollout_of(&key).is_some());
+        let unproven = self.running_deployment(&workload).filter(|_| is_aborted);
         if let Some(Deployment {
             from_release: Some(previous),
             from_replicas,
@@ -747,8 +761,8 @@ impl Applier<'_> {
             Some(Reason::Cancelled),
         );
         workload.stopped = true;
-        // A pipeline stops the jobs of a run that failed, and the next run deploys them again.
-        self.set_resumes_on_deploy(&key, is_pipeline);
+        workload.stop_cause = self.state.supports(Feature::Suspensions).then_some(cause);
+        self.set_resumes_on_deploy(&key, resumes_on_deploy);
         // Scheduled times that pass while the job is stopped do not count as missed.
         if let Some(row) = self.state.jobs.get_mut(&key) {
             let row = Arc::make_mut(row);
@@ -782,6 +796,7 @@ impl Applier<'_> {
         );
         self.put_workload(Workload {
             stopped: true,
+            stop_cause: None,
             removing: true,
             updated_at: self.at,
             revision: self.index,
@@ -820,6 +835,7 @@ impl Applier<'_> {
             static TICKS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
             workload.updated_at.0 += TICKS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         }
+        workload.stop_cause.take_if(|_| !workload.stopped);
         self.report_lost_settings(&workload);
         self.fit_to_autoscale_policy(&mut workload);
         let release = self

@@ -11,6 +11,7 @@ mod deletion;
 mod destinations;
 pub mod drift;
 pub mod new_database;
+mod overlaps;
 mod pairs;
 mod recovery_key;
 mod removals;
@@ -21,7 +22,6 @@ mod restores;
 mod retention;
 mod schedule;
 mod shared_volumes;
-mod suspensions;
 mod verification;
 pub mod versions;
 mod wal;
@@ -49,6 +49,8 @@ use destinations::can_forget_now;
 pub use destinations::{
     authorize_repository_access, is_local_only, node_for_repository, node_named, repository_host,
 };
+pub use overlaps::Overlap;
+pub(crate) use overlaps::restore_of_volume;
 pub use pairs::check_restore;
 pub(crate) use pairs::{is_outdated_node, is_paired, replaces_data};
 pub use recovery_key::{RepositoryId, UsedRepository, used_repositories};
@@ -56,7 +58,8 @@ pub use removals::{AmbiguousRestore, Removals};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
 pub use restores::{
-    outdated_agent_warning, restore_losses, restores_before_hold, step_after_fetch,
+    incomplete_load_before, outdated_agent_warning, restore_losses, restores_before_hold,
+    step_after_fetch,
 };
 pub(crate) use restores::{restore_status, yields_to_restore};
 pub(crate) use retention::densest_snapshots;
@@ -64,7 +67,6 @@ use retention::expired_snapshots;
 use schedule::BackupSchedule;
 pub(crate) use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
-pub(crate) use suspensions::{suspended_workloads, suspensions};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
     DEFAULT_RPO, WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config,
@@ -481,6 +483,12 @@ fn advance_run(
                 }
                 return decision.wake(until);
             }
+            if let Err(overlap) = overlaps::check_rollouts(state, key, row, run) {
+                if now >= until {
+                    return decision.steps.push(fail(overlap.to_string()));
+                }
+                return decision.wake(until);
+            }
             let repositories = destinations::locked_repositories(state, key, row, &run.task, node);
             // A new primary must not wait for the runs of other workloads on the node that it has replaced.
             let blocks =
@@ -515,6 +523,9 @@ fn advance_run(
             ));
         }
         BackupPhase::Stopping => {
+            if let Err(overlap) = overlaps::check_stopped(state, key, row, run) {
+                return decision.steps.push(fail(overlap.to_string()));
+            }
             let is_free = !may_be_running(state, key, row)
                 && other_users(state, key, row, &run.task).is_empty();
             if let Some(node) = run.node.filter(|_| is_free) {

@@ -18,7 +18,7 @@ const STARTUP_PERIOD: Span = Span::secs(5 * 60);
 /// A new volume that has been backed up for this long is taken to be in use.
 const IN_USE_AFTER: Span = Span::secs(3 * 24 * 3600);
 
-/// The user could mean the data of a removed volume, or that of its replacement.
+/// The user could mean the newest backup, or the data from before a removal or a failed restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AmbiguousRestore {
     #[error("a volume was removed, so the restore needs `--backup` or `--at`")]
@@ -27,6 +27,10 @@ pub enum AmbiguousRestore {
         "a removed volume was recovered, and the newest backup is from before that; choose a time before the removal"
     )]
     Replaced,
+    #[error(
+        "the newest backup was taken after a restore that loaded only part of its data, so the restore needs `--backup` or `--at`"
+    )]
+    PartlyLoaded,
 }
 
 /// The removal of a volume, and its last backup.

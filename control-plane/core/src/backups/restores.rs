@@ -3,14 +3,16 @@
 
 use std::sync::Arc;
 
-use optimus_common::backup::{EXACT_RESTORES_ATTRIBUTE, WalReplayEnd};
+use optimus_common::backup::{EXACT_RESTORES_ATTRIBUTE, PARTLY_LOADED, WalReplayEnd};
 use optimus_common::spec::ContinuousDatabase;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 
 use super::destinations::{select_node, volume_node};
-use super::{policy, replaces_data, requires_stop};
+use super::overlaps::check_rollouts;
+use super::{point_of, policy, replaces_data, requires_stop};
 use crate::state::{
-    BackupPhase, BackupRun, BackupStep, BackupTask, Feature, RecoveryPoint, State, Trigger,
+    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature, RecoveryPoint, State,
+    Trigger,
 };
 
 fn has_exact_restores(state: &State, node: NodeId) -> bool {
@@ -47,7 +49,9 @@ pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option
         .run(number)
         .filter(|run| run.phase == BackupPhase::Fetching)?;
     // A fetch can take hours, so the conditions of the restore are checked again.
-    let error = match select_node(state, key, row, &run.task) {
+    let checked = check_rollouts(state, key, row, run)
+        .map_err(|overlap| format!("nothing was stopped or changed: {overlap}"));
+    let error = match checked.and_then(|()| select_node(state, key, row, &run.task)) {
         _ if run.cancelled => "cancelled".to_owned(),
         Ok(node) if run.node == Some(node) => {
             return Some(BackupStep::EnterPhase {
@@ -108,17 +112,33 @@ fn is_waiting_restore(run: &BackupRun) -> bool {
     run.phase == BackupPhase::Waiting && matches!(run.task, BackupTask::Restore { .. })
 }
 
-/// Describes what a restore is doing before it changes anything.
+/// Returns the backup whose load broke off, if `point` was taken after that and may have only part of the data.
+pub fn incomplete_load_before<'a>(
+    row: &'a BackupRow,
+    point: &RecoveryPoint,
+) -> Option<&'a Arc<RecoveryPoint>> {
+    let restores = row.runs.iter().filter(|run| replaces_data(&run.task));
+    let last = restores
+        .filter(|run| run.ended_at.is_some_and(|at| at < point.reported_at))
+        .rfind(|run| run.phase == BackupPhase::Succeeded || run.message.contains(PARTLY_LOADED))?;
+    point_of(row, &last.task).filter(|_| last.phase != BackupPhase::Succeeded)
+}
+
+/// Describes what a run waits for, or what a restore is doing before it changes anything.
 pub(crate) fn restore_status(state: &State, key: &WorkloadKey, run: &BackupRun) -> Option<String> {
     if run.phase == BackupPhase::Fetching {
         return Some("fetching and verifying the backup; nothing is stopped yet".to_owned());
     }
-    let ahead = state
+    let row = state
         .backups
         .get(key)
-        .filter(|_| is_waiting_restore(run))?
+        .filter(|_| run.phase == BackupPhase::Waiting)?;
+    if let Err(overlap) = check_rollouts(state, key, row, run) {
+        return Some(overlap.to_string());
+    }
+    let ahead = row
         .live()
-        .find(|other| other.phase != BackupPhase::Waiting)?;
+        .find(|other| is_waiting_restore(run) && other.phase != BackupPhase::Waiting)?;
     Some(format!(
         "operation {} must end first; `optimus backup cancel {key}` cancels it",
         ahead.number

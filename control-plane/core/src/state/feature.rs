@@ -147,8 +147,8 @@ features! {
     StackBackups = 8;
     /// The removal of a volume is recorded for dumps too, and records whether the files stay on the node.
     VolumeRemovals = 8;
-    /// A workload that a user stops during a backup or a restore is not started again by it.
-    StopsDuringBackups = 8;
+    /// A workload records why it is stopped, and a backup or a restore that stops it yields to deployments and to users.
+    Suspensions = 8;
     /// Host paths and engine volumes tie their users to a node, unless they are declared as shared.
     LocalData = 8;
     /// Containers are kept off the ports that a node's ingress holds.

@@ -244,6 +244,13 @@ impl State {
         a == b || both().is_some_and(|(a, b)| a.is_equivalent_to(b))
     }
 
+    /// Returns the running deployment of a workload, if it replaces one release with a different one.
+    pub fn rollout_of(&self, key: &WorkloadKey) -> Option<&super::Deployment> {
+        let row = self.deployments.get(&self.workload(key)?.deployment?)?;
+        let is_change = !self.are_equivalent(key, row.from_release?, row.release);
+        (is_change && !row.phase.is_final()).then_some(row)
+    }
+
     /// Returns the release to judge `release` against: the last one that served well, or else the last one that ran
     /// without a failure. Rejected releases and those left by a rollback do not count.
     pub fn baseline_for(&self, key: &WorkloadKey, release: u64) -> Option<u64> {

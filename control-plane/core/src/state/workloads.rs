@@ -32,6 +32,9 @@ pub struct Workload {
     #[serde(rename = "copies")]
     pub replicas: u32,
     pub stopped: bool,
+    /// Unset while the workload is not stopped, and for a stop from before cluster version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_cause: Option<StopCause>,
     /// The workload is removed once its last replica is gone.
     pub removing: bool,
     pub created_at: Timestamp,
@@ -54,6 +57,17 @@ pub struct Workload {
     pub maintenance: Option<Arc<Maintenance>>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StopCause {
+    /// The workload stays stopped until a user starts it.
+    User,
+    /// A backup or a restore starts the workload again when it ends.
+    Backup,
+    /// The client that restores the stack starts the workload again.
+    StackRestore,
+}
+
 /// A period in which the ingress answers a workload's requests with status 503.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
@@ -64,6 +78,19 @@ pub struct Maintenance {
 }
 
 impl Workload {
+    /// Returns whether the workload is stopped only for a backup or a restore.
+    pub fn is_suspended(&self) -> bool {
+        matches!(
+            self.stop_cause,
+            Some(StopCause::Backup | StopCause::StackRestore)
+        )
+    }
+
+    /// Returns whether a change to the workload treats it as running. One that only a backup has stopped counts.
+    pub(crate) fn is_meant_to_run(&self) -> bool {
+        !self.stopped || self.stop_cause == Some(StopCause::Backup)
+    }
+
     /// Derives the workload's ID from its immutable fields.
     pub fn id(&self) -> WorkloadId {
         let hash = blake3::hash(format!("workload {}\0{}", self.key, self.created_at.0).as_bytes());

@@ -326,3 +326,26 @@ fn resuming_a_restored_cluster_cancels_its_unfinished_restores() {
     world.apply(Command::ResumeCluster);
     assert!(world.row().run(2).unwrap().cancelled);
 }
+
+#[test]
+fn volume_cannot_be_removed_while_a_restore_replaces_it() {
+    let (mut world, snapshot) = backed_up();
+    set_backed_up_volumes(&mut world, &["data"]);
+    request_restore(&mut world, snapshot);
+    let step = backups::step_after_fetch(&world.state, &key("db"), 2).unwrap();
+    apply(&mut world, step);
+    world.apply(Command::RemoveWorkload { key: key("db") });
+    world.run(10);
+    let remove = Command::RemoveVolume {
+        key: world.state.volumes.keys().next().unwrap().clone(),
+        keeps_files: false,
+    };
+    let ApplyResult::Refused(refusal) = world.apply(remove.clone()) else {
+        panic!("the volume was removed");
+    };
+    assert!(refusal.to_string().contains("a restore of"), "{refusal}");
+
+    let start = DeploymentId(world.next_id());
+    apply(&mut world, BackupStep::Cancel { number: 2, start });
+    assert!(matches!(world.apply(remove), ApplyResult::Done { .. }));
+}

@@ -6,7 +6,6 @@ use optimus_api_types::v1::{Stack, StackWorkload};
 use optimus_common::spec::database::password_owner;
 use optimus_common::spec::image_volume_name;
 
-use crate::backups::suspended_workloads;
 use crate::state::{EnvironmentKey, State, Workload};
 use crate::volume_continuity;
 
@@ -18,14 +17,13 @@ pub fn stack(state: &State, key: &EnvironmentKey) -> Option<Stack> {
         .keys()
         .filter(|volume| volume.project == key.project && volume.environment == key.environment);
     let secrets = state.secrets_in(key).map(|(name, _)| name);
-    let suspended = suspended_workloads(state, &key.project, &key.environment);
     let stack = Stack {
         project: key.project.clone(),
         environment: key.environment.clone(),
         protected: row.is_some_and(|row| row.rules.protected),
         workloads: state
             .workloads_in(&key.project, &key.environment)
-            .map(|row| workload(state, row, suspended.contains(&row.key.workload)))
+            .map(|row| workload(state, row))
             .collect(),
         volumes: volumes.map(|volume| volume.name.clone()).collect(),
         engine_volumes: engine_volumes(state, key),
@@ -68,7 +66,7 @@ fn engine_volumes(state: &State, key: &EnvironmentKey) -> Vec<String> {
     names.into_iter().map(in_engine).collect()
 }
 
-fn workload(state: &State, row: &Workload, is_suspended: bool) -> StackWorkload {
+fn workload(state: &State, row: &Workload) -> StackWorkload {
     let running = || {
         state
             .all_allocs_of(&row.key)
@@ -82,7 +80,7 @@ fn workload(state: &State, row: &Workload, is_suspended: bool) -> StackWorkload 
     StackWorkload {
         name: row.key.workload.clone(),
         stopped: row.stopped,
-        suspended: row.stopped && is_suspended,
+        suspended: row.is_suspended(),
         removing: row.removing,
         running: running().count() as u32,
         down_nodes: down_nodes.into_iter().cloned().collect(),

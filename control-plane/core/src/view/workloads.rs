@@ -27,6 +27,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         stable: _,
         replicas: _,
         stopped: _,
+        stop_cause: _,
         removing: _,
         created_at,
         updated_at,

@@ -90,6 +90,7 @@ fn route(state: &mut State, host: &str) {
         stable: None,
         replicas: 1,
         stopped: false,
+        stop_cause: None,
         removing: false,
         created_at: Timestamp(1),
         updated_at: Timestamp(1),

@@ -463,6 +463,10 @@ pub enum Command {
         from: Timestamp,
         to: Timestamp,
     },
+    /// Stops a running workload for the restore of its stack. A deployment that has not started is kept.
+    SuspendWorkload {
+        key: WorkloadKey,
+    },
 }
 
 impl Command {

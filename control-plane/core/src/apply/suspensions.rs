@@ -1,0 +1,44 @@
+//! Stops a workload for a backup or a restore, and starts it again unless a user has decided otherwise meanwhile.
+
+use optimus_common::DeploymentId;
+
+use super::*;
+
+impl Applier<'_> {
+    /// Stops a running workload. Unlike a user's stop, this keeps a held deployment.
+    pub(super) fn suspend(&mut self, key: WorkloadKey, cause: StopCause) -> ApplyResult {
+        if !self.state.supports(Feature::Suspensions) {
+            return self.stop_workload(key);
+        }
+        let workload = match self.workload_for_update(&key) {
+            Ok(workload) => workload,
+            Err(refusal) => return ApplyResult::Refused(refusal),
+        };
+        if !workload.is_meant_to_run() || workload.stop_cause == Some(cause) {
+            return self.unchanged();
+        }
+        self.halt(workload, cause, false)
+    }
+
+    /// Returns whether the backup or the restore that stopped a workload should still start it.
+    pub(super) fn awaits_resumption(&self, key: &WorkloadKey) -> bool {
+        // A run may have stopped it before the cluster recorded causes.
+        !self.state.supports(Feature::Suspensions)
+            || self.state.workload(key).is_some_and(|workload| {
+                workload.stopped && matches!(workload.stop_cause, None | Some(StopCause::Backup))
+            })
+    }
+
+    /// Starts a workload after a backup or a restore. It does nothing if the workload is being removed.
+    pub(super) fn resume_workload(&mut self, key: &WorkloadKey, deployment: DeploymentId) {
+        // The start has no release to roll back to, as after any other stop.
+        if let Some(workload) = self.state.workload(key).filter(|row| row.is_suspended()) {
+            let workload = Workload {
+                stop_cause: None,
+                ..Workload::clone(workload)
+            };
+            self.state.insert_workload(workload);
+        }
+        self.restart(key.clone(), deployment, true);
+    }
+}
