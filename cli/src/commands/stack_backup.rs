@@ -659,11 +659,27 @@ async fn apply(
         );
         warn(&target.session.terminal, &message);
     }
-    start(target, &resumed, limit).await?;
-    for restore in restores.iter().filter(|restore| restore.member.uses_dump()) {
-        run_restore(target, restore, args.at, wait).await?;
+    let mut dumps: Vec<&Restore<'_>> = restores
+        .iter()
+        .filter(|restore| restore.member.uses_dump())
+        .collect();
+    let finished = async {
+        start(target, &resumed, limit).await?;
+        while let Some(restore) = dumps.first() {
+            run_restore(target, restore, args.at, wait).await?;
+            dumps.remove(0);
+        }
+        Ok(())
+    };
+    let result = finished.await;
+    if !dumps.is_empty() {
+        let message = format!(
+            "the restore of {target} is incomplete, because the dump of {} was not loaded; start the services with `optimus stack start {target}`, and then run this command again",
+            join(dumps.iter().map(|restore| &restore.member.key.workload))
+        );
+        warn(&target.session.terminal, &message);
     }
-    Ok(())
+    result
 }
 
 #[cfg(test)]

@@ -260,7 +260,8 @@ fn stopped_backup_cancels_neither_a_rollback_nor_a_held_deployment() {
     };
     shop.deploy("worker", &worker("exec sleep 6000", "first"));
     shop.deploy_with("worker", &worker("exit 1", "broken"), &["--no-wait"]);
-    shop.run("backup run worker");
+    let output = shop.run("backup run worker").all();
+    assert!(output.contains("now starting worker again"), "{output}");
     shop.wait_for_mark("first");
 
     shop.run("env set shop/prod --freeze-until 2099-01-01T00:00:00Z");
@@ -305,4 +306,41 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
     assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
     shop.run(&retry);
     assert!(!earlier.exists());
+
+    shop.run("backup run worker");
+    shop.run("stop worker");
+    let skipped = shop.0.run(&["stack", "restore", "shop/prod", "--yes"]);
+    assert_ne!(skipped.code, 0);
+    assert!(
+        skipped.all().contains("the dump of worker was not loaded"),
+        "{}",
+        skipped.all()
+    );
+}
+
+#[test]
+fn restore_during_the_watch_period_is_undone_instead_of_the_release() {
+    let shop = Shop::start();
+    shop.finish("web", 1);
+    let worker = |mark: &str| {
+        format!(
+            "run = 'test $MARK = old -o -e $OPTIMUS_VOLUME_FILES/migrated && exec sleep 6000'\nenv.MARK = '{mark}'\nvolumes = ['files']"
+        )
+    };
+    shop.deploy("worker", &worker("old"));
+    shop.run("backup run worker");
+    fs::write(shop.0.path("host/volumes/shop/prod/files/migrated"), "").unwrap();
+    shop.deploy("worker", &worker("new"));
+    let failed = shop
+        .0
+        .run(&["backup", "restore", "worker", "--yes"])
+        .expect(1)
+        .all();
+    assert!(
+        failed.contains("the previous data was put back"),
+        "{failed}"
+    );
+    shop.wait_for_mark("new");
+    let releases = shop.run("releases worker").stdout;
+    assert!(!releases.contains("rejected"), "{releases}");
 }

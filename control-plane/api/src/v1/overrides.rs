@@ -369,7 +369,7 @@ fn side_effect(state: &State, base: &Release) -> Option<String> {
             held.release
         ));
     }
-    if workload.stopped {
+    if !workload.is_meant_to_run() {
         let stays =
             workload.stable.is_some() && state.supports(optimus_core::state::Feature::Verdicts);
         let effect = if stays {

@@ -448,6 +448,11 @@ impl Applier<'_> {
             return None; // A repeated report from a sender that missed the acknowledgement.
         }
         let start = start.filter(|_| self.awaits_resumption(key));
+        let pending = self.describe_pending_starts(key, row, &run, start.is_some());
+        let outcome = outcome.map(|outcome| BackupOutcome {
+            message: outcome.message + &pending,
+            ..outcome
+        });
         if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) =
             (&outcome, start, previous_phase, &task)
         {

@@ -566,6 +566,7 @@ impl Applier<'_> {
             && (deployment.prepared || has_failed_command)
             && deployment.phase.is_forward()
             && deployment.trigger != "scale"
+            && !self.state.tests_restored_data(deployment)
             && is_fault_of_release(&reason)
         {
             self.reject(key, deployment.release, &reason);

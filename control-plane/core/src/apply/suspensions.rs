@@ -29,6 +29,37 @@ impl Applier<'_> {
             })
     }
 
+    /// Returns the end of a result that names the workloads whose start the run does not wait for. A restore waits only
+    /// for its own workload.
+    pub(super) fn describe_pending_starts(
+        &self,
+        key: &WorkloadKey,
+        row: &BackupRow,
+        run: &BackupRun,
+        resumes: bool,
+    ) -> String {
+        let own = (resumes && run.task == BackupTask::Backup).then_some(&key.workload);
+        let others = row.stopped_users.iter().filter(|name| {
+            run.phase == BackupPhase::Working
+                && self.awaits_resumption(&WorkloadKey {
+                    workload: (*name).clone(),
+                    ..key.clone()
+                })
+        });
+        let names: Vec<&str> = own
+            .into_iter()
+            .chain(others)
+            .map(|name| name.as_str())
+            .collect();
+        if names.is_empty() || !self.state.supports(Feature::Suspensions) {
+            return String::new();
+        }
+        format!(
+            "; now starting {} again, see `optimus status`",
+            names.join(", ")
+        )
+    }
+
     /// Starts a workload after a backup or a restore. It does nothing if the workload is being removed.
     pub(super) fn resume_workload(&mut self, key: &WorkloadKey, deployment: DeploymentId) {
         // The start has no release to roll back to, as after any other stop.

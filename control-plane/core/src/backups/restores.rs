@@ -49,9 +49,12 @@ pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option
         .run(number)
         .filter(|run| run.phase == BackupPhase::Fetching)?;
     // A fetch can take hours, so the conditions of the restore are checked again.
-    let checked = check_rollouts(state, key, row, run)
-        .map_err(|overlap| format!("nothing was stopped or changed: {overlap}"));
-    let error = match checked.and_then(|()| select_node(state, key, row, &run.task)) {
+    let selected = select_node(state, key, row, &run.task).and_then(|node| {
+        check_rollouts(state, key, row, run)
+            .map(|()| node)
+            .map_err(|overlap| format!("nothing was stopped or changed: {overlap}"))
+    });
+    let error = match selected {
         _ if run.cancelled => "cancelled".to_owned(),
         Ok(node) if run.node == Some(node) => {
             return Some(BackupStep::EnterPhase {

@@ -22,13 +22,14 @@ use crate::state::{Alloc, Deployment, Feature, State, Watch, Workload};
 pub const CRASH_LOOP_CRASHES: u32 = 3;
 const SIGTERM: i32 = 15;
 
-/// Returns the watch of a workload's target release, unless it has ended or a rollback is in progress.
+/// Returns the watch of a workload's target release, unless it has ended, or a rollback or a restore is in progress.
 pub(crate) fn active_watch(state: &State, workload: &Workload, now: Timestamp) -> Option<Watch> {
     let watch = state.verdicts.get(&workload.key)?.watch?;
     let newest = state.deployments.get(&workload.deployment?)?;
     let is_active = now < watch.ends_at()
         && !workload.stopped
         && newest.phase != DeploymentPhase::RollingBack
+        && !state.tests_restored_data(newest)
         && state.are_equivalent(&workload.key, watch.release, workload.release);
     is_active.then_some(watch)
 }

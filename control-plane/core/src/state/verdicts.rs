@@ -251,6 +251,14 @@ impl State {
         (is_change && !row.phase.is_final()).then_some(row)
     }
 
+    /// Returns whether a deployment starts its workload on restored data, for a restore that is still waiting for the
+    /// result. A failure then counts against the data, and not against the release.
+    pub(crate) fn tests_restored_data(&self, deployment: &super::Deployment) -> bool {
+        let backups = self.backups.get(&deployment.key);
+        backups.is_some_and(|row| row.live().any(|run| run.trial == Some(deployment.id)))
+            && self.supports(super::Feature::Suspensions)
+    }
+
     /// Returns the release to judge `release` against: the last one that served well, or else the last one that ran
     /// without a failure. Rejected releases and those left by a rollback do not count.
     pub fn baseline_for(&self, key: &WorkloadKey, release: u64) -> Option<u64> {

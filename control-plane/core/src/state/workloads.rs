@@ -87,7 +87,7 @@ impl Workload {
     }
 
     /// Returns whether a change to the workload treats it as running. One that only a backup has stopped counts.
-    pub(crate) fn is_meant_to_run(&self) -> bool {
+    pub fn is_meant_to_run(&self) -> bool {
         !self.stopped || self.stop_cause == Some(StopCause::Backup)
     }
 

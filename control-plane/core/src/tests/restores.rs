@@ -160,6 +160,20 @@ fn restore_fails_if_its_volume_is_unmounted_during_the_fetch() {
     );
 }
 
+#[test]
+fn restore_does_not_cancel_a_rollout_that_began_during_the_fetch() {
+    let (mut world, snapshot) = backed_up();
+    request_restore(&mut world, snapshot);
+    let mut changed = WorkloadSpec::clone(&world.state.release(&key("db"), 1).unwrap().spec);
+    changed.backup = None;
+    world.deploy("db", changed);
+    let step = backups::step_after_fetch(&world.state, &key("db"), 2).unwrap();
+    assert!(
+        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.contains("is in progress")),
+        "{step:?}"
+    );
+}
+
 const DATABASE: &str = "[database.db]\nengine = 'postgres'\nversion = 17\n";
 
 fn backed_up_database() -> (World, Arc<RecoveryPoint>) {
