@@ -298,12 +298,19 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
     let refused = restore().expect(5).all();
     let option = format!("--backup {:.8}", good.as_str().unwrap());
     assert!(refused.contains(&option), "{refused}");
+    let status = || shop.0.run(&["status", "--json"]).stdout;
+    let problems = status();
+    assert!(
+        problems.contains("restore_incomplete") && problems.contains(&option),
+        "{problems}"
+    );
     let retry = format!("backup restore worker --yes {option}");
     let output = shop.run(&retry).all();
     let earlier = shop.0.path("host/backups/shop/prod/before/worker/earlier");
     assert!(output.contains(earlier.to_str().unwrap()), "{output}");
     assert_eq!(fs::read_to_string(files.join("rows")).unwrap(), "123");
     assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
+    assert!(!status().contains("restore_incomplete"));
     shop.run(&retry);
     assert!(!earlier.exists());
 

@@ -57,11 +57,11 @@ pub use recovery_key::{RepositoryId, UsedRepository, used_repositories};
 pub use removals::{AmbiguousRestore, Removals};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
+pub(crate) use restores::{incomplete_load, restore_status, yields_to_restore};
 pub use restores::{
     incomplete_load_before, outdated_agent_warning, restore_losses, restores_before_hold,
     step_after_fetch,
 };
-pub(crate) use restores::{restore_status, yields_to_restore};
 pub(crate) use retention::densest_snapshots;
 use retention::expired_snapshots;
 use schedule::BackupSchedule;

@@ -120,11 +120,20 @@ pub fn incomplete_load_before<'a>(
     row: &'a BackupRow,
     point: &RecoveryPoint,
 ) -> Option<&'a Arc<RecoveryPoint>> {
+    let run = incomplete_load(row, |ended_at| ended_at < point.reported_at)?;
+    point_of(row, &run.task)
+}
+
+/// Returns the last restore that changed data, among those whose end `counts`, if its load broke off.
+pub(crate) fn incomplete_load(
+    row: &BackupRow,
+    counts: impl Fn(Timestamp) -> bool,
+) -> Option<&Arc<BackupRun>> {
     let restores = row.runs.iter().filter(|run| replaces_data(&run.task));
-    let last = restores
-        .filter(|run| run.ended_at.is_some_and(|at| at < point.reported_at))
-        .rfind(|run| run.phase == BackupPhase::Succeeded || run.message.contains(PARTLY_LOADED))?;
-    point_of(row, &last.task).filter(|_| last.phase != BackupPhase::Succeeded)
+    restores
+        .filter(|run| run.ended_at.is_some_and(&counts))
+        .rfind(|run| run.phase == BackupPhase::Succeeded || run.message.contains(PARTLY_LOADED))
+        .filter(|run| run.phase != BackupPhase::Succeeded)
 }
 
 /// Describes what a run waits for, or what a restore is doing before it changes anything.

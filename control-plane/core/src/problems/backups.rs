@@ -15,6 +15,8 @@ use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, State};
 const BACKUP_WAIT_MAX: Span = Span::secs(3600);
 /// A destination whose WAL is further behind is shown as a problem. The alert waits for the RPO.
 const WAL_LAG_MAX: Span = Span::secs(60);
+/// A restore that broke off becomes a notice after this time, because a repair by hand cannot be detected.
+const INCOMPLETE_RESTORE_RECENT: Span = Span::secs(24 * 3600);
 
 pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<Problem> {
     let Some(row) = state.backups.get(key) else {
@@ -62,6 +64,28 @@ fn warning(code: &str, summary: String, next_step: String) -> Problem {
 
 fn retry(command: &str, key: &WorkloadKey) -> String {
     format!("fix the cause, then run `optimus backup {command} {key}`")
+}
+
+pub(super) fn incomplete_restore(
+    state: &State,
+    key: &WorkloadKey,
+    now: Timestamp,
+) -> Option<Problem> {
+    let row = state.backups.get(key)?;
+    let run = backups::incomplete_load(row, |_| true)?;
+    let backup = backups::point_of(row, &run.task)
+        .map_or("ID".to_owned(), |point| format!("{:.8}", point.snapshot));
+    let mut problem = warning(
+        codes::RESTORE_INCOMPLETE,
+        "the last restore stopped while it loaded a dump, so the data and later backups may be incomplete".to_owned(),
+        format!("fix the cause, then run `optimus backup restore {key} --backup {backup}`"),
+    );
+    problem.since = run.ended_at;
+    problem.evidence.push(run.message.clone());
+    if now.since(run.ended_at?) >= INCOMPLETE_RESTORE_RECENT {
+        problem.severity = ProblemSeverity::Notice;
+    }
+    Some(problem)
 }
 
 fn unread_repository(state: &State, key: &WorkloadKey) -> Option<Problem> {

@@ -64,6 +64,7 @@ pub const PASSWORD_ROTATION_STALLED: &str = "password_rotation_stalled";
 pub const REFERENCE_OUTDATED: &str = "reference_outdated";
 pub const REQUESTS_FAILING: &str = "requests_failing";
 pub const REQUESTS_REJECTED: &str = "requests_rejected";
+pub const RESTORE_INCOMPLETE: &str = "restore_incomplete";
 pub const RESTORE_TEST_FAILED: &str = "restore_test_failed";
 pub const SECRET_ROLLED_BACK: &str = "secret_rolled_back";
 pub const SERVER_DOWN: &str = "server_down";

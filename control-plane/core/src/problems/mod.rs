@@ -217,6 +217,7 @@ impl<'a> Health<'a> {
         found.extend(failover::recent(facts, self.now));
         found.extend(failover::blocked(self.state, key, self.now));
         found.extend(references::problems(self.state, key, self.now));
+        found.extend(backups::incomplete_restore(self.state, key, self.now));
         found.extend(backups::problems(self.state, key, self.now));
         found.extend_from_slice(self.certificate_problems(Some(key)));
         maintenance::excuse_workload(self, facts, &mut found);
