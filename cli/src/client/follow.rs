@@ -422,6 +422,7 @@ pub async fn deployment_failure(
         reason,
         from_release,
         release,
+        also_rolled_back,
         ..
     } = &progress.deployment;
     let (exit, message) = match (phase, from_release) {
@@ -455,6 +456,10 @@ pub async fn deployment_failure(
             failure.hint = Some(reason.hint.clone()).filter(|hint| !hint.is_empty());
         }
         None => failure.code = Some(code::DEADLINE_EXCEEDED.code.to_owned()),
+    }
+    if !also_rolled_back.is_empty() {
+        let names = plain_text(&also_rolled_back.join(", "));
+        failure.detail.push(format!("also rolled back: {names}"));
     }
     if let Some(Reason::BuildFailed { last_lines, .. }) =
         reason.as_ref().map(|reason| &reason.detail)

@@ -192,6 +192,16 @@ fn regression_journeys_have_no_violation() {
             Wait(150),
             Action::RollBack(App::Web, Rollback::Deploy),
         ],
+        vec![
+            Traffic(false),
+            Action::Deploy(Deploy {
+                canary: true,
+                ..Deploy::sound()
+            }),
+            deploy(App::Web, Flaw::CrashesAtOnce),
+            deploy(App::Web, Flaw::None),
+            Wait(150),
+        ],
     ] {
         let script = [start.as_slice(), rest.as_slice()].concat();
         let record = journey::run(&mut FastDriver::newest(), &script, |_| true);

@@ -252,6 +252,23 @@ fn failed_first_deployment_is_reported_in_full() {
 }
 
 #[test]
+fn rollback_names_the_workloads_that_returned_with_it() {
+    let fake = api(
+        |_| Deployment {
+            also_rolled_back: vec!["api".into(), "worker".into()],
+            ..failed(DeploymentPhase::RolledBack, Some(1))
+        },
+        |_| vec![],
+    );
+    let output = project_env(&fake).run(&["deploy"]).expect(6);
+    assert!(
+        output.err.contains("also rolled back: api, worker"),
+        "{}",
+        output.err
+    );
+}
+
+#[test]
 fn rollback_exits_6_with_the_failed_replicas_logs() {
     // The failed replica is visible during the rollout and gone at the end.
     let fake = api(

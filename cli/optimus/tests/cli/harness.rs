@@ -288,6 +288,7 @@ pub fn deployment(n: u128, workload_key: &str, phase: DeploymentPhase, ready: u3
         commit: None,
         traffic: None,
         way: vec![],
+        also_rolled_back: vec![],
     }
 }
 

@@ -439,6 +439,7 @@ mod tests {
             commit: None,
             traffic: None,
             way: vec![],
+            also_rolled_back: vec![],
             promoted: true,
         }
     }

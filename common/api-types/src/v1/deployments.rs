@@ -80,6 +80,9 @@ pub struct Deployment {
     /// The history of phase and traffic weight changes, oldest first. Only the first 64 are kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub way: Vec<DeploymentTransition>,
+    /// The other workloads of the environment that were rolled back because this deployment failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub also_rolled_back: Vec<String>,
     /// Set only in a list that was requested with `changes=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<Box<DeploymentChange>>,

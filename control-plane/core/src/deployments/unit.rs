@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use optimus_common::WorkloadKey;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
+use optimus_common::{Reason, WorkloadKey};
 
 use crate::state::{Departure, Deployment, Feature, Release, RunPhase, State, Workload};
 
@@ -442,7 +442,8 @@ pub(crate) fn deployed_beside<'a>(state: &'a State, key: &'a WorkloadKey) -> Vec
         .collect()
 }
 
-/// Returns the names of the workloads that a failed or aborted deployment takes along, because they belong to its unit.
+/// Returns the names of the workloads that a failed or aborted deployment takes along, because they belong to its unit,
+/// or to an earlier one that its rollback passes.
 pub(crate) fn rolled_back_with<'s>(state: &'s State, deployment: &'s Deployment) -> Vec<&'s str> {
     let key = &deployment.key;
     // An edit that supersedes a rollout delivers that rollout's unit.
@@ -450,21 +451,48 @@ pub(crate) fn rolled_back_with<'s>(state: &'s State, deployment: &'s Deployment)
         unit_of(state, state.release(key, deployment.release)?)
             .filter(|_| delivers_unit(state, deployment))
     });
-    if unit.is_none() {
-        return vec![];
-    }
     let has_followed = |other: &WorkloadKey| {
         let records = state.verdicts.get(other).into_iter();
         let mut records = records.flat_map(|row| row.releases.values());
         let is_pending = state.pending_rollbacks.contains_key(other);
-        records.any(|record| {
-            record.unit == unit && (is_pending || record.left == Some(Departure::Automatic))
-        })
+        unit.is_some()
+            && records.any(|record| {
+                record.unit == unit && (is_pending || record.left == Some(Departure::Automatic))
+            })
+    };
+    let passed = passed_units(state, deployment);
+    // The failure of an earlier deployment may have undone a passed unit already.
+    let has_left_passed = |other: &WorkloadKey| {
+        let pending = state.pending_rollbacks.get(other).map(|row| row.from);
+        let returned = state
+            .deployments_of(other)
+            .filter(|row| matches!(row.reason, Some(Reason::Aborted { .. })))
+            .filter(|row| row.rollback_began_at() >= deployment.rollback_began_at())
+            .map(|row| row.release);
+        (returned.chain(pending)).any(|release| is_in(state, other, release, &passed))
     };
     state
         .workloads_in(&key.project, &key.environment)
-        .filter(|other| other.key != *key && has_followed(&other.key))
+        .filter(|other| other.key != *key)
+        .filter(|other| has_followed(&other.key) || has_left_passed(&other.key))
         .map(|other| other.key.workload.as_str())
+        .collect()
+}
+
+/// Returns the units between a deployment's release and the one that its rollback restores.
+fn passed_units(state: &State, deployment: &Deployment) -> BTreeSet<u64> {
+    let key = &deployment.key;
+    let restored = deployment
+        .rollback_began_at()
+        .and_then(|_| state.release(key, deployment.from_release?));
+    let Some(restored) = restored.map(|release| unit_of(state, release)) else {
+        return BTreeSet::new();
+    };
+    state
+        .releases_of(key)
+        .filter(|row| row.number < deployment.release)
+        .filter_map(|row| state.release_record(key, row.number)?.unit)
+        .filter(|unit| Some(*unit) > restored)
         .collect()
 }
 
@@ -489,7 +517,10 @@ pub fn left_behind(state: &State, release: &Release) -> Vec<String> {
                     .release_record(key, row.number)
                     .is_some_and(|record| record.left.is_some())
         });
-        (!has_returned).then(|| {
+        let has_passed = state
+            .deployments_of(key)
+            .any(|row| !passed_units(state, row).is_disjoint(&units));
+        (!has_returned && !has_passed).then(|| {
             format!(
                 "{}, from the same deploy, was not rolled back: {reason}",
                 key.workload

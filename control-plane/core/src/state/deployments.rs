@@ -126,6 +126,15 @@ impl Deployment {
         }
     }
 
+    /// Returns when the rollback began, or else when it ended if the history has no such entry.
+    pub(crate) fn rollback_began_at(&self) -> Option<Timestamp> {
+        use DeploymentPhase::{RolledBack, RollingBack};
+        let mut history = self.phase_history.iter();
+        let entry = history.rfind(|entry| entry.phase == RollingBack);
+        let is_returning = matches!(self.phase, RollingBack | RolledBack);
+        (entry.map(|entry| entry.at)).or(self.since.filter(|_| is_returning))
+    }
+
     /// Stores the measured traffic share in the history and resets the counts, before the weight changes.
     pub(crate) fn finish_traffic_sample(&mut self) {
         let new = u128::from(self.traffic.new.requests);

@@ -6,7 +6,7 @@ use optimus_common::model::notifications::{ReceiverKind, ReceiverSettings};
 use super::alert_recovery::{answer, codes, entries};
 use super::alerts::{Monitor, NONE, active, running_site, site};
 use super::problems::{list, respond};
-use super::verdicts::deploy_upload;
+use super::verdicts::{after_crash_loop, awaiting_promotion, deploy_upload};
 use super::*;
 
 const FIRING: [&str; 1] = ["firing deployment-failed shop/dev/web"];
@@ -92,6 +92,52 @@ fn unit_that_is_rolled_back_in_its_watch_period_has_one_alert() {
     assert_eq!(monitor.watch(&mut world, 60), FIRING);
     let summary = active(&world, "deployment-failed").summary;
     assert!(summary.ends_with("also rolled back: api"), "{summary}");
+}
+
+fn also_rolled_back(world: &World, name: &str) -> Vec<String> {
+    crate::view::deployment(&world.state, &world.deployment(name)).also_rolled_back
+}
+
+#[test]
+fn rollback_past_an_earlier_deploy_names_its_workloads() {
+    // The second deploy of `web` is superseded, or replaced before it has proved itself.
+    for is_superseded in [true, false] {
+        let mut world = World::new(1);
+        let mut monitor = Monitor::new();
+        let project = |web| vec![("api", spec_version(1)), ("web", web)];
+        deploy_upload(&mut world, 1, project(site(1)));
+        answer(&mut world, 200, 50);
+        world.run(400);
+        let second = match is_superseded {
+            true => awaiting_promotion(),
+            false => site(2),
+        };
+        deploy_upload(&mut world, 2, project(second));
+        if is_superseded {
+            world.behaviour.insert(3, Behaviour::NeverReady);
+            deploy_upload(&mut world, 3, vec![("web", site(3))]);
+            world.run(120);
+        } else {
+            deploy_upload(&mut world, 3, vec![("web", site(3))]);
+            world = after_crash_loop(world);
+            world.run(20);
+        }
+        assert_eq!(world.deployment("api").phase, DeploymentPhase::RolledBack);
+        assert_eq!(also_rolled_back(&world, "web"), ["api"]);
+        assert_eq!(also_rolled_back(&world, "api"), NONE);
+        assert_eq!(monitor.watch(&mut world, 10), FIRING);
+        let summary = active(&world, "deployment-failed").summary;
+        assert!(summary.ends_with("also rolled back: api"), "{summary}");
+        let notice = entries(&world, &monitor, "api").remove(0).summary;
+        assert!(!notice.contains("not rolled back"), "{notice}");
+
+        // The next failure takes nothing along.
+        world.behaviour.insert(4, Behaviour::NeverReady);
+        deploy_upload(&mut world, 4, vec![("web", site(4))]);
+        world.run(120);
+        assert_eq!(world.deployment("web").phase, DeploymentPhase::RolledBack);
+        assert_eq!(also_rolled_back(&world, "web"), NONE);
+    }
 }
 
 #[test]

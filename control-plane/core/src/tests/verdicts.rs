@@ -993,6 +993,13 @@ fn crash_loop(site: &mut Site) {
     crash_every(site, 20);
 }
 
+pub(super) fn after_crash_loop(world: World) -> World {
+    let watch = ErrorWatch::default();
+    let mut site = Site { world, watch };
+    crash_loop(&mut site);
+    site.world
+}
+
 fn crash_every(site: &mut Site, seconds: u64) {
     for _ in 0..3 {
         site.idle(seconds);

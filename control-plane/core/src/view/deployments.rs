@@ -92,6 +92,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         promoted: *promoted || !row.keeps_old(),
         release_step: *release_step,
         way: phase_history.iter().map(history_entry).collect(),
+        also_rolled_back: also_rolled_back(state, row),
         change: None,
         build: *build,
         asked_by: triggered_by.clone(),
@@ -110,6 +111,20 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
             verdict: analysis::summarize(traffic),
         }),
     }
+}
+
+/// Only the deployment that failed names the others, and not those that followed it.
+fn also_rolled_back(state: &State, row: &Deployment) -> Vec<String> {
+    use DeploymentPhase::{Failed, RolledBack, RollingBack};
+    let is_cause = matches!(row.phase, Failed | RollingBack | RolledBack)
+        && crate::problems::needs_alert(state, row);
+    match is_cause {
+        true => deployments::unit::rolled_back_with(state, row),
+        false => vec![],
+    }
+    .into_iter()
+    .map(str::to_owned)
+    .collect()
 }
 
 fn history_entry(row: &PhaseHistoryEntry) -> api::DeploymentTransition {

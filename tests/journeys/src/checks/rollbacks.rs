@@ -18,8 +18,15 @@ pub(super) struct Rollbacks {
     units: BTreeMap<u32, Unit>,
     /// The last time at which something other than its own release made `web` fail.
     outage_at: Option<u64>,
-    /// The kinds of violation that follow unless an alert fires, with the time of each failure.
-    awaited_alerts: BTreeMap<App, (&'static str, u64)>,
+    awaited_alerts: BTreeMap<App, AwaitedAlert>,
+}
+
+struct AwaitedAlert {
+    /// The kind of violation that follows unless an alert fires.
+    kind: &'static str,
+    failed_at: u64,
+    /// The workload whose deploy failed with the rollback, and so reported it. That workload has the alert.
+    cause: Option<App>,
 }
 
 #[derive(Default)]
@@ -169,8 +176,21 @@ impl Rollbacks {
             .iter()
             .any(|old| old.id == rollout.id && old.outcome == Outcome::Done);
         if had_succeeded {
-            self.awaited_alerts
-                .insert(app, ("j2-rollback-without-alert", now));
+            let has_failed = |other: &App| {
+                step.names(*other)
+                    && step
+                        .rolled_back(*other)
+                        .any(|rollout| !rollout.program.is_sound())
+            };
+            let awaited = AwaitedAlert {
+                kind: "j2-rollback-without-alert",
+                failed_at: now,
+                cause: App::ALL
+                    .into_iter()
+                    .find(has_failed)
+                    .filter(|_| step.outcome == Outcome::RolledBack),
+            };
+            self.awaited_alerts.insert(app, awaited);
         }
     }
 
@@ -199,24 +219,30 @@ impl Rollbacks {
         };
         let (before, after) = (step.before.of(App::Import), step.after.of(App::Import));
         if failed_run(&after.runs) > failed_run(&before.runs) {
-            self.awaited_alerts
-                .insert(App::Import, ("j2-failed-job-without-alert", now));
+            let awaited = AwaitedAlert {
+                kind: "j2-failed-job-without-alert",
+                failed_at: now,
+                cause: None,
+            };
+            self.awaited_alerts.insert(App::Import, awaited);
         }
         // One alert may report the rollback of a whole unit.
         let mut rules = [App::Api, App::Web, App::Store]
             .iter()
             .flat_map(|app| &step.after.of(*app).alerts);
         let has_unit_alert = rules.any(|rule| !FAILURE_RULES.contains(&rule.as_str()));
-        // A user who acts on the workload needs no alert.
-        self.awaited_alerts.retain(|app, (_, at)| {
-            let is_handled = *at < now && step.touches(*app);
+        // A user who acts on the workload, or on the cause, needs no alert.
+        self.awaited_alerts.retain(|app, awaited| {
+            let is_touched =
+                step.touches(*app) || awaited.cause.is_some_and(|cause| step.touches(cause));
+            let is_handled = awaited.failed_at < now && is_touched;
             let seen = step.after.of(*app);
             seen.alerts.is_empty() && !seen.stopped && !has_unit_alert && !is_handled
         });
-        for (app, (kind, at)) in &self.awaited_alerts {
-            if now >= at + step.pace.reaction_max {
+        for (app, awaited) in &self.awaited_alerts {
+            if now >= awaited.failed_at + step.pace.reaction_max {
                 report.add(
-                    kind,
+                    awaited.kind,
                     *app,
                     "failed after its command had returned, and no alert fired",
                 );
