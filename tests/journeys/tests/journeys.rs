@@ -202,6 +202,14 @@ fn regression_journeys_have_no_violation() {
             deploy(App::Web, Flaw::None),
             Wait(150),
         ],
+        vec![
+            Traffic(false),
+            deploy(App::Web, Flaw::Errors),
+            SetVariable(App::Api),
+            Traffic(true),
+            Wait(480),
+            Recover,
+        ],
     ] {
         let script = [start.as_slice(), rest.as_slice()].concat();
         let record = journey::run(&mut FastDriver::newest(), &script, |_| true);

@@ -27,6 +27,8 @@ pub(super) struct Watch {
 
 struct BrokenRelease {
     quiet_for: u64,
+    /// It fails its requests, but has not had any yet.
+    is_untried: bool,
     /// The kind of violation names what happened after the deploy.
     kind: &'static str,
 }
@@ -76,6 +78,10 @@ impl Watch {
             self.has_served_well = true;
             self.proven_at = Some(now);
         }
+        // A backend that changes before the first error is the suspect. J6 checks that the advice still leads back.
+        let is_api_suspected = app == App::Web
+            && step.before.of(App::Api).release != step.after.of(App::Api).release
+            && self.broken.as_ref().is_some_and(|broken| broken.is_untried);
         match (step.action, &mut self.broken) {
             (Action::RestartServer, Some(broken)) => {
                 broken.kind = "j2-watch-ended-by-server-restart"
@@ -87,6 +93,7 @@ impl Watch {
             {
                 self.broken = Some(BrokenRelease {
                     quiet_for: 0,
+                    is_untried: deploy.flaw(app).is_some_and(Flaw::fails_requests),
                     kind: "j2-broken-release-stays",
                 });
             }
@@ -108,15 +115,19 @@ impl Watch {
                 .replicas
                 .iter()
                 .any(|program| !program.is_sound());
-        if let Some(broken) = self.broken.as_mut().filter(|_| !step.traffic) {
-            broken.quiet_for += now - step.before.now;
+        if let Some(broken) = &mut self.broken {
+            let elapsed = now - step.before.now;
+            match step.traffic {
+                true => broken.is_untried &= elapsed == 0,
+                false => broken.quiet_for += elapsed,
+            }
         }
         let is_unseen = self
             .broken
             .as_ref()
             .is_some_and(|broken| broken.quiet_for > step.pace.quiet_max);
         self.has_served_well &= !loses_baseline;
-        if loses_baseline || is_obscured || is_unseen {
+        if loses_baseline || is_obscured || is_unseen || is_api_suspected {
             self.proven_at = None;
         }
         if self.proven_at.is_none() || own == Condition::Working {
