@@ -14,6 +14,7 @@ use optimus_common::backup::{BackupFailure, PARTLY_LOADED};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
+use super::previous_data;
 use crate::driver::Run;
 use crate::driver::command::{Command, CommandExit, Input, Output};
 
@@ -45,8 +46,8 @@ impl Drop for Spool {
     }
 }
 
-/// A dump of the data as it was before a restore. It is kept until the next restore, or longer if its own
-/// restore did not complete, because the next dump then has only part of the data.
+/// A dump of the data as it was before a restore. It is kept as long as a volume's previous data, or longer
+/// if its own restore did not complete, because the next dump then has only part of the data.
 pub struct SafetyDump {
     dir: PathBuf,
     restore: String,
@@ -57,7 +58,7 @@ pub struct SafetyDump {
 const RESTORE_ID_FILE: &str = "of";
 /// File that exists from before a load until it has succeeded or has been undone.
 const INCOMPLETE_FILE: &str = "incomplete";
-/// Directory of the dumps from before the incomplete restores that led up to the latest one.
+/// Directory of the dumps from before earlier restores.
 const EARLIER_DIR: &str = "earlier";
 
 impl SafetyDump {
@@ -93,22 +94,24 @@ impl SafetyDump {
         fs::File::open(&self.dir)?.sync_all()
     }
 
-    /// Moves the existing dump aside if its restore did not complete. Otherwise the earlier dumps are deleted.
+    /// Moves the existing dump aside. If its restore completed, the expired dumps are deleted.
     fn keep_earlier(&self) -> io::Result<()> {
-        let earlier = self.dir.join(EARLIER_DIR);
-        if !self.dir.join(INCOMPLETE_FILE).exists() {
-            let _ = optimus_host::tree::remove(&earlier); // there may be none
-            return Ok(());
-        }
         if !self.path().exists() {
             return Ok(());
         }
+        let earlier = self.dir.join(EARLIER_DIR);
         fs::create_dir_all(&earlier)?;
         let number = fs::read_dir(&earlier)?.count() + 1;
         let mut names = (number..).map(|number| earlier.join(format!("{FILE}-{number}")));
         let free = names.find(|name| !name.exists()).unwrap_or_default();
         fs::rename(self.path(), free)?;
-        fs::File::open(earlier)?.sync_all()
+        fs::File::open(&earlier)?.sync_all()?;
+        if !self.dir.join(INCOMPLETE_FILE).exists() {
+            let dumps = fs::read_dir(&earlier)?.flatten().map(|entry| entry.path());
+            previous_data::remove_expired(dumps.collect(), 0);
+            let _ = fs::remove_dir(&earlier); // only if it is empty
+        }
+        Ok(())
     }
 
     /// Records that the workload has whole data again.
@@ -116,12 +119,12 @@ impl SafetyDump {
         let _ = fs::remove_file(self.dir.join(INCOMPLETE_FILE)); // a leftover only keeps more dumps
     }
 
-    /// Returns the end of a message that says where the data from before earlier, incomplete restores is.
+    /// Returns the end of a message that says where the data from before earlier restores is.
     pub fn earlier_note(&self) -> String {
         let earlier = self.dir.join(EARLIER_DIR);
         match earlier.exists() {
             true => format!(
-                "; the data from before an incomplete restore is in {}",
+                "; the data from before earlier restores is in {}",
                 earlier.display()
             ),
             false => String::new(),

@@ -3,27 +3,59 @@
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use optimus_host::safe_tar::ConfinedDir;
 
 /// A modification time, in seconds and nanoseconds.
 type Modified = (i64, i64);
 
+/// Data that is replaced within this many seconds of a restore is the result of an attempt. Other data is an original.
+const ATTEMPT_SECONDS: i64 = 3600;
+/// An original stays for this many seconds, however many restores follow.
+const ORIGINAL_SECONDS: i64 = 24 * 3600;
+/// The number of originals that stay for as long as nothing is written between the restores.
+const REPEATED_ORIGINALS: usize = 2;
+
 /// Deletes the directories that `earlier` restores have kept, now that `replaced` holds the data from before the latest.
-/// If nothing was written between the restores, `replaced` is only the copy of a backup, so the oldest directory stays.
-/// The restore has succeeded, so a failure is only logged.
+/// If nothing was written between the restores, `replaced` is only the copy of a backup, so the originals stay.
 pub(super) fn prune(mut earlier: Vec<PathBuf>, replaced: &Path) {
     earlier.sort_by_cached_key(|dir| modified(dir));
-    let is_undone = |dir: &PathBuf| dir.extension().is_some_and(|end| end == "undone");
     let is_repeated = earlier
         .last()
         .is_some_and(|last| !is_undone(last) && !was_written_after(replaced, modified(last)));
-    let original = earlier.iter().find(|dir| is_repeated && !is_undone(dir));
-    for dir in earlier.iter().filter(|dir| Some(*dir) != original) {
-        if let Err(error) = optimus_host::tree::remove(dir) {
-            tracing::warn!(path = %dir.display(), %error, "failed to remove the leftovers of an earlier restore");
+    remove_expired(earlier, if is_repeated { REPEATED_ORIGINALS } else { 0 });
+}
+
+/// Deletes the copies that earlier restores have kept, except the recent originals and the `pinned` oldest ones. A retry
+/// repeats the steps that had succeeded, so it must not cost the data from before the first attempt. A failure is only
+/// logged.
+pub(super) fn remove_expired(mut copies: Vec<PathBuf>, pinned: usize) {
+    copies.sort_by_cached_key(|path| modified(path));
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now = now.map_or(0, |now| now.as_secs() as i64);
+    let mut last_restore = None;
+    let mut originals = 0;
+    for path in copies {
+        let (at, _) = modified(&path);
+        let is_original = !is_undone(&path)
+            && (last_restore.replace(at)).is_none_or(|last| at - last >= ATTEMPT_SECONDS);
+        originals += usize::from(is_original);
+        if is_original && (originals <= pinned || now - at < ORIGINAL_SECONDS) {
+            continue;
+        }
+        let removed = match path.is_dir() {
+            true => optimus_host::tree::remove(&path),
+            false => std::fs::remove_file(&path),
+        };
+        if let Err(error) = removed {
+            tracing::warn!(path = %path.display(), %error, "failed to remove the leftovers of an earlier restore");
         }
     }
+}
+
+fn is_undone(dir: &Path) -> bool {
+    dir.extension().is_some_and(|end| end == "undone")
 }
 
 fn modified(path: &Path) -> Modified {
@@ -49,4 +81,34 @@ fn was_written_after(dir: &Path, time: Modified) -> bool {
         is_written |= modified(&volume.path()) > time;
     }
     is_written
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::fs::File;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Returns the ages, in minutes, of the copies that stay.
+    fn kept(ages: &[u64], pinned: usize) -> Vec<u64> {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |age: &u64| dir.path().join(age.to_string());
+        for age in ages {
+            let at = SystemTime::now() - Duration::from_secs(age * 60);
+            File::create(path(age)).unwrap().set_modified(at).unwrap();
+        }
+        remove_expired(ages.iter().map(path).collect(), pinned);
+        (ages.iter().copied())
+            .filter(|age| path(age).exists())
+            .collect()
+    }
+
+    #[test]
+    fn originals_stay_for_a_day_and_attempts_do_not() {
+        assert_eq!(kept(&[10, 5, 1], 0), [10]);
+        assert_eq!(kept(&[3000, 600, 590, 20, 10], 0), [600, 20]);
+        assert_eq!(kept(&[9000, 6000, 5990, 3000], 2), [9000, 6000]);
+    }
 }

@@ -158,9 +158,32 @@ impl Staging {
         }
     }
 
+    /// Returns the directories that the workload's other restores have kept.
+    fn earlier_dirs(&self) -> Vec<PathBuf> {
+        let workload_prefix = format!("{PRE_RESTORE_PREFIX}{}.", self.workload);
+        let earlier = fs::read_dir(&self.volumes)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| {
+                // A directory with a journal belongs to an interrupted restore, and may hold the only copy of its data.
+                entry
+                    .file_name()
+                    .to_string_lossy()
+                    .starts_with(&workload_prefix)
+                    && entry.path() != self.previous_dir()
+                    && !entry.path().join(JOURNAL).exists()
+            });
+        earlier.map(|entry| entry.path()).collect()
+    }
+
     fn in_place_message(&self) -> String {
+        let earlier = match self.earlier_dirs().is_empty() {
+            true => "",
+            false => ", beside the data from before earlier restores",
+        };
         format!(
-            "in place; the previous data is kept in {} until the next restore",
+            "in place; the previous data is kept in {} until the next restore{earlier}",
             self.previous_dir().display()
         )
     }
@@ -200,24 +223,7 @@ impl Staging {
         self.check_targets(names(&self.dir())?)?;
         self.swap(&self.dir(), &self.previous_dir())?;
         self.keep_other_versions(&self.previous_dir());
-        let workload_prefix = format!("{PRE_RESTORE_PREFIX}{}.", self.workload);
-        let earlier = fs::read_dir(&self.volumes)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter(|entry| {
-                // A directory with a journal belongs to an interrupted restore, and may hold the only copy of its data.
-                entry
-                    .file_name()
-                    .to_string_lossy()
-                    .starts_with(&workload_prefix)
-                    && entry.path() != self.previous_dir()
-                    && !entry.path().join(JOURNAL).exists()
-            });
-        previous_data::prune(
-            earlier.map(|entry| entry.path()).collect(),
-            &self.previous_dir(),
-        );
+        previous_data::prune(self.earlier_dirs(), &self.previous_dir());
         Ok(self.in_place_message())
     }
 
@@ -579,6 +585,9 @@ pub(super) mod tests {
             let later = std::time::SystemTime::now() + Duration::from_secs(60);
             let file = fs::File::open(volumes.join("data/file")).unwrap();
             file.set_modified(later).unwrap();
+            let expired = std::time::SystemTime::now() - Duration::from_secs(25 * 3600);
+            let previous = fs::File::open(staging.previous_dir()).unwrap();
+            previous.set_modified(expired).unwrap();
         }
         let staging = Staging::new(volumes.clone(), &test_request(2), false);
         assert_eq!(

@@ -673,9 +673,14 @@ async fn apply(
     };
     let result = finished.await;
     if !dumps.is_empty() {
+        let commands = dumps.iter().map(|Restore { member, backup }| {
+            let key = &member.key;
+            format!("`optimus backup restore {key} --backup {:.8}`", backup.id)
+        });
         let message = format!(
-            "the restore of {target} is incomplete, because the dump of {} was not loaded; start the services with `optimus stack start {target}`, and then run this command again",
-            join(dumps.iter().map(|restore| &restore.member.key.workload))
+            "the restore of {target} is incomplete, because the dump of {} was not loaded; start the services with `optimus stack start {target}`, and then run {}",
+            join(dumps.iter().map(|restore| &restore.member.key.workload)),
+            join(commands)
         );
         warn(&target.session.terminal, &message);
     }

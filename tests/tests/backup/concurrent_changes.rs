@@ -312,7 +312,8 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
     assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
     assert!(!status().contains("restore_incomplete"));
     shop.run(&retry);
-    assert!(!earlier.exists());
+    assert_eq!(fs::read_dir(&earlier).unwrap().count(), 1);
+    assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
 
     shop.run("backup run worker");
     shop.run("stop worker");
@@ -323,6 +324,52 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
         "{}",
         skipped.all()
     );
+}
+
+#[test]
+fn retry_of_a_stack_restore_keeps_the_originals_of_its_finished_steps() {
+    let shop = Shop::start();
+    shop.finish("web", 1);
+    let volume = |name: &str| shop.0.path(&format!("host/volumes/shop/prod/{name}"));
+    for name in ["first", "second"] {
+        let file = format!("$OPTIMUS_VOLUME_{}", name.to_uppercase());
+        let settings = format!(
+            "run = 'exec sleep 6000'
+            volumes = ['{name}']
+            backup.dump = 'cat {file}/rows'
+            backup.load = 'cd {file}; test ! -e broken && cat >rows'"
+        );
+        shop.deploy(name, &settings);
+    }
+    let write_all = |rows: &str| {
+        for name in ["data", "first", "second"] {
+            fs::write(volume(name).join("rows"), rows).unwrap();
+        }
+    };
+    write_all("backed up");
+    shop.run("stack backup shop/prod");
+    write_all("original");
+    let restore = || shop.0.run(&["stack", "restore", "shop/prod", "--yes"]);
+    // Either dump may be loaded first.
+    for name in ["first", "second"] {
+        fs::write(volume(name).join("broken"), "").unwrap();
+        let failed = restore().expect(1).all();
+        let advice = format!("`optimus backup restore shop/prod/{name} --backup ");
+        assert!(failed.contains(&advice), "{failed}");
+        fs::remove_file(volume(name).join("broken")).unwrap();
+        fs::write(volume("data").join("written-after-the-start"), "").unwrap();
+    }
+    restore().expect(0);
+
+    let is_original = |path| fs::read_to_string(path).is_ok_and(|rows| rows == "original");
+    for name in ["first", "second"] {
+        let saved = format!("host/backups/shop/prod/before/{name}/earlier/dump-1");
+        assert!(is_original(shop.0.path(&saved)), "{name}");
+        let rows = fs::read_to_string(volume(name).join("rows")).unwrap();
+        assert_eq!(rows, "backed up");
+    }
+    let mut copies = fs::read_dir(volume("")).unwrap().flatten();
+    assert!(copies.any(|copy| is_original(copy.path().join("data/rows"))));
 }
 
 #[test]
