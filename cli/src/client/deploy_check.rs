@@ -1,12 +1,13 @@
 //! The last step of a command that waits for deployments: checks the workloads against the list of problems.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use optimus_api_types::problems::{Problem, ProblemList};
 use optimus_api_types::releases::Release;
 use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase, Workload, WorkloadPhase};
 use optimus_common::spec::Kind;
-use optimus_common::{Reason, Timestamp, WorkloadKey};
+use optimus_common::{DeploymentId, Reason, Timestamp, WorkloadKey};
 use tokio::time::Instant;
 
 use super::{Session, deploy_jobs, follow, target};
@@ -26,7 +27,37 @@ enum Change {
 /// Maximum time for a workload to restart in the new network of another, and the interval of checks meanwhile.
 const REJOIN_MAX: Duration = Duration::from_secs(90);
 const REJOIN_POLL: Duration = Duration::from_secs(2);
+/// Maximum time to follow the rollback of a deployment that was waiting for a user.
+const ROLLBACK_MAX: Duration = Duration::from_secs(60);
 const HEADLINE: &str = "cannot check the result of the deployment";
+
+/// Updates the deployments that were waiting for a user when another one failed, because they may have returned with it.
+pub async fn refresh_waiting(session: &Session, states: &mut BTreeMap<DeploymentId, Progress>) {
+    let has_failed = |progress: &Progress| progress.deployment.phase > DeploymentPhase::Succeeded;
+    if !states.values().any(has_failed) {
+        return;
+    }
+    let mut undone = Vec::new();
+    for (id, progress) in states.iter() {
+        if progress.deployment.is_settled()
+            && progress.deployment.phase.is_forward()
+            && let Ok(newest) = (session.client)
+                .get::<Deployment>(&format!("/v1/deployments/{id}"), &[], HEADLINE)
+                .await
+            && newest.value.phase > DeploymentPhase::Succeeded
+        {
+            undone.push(newest.value);
+        }
+    }
+    if !undone.is_empty() {
+        // The command fails anyway, so the last known state is enough if the wait does too.
+        states.extend(
+            follow::follow(session, undone, 0, Some(ROLLBACK_MAX))
+                .await
+                .0,
+        );
+    }
+}
 
 /// Returns the failure of a deployment that has settled, or of its workload. Lesser problems are printed as warnings.
 pub async fn check_deployment(

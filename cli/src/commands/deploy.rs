@@ -512,6 +512,7 @@ pub(super) async fn wait_for_deployments(
         .as_ref()
         .is_err_and(|failure| failure.exit == Exit::Interrupted)
     {
+        deploy_check::refresh_waiting(session, &mut states).await;
         for progress in states
             .values_mut()
             .filter(|progress| progress.deployment.is_settled())

@@ -56,7 +56,7 @@ impl Step<'_> {
         let release = self
             .deployment
             .and_then(|deployment| match deployment.phase {
-                DeploymentPhase::RollingBack => deployment.from_release,
+                phase if is_reversed(phase) => deployment.from_release,
                 _ => Some(deployment.release),
             });
         let key = self.key;
@@ -68,6 +68,14 @@ impl Step<'_> {
             (None, _) => key.to_string(),
         }
     }
+}
+
+/// With `--all`, the named workload may have returned before the command.
+fn is_reversed(phase: DeploymentPhase) -> bool {
+    matches!(
+        phase,
+        DeploymentPhase::RollingBack | DeploymentPhase::RolledBack
+    )
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -148,7 +156,7 @@ pub(super) async fn follow_rollbacks(
     index: u64,
     wait: &WaitArgs,
 ) -> Result<bool, Failure> {
-    let is_returning = |row: &&Deployment| row.phase == DeploymentPhase::RollingBack;
+    let is_returning = |row: &&Deployment| is_reversed(row.phase);
     let cancelled: Vec<_> = deployments
         .iter()
         .filter(is_returning)
