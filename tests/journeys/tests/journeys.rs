@@ -223,6 +223,29 @@ fn regression_journeys_have_no_violation() {
 }
 
 #[test]
+fn failed_deploy_undoes_the_unfinished_one_before_it() {
+    let canary = |flaw| {
+        Action::Deploy(Deploy {
+            parts: vec![(App::Api, flaw), (App::Web, Flaw::None)],
+            canary: true,
+            ..Deploy::default()
+        })
+    };
+    let script = [
+        Action::Deploy(Deploy::sound()),
+        canary(Flaw::None),
+        canary(Flaw::CrashesAtOnce),
+        Action::Wait(150),
+    ];
+    let mut driver = FastDriver::newest();
+    let record = journey::run(&mut driver, &script, |_| true);
+    let view = driver.view();
+    let uploads = App::SERVICES.map(|app| view.of(app).target.map(|program| program.upload));
+    assert_eq!(uploads, [Some(1); 2], "{}", record.trace);
+    assert_eq!(record.violations, [], "{}", record.trace);
+}
+
+#[test]
 fn advice_for_a_job_skips_a_release_that_never_ran() {
     let deploy = |flaw| {
         Action::Deploy(Deploy {

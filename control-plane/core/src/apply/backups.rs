@@ -289,6 +289,7 @@ impl Applier<'_> {
             self.suspend(key.clone(), StopCause::Backup); // The workload may already be stopped.
         }
         self.follow_shared_restore(&key, may_stop);
+        self.start_pending_rollbacks();
         self.done()
     }
 

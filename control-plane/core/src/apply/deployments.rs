@@ -634,7 +634,11 @@ impl Applier<'_> {
             row.progress_at = at;
             row.weight = row.weight.map(|_| 0);
         }
-        self.end_deployment(deployment.id, DeploymentPhase::RollingBack, Some(reason));
+        if deployment.phase != DeploymentPhase::RollingBack
+            || deployment.reason.as_ref() != Some(&reason)
+        {
+            self.end_deployment(deployment.id, DeploymentPhase::RollingBack, Some(reason));
+        }
         self.fail_outdated_runs(&key.project);
     }
 }

@@ -172,8 +172,6 @@ impl Applier<'_> {
         kept: Kept,
         reason: Reason,
     ) -> Option<()> {
-        let key = workload.key.clone();
-        let at = self.at;
         let newest = self.state.deployments.get(&workload.deployment?)?.clone();
         let previous = self.restore_release(&mut workload, previous, kept)?;
         let mut id = newest.id;
@@ -196,6 +194,19 @@ impl Applier<'_> {
             });
             workload.deployment = Some(id);
         }
+        self.reverse_deployment(id, workload, previous, reason)
+    }
+
+    /// Makes a deployment roll back to `previous`, which becomes the stable release again.
+    pub(super) fn reverse_deployment(
+        &mut self,
+        id: optimus_common::DeploymentId,
+        mut workload: Workload,
+        previous: u64,
+        reason: Reason,
+    ) -> Option<()> {
+        let key = workload.key.clone();
+        let at = self.at;
         let row = self.deployment_mut(id)?;
         row.ended_at = None;
         row.crashes.clear();

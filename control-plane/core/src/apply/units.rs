@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::deployments::restore::Kept;
 use crate::deployments::unit::{self, Initiator};
+use crate::deployments::unit_report::follower_reason;
 use crate::state::PendingRollback;
 
 impl Applier<'_> {
@@ -54,12 +55,11 @@ impl Applier<'_> {
         if all_units.is_empty() {
             return;
         }
-        let outcome = if is_abort { "aborted" } else { "rolled back" };
-        let why = Some(format!(
-            "{}, from the same deploy, was {outcome}",
-            failed.workload
-        ));
-        let reason = Reason::Aborted { why };
+        let unfinished =
+            unit::unfinished_units(self.state, failed, None, &units, Initiator::Failure);
+        all_units.extend(&unfinished);
+        self.extend_rollback(failed, &(&unfinished - &units));
+        let reason = follower_reason(failed, is_abort);
         let members = unit::followers(self.state, failed, &units, &all_units, Initiator::Failure);
         let members: Vec<_> = members
             .iter()
@@ -71,6 +71,18 @@ impl Applier<'_> {
                 self.follow_unit(workload, to, &reason, is_abort);
             }
         }
+    }
+
+    /// Takes a rollback further back, if it restores a deploy that another member never finished.
+    fn extend_rollback(&mut self, key: &WorkloadKey, unfinished: &BTreeSet<u64>) -> Option<()> {
+        let mut workload = Workload::clone(self.state.workload(key)?);
+        let running = (self.running_deployment(&workload))
+            .filter(|row| row.phase == DeploymentPhase::RollingBack)?;
+        let reason = running.reason.clone()?;
+        let to = unit::target(self.state, &workload, unfinished, Initiator::Failure).ok()?;
+        self.leave_releases_since(&workload, to);
+        let to = self.restore_release(&mut workload, to, Kept::LiveSettings)?;
+        self.reverse_deployment(running.id, workload, to, reason)
     }
 
     /// Cancels a member that still waits for its build or an approval.
@@ -122,12 +134,12 @@ impl Applier<'_> {
         }
     }
 
-    /// Starts the pending rollbacks that no longer wait for a workload that lists them in `after`.
+    /// Starts the pending rollbacks that no longer wait for a backup, or for a workload that lists them in `after`.
     pub(super) fn start_pending_rollbacks(&mut self) {
         loop {
             let mut pending = self.state.pending_rollbacks.keys();
             let Some(key) = pending
-                .find(|key| !self.has_dependent_rolling_back(key))
+                .find(|key| !self.is_held_by_backup(key) && !self.has_dependent_rolling_back(key))
                 .cloned()
             else {
                 return;

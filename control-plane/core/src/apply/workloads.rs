@@ -762,6 +762,9 @@ impl Applier<'_> {
         );
         workload.stopped = true;
         workload.stop_cause = self.state.supports(Feature::Suspensions).then_some(cause);
+        if cause != StopCause::Backup && self.state.supports(Feature::Suspensions) {
+            self.state.pending_rollbacks.remove(&key);
+        }
         self.set_resumes_on_deploy(&key, resumes_on_deploy);
         // Scheduled times that pass while the job is stopped do not count as missed.
         if let Some(row) = self.state.jobs.get_mut(&key) {

@@ -36,6 +36,7 @@ mod simulation;
 pub(crate) mod startup;
 mod step;
 pub mod unit;
+pub(crate) mod unit_report;
 pub mod watch;
 
 pub(crate) use dependencies::{awaited_dependency, has_dependency_outage};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use optimus_common::WorkloadKey;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
-use optimus_common::{Reason, WorkloadKey};
 
-use crate::state::{Departure, Deployment, Feature, Release, RunPhase, State, Workload};
+use crate::state::{Deployment, Feature, Release, RunPhase, State, Workload};
 
 /// Why a workload of a deploy does not return with the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -242,7 +242,7 @@ pub fn partly_deployed<'a>(
     })
 }
 
-fn target(
+pub(crate) fn target(
     state: &State,
     workload: &Workload,
     units: &BTreeSet<u64>,
@@ -261,11 +261,13 @@ fn target(
                 && membership(state, key, run.release) == membership(state, key, release.number)
         })
     };
-    if workload.stopped && release.spec.kind != Kind::Job {
+    // An automatic rollback waits until a backup or a restore has started the workload again.
+    let is_stopped = workload.stopped && !(is_automatic && workload.is_meant_to_run());
+    if is_stopped && release.spec.kind != Kind::Job {
         Err(LeftAlone::Stopped)
     } else if is_automatic && !release.spec.update.auto_rollback {
         Err(LeftAlone::OptedOut)
-    } else if is_automatic && workload.stopped {
+    } else if is_automatic && is_stopped {
         Err(LeftAlone::Stopped)
     } else if is_automatic && has_failed_run() {
         Err(LeftAlone::FailedRun)
@@ -368,6 +370,30 @@ pub(crate) fn left_in_place<'a>(
     members.iter().any(remains).then_some((units, members))
 }
 
+/// Returns the earlier deploys that a member of `units` never finished, and passes when it returns. `key` itself counts
+/// if it returns to `previous`.
+pub(crate) fn unfinished_units(
+    state: &State,
+    key: &WorkloadKey,
+    previous: Option<u64>,
+    units: &BTreeSet<u64>,
+    initiator: Initiator,
+) -> BTreeSet<u64> {
+    let returning = others(state, key, units, initiator)
+        .into_iter()
+        .filter_map(|member| Some((&member.workload.key, member.target.ok()?)))
+        .chain(previous.map(|to| (key, to)));
+    let passed = returning.flat_map(|(member, to)| {
+        let releases: Vec<u64> = state
+            .releases_of(member)
+            .map(|row| row.number)
+            .filter(|number| is_in(state, member, *number, units))
+            .collect();
+        superseded_units(state, member, &releases, to)
+    });
+    passed.filter(|unit| Some(unit) < units.last()).collect()
+}
+
 /// Plans the rollback of the deploy that built the current code of `key`. If any member returns past a deploy that it
 /// never finished, all of them do.
 pub(crate) fn plan_rollback<'a>(state: &'a State, key: &'a WorkloadKey) -> DeployRollback<'a> {
@@ -384,20 +410,14 @@ pub(crate) fn plan_rollback<'a>(state: &'a State, key: &'a WorkloadKey) -> Deplo
         .and_then(|row| unit_of(state, state.release(key, row.release)?));
     let own: BTreeSet<u64> = unit.into_iter().collect();
     let previous = release_before(state, key, &own).ok();
-    let returning = others(state, key, &own, Initiator::User)
-        .into_iter()
-        .filter_map(|member| Some((&member.workload.key, member.target.ok()?)))
-        .chain(previous.map(|to| (key, to)));
     let mut units = own.clone();
-    for (member, to) in returning {
-        let releases: Vec<u64> = state
-            .releases_of(member)
-            .map(|row| row.number)
-            .filter(|number| is_in(state, member, *number, &own))
-            .collect();
-        let passed = superseded_units(state, member, &releases, to);
-        units.extend(passed.into_iter().filter(|passed| Some(*passed) < unit));
-    }
+    units.extend(unfinished_units(
+        state,
+        key,
+        previous,
+        &own,
+        Initiator::User,
+    ));
     let earlier = previous
         .filter(|previous| is_in(state, key, *previous, &units))
         .and_then(|_| release_before(state, key, &units).ok());
@@ -440,92 +460,4 @@ pub(crate) fn deployed_beside<'a>(state: &'a State, key: &'a WorkloadKey) -> Vec
             target: Err(LeftAlone::NoUnit),
         })
         .collect()
-}
-
-/// Returns the names of the workloads that a failed or aborted deployment takes along, because they belong to its unit,
-/// or to an earlier one that its rollback passes.
-pub(crate) fn rolled_back_with<'s>(state: &'s State, deployment: &'s Deployment) -> Vec<&'s str> {
-    let key = &deployment.key;
-    // An edit that supersedes a rollout delivers that rollout's unit.
-    let unit = membership(state, key, deployment.release).or_else(|| {
-        unit_of(state, state.release(key, deployment.release)?)
-            .filter(|_| delivers_unit(state, deployment))
-    });
-    let has_followed = |other: &WorkloadKey| {
-        let records = state.verdicts.get(other).into_iter();
-        let mut records = records.flat_map(|row| row.releases.values());
-        let is_pending = state.pending_rollbacks.contains_key(other);
-        unit.is_some()
-            && records.any(|record| {
-                record.unit == unit && (is_pending || record.left == Some(Departure::Automatic))
-            })
-    };
-    let passed = passed_units(state, deployment);
-    // The failure of an earlier deployment may have undone a passed unit already.
-    let has_left_passed = |other: &WorkloadKey| {
-        let pending = state.pending_rollbacks.get(other).map(|row| row.from);
-        let returned = state
-            .deployments_of(other)
-            .filter(|row| matches!(row.reason, Some(Reason::Aborted { .. })))
-            .filter(|row| row.rollback_began_at() >= deployment.rollback_began_at())
-            .map(|row| row.release);
-        (returned.chain(pending)).any(|release| is_in(state, other, release, &passed))
-    };
-    state
-        .workloads_in(&key.project, &key.environment)
-        .filter(|other| other.key != *key)
-        .filter(|other| has_followed(&other.key) || has_left_passed(&other.key))
-        .map(|other| other.key.workload.as_str())
-        .collect()
-}
-
-/// Returns the units between a deployment's release and the one that its rollback restores.
-fn passed_units(state: &State, deployment: &Deployment) -> BTreeSet<u64> {
-    let key = &deployment.key;
-    let restored = deployment
-        .rollback_began_at()
-        .and_then(|_| state.release(key, deployment.from_release?));
-    let Some(restored) = restored.map(|release| unit_of(state, release)) else {
-        return BTreeSet::new();
-    };
-    state
-        .releases_of(key)
-        .filter(|row| row.number < deployment.release)
-        .filter_map(|row| state.release_record(key, row.number)?.unit)
-        .filter(|unit| Some(*unit) > restored)
-        .collect()
-}
-
-/// Describes the workloads that stayed when a release was rolled back automatically.
-pub fn left_behind(state: &State, release: &Release) -> Vec<String> {
-    let unit = unit_of(state, release);
-    let current = state
-        .workload(&release.key)
-        .and_then(|row| state.release(&row.key, row.release));
-    // The rollback of a rotation or an edit keeps the code, and so undoes no deploy.
-    if current.is_some_and(|row| row.number != release.number && unit_of(state, row) == unit) {
-        return vec![];
-    }
-    let units = unit.into_iter().collect();
-    let members = others(state, &release.key, &units, Initiator::Failure);
-    let stayed = members.into_iter().filter_map(|member| {
-        let key = &member.workload.key;
-        let reason = member.target.err()?;
-        let has_returned = state.releases_of(key).any(|row| {
-            is_in(state, key, row.number, &units)
-                && state
-                    .release_record(key, row.number)
-                    .is_some_and(|record| record.left.is_some())
-        });
-        let has_passed = state
-            .deployments_of(key)
-            .any(|row| !passed_units(state, row).is_disjoint(&units));
-        (!has_returned && !has_passed).then(|| {
-            format!(
-                "{}, from the same deploy, was not rolled back: {reason}",
-                key.workload
-            )
-        })
-    });
-    stayed.collect()
 }

@@ -8,7 +8,7 @@ use optimus_common::{Reason, Span};
 use super::readiness::why_never_started;
 use super::{Health, WorkloadFacts, codes, symptom};
 use crate::deployments::preflight;
-use crate::deployments::unit::rolled_back_with;
+use crate::deployments::unit_report::{left_behind, rolled_back_with};
 use crate::state::{Deployment, Release, State, Verdict, Workload};
 
 /// A failed deployment that left the previous release running becomes a notice after this time.
@@ -49,7 +49,7 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
     if last.phase != DeploymentPhase::Failed
         && let Some(release) = health.state.release(&row.key, last.release)
     {
-        for stayed in crate::deployments::unit::left_behind(health.state, release) {
+        for stayed in left_behind(health.state, release) {
             problem.summary += &format!("; {stayed}");
         }
     }

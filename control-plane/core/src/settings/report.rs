@@ -433,7 +433,7 @@ fn aborted_unit(state: &State, workload: &Workload) -> Option<String> {
         .deployments
         .get(&workload.deployment?)
         .filter(|row| row.aborted && !row.phase.is_final() && unit::delivers_unit(state, row))?;
-    let others = unit::rolled_back_with(state, deployment).join(", ");
+    let others = crate::deployments::unit_report::rolled_back_with(state, deployment).join(", ");
     (!others.is_empty()).then(|| format!("also rolls back {others}, from the same deploy"))
 }
 

@@ -1039,6 +1039,62 @@ fn offline_backup_stops_and_restarts_workload() {
 }
 
 #[test]
+fn workload_that_a_backup_or_restore_has_stopped_follows_its_deploy_afterwards() {
+    for (restores, user_stops) in [(false, false), (true, false), (false, true)] {
+        let mut harness = BackupHarness::new(policy());
+        harness.request(BackupTask::Backup);
+        let snapshot = harness.row().points[0].snapshot.clone();
+        let first = harness.world.state.release(&key("db"), 1).unwrap();
+        let mut db = WorkloadSpec::clone(&first.spec);
+        db.backup.as_mut().unwrap().consistency = Consistency::Stopped;
+        for upload in [1, 2] {
+            let specs = vec![("db", db.clone()), ("web", spec())];
+            super::verdicts::deploy_upload(&mut harness.world, upload, specs);
+        }
+        harness.request(match restores {
+            true => BackupTask::Restore {
+                snapshot,
+                paths: vec![],
+                in_place: true,
+                until: None,
+                into: None,
+                on: None,
+            },
+            false => BackupTask::Backup,
+        });
+        let world = &mut harness.world;
+        world.deployment_action("web", DeploymentAction::Reject { release: 2 });
+        world.run(10);
+        assert_eq!(world.ready("db"), 0);
+        if user_stops {
+            world.apply(Command::StopWorkload { key: key("db") });
+        }
+        for _ in 0..100 {
+            harness.settle();
+            harness.world.run(1);
+        }
+        assert_eq!(harness.row().run(2).unwrap().phase, BackupPhase::Succeeded);
+        let world = &mut harness.world;
+        if user_stops {
+            let deployment = DeploymentId(world.next_id());
+            let key = key("db");
+            world.apply(Command::Restart { key, deployment });
+            world.run(20);
+        }
+        let running = world.replicas("db")[0].release;
+        let code = world.state.release(&key("db"), running).unwrap();
+        assert_eq!(code.spec.artifact.unwrap().0[0], 1 + u8::from(user_stops));
+        let web = world.state.workload(&key("web")).unwrap();
+        let problem = &crate::problems::of_workload(&world.state, None, web, world.now)[0];
+        let end = match user_stops {
+            true => "db still runs the same deploy",
+            false => "also rolled back: db",
+        };
+        assert!(problem.summary.ends_with(end), "{}", problem.summary);
+    }
+}
+
+#[test]
 fn first_backup_that_would_stop_the_workload_waits_for_the_schedule() {
     let mut harness = BackupHarness::new(BackupPolicy {
         schedule: Some(Schedule::from_cron("0 3 * * *")),

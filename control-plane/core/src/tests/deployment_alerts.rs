@@ -141,6 +141,46 @@ fn rollback_past_an_earlier_deploy_names_its_workloads() {
 }
 
 #[test]
+fn unfinished_deploy_is_undone_whichever_member_of_the_next_one_fails() {
+    let failures: [fn(&mut World); 3] = [
+        |world| world.run(120),
+        |world| {
+            world.deployment_action("api", DeploymentAction::Reject { release: 3 });
+        },
+        |world| {
+            world.deployment_action("api", DeploymentAction::Abort);
+        },
+    ];
+    for (case, fail) in failures.into_iter().enumerate() {
+        let mut world = World::new(2);
+        let project = |web| vec![("api", spec()), ("web", web), ("worker", spec())];
+        deploy_upload(&mut world, 1, project(site(1)));
+        deploy_upload(&mut world, 2, project(awaiting_promotion()));
+        let mut last = project(awaiting_promotion())[..2].to_vec();
+        last[1].1.update.deadline = Span::secs(900);
+        if case != 1 {
+            world.behaviour.insert(3, Behaviour::NeverReady);
+        }
+        deploy_upload(&mut world, 3, last);
+        fail(&mut world);
+        world.run(30);
+        for name in ["api", "web", "worker"] {
+            let releases: Vec<_> = (world.replicas(name).iter())
+                .map(|replica| replica.release)
+                .collect();
+            assert!(
+                !releases.is_empty() && releases.iter().all(|n| *n == 1),
+                "{case} {name} {releases:?}"
+            );
+            assert!(world.deployment(name).phase.is_final());
+        }
+        if case != 2 {
+            assert_eq!(also_rolled_back(&world, "api"), ["web", "worker"]);
+        }
+    }
+}
+
+#[test]
 fn rollback_on_request_raises_no_alert() {
     let (mut world, mut monitor) = running_site();
     world.behaviour.insert(2, Behaviour::NeverReady);

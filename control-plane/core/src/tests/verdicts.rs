@@ -663,7 +663,7 @@ fn failed_check_rejects_a_release_once() {
             .is_rejected()
     };
     assert!(is_rejected("web", 2) && !is_rejected("web", 1) && !is_rejected("api", 2));
-    let left = crate::deployments::unit::left_behind(
+    let left = crate::deployments::unit_report::left_behind(
         &world.state,
         world.state.release(&key("web"), 2).unwrap(),
     );

@@ -119,7 +119,7 @@ fn also_rolled_back(state: &State, row: &Deployment) -> Vec<String> {
     let is_cause = matches!(row.phase, Failed | RollingBack | RolledBack)
         && crate::problems::needs_alert(state, row);
     match is_cause {
-        true => deployments::unit::rolled_back_with(state, row),
+        true => deployments::unit_report::rolled_back_with(state, row),
         false => vec![],
     }
     .into_iter()

@@ -3,6 +3,7 @@
 
 mod broken;
 mod command;
+mod overlapping;
 mod previous_release;
 mod resize;
 mod stays_up;
