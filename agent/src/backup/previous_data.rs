@@ -12,8 +12,10 @@ type Modified = (i64, i64);
 
 /// Data that is replaced within this many seconds of a restore is the result of an attempt. Other data is an original.
 const ATTEMPT_SECONDS: i64 = 3600;
-/// An original stays for this many seconds, however many restores follow.
-const ORIGINAL_SECONDS: i64 = 24 * 3600;
+/// A copy stays for this many seconds, however many restores follow.
+const KEPT_SECONDS: i64 = 24 * 3600;
+/// With less free space, only originals stay.
+const FREE_PERCENT_MIN: u64 = 10;
 /// The number of originals that stay for as long as nothing is written between the restores.
 const REPEATED_ORIGINALS: usize = 2;
 
@@ -27,10 +29,19 @@ pub(super) fn prune(mut earlier: Vec<PathBuf>, replaced: &Path) {
     remove_expired(earlier, if is_repeated { REPEATED_ORIGINALS } else { 0 });
 }
 
-/// Deletes the copies that earlier restores have kept, except the recent originals and the `pinned` oldest ones. A retry
+/// Deletes the copies that earlier restores have kept, except the recent ones and the `pinned` oldest originals. A retry
 /// repeats the steps that had succeeded, so it must not cost the data from before the first attempt. A failure is only
 /// logged.
-pub(super) fn remove_expired(mut copies: Vec<PathBuf>, pinned: usize) {
+pub(super) fn remove_expired(copies: Vec<PathBuf>, pinned: usize) {
+    let disk = copies
+        .first()
+        .and_then(|path| rustix::fs::statvfs(path).ok());
+    let is_disk_low =
+        disk.is_some_and(|disk| disk.f_bavail < disk.f_blocks / 100 * FREE_PERCENT_MIN);
+    remove_copies(copies, pinned, is_disk_low);
+}
+
+fn remove_copies(mut copies: Vec<PathBuf>, pinned: usize, is_disk_low: bool) {
     copies.sort_by_cached_key(|path| modified(path));
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |now| now.as_secs() as i64);
@@ -41,7 +52,8 @@ pub(super) fn remove_expired(mut copies: Vec<PathBuf>, pinned: usize) {
         let is_original = !is_undone(&path)
             && (last_restore.replace(at)).is_none_or(|last| at - last >= ATTEMPT_SECONDS);
         originals += usize::from(is_original);
-        if is_original && (originals <= pinned || now - at < ORIGINAL_SECONDS) {
+        let is_wanted = is_original || !(is_disk_low || is_undone(&path));
+        if (is_original && originals <= pinned) || (is_wanted && now - at < KEPT_SECONDS) {
             continue;
         }
         let removed = match path.is_dir() {
@@ -92,23 +104,24 @@ mod tests {
     use super::*;
 
     /// Returns the ages, in minutes, of the copies that stay.
-    fn kept(ages: &[u64], pinned: usize) -> Vec<u64> {
+    fn kept(ages: &[u64], pinned: usize, is_disk_low: bool) -> Vec<u64> {
         let dir = tempfile::tempdir().unwrap();
         let path = |age: &u64| dir.path().join(age.to_string());
         for age in ages {
             let at = SystemTime::now() - Duration::from_secs(age * 60);
             File::create(path(age)).unwrap().set_modified(at).unwrap();
         }
-        remove_expired(ages.iter().map(path).collect(), pinned);
+        remove_copies(ages.iter().map(path).collect(), pinned, is_disk_low);
         (ages.iter().copied())
             .filter(|age| path(age).exists())
             .collect()
     }
 
     #[test]
-    fn originals_stay_for_a_day_and_attempts_do_not() {
-        assert_eq!(kept(&[10, 5, 1], 0), [10]);
-        assert_eq!(kept(&[3000, 600, 590, 20, 10], 0), [600, 20]);
-        assert_eq!(kept(&[9000, 6000, 5990, 3000], 2), [9000, 6000]);
+    fn copies_stay_for_a_day_and_only_originals_on_a_full_disk() {
+        let ages = [3000, 600, 590, 20, 10];
+        assert_eq!(kept(&ages, 0, false), [600, 590, 20, 10]);
+        assert_eq!(kept(&ages, 0, true), [600, 20]);
+        assert_eq!(kept(&[9000, 6000, 5990, 3000], 2, false), [9000, 6000]);
     }
 }

@@ -613,15 +613,15 @@ pub(super) mod tests {
         let volumes = dir.path().to_owned();
         write(&volumes.join("data"), "live");
         let attempts = [1, 2, 3].map(|id| Staging::new(volumes.clone(), &test_request(id), true));
-        for (staging, age) in attempts.iter().zip([30, 20, 10]) {
+        for (staging, age) in attempts.iter().zip([90_030, 90_020, 90_010]) {
             staging.clear().unwrap();
             write(&staging.dir().join("data"), "restored");
             let set_age = |path: PathBuf, seconds| {
                 let at = std::time::SystemTime::now() - Duration::from_secs(seconds);
                 fs::File::open(path).unwrap().set_modified(at).unwrap();
             };
-            set_age(staging.dir().join("data/file"), 3600);
-            set_age(staging.dir().join("data"), 3600);
+            set_age(staging.dir().join("data/file"), 100_000);
+            set_age(staging.dir().join("data"), 100_000);
             staging.commit().unwrap();
             set_age(staging.previous_dir(), age);
         }
