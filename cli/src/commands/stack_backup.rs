@@ -594,6 +594,17 @@ pub(super) async fn restore(
     Ok(())
 }
 
+/// Turns Ctrl-C into a failure, so that the command can say which steps it leaves undone.
+async fn until_interrupted(
+    steps: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    tokio::select! {
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => Err(Failure::quiet(Exit::Interrupted)),
+        result = steps => result,
+    }
+}
+
 /// Replaces the data while nothing runs, so that no service sees a mix of old and new data.
 async fn apply(
     target: &Target,
@@ -636,7 +647,7 @@ async fn apply(
         }
         Ok::<(), Failure>(())
     };
-    if let Err(failure) = replaced.await {
+    if let Err(failure) = until_interrupted(replaced).await {
         let next = format!(
             "the restore of {target} is incomplete, so its workloads are not started; run this command again, or `optimus stack start {target}`"
         );
@@ -671,7 +682,7 @@ async fn apply(
         }
         Ok(())
     };
-    let result = finished.await;
+    let result = until_interrupted(finished).await;
     if !dumps.is_empty() {
         let commands = dumps.iter().map(|Restore { member, backup }| {
             let key = &member.key;

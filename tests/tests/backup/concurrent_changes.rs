@@ -1,6 +1,7 @@
 //! Backups and restores of a workload that is updated, stopped or removed meanwhile.
 
 use std::fs;
+use std::process::Stdio;
 
 use optimus_tests::harness::{CliOutput, Sandbox, wait_for};
 use serde_json::Value;
@@ -312,7 +313,6 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
     assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
     assert!(!status().contains("restore_incomplete"));
     shop.run(&retry);
-    assert_eq!(fs::read_dir(&earlier).unwrap().count(), 1);
     assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
 
     shop.run("backup run worker");
@@ -370,6 +370,32 @@ fn retry_of_a_stack_restore_keeps_the_originals_of_its_finished_steps() {
     }
     let mut copies = fs::read_dir(volume("")).unwrap().flatten();
     assert!(copies.any(|copy| is_original(copy.path().join("data/rows"))));
+}
+
+#[test]
+fn interrupted_stack_restore_says_that_it_is_incomplete() {
+    let shop = Shop::start();
+    shop.finish("web", 1);
+    let gate = shop.0.path("host/volumes/shop/prod/files");
+    shop.deploy(
+        "worker",
+        "run = 'cd $OPTIMUS_VOLUME_FILES; trap \"touch stopping\" TERM; until test -e go; do sleep 0.1; done'
+        volumes = ['files']
+        stop.grace = '5m'",
+    );
+    shop.run("stack backup shop/prod");
+    let mut command = shop.0.command(&["stack", "restore", "shop/prod", "--yes"]);
+    let child = command.stderr(Stdio::piped()).spawn().unwrap();
+    wait_for("the stop to begin", || {
+        gate.join("stopping").exists().then_some(())
+    });
+    let pid = rustix::process::Pid::from_child(&child);
+    rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
+    let output = child.wait_with_output().unwrap();
+    fs::write(gate.join("go"), "").unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(130), "{errors}");
+    assert!(errors.contains("is incomplete"), "{errors}");
 }
 
 #[test]

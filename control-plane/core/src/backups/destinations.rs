@@ -196,7 +196,7 @@ pub(super) fn select_node(
         BackupTask::Restore { in_place: true, .. } if uses_dump_command(state, key) => match running_replica_node(state, key) {
             Some(node) if !is_local || node == point.node => Ok(node),
             Some(_) => Err(format!("no replica of {key} is running on the node that has the backup; restore with `--to-new-volume`")),
-            None => Err(format!("the restore command of {key} needs a running replica, and none is running")),
+            None => Err(format!("the restore command of {key} needs a running replica, and none is running; if it cannot start on its data, stop it, move the files aside with `optimus run {key} -- COMMAND`, restart it and retry")),
         },
         BackupTask::Restore { in_place: true, paths, .. } => in_place_node(state, key, point, paths),
         BackupTask::Restore { .. } => restore_node(state, key, point, &point.volumes, false),
