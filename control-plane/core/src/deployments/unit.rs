@@ -261,8 +261,8 @@ pub(crate) fn target(
                 && membership(state, key, run.release) == membership(state, key, release.number)
         })
     };
-    // An automatic rollback waits until a backup or a restore has started the workload again.
-    let is_stopped = workload.stopped && !(is_automatic && workload.is_meant_to_run());
+    // A backup or a restore starts the workload again, so it must not keep the code.
+    let is_stopped = !workload.is_meant_to_run();
     if is_stopped && release.spec.kind != Kind::Job {
         Err(LeftAlone::Stopped)
     } else if is_automatic && !release.spec.update.auto_rollback {
@@ -362,16 +362,17 @@ pub(crate) fn left_in_place<'a>(
     key: &'a WorkloadKey,
 ) -> Option<(BTreeSet<u64>, Vec<Member<'a>>)> {
     let left = left_units(state, state.workload(key)?).next()?;
-    let units = BTreeSet::from([left]);
-    let members = others(state, key, &units, Initiator::User);
+    let own = BTreeSet::from([left]);
+    let units = &own | &unfinished_units(state, key, None, &own, Initiator::User);
+    let members = followers(state, key, &own, &units, Initiator::User);
     let remains = |member: &Member<'_>| {
         member.target.is_ok() && !state.pending_rollbacks.contains_key(&member.workload.key)
     };
     members.iter().any(remains).then_some((units, members))
 }
 
-/// Returns the earlier deploys that a member of `units` never finished, and passes when it returns. `key` itself counts
-/// if it returns to `previous`.
+/// Returns the earlier deploys that a member of `units` never finished, and passes when it returns or has passed already.
+/// `key` itself returns to `previous`, or stays.
 pub(crate) fn unfinished_units(
     state: &State,
     key: &WorkloadKey,
@@ -381,8 +382,8 @@ pub(crate) fn unfinished_units(
 ) -> BTreeSet<u64> {
     let returning = others(state, key, units, initiator)
         .into_iter()
-        .filter_map(|member| Some((&member.workload.key, member.target.ok()?)))
-        .chain(previous.map(|to| (key, to)));
+        .map(|Member { workload, target }| (&workload.key, target.unwrap_or(workload.release)))
+        .chain((state.workload(key)).map(|row| (key, previous.unwrap_or(row.release))));
     let passed = returning.flat_map(|(member, to)| {
         let releases: Vec<u64> = state
             .releases_of(member)

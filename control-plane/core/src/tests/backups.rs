@@ -1038,19 +1038,29 @@ fn offline_backup_stops_and_restarts_workload() {
     assert_eq!(harness.row().points.len(), 1);
 }
 
+fn deploy_db_and_web_twice(harness: &mut BackupHarness) {
+    let first = harness.world.state.release(&key("db"), 1).unwrap();
+    let mut db = WorkloadSpec::clone(&first.spec);
+    db.backup.as_mut().unwrap().consistency = Consistency::Stopped;
+    for upload in [1, 2] {
+        let specs = vec![("db", db.clone()), ("web", spec())];
+        super::verdicts::deploy_upload(&mut harness.world, upload, specs);
+    }
+}
+
+fn upload_of_db(world: &World) -> u8 {
+    let running = world.replicas("db")[0].release;
+    let release = world.state.release(&key("db"), running).unwrap();
+    release.spec.artifact.unwrap().0[0]
+}
+
 #[test]
 fn workload_that_a_backup_or_restore_has_stopped_follows_its_deploy_afterwards() {
     for (restores, user_stops) in [(false, false), (true, false), (false, true)] {
         let mut harness = BackupHarness::new(policy());
         harness.request(BackupTask::Backup);
         let snapshot = harness.row().points[0].snapshot.clone();
-        let first = harness.world.state.release(&key("db"), 1).unwrap();
-        let mut db = WorkloadSpec::clone(&first.spec);
-        db.backup.as_mut().unwrap().consistency = Consistency::Stopped;
-        for upload in [1, 2] {
-            let specs = vec![("db", db.clone()), ("web", spec())];
-            super::verdicts::deploy_upload(&mut harness.world, upload, specs);
-        }
+        deploy_db_and_web_twice(&mut harness);
         harness.request(match restores {
             true => BackupTask::Restore {
                 snapshot,
@@ -1081,9 +1091,7 @@ fn workload_that_a_backup_or_restore_has_stopped_follows_its_deploy_afterwards()
             world.apply(Command::Restart { key, deployment });
             world.run(20);
         }
-        let running = world.replicas("db")[0].release;
-        let code = world.state.release(&key("db"), running).unwrap();
-        assert_eq!(code.spec.artifact.unwrap().0[0], 1 + u8::from(user_stops));
+        assert_eq!(upload_of_db(world), 1 + u8::from(user_stops));
         let web = world.state.workload(&key("web")).unwrap();
         let problem = &crate::problems::of_workload(&world.state, None, web, world.now)[0];
         let end = match user_stops {
@@ -1092,6 +1100,21 @@ fn workload_that_a_backup_or_restore_has_stopped_follows_its_deploy_afterwards()
         };
         assert!(problem.summary.ends_with(end), "{}", problem.summary);
     }
+}
+
+#[test]
+fn rollback_of_a_deploy_includes_the_workload_that_a_backup_has_stopped() {
+    let mut harness = BackupHarness::new(policy());
+    deploy_db_and_web_twice(&mut harness);
+    harness.request(BackupTask::Backup);
+    let action = DeploymentAction::RollBackDeploy { code_only: false };
+    harness.world.deployment_action("web", action);
+    for _ in 0..30 {
+        harness.settle();
+        harness.world.run(1);
+    }
+    assert_eq!(upload_of_db(&harness.world), 1);
+    assert_eq!(harness.row().run(1).unwrap().phase, BackupPhase::Failed);
 }
 
 #[test]
