@@ -150,6 +150,7 @@ impl Applier<'_> {
                 record.finds_nothing = false;
                 if workload.stable == Some(release) && workload.release == release {
                     self.record_rotated_secrets(key, release);
+                    self.lift_rejection(&workload);
                 }
             }
             ReleaseFinding::Failing | ReleaseFinding::Recovered => {
@@ -272,12 +273,44 @@ impl Applier<'_> {
         {
             watch.lapsed_at = None;
         }
+        self.lift_rejection(workload);
         let record = self.record_mut(key, stable)?;
         if (record.is_proven() && !record.has_only_failed()) || record.is_rejected() {
             return None;
         }
         let reason = self.failure_of(key, stable)?;
         self.reject(key, stable, &reason);
+        Some(())
+    }
+
+    /// Lifts the rejection of a release that is back because its replacement failed, and that has worked since. Its
+    /// failure had another cause, and the next release needs it as a baseline.
+    fn lift_rejection(&mut self, workload: &Workload) -> Option<()> {
+        let key = &workload.key;
+        let release = workload
+            .stable
+            .filter(|stable| *stable == workload.release)?;
+        let record = self.state.release_record(key, release)?;
+        let Verdict::Rejected { reason, .. } = &record.verdict else {
+            return None;
+        };
+        let mut ready_since = (self.state.allocs_of(key))
+            .filter(|alloc| alloc.run && alloc.release == release && alloc.is_ready())
+            .filter_map(|alloc| alloc.status.as_ref()?.ready_since);
+        let has_worked = match **reason {
+            Reason::AnalysisFailed { .. } => record.served.is_some(),
+            Reason::CrashLoop { .. } => ready_since.any(|at| self.at.since(at) >= WATCH_PERIOD),
+            _ => false,
+        };
+        drop(ready_since);
+        if !has_worked || self.failure_of(key, release).is_some() {
+            return None;
+        }
+        for number in self.equivalents(key, release) {
+            let record = self.record_mut(key, number)?;
+            record.verdict = Verdict::Unverified;
+            record.has_crashed = false;
+        }
         Some(())
     }
 

@@ -371,6 +371,66 @@ fn rollback_skips_a_release_that_was_failing_when_it_was_replaced() {
     );
 }
 
+fn judge_first_release(world: &mut World, finding: ReleaseFinding) {
+    let step = DeploymentStep::Judge {
+        key: key("web"),
+        release: 1,
+        finding,
+    };
+    world.apply(Command::Plan(Plan {
+        deployments: vec![step],
+        ..Plan::default()
+    }));
+}
+
+#[test]
+fn rejected_release_that_is_back_and_works_is_a_baseline_again() {
+    for crashes in [false, true] {
+        let mut site = Site {
+            world: World::new(1),
+            watch: ErrorWatch::default(),
+        };
+        site.deploy(version(1));
+        // A missing dependency makes the first release fail its watch period.
+        if crashes {
+            let replica = site.world.replicas("web").remove(0);
+            site.world.seq += 1;
+            let status = AllocStatus {
+                seq: site.world.seq,
+                reason: Some(Reason::CrashLoop {
+                    restarts: 5,
+                    next_start: site.world.now,
+                    last: Box::new(Reason::Cancelled),
+                }),
+                ..replica.status.as_deref().unwrap().clone()
+            };
+            site.world.apply(Command::Report {
+                node: replica.node,
+                statuses: vec![status],
+                gone: vec![],
+            });
+        } else {
+            judge_first_release(&mut site.world, ReleaseFinding::Failing);
+        }
+        let finding = ReleaseFinding::WatchEnded {
+            has_errors: true,
+            period: Some(Span(0)),
+        };
+        judge_first_release(&mut site.world, finding);
+        site.world.behaviour.insert(2, Behaviour::NeverReady);
+        site.deploy(version(2));
+        assert!(site.record(1).is_rejected(), "{crashes}");
+        site.idle(150);
+        site.restart();
+        site.idle(400);
+        site.serve(20);
+        site.deploy(version(500));
+        site.serve(40);
+        assert_eq!(site.running().spec.run, version(1).run, "{crashes}");
+        assert!(!site.record(1).is_rejected(), "{crashes}");
+    }
+}
+
 #[test]
 fn failure_outlasts_a_restart_and_ends_with_a_good_request() {
     let mut site = Site {
@@ -1140,6 +1200,23 @@ fn manual_rollback_of_overlapping_deploys_ends_on_one_upload() {
 }
 
 #[test]
+fn rest_of_overlapping_deploys_follows_a_member_that_has_returned_alone() {
+    let all = DeploymentAction::RollBackDeploy { code_only: false };
+    let reject = DeploymentAction::Reject { release: 3 };
+    for (name, action) in [("web", all.clone()), ("api", all), ("api", reject)] {
+        let mut world = site_with_secret().world;
+        deploy_pair(&mut world, 1, version(1));
+        deploy_pair(&mut world, 2, awaiting_promotion());
+        deploy_pair(&mut world, 3, awaiting_promotion());
+        world.deployment_action("web", DeploymentAction::RollBack { to: None });
+        world.run(20);
+        world.deployment_action(name, action);
+        world.run(20);
+        assert_eq!(uploads(&world), [1, 1], "{name}");
+    }
+}
+
+#[test]
 fn secret_that_only_a_held_release_uses_is_rotated() {
     let mut site = site_with_secret();
     site.deploy(version(1));
@@ -1167,7 +1244,7 @@ fn second_rollback_warns_that_it_undoes_the_first() {
 #[test]
 fn failing_requests_skip_the_unproven_release_before_a_rotation() {
     let rollbacks: [Action; 2] = [Site::roll_back, |site| {
-        let finding = crate::state::ReleaseFinding::Regressed {
+        let finding = ReleaseFinding::Regressed {
             what: "its requests fail".to_owned(),
         };
         site.world.apply(Command::Plan(Plan {
