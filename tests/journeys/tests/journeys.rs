@@ -210,6 +210,15 @@ fn regression_journeys_have_no_violation() {
             Wait(480),
             Recover,
         ],
+        vec![
+            Traffic(false),
+            Action::Deploy(Deploy::sound()),
+            Action::Stop(App::Web),
+            Traffic(true),
+            Wait(480),
+            deploy(App::Web, Flaw::Errors),
+            Wait(150),
+        ],
     ] {
         let script = [start.as_slice(), rest.as_slice()].concat();
         let record = journey::run(&mut FastDriver::newest(), &script, |_| true);

@@ -38,6 +38,8 @@ struct Unit {
     /// The workloads that have a sound release to return to, and have not been changed since the deploy.
     members: Vec<App>,
     rolled_back_at: Option<u64>,
+    /// The seconds for which each member was stopped, and so could not prove its release.
+    stopped_for: BTreeMap<App, u64>,
 }
 
 impl Rollbacks {
@@ -69,6 +71,12 @@ impl Rollbacks {
 
     fn track_units(&mut self, step: &Step<'_>) {
         for (upload, unit) in &mut self.units {
+            for app in App::ALL {
+                let seen = step.before.of(app);
+                if seen.stopped && runs_upload(seen, *upload) {
+                    *unit.stopped_for.entry(app).or_default() += step.after.now - step.before.now;
+                }
+            }
             if let Action::RollBack(app, Rollback::Deploy) = step.action
                 && step.names(*app)
                 && unit.members.contains(app)
@@ -120,14 +128,18 @@ impl Rollbacks {
                 },
             );
         }
-        for seen in &step.after.workloads {
+        for app in App::ALL {
+            let seen = step.after.of(app);
             for (index, rollout) in seen.rollouts.iter().enumerate() {
                 let upload = rollout.program.upload;
+                let stopped_for = (self.units.get(&upload))
+                    .and_then(|unit| unit.stopped_for.get(&app).copied())
+                    .unwrap_or(0);
                 let is_passed = rollout.outcome == Outcome::Done
                     && seen.target.is_some_and(|program| program.upload < upload)
                     && seen.rollouts[index..].iter().any(|later| {
                         !later.program.is_sound()
-                            && later.began < rollout.began + step.pace.proven_after
+                            && later.began < rollout.began + stopped_for + step.pace.proven_after
                     });
                 // A rollout that never finished is undone with the one that superseded it.
                 let is_undone = rollout.outcome == Outcome::Cancelled
