@@ -772,7 +772,7 @@ impl Backups {
         }
         safety_dump.mark_complete();
         restored.location = format!(
-            "loaded by the `backup.load` command; the previous data is kept in {} until the next restore{earlier}",
+            "loaded by the `backup.load` command; the previous data is kept in {} for a day, and then until the next restore{earlier}",
             previous.display()
         );
         BackupEvent::Done(BackupTaskOutput::Restored(restored))

@@ -183,7 +183,7 @@ impl Staging {
             false => ", beside the data from before earlier restores",
         };
         format!(
-            "in place; the previous data is kept in {} until the next restore{earlier}",
+            "in place; the previous data is kept in {} for a day, and then until the next restore{earlier}",
             self.previous_dir().display()
         )
     }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use optimus_api_types::v1::{
-    BackupRunResponse, CreateBackupRequest, RecoveryPoint, RestorePreview, RestoreRequest, Stack,
-    StackActionResponse, StartStackRequest, StopStackRequest, Workload, WorkloadBackups,
+    BackupRunResponse, CreateBackupRequest, PlannedRestore, RecoveryPoint, RestorePreview,
+    RestoreRequest, Stack, StackActionResponse, StartStackRequest, StopStackRequest, Workload,
+    WorkloadBackups,
 };
 use optimus_common::backup::RESTORE_WILL_FAIL;
 use optimus_common::spec::{Kind, MountSource, WorkloadSpec};
@@ -575,7 +576,7 @@ pub(super) async fn restore(
     }
     if !args.dry_run {
         let warning = format!(
-            "This will stop {target} and replace its data with these backups. The current data is kept until the next restore."
+            "This will stop {target} and replace its data with these backups. The current data is kept for a day, and then until the next restore."
         );
         confirm_required(&terminal, args.yes, &warning)?;
         apply(&target, &resumed, &restores, args, limit).await?;
@@ -631,7 +632,17 @@ async fn apply(
             return Err(failure);
         }
     }
-    let request = StopStackRequest { suspend: true };
+    let planned = restores
+        .iter()
+        .map(|Restore { member, backup }| PlannedRestore {
+            workload: member.key.workload.clone(),
+            backup: backup.id.clone(),
+            at: args.at,
+        });
+    let request = StopStackRequest {
+        suspend: true,
+        restores: planned.collect(),
+    };
     let headline = format!("cannot restore {target}, so nothing was changed");
     let client = &target.session.client;
     let stopped = client

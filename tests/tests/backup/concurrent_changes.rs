@@ -373,6 +373,42 @@ fn retry_of_a_stack_restore_keeps_the_originals_of_its_finished_steps() {
 }
 
 #[test]
+fn retry_of_a_stack_restore_does_not_select_a_backup_of_the_mixed_data() {
+    let shop = Shop::start();
+    shop.finish("web", 1);
+    shop.deploy(
+        "worker",
+        "run = 'exec sleep 6000'
+        volumes = ['files']
+        backup.dump = 'cat $OPTIMUS_VOLUME_FILES/rows'
+        backup.load = 'cat >$OPTIMUS_VOLUME_FILES/rows'",
+    );
+    let rows = shop.0.path("host/volumes/shop/prod/files/rows");
+    fs::write(&rows, "backed up").unwrap();
+    shop.run("stack backup shop/prod");
+    fs::write(&rows, "damaged").unwrap();
+    // A stopped workload cannot load its dump, so only `web` is restored.
+    shop.run("stop worker");
+    let restore = || shop.0.run(&["stack", "restore", "shop/prod", "--yes"]);
+    assert_ne!(restore().code, 0);
+    shop.run("stack start shop/prod");
+    shop.run("stack backup shop/prod");
+
+    let refused = restore().expect(5).all();
+    assert!(refused.contains("did not reach this workload"), "{refused}");
+    shop.0
+        .run(&["backup", "restore", "worker", "--yes"])
+        .expect(5);
+    let status = || shop.0.run(&["status", "--json"]).stdout;
+    let problems = status();
+    assert!(problems.contains("but not of this one"), "{problems}");
+    let (_, advice) = problems.split_once("continue it with `optimus ").unwrap();
+    shop.run(&format!("{} --yes", advice.split('`').next().unwrap()));
+    assert_eq!(fs::read_to_string(&rows).unwrap(), "backed up");
+    assert!(!status().contains("restore_incomplete"), "{}", status());
+}
+
+#[test]
 fn interrupted_stack_restore_says_that_it_is_incomplete() {
     let shop = Shop::start();
     shop.finish("web", 1);
@@ -396,6 +432,29 @@ fn interrupted_stack_restore_says_that_it_is_incomplete() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(130), "{errors}");
     assert!(errors.contains("is incomplete"), "{errors}");
+
+    let status = || shop.0.run(&["status", "--json"]).stdout;
+    assert!(
+        status().contains("has not replaced its data"),
+        "{}",
+        status()
+    );
+    fs::remove_file(gate.join("stopping")).unwrap();
+    wait_for("the worker to end", || {
+        (shop.worker()["running"] == 0).then_some(())
+    });
+    shop.run("backup run worker");
+    let refused = shop
+        .0
+        .run(&["stack", "restore", "shop/prod", "--yes"])
+        .expect(5)
+        .all();
+    assert!(refused.contains("did not reach this workload"), "{refused}");
+
+    fs::remove_file(gate.join("go")).unwrap();
+    shop.run("stack start shop/prod");
+    assert!(!status().contains("restore_incomplete"), "{}", status());
+    fs::write(gate.join("go"), "").unwrap();
 }
 
 #[test]

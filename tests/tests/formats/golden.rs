@@ -1282,7 +1282,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 11] {
+fn stack_commands() -> [(&'static str, Command); 12] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,
@@ -1321,6 +1321,14 @@ fn stack_commands() -> [(&'static str, Command); 11] {
             },
         ),
         ("suspend_workload", Command::SuspendWorkload { key: key() }),
+        (
+            "plan_restore",
+            Command::PlanRestore {
+                key: key(),
+                snapshot: "0123abcd".into(),
+                until: Some(Timestamp(1000)),
+            },
+        ),
         (
             "purge_logs",
             Command::PurgeLogs {

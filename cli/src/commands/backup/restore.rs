@@ -30,7 +30,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     };
     let skip_prompt = args.yes || args.beside || args.new_database.is_some() || args.dry_run;
     let warning = format!(
-        "This will stop {key} and replace its data with the backup. Services that share its volumes will stop and restart too. The current data is kept until the next restore."
+        "This will stop {key} and replace its data with the backup. Services that share its volumes will stop and restart too. The current data is kept for a day, and then until the next restore."
     );
     // Without a terminal, refuse before the preview. On a terminal, the prompt comes after it.
     if !(terminal.stdin_tty && terminal.stderr_tty) {
@@ -113,7 +113,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         Some((previewed, result)) if previewed.exceeds_result(&result) => Err(
             Failure::new(Exit::Failed, format!("the restore of {key} ended earlier than previewed"))
                 .because(format!("the preview was: {previewed}"))
-                .hint("check the restored data before you restore again: replaced data is kept only until the next restore"),
+                .hint("check the restored data before you restore again: a restore deletes the data that was replaced over a day ago"),
         ),
         _ => Ok(()),
     }

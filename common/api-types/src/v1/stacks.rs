@@ -1,5 +1,6 @@
 //! API types for a stack: everything that runs in one environment of a project.
 
+use optimus_common::Timestamp;
 use optimus_common::ids::Name;
 use optimus_common::spec::{MountedVolume, StackStorage, VolumeSource};
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,22 @@ pub struct StopStackRequest {
     /// deployments, and is refused during a rollout. A later stop removes the mark.
     #[serde(default)]
     pub suspend: bool,
+    /// The restores that will follow, which need the `backup` permission. Until one has succeeded, its workload has the
+    /// problem `restore_incomplete`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restores: Vec<PlannedRestore>,
+}
+
+/// One step of the restore of a stack.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PlannedRestore {
+    pub workload: Name,
+    /// The ID of the backup.
+    pub backup: String,
+    /// The point in time, for a continuous backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
 }
 
 /// The optional body of `stack:start`.

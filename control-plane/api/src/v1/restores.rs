@@ -129,6 +129,18 @@ fn select_unnamed<'a>(
         let ambiguity = Some((AmbiguousRestore::PartlyLoaded, choices));
         return Ok(Selection { point, ambiguity });
     }
+    if let Some(plan) = state.planned_restore(key, now).filter(|plan| {
+        request.at.is_none() && !request.beside && plan.planned_at < point.reported_at
+    }) {
+        let choices = format!(
+            "`{}` continues that restore; `--backup {:.8}` restores the backup of {}",
+            plan.command(key),
+            point.snapshot,
+            point.at
+        );
+        let ambiguity = Some((AmbiguousRestore::StackIncomplete, choices));
+        return Ok(Selection { point, ambiguity });
+    }
     let selected = match request.at {
         // An upgrade is always rehearsed on the current data.
         _ if request.rehearsal => Ok(point),

@@ -1,13 +1,16 @@
 //! Handlers for a stack, which is all workloads of an environment.
 
 use axum::response::Response;
-use optimus_api_types::v1::{Stack, StackActionResponse, StartStackRequest, StopStackRequest};
-use optimus_common::DeploymentId;
+use optimus_api_types::v1::{
+    PlannedRestore, Stack, StackActionResponse, StartStackRequest, StopStackRequest,
+};
+use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::backups::Overlap;
 use optimus_core::stacks::{self, StackAction};
-use optimus_core::state::{Command, EnvironmentKey, State};
+use optimus_core::state::{Command, EnvironmentKey, Feature, State};
 use optimus_core::view;
 
+use super::backups::{backup_row, find_point};
 use super::environments::{environment_key, environment_scope, not_found_error};
 use super::{ReadQuery, actions};
 use crate::auth::Permission;
@@ -60,6 +63,24 @@ pub(crate) async fn remove_stack(ctx: Ctx) -> Result<Response, ApiError> {
     act(ctx, StackAction::Remove).await
 }
 
+fn plan_restore(
+    state: &State,
+    stack: &EnvironmentKey,
+    restore: &PlannedRestore,
+) -> Result<Command, ApiError> {
+    let key = WorkloadKey {
+        project: stack.project.clone(),
+        environment: stack.environment.clone(),
+        workload: restore.workload.clone(),
+    };
+    let point = find_point(backup_row(state, &key)?, &key, &restore.backup)?;
+    Ok(Command::PlanRestore {
+        snapshot: point.snapshot.clone(),
+        until: restore.at.filter(|_| point.continuous),
+        key,
+    })
+}
+
 async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
     let key = environment_key(&ctx)?;
     let bytes = if matches!(action, StackAction::Start | StackAction::Stop) {
@@ -68,14 +89,30 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
     } else {
         actions::read_empty_body(&mut ctx).await?
     };
-    let (action, workloads) = match action {
-        _ if bytes.is_empty() => (action, vec![]),
-        StackAction::Start => (action, json::parse::<StartStackRequest>(&bytes)?.workloads),
-        StackAction::Stop if json::parse::<StopStackRequest>(&bytes)?.suspend => {
-            (StackAction::Suspend, vec![])
+    let (action, workloads, restores) = match action {
+        _ if bytes.is_empty() => (action, vec![], vec![]),
+        StackAction::Start => (
+            action,
+            json::parse::<StartStackRequest>(&bytes)?.workloads,
+            vec![],
+        ),
+        StackAction::Stop => {
+            let StopStackRequest { suspend, restores } = json::parse(&bytes)?;
+            (
+                if suspend {
+                    StackAction::Suspend
+                } else {
+                    action
+                },
+                vec![],
+                restores,
+            )
         }
-        _ => (action, vec![]),
+        _ => (action, vec![], vec![]),
     };
+    if !restores.is_empty() {
+        ctx.require(Permission::Backup, &environment_scope(&key))?;
+    }
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let starts = matches!(action, StackAction::Start | StackAction::Restart);
@@ -105,6 +142,9 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
             Command::Restart { key, .. } | Command::Scale { key, .. } => workloads.is_empty() || workloads.contains(&key.workload),
             _ => true,
         });
+        for restore in restores.iter().filter(|_| state.supports(Feature::Suspensions)) {
+            commands.push(plan_restore(state, &key, restore)?);
+        }
         Ok((!commands.is_empty()).then_some(Command::Batch(commands)))
     })
     .await?;

@@ -602,6 +602,9 @@ impl Applier<'_> {
                 row.rewinds.extend(to.map(|to| Rewind { to, at }));
                 let excess = row.rewinds.len().saturating_sub(REWINDS_MAX);
                 row.rewinds.drain(..excess);
+                if phase == BackupPhase::Succeeded {
+                    self.end_planned_restore(key, row, snapshot);
+                }
             }
             BackupTask::Restore {
                 snapshot,

@@ -43,6 +43,7 @@ mod otlp;
 mod overrides;
 mod pipelines;
 mod plan;
+mod planned_restores;
 mod pools;
 mod quotas;
 mod release_commits;
@@ -230,6 +231,11 @@ impl Applier<'_> {
             }
             Command::StopWorkload { key } => self.stop_workload(key),
             Command::SuspendWorkload { key } => self.suspend(key, StopCause::StackRestore),
+            Command::PlanRestore {
+                key,
+                snapshot,
+                until,
+            } => self.plan_restore(&key, snapshot, until),
             Command::RemoveWorkload { key } => self.remove_workload(key),
             Command::Plan(plan) => self.apply_plan(plan),
             Command::Report {

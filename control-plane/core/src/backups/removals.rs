@@ -31,6 +31,10 @@ pub enum AmbiguousRestore {
         "the newest backup was taken after a restore that loaded only part of its data, so the restore needs `--backup` or `--at`"
     )]
     PartlyLoaded,
+    #[error(
+        "the newest backup was taken after a stack restore that did not reach this workload; `optimus status` has the command that continues it, and `--at 0s` selects the newest backup"
+    )]
+    StackIncomplete,
 }
 
 /// The removal of a volume, and its last backup.

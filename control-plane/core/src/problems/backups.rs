@@ -72,6 +72,35 @@ pub(super) fn incomplete_restore(
     now: Timestamp,
 ) -> Option<Problem> {
     let row = state.backups.get(key)?;
+    let mut problem = partial_load(key, row).or_else(|| skipped_by_stack(state, key, row, now))?;
+    if now.since(problem.since?) >= INCOMPLETE_RESTORE_RECENT {
+        problem.severity = ProblemSeverity::Notice;
+    }
+    Some(problem)
+}
+
+fn skipped_by_stack(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    now: Timestamp,
+) -> Option<Problem> {
+    let is_restoring = row.live().any(|run| backups::replaces_data(&run.task));
+    let plan = state.planned_restore(key, now).filter(|_| !is_restoring)?;
+    let summary = match plan.is_mixed {
+        true => "a stack restore has replaced the data of other workloads, but not of this one",
+        false => "a stack restore has stopped it, but has not replaced its data",
+    };
+    let next_step = format!(
+        "if that restore has ended, continue it with `{}`",
+        plan.command(key)
+    );
+    let mut problem = warning(codes::RESTORE_INCOMPLETE, summary.to_owned(), next_step);
+    problem.since = Some(plan.planned_at);
+    Some(problem)
+}
+
+fn partial_load(key: &WorkloadKey, row: &BackupRow) -> Option<Problem> {
     let run = backups::incomplete_load(row, |_| true)?;
     let backup = backups::point_of(row, &run.task)
         .map_or("ID".to_owned(), |point| format!("{:.8}", point.snapshot));
@@ -82,9 +111,6 @@ pub(super) fn incomplete_restore(
     );
     problem.since = run.ended_at;
     problem.evidence.push(run.message.clone());
-    if now.since(run.ended_at?) >= INCOMPLETE_RESTORE_RECENT {
-        problem.severity = ProblemSeverity::Notice;
-    }
     Some(problem)
 }
 

@@ -125,6 +125,9 @@ pub struct BackupRow {
     /// The latest periods in which WAL archiving was turned off, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wal_pauses: Vec<WalPause>,
+    /// Set by a stack restore, until a restore has replaced the data. Read it with [`super::State::planned_restore`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned_restore: Option<super::PlannedRestore>,
 }
 
 /// The server that can open a backup. The backup may outlive the database and its releases.

@@ -164,7 +164,7 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
       {inPlace && (
         <>
           <Banner tone="warn" title={orphaned ? "This will replace the current data with the backup." : `This will stop ${workload.workload}, replace its data with the backup, and start it again.`}>
-            The current data will be kept until the next restore.
+            The current data will be kept for a day, and then until the next restore.
           </Banner>
           <ConfirmName name={workload.workload} />
         </>

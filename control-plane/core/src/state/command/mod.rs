@@ -467,6 +467,12 @@ pub enum Command {
     SuspendWorkload {
         key: WorkloadKey,
     },
+    /// Records the backup that the restore of a stack will use for a workload.
+    PlanRestore {
+        key: WorkloadKey,
+        snapshot: String,
+        until: Option<Timestamp>,
+    },
 }
 
 impl Command {

@@ -114,7 +114,7 @@ impl Gated for Command {
             ),
             Self::Audit(_) => Feature::Audit,
             Self::RemoveEnvironment { .. } => Feature::Environments,
-            Self::SuspendWorkload { .. } => Feature::Suspensions,
+            Self::SuspendWorkload { .. } | Self::PlanRestore { .. } => Feature::Suspensions,
             Self::PurgeLogs { .. } => Feature::LogPurges,
             Self::FlushEvents { .. } => Feature::EventRepeats,
             Self::SetSecurityPolicy { .. } => Feature::SecurityPolicies,
