@@ -423,6 +423,7 @@ pub async fn deployment_failure(
         from_release,
         release,
         also_rolled_back,
+        not_rolled_back,
         ..
     } = &progress.deployment;
     let (exit, message) = match (phase, from_release) {
@@ -461,6 +462,9 @@ pub async fn deployment_failure(
         let names = plain_text(&also_rolled_back.join(", "));
         failure.detail.push(format!("also rolled back: {names}"));
     }
+    failure
+        .detail
+        .extend(not_rolled_back.iter().map(|note| plain_text(note)));
     if let Some(Reason::BuildFailed { last_lines, .. }) =
         reason.as_ref().map(|reason| &reason.detail)
         && !last_lines.is_empty()

@@ -6,7 +6,7 @@ use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::change_report;
-use crate::ui::error::Failure;
+use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::Terminal;
 
 pub const APPROVE: &str = "Examples:
@@ -133,6 +133,14 @@ async fn send_action(
     if matches!(action, "pause" | "abort") {
         if !response.value.changed {
             terminal.note("nothing to do: already in the requested state");
+        }
+        for note in response
+            .value
+            .deployment
+            .iter()
+            .flat_map(|row| &row.not_rolled_back)
+        {
+            change_report::warn(&terminal, &escape_control(note));
         }
         let returning = response
             .value

@@ -256,13 +256,15 @@ fn rollback_names_the_workloads_that_returned_with_it() {
     let fake = api(
         |_| Deployment {
             also_rolled_back: vec!["api".into(), "worker".into()],
+            not_rolled_back: vec!["store still runs the same deploy".into()],
             ..failed(DeploymentPhase::RolledBack, Some(1))
         },
         |_| vec![],
     );
     let output = project_env(&fake).run(&["deploy"]).expect(6);
     assert!(
-        output.err.contains("also rolled back: api, worker"),
+        output.err.contains("also rolled back: api, worker")
+            && output.err.contains("store still runs the same deploy"),
         "{}",
         output.err
     );

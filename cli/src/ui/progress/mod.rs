@@ -440,6 +440,7 @@ mod tests {
             traffic: None,
             way: vec![],
             also_rolled_back: vec![],
+            not_rolled_back: vec![],
             promoted: true,
         }
     }
@@ -475,6 +476,22 @@ mod tests {
             devices: vec![],
             volumes: vec![],
         }
+    }
+
+    #[test]
+    fn summary_does_not_call_a_workload_deployed_that_was_rolled_back() {
+        let mut job = deployment(DeploymentPhase::Succeeded, 0);
+        job.key.workload = Name::new("migrate").unwrap();
+        let web = Deployment {
+            also_rolled_back: vec!["migrate".into()],
+            ..deployment(DeploymentPhase::RolledBack, 2)
+        };
+        let lines = summary::summary_lines(&[job, web], &[], &[], Paint(false));
+        assert!(
+            lines[0].ends_with("migrate release 2: rolled back with web"),
+            "{lines:?}"
+        );
+        assert!(!lines[0].contains("deployed"), "{lines:?}");
     }
 
     #[test]

@@ -19,7 +19,17 @@ pub fn summary_lines(
 ) -> Vec<String> {
     let mut rows: Vec<(&WorkloadKey, (&str, Style), String)> = deployments
         .iter()
-        .map(|deployment| (&deployment.key, outcome(deployment), describe(deployment)))
+        .map(|deployment| match rolled_back_by(deployments, deployment) {
+            Some(cause) => (
+                &deployment.key,
+                (DeploymentPhase::RolledBack.as_str(), Paint::bad as Style),
+                format!(
+                    "{} release {}: rolled back with {}",
+                    deployment.key, deployment.release, cause.workload
+                ),
+            ),
+            None => (&deployment.key, outcome(deployment), describe(deployment)),
+        })
         .collect();
     rows.extend(unchanged.iter().map(|key| {
         (
@@ -42,6 +52,16 @@ pub fn summary_lines(
             format!("{} {text}", style(paint, &format!("{label:<width$}")))
         })
         .collect()
+}
+
+/// Returns the workload whose failure has undone a deployment that was last seen to have succeeded.
+fn rolled_back_by<'a>(deployments: &'a [Deployment], done: &Deployment) -> Option<&'a WorkloadKey> {
+    let names_it = |row: &&Deployment| {
+        (&row.key.project, &row.key.environment) == (&done.key.project, &done.key.environment)
+            && (row.also_rolled_back.iter()).any(|name| name == done.key.workload.as_str())
+    };
+    let cause = deployments.iter().find(names_it)?;
+    (done.phase == DeploymentPhase::Succeeded).then_some(&cause.key)
 }
 
 fn outcome(deployment: &Deployment) -> (&'static str, Style) {

@@ -83,6 +83,9 @@ pub struct Deployment {
     /// The other workloads of the environment that were rolled back because this deployment failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_rolled_back: Vec<String>,
+    /// A sentence for each workload that has not returned with this rollback. Empty once a later deployment has started.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_rolled_back: Vec<String>,
     /// Set only in a list that was requested with `changes=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<Box<DeploymentChange>>,

@@ -20,18 +20,6 @@ impl Applier<'_> {
         self.halt(workload, cause, false)
     }
 
-    /// Returns whether a backup has stopped a workload, or a restore is replacing or testing its data.
-    pub(super) fn is_held_by_backup(&self, key: &WorkloadKey) -> bool {
-        let is_restoring = |run: &Arc<BackupRun>| {
-            crate::backups::replaces_data(&run.task)
-                && matches!(run.phase, BackupPhase::Working | BackupPhase::Starting)
-        };
-        let is_suspended = |row: &Arc<Workload>| row.stopped && row.is_meant_to_run();
-        self.state.supports(Feature::Suspensions)
-            && (self.state.workload(key).is_some_and(is_suspended)
-                || (self.state.backups.get(key)).is_some_and(|row| row.live().any(is_restoring)))
-    }
-
     /// Returns whether the backup or the restore that stopped a workload should still start it.
     pub(super) fn awaits_resumption(&self, key: &WorkloadKey) -> bool {
         // A run may have stopped it before the cluster recorded causes.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::backups::is_held_by_backup;
 use crate::deployments::restore::Kept;
 use crate::deployments::unit::{self, Initiator};
 use crate::deployments::unit_report::follower_reason;
@@ -139,7 +140,9 @@ impl Applier<'_> {
         loop {
             let mut pending = self.state.pending_rollbacks.keys();
             let Some(key) = pending
-                .find(|key| !self.is_held_by_backup(key) && !self.has_dependent_rolling_back(key))
+                .find(|key| {
+                    !is_held_by_backup(self.state, key) && !self.has_dependent_rolling_back(key)
+                })
                 .cloned()
             else {
                 return;

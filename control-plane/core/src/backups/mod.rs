@@ -50,7 +50,7 @@ pub use destinations::{
     authorize_repository_access, is_local_only, node_for_repository, node_named, repository_host,
 };
 pub use overlaps::Overlap;
-pub(crate) use overlaps::restore_of_volume;
+pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
 pub use pairs::check_restore;
 pub(crate) use pairs::{is_outdated_node, is_paired, replaces_data};
 pub use recovery_key::{RepositoryId, UsedRepository, used_repositories};

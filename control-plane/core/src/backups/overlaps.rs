@@ -5,7 +5,7 @@ use std::iter;
 use optimus_common::WorkloadKey;
 
 use super::drift::replaced_volumes;
-use super::{other_users, point_of, requires_stop};
+use super::{other_users, point_of, replaces_data, requires_stop};
 use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, Feature, State, VolumeKey};
 
 /// The reason why a run cannot have its workloads stopped.
@@ -17,6 +17,21 @@ pub enum Overlap {
         "{0} was deployed or started in the meantime, so no data was read or replaced; try again"
     )]
     Started(WorkloadKey),
+}
+
+/// Returns whether a backup has stopped a workload, or a restore is replacing or testing its data.
+pub(crate) fn is_held_by_backup(state: &State, key: &WorkloadKey) -> bool {
+    let is_restoring = |row: &BackupRow| {
+        row.live().any(|run| {
+            replaces_data(&run.task)
+                && matches!(run.phase, BackupPhase::Working | BackupPhase::Starting)
+        })
+    };
+    state.supports(Feature::Suspensions)
+        && (state
+            .workload(key)
+            .is_some_and(|row| row.stopped && row.is_meant_to_run())
+            || state.backups.get(key).is_some_and(|row| is_restoring(row)))
 }
 
 /// Returns the workloads that a run stops.

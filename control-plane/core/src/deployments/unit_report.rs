@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::{Reason, Timestamp, WorkloadKey};
+use optimus_common::model::deployments::DeploymentPhase;
+use optimus_common::{Name, Reason, Timestamp, WorkloadKey};
 
 use super::unit::{Initiator, delivers_unit, is_in, membership, others, unit_of};
+use crate::backups::is_held_by_backup;
 use crate::state::{Departure, Deployment, Release, State};
 
 /// Returns the reason for which the other workloads follow the rollback or the abort of `cause`.
@@ -56,6 +58,76 @@ pub(crate) fn rolled_back_with<'s>(state: &'s State, deployment: &'s Deployment)
         .filter(|other| has_left_unit(&other.key) || has_followed(&other.key))
         .map(|other| other.key.workload.as_str())
         .collect()
+}
+
+/// Returns those of [`rolled_back_with`] whose rollback does not wait for a backup or a restore.
+pub(crate) fn returned_with<'s>(state: &'s State, deployment: &'s Deployment) -> Vec<&'s str> {
+    let mut names = rolled_back_with(state, deployment);
+    names.retain(|name| deferred(state, &deployment.key).all(|key| key.workload.as_str() != *name));
+    names
+}
+
+/// Returns the workloads beside `key` whose rollback waits for a backup or a restore.
+fn deferred<'s>(state: &'s State, key: &'s WorkloadKey) -> impl Iterator<Item = &'s WorkloadKey> {
+    state.pending_rollbacks.keys().filter(move |other| {
+        (&other.project, &other.environment) == (&key.project, &key.environment)
+            && *other != key
+            && is_held_by_backup(state, other)
+    })
+}
+
+/// Describes each workload whose code no longer matches, after a deployment was rolled back or aborted.
+pub(crate) fn not_returned_with(state: &State, deployment: &Deployment) -> Vec<String> {
+    let key = &deployment.key;
+    let is_reversed = matches!(
+        deployment.phase,
+        DeploymentPhase::RollingBack | DeploymentPhase::RolledBack
+    );
+    let Some(release) = state
+        .release(key, deployment.release)
+        .filter(|_| is_reversed)
+    else {
+        return vec![];
+    };
+    let waiting = deferred(state, key).map(|other| {
+        format!(
+            "{} will be rolled back when its backup or restore ends",
+            other.workload
+        )
+    });
+    let ahead = on_passed_deploy(state, release).map(|name| {
+        format!(
+            "{name} still runs the code of an earlier deploy that {} has left",
+            key.workload
+        )
+    });
+    left_behind(state, release)
+        .into_iter()
+        .chain(waiting)
+        .chain(ahead)
+        .collect()
+}
+
+/// Returns the workloads that run a deploy which the rollback of `release` has passed. One that was edited after that
+/// deploy returns only to the edit.
+fn on_passed_deploy<'s>(state: &'s State, release: &'s Release) -> impl Iterator<Item = &'s Name> {
+    let key = &release.key;
+    let unit = |key: &WorkloadKey, number: u64| unit_of(state, state.release(key, number)?);
+    let restored = state.workload(key).and_then(|row| unit(key, row.release));
+    let failed = unit_of(state, release);
+    let passed: BTreeSet<u64> = (state.releases_of(key))
+        .filter_map(|row| state.release_record(key, row.number)?.unit)
+        .filter(|unit| restored.is_some() && restored < Some(*unit) && Some(*unit) < failed)
+        .collect();
+    let others = state.workloads_in(&key.project, &key.environment);
+    others
+        .filter(move |other| {
+            let pending = state.pending_rollbacks.get(&other.key);
+            let target = pending.map_or(other.release, |pending| pending.to);
+            !passed.is_empty()
+                && unit(&other.key, target).is_some_and(|unit| passed.contains(&unit))
+        })
+        .map(|other| &other.key.workload)
 }
 
 /// Describes the workloads that stayed when a release was rolled back automatically.

@@ -8,7 +8,7 @@ use optimus_common::{Reason, Span};
 use super::readiness::why_never_started;
 use super::{Health, WorkloadFacts, codes, symptom};
 use crate::deployments::preflight;
-use crate::deployments::unit_report::{left_behind, rolled_back_with};
+use crate::deployments::unit_report::{not_returned_with, returned_with, rolled_back_with};
 use crate::state::{Deployment, Release, State, Verdict, Workload};
 
 /// A failed deployment that left the previous release running becomes a notice after this time.
@@ -42,16 +42,12 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
         last.reason.as_ref(),
     );
     problem.since = last.ended_at;
-    let others = rolled_back_with(health.state, last);
+    let others = returned_with(health.state, last);
     if !others.is_empty() && needs_alert(health.state, last) {
         problem.summary += &format!("; also rolled back: {}", others.join(", "));
     }
-    if last.phase != DeploymentPhase::Failed
-        && let Some(release) = health.state.release(&row.key, last.release)
-    {
-        for stayed in left_behind(health.state, release) {
-            problem.summary += &format!("; {stayed}");
-        }
+    for stayed in not_returned_with(health.state, last) {
+        problem.summary += &format!("; {stayed}");
     }
     if never_started {
         problem.severity = ProblemSeverity::Critical;

@@ -1076,6 +1076,10 @@ fn workload_that_a_backup_or_restore_has_stopped_follows_its_deploy_afterwards()
         world.deployment_action("web", DeploymentAction::Reject { release: 2 });
         world.run(10);
         assert_eq!(world.ready("db"), 0);
+        let web = crate::view::deployment(&world.state, &world.deployment("web"));
+        let waits = "db will be rolled back when its backup or restore ends";
+        assert_eq!(web.not_rolled_back, [waits]);
+        assert_eq!(web.also_rolled_back, [""; 0]);
         if user_stops {
             world.apply(Command::StopWorkload { key: key("db") });
         }

@@ -93,6 +93,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         release_step: *release_step,
         way: phase_history.iter().map(history_entry).collect(),
         also_rolled_back: also_rolled_back(state, row),
+        not_rolled_back: not_rolled_back(state, row),
         change: None,
         build: *build,
         asked_by: triggered_by.clone(),
@@ -119,12 +120,23 @@ fn also_rolled_back(state: &State, row: &Deployment) -> Vec<String> {
     let is_cause = matches!(row.phase, Failed | RollingBack | RolledBack)
         && crate::problems::needs_alert(state, row);
     match is_cause {
-        true => deployments::unit_report::rolled_back_with(state, row),
+        true => deployments::unit_report::returned_with(state, row),
         false => vec![],
     }
     .into_iter()
     .map(str::to_owned)
     .collect()
+}
+
+/// These notes describe the present, so only a workload's current deployment has them.
+fn not_rolled_back(state: &State, row: &Deployment) -> Vec<String> {
+    let is_current = state
+        .workload(&row.key)
+        .is_some_and(|workload| workload.deployment == Some(row.id));
+    match is_current && (row.aborted || crate::problems::needs_alert(state, row)) {
+        true => deployments::unit_report::not_returned_with(state, row),
+        false => vec![],
+    }
 }
 
 fn history_entry(row: &PhaseHistoryEntry) -> api::DeploymentTransition {

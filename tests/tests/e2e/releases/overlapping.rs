@@ -58,4 +58,13 @@ fn commands_report_every_service_that_returns() {
     assert!(preview.contains("web to release 1"), "{preview}");
     run("rollback web --all --yes");
     assert_eq!(releases(&cluster), [1, 1]);
+
+    assert_eq!(deploy(&cluster, "5", sound).0, 0);
+    run("set api memory=96M");
+    assert_eq!(deploy(&cluster, "6", sound).0, 0);
+    let output = run("abort web");
+    assert!(
+        output.contains("api still runs the code of an earlier deploy"),
+        "{output}"
+    );
 }
