@@ -131,6 +131,11 @@ fn regression_journeys_have_no_violation() {
             ..Deploy::default()
         })
     };
+    let with_login = |flaw_of_api| Deploy {
+        parts: vec![(App::Api, flaw_of_api), (App::Web, Flaw::None)],
+        login: true,
+        ..Deploy::default()
+    };
     let start = [Action::Deploy(Deploy::sound()), Traffic(true), Wait(483)];
     for rest in [
         vec![
@@ -219,16 +224,119 @@ fn regression_journeys_have_no_violation() {
             deploy(App::Web, Flaw::Errors),
             Wait(150),
         ],
+        vec![
+            Action::Deploy(Deploy {
+                parts: vec![(App::Api, Flaw::Errors), (App::Web, Flaw::CrashesAtOnce)],
+                ..Deploy::default()
+            }),
+            deploy(App::Web, Flaw::Errors),
+            Wait(480),
+        ],
+        vec![
+            Action::SetSecret {
+                rejected: false,
+                rotate: true,
+            },
+            Action::SetSecret {
+                rejected: true,
+                rotate: true,
+            },
+            Action::RollBack(App::Web, Rollback::Release(None)),
+            Restart(App::Web),
+        ],
+        vec![
+            Action::Deploy(Deploy {
+                login: true,
+                canary: true,
+                ..Deploy::sound()
+            }),
+            Action::Stop(App::Web),
+            Restart(App::Web),
+        ],
+        vec![
+            Traffic(false),
+            deploy(App::Api, Flaw::BreaksOff),
+            Action::Deploy(with_login(Flaw::BreaksOff)),
+            Action::RollBack(App::Web, Rollback::Code(None)),
+            Wait(480),
+            Recover,
+        ],
+        vec![
+            Traffic(false),
+            deploy(App::Web, Flaw::BreaksOff),
+            Action::Deploy(with_login(Flaw::CrashesAtOnce)),
+            Recover,
+        ],
+        vec![
+            deploy(App::Web, Flaw::CrashesLater),
+            Wait(30),
+            Action::Deploy(Deploy {
+                canary: true,
+                ..with_login(Flaw::Errors)
+            }),
+            Recover,
+        ],
+        vec![
+            deploy(App::Api, Flaw::CrashesLater),
+            Action::Deploy(Deploy {
+                parts: vec![(App::Api, Flaw::None), (App::Web, Flaw::CrashesAtOnce)],
+                ..Deploy::default()
+            }),
+            Wait(480),
+        ],
+        vec![
+            Action::Deploy(with_login(Flaw::None)),
+            Wait(480),
+            deploy(App::Web, Flaw::None),
+            Wait(30),
+            Action::Outage(true),
+            Wait(5),
+            deploy(App::Api, Flaw::Hangs),
+            Action::RollBack(App::Web, Rollback::Code(None)),
+            Recover,
+        ],
     ] {
-        let script = [start.as_slice(), rest.as_slice()].concat();
-        let record = journey::run(&mut FastDriver::newest(), &script, |_| true);
-        assert!(
-            record.violations.is_empty(),
-            "{:?}\n{}",
-            record.violations,
-            record.trace
-        );
+        assert_no_violation(&[start.as_slice(), rest.as_slice()].concat());
     }
+}
+
+fn assert_no_violation(script: &[Action]) {
+    let record = journey::run(&mut FastDriver::newest(), script, |_| true);
+    assert_eq!(record.violations, [], "{}", record.trace);
+}
+
+#[test]
+fn new_service_returns_to_its_first_release_if_the_rollback_goes_further() {
+    let deploy = |other, flaw| {
+        Action::Deploy(Deploy {
+            parts: vec![(App::Web, flaw), (other, Flaw::None)],
+            ..Deploy::default()
+        })
+    };
+    assert_no_violation(&[
+        deploy(App::Api, Flaw::None),
+        Action::Wait(480),
+        deploy(App::Store, Flaw::None),
+        deploy(App::Store, Flaw::CrashesLater),
+        Action::Wait(480),
+    ]);
+}
+
+#[test]
+fn service_that_has_never_served_need_not_return_with_its_deploy() {
+    // Without `api`, every request to `web` fails.
+    let deploy = |flaw| {
+        Action::Deploy(Deploy {
+            parts: vec![(App::Web, Flaw::None), (App::Store, flaw)],
+            ..Deploy::default()
+        })
+    };
+    assert_no_violation(&[
+        Action::Traffic(true),
+        deploy(Flaw::None),
+        deploy(Flaw::CrashesAtOnce),
+        Action::Wait(150),
+    ]);
 }
 
 #[test]

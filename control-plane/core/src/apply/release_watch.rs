@@ -213,11 +213,20 @@ impl Applier<'_> {
         row.from_release = Some(previous);
         let deployment = row.clone();
         let is_job = self.state.job(&key).is_some();
+        // A workload that only follows its deploy has not failed, so the release that returns can still be rolled back.
+        let state = &*self.state;
+        let is_proven = |row: &Release| {
+            let record = state.release_record(&key, row.number);
+            row.number != workload.release && record.is_some_and(|record| record.is_working())
+        };
+        let baseline = matches!(reason, Reason::Aborted { .. })
+            .then(|| state.baseline_among(&key, previous, is_proven))
+            .flatten();
         if let Some(row) = self.verdicts_mut(&key) {
             let record = row.releases.entry(previous).or_default();
             record.ran_at = Some(at);
             let needs_watch = !is_job && record.verdict == crate::state::Verdict::Unverified;
-            row.watch = needs_watch.then(|| Watch::new(previous, None, at));
+            row.watch = needs_watch.then(|| Watch::new(previous, baseline, at));
         }
         workload.stable = Some(previous);
         self.roll_back(&deployment, workload, previous, reason);

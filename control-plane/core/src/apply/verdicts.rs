@@ -452,7 +452,8 @@ impl Applier<'_> {
                 .get(name)
                 .is_some_and(|restored| restored < version)
             {
-                row.rolled_back_secrets.insert(name.clone(), *version);
+                let newest = row.rolled_back_secrets.entry(name.clone()).or_default();
+                *newest = *version.max(newest);
             }
         }
         Some(())

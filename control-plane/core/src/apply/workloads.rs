@@ -11,6 +11,7 @@ use super::overrides::Lineage;
 use super::side_effects::ChangeKind;
 use super::*;
 use crate::deployments::owes_release_command;
+use crate::deployments::restore::Kept;
 use crate::state::{BackupRow, ENVIRONMENTS_MAX, EnvironmentKey, ReleaseOriginRecord, is_unbuilt};
 use crate::{bindings, build_variables, databases};
 
@@ -752,7 +753,10 @@ impl Applier<'_> {
             ..
         }) = unproven.as_deref()
         {
-            workload.release = *previous;
+            // As after a rollback, a site keeps the login that the cancelled release has added.
+            let protected = (self.state.supports(Feature::Verdicts))
+                .then(|| self.restore_release(&mut workload, *previous, Kept::Protection));
+            workload.release = protected.flatten().unwrap_or(*previous);
             workload.replicas = from_replicas.unwrap_or(workload.replicas);
         }
         self.end_running(

@@ -11,6 +11,8 @@ use crate::state::{Deployment, Release, ReleaseRecord, RunPhase, State, Workload
 
 /// The request counts of this time after a deployment may still include responses of the previous release.
 pub(crate) const COUNTS_SETTLE: Span = Span::secs(30);
+/// The time that a proxy's report may take.
+const REPORT_DELAY: Span = Span::secs(3);
 /// A dependency stays the suspect for this long if its client fails its very first requests.
 const SUSPECTED_FOR: Span = Span::secs(300);
 
@@ -79,13 +81,17 @@ pub(crate) fn blame(
     }
 }
 
-/// Returns the newest deployment that replaced a different release with this one.
+/// Returns the newest deployment that replaced a different release with this one. A release that a failed rollout has
+/// restored with newer settings has none of its own, so that of its original counts.
 pub(crate) fn last_change<'s>(
     state: &'s State,
     key: &'s WorkloadKey,
     release: u64,
 ) -> Option<&'s Deployment> {
-    changes(state, key).rfind(|row| state.are_equivalent(key, row.release, release))
+    let of =
+        |release| changes(state, key).rfind(|row| state.are_equivalent(key, row.release, release));
+    let original = |release: &u64| state.release_record(key, *release)?.restored_from;
+    std::iter::successors(Some(release), original).find_map(of)
 }
 
 /// Returns the deployments of the services that `release` may use, and that the same command changed. Each is as much a
@@ -157,6 +163,29 @@ pub(crate) fn was_dependency_deployed_since(
     services_used_by(state, client)
         .flat_map(|(other, _)| state.deployments_of(&other.key))
         .any(|row| row.ended_at.is_none_or(|ended_at| ended_at >= at))
+}
+
+/// Returns whether the errors of a release began and ended with a deployment of a dependency that was rolled back. They
+/// then do not excuse the errors of the next release.
+pub(super) fn ended_with_dependency_rollback(
+    state: &State,
+    key: &WorkloadKey,
+    release: u64,
+    last_error_at: Timestamp,
+) -> bool {
+    let Some(client) = state.release(key, release) else {
+        return false;
+    };
+    let since = failing_since(&record_of(state, key, release), Some(last_error_at));
+    services_used_by(state, client)
+        .filter_map(|(other, _)| {
+            changes(state, &other.key).rfind(|row| Some(row.created_at) <= since)
+        })
+        .filter(|row| row.phase == DeploymentPhase::RolledBack)
+        .any(|row| {
+            row.ended_at
+                .is_some_and(|at| last_error_at <= at + REPORT_DELAY)
+        })
 }
 
 /// Returns when the repair of a suspected dependency ended, or `now` while it is in progress. A dependency is suspected

@@ -10,7 +10,8 @@ use optimus_common::routing::Traffic;
 use optimus_common::{DeploymentId, Reason, Span, Timestamp, WorkloadKey};
 
 use super::blame::{
-    Blame, COUNTS_SETTLE, Failure, blame, clients_of, repaired_at, was_dependency_deployed_since,
+    Blame, COUNTS_SETTLE, Failure, blame, clients_of, ended_with_dependency_rollback, repaired_at,
+    was_dependency_deployed_since,
 };
 use super::dependencies::has_dependency_outage;
 use super::lapses::Lapses;
@@ -224,10 +225,16 @@ impl ErrorWatch {
         key: &WorkloadKey,
         release: u64,
     ) -> Option<Cow<'_, Responses>> {
-        match self.releases.get(&(key.clone(), release)) {
-            Some(counted) => Some(Cow::Borrowed(&counted.responses)),
-            None => Responses::recorded(state.release_record(key, release)?).map(Cow::Owned),
-        }
+        let Some(counted) = self.releases.get(&(key.clone(), release)) else {
+            return Responses::recorded(state.release_record(key, release)?).map(Cow::Owned);
+        };
+        let before_errors = (counted.responses.last_error_at())
+            .filter(|at| ended_with_dependency_rollback(state, key, release, *at))
+            .and_then(|_| state.release_record(key, release)?.served);
+        Some(match before_errors {
+            Some(sample) => Cow::Owned(Responses::from_sample(sample)),
+            None => Cow::Borrowed(&counted.responses),
+        })
     }
 
     /// Returns the steps that bring the records of releases up to date.

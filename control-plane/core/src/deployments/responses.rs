@@ -64,7 +64,13 @@ impl Responses {
 
     /// Stands in for the responses of a release that this server has not counted, or has forgotten.
     pub fn recorded(record: &ReleaseRecord) -> Option<Self> {
-        let sample = record.served.filter(|_| !record.is_failing)?;
+        record
+            .served
+            .filter(|_| !record.is_failing)
+            .map(Self::from_sample)
+    }
+
+    pub fn from_sample(sample: RequestSample) -> Self {
         let mut responses = Responses::default();
         responses.add(
             Proportion {
@@ -73,7 +79,7 @@ impl Responses {
             },
             Timestamp(0),
         );
-        Some(responses)
+        responses
     }
 
     /// Returns what these responses add to the record of their release.
@@ -167,6 +173,11 @@ impl Responses {
 
     pub fn first_at(&self) -> Option<Timestamp> {
         self.first_at
+    }
+
+    pub fn last_error_at(&self) -> Option<Timestamp> {
+        let last = self.recent.iter().rfind(|(_, counts)| counts.bad > 0);
+        last.map(|(at, _)| *at)
     }
 
     pub fn last_at(&self) -> Timestamp {

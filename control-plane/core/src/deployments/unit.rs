@@ -152,6 +152,15 @@ pub(crate) fn followers<'a>(
         {
             member.target = Ok(previous);
         }
+        // A member that was added by one of the deploys returns as far as it can.
+        let mut later = units.clone();
+        while matches!(
+            member.target,
+            Err(LeftAlone::FirstRelease | LeftAlone::NoTarget)
+        ) && later.pop_first().is_some()
+        {
+            member.target = target(state, member.workload, &later, initiator).or(member.target);
+        }
     }
     members
 }

@@ -50,6 +50,14 @@ impl Failure {
         blame::blame(health.state, &row.key, row.release, failure, health.now)
     }
 
+    /// Returns the last time at which a request is known to have succeeded.
+    pub fn good_at(&self, state: &State, row: &Workload) -> Option<Timestamp> {
+        let recorded = state.verdicts.get(&row.key).and_then(|row| row.served_at);
+        self.observed
+            .and_then(|seen| seen.last_good_at)
+            .max(recorded)
+    }
+
     /// Returns the dependency to try next and its rollback target, once the workload's own release is not the suspect.
     fn untried_dependency<'s>(
         &self,
@@ -63,18 +71,17 @@ impl Failure {
             .get(&row.release)
             .is_some_and(|record| record.served.is_some());
         let is_cleared = match blame {
-            Blame::Release { .. } | Blame::Dependency { .. } => false,
+            // The user has tried a rollback of the workload itself.
+            Blame::Release { .. } => blame::last_change(state, &row.key, row.release)
+                .is_some_and(|change| change.trigger == "rollback"),
+            Blame::Dependency { .. } => false,
             Blame::Suspected { .. } => is_proven,
             Blame::Earlier { .. } | Blame::NoBaseline => true,
         };
-        let good_at = self
-            .observed
-            .and_then(|seen| seen.last_good_at)
-            .max(records.served_at);
         blame::untried_dependency(
             state,
             state.release(&row.key, row.release)?,
-            good_at.filter(|_| is_cleared)?,
+            self.good_at(state, row).filter(|_| is_cleared)?,
         )
     }
 }
@@ -127,7 +134,7 @@ pub(super) fn failing<'a>(health: &Health<'a>, row: &'a Workload) -> Option<Prob
             row.key, dependency.key
         );
     }
-    for suspect in suspects::of_client(health.state, row, &blame) {
+    for suspect in suspects::of_client(health.state, row, &failure, &blame) {
         problem.evidence.push(format!(
             "the errors began with release {} of {}, which it uses",
             suspect.release, suspect.service.key

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
-use optimus_common::WorkloadKey;
+use optimus_common::{Timestamp, WorkloadKey};
 
 use super::requests::Failure;
 use super::{Health, codes};
-use crate::deployments::blame::{Blame, changed_beside};
+use crate::deployments::blame::{Blame, COUNTS_SETTLE, changed_beside};
 use crate::state::{State, Workload};
 
 /// Maximum number of failing clients whose environments one evaluation searches. Further ones get no suspect.
@@ -55,7 +55,7 @@ pub(super) fn problems(health: &Health<'_>) -> BTreeMap<WorkloadKey, Problem> {
     });
     let mut found = BTreeMap::new();
     for (client, failure) in clients.take(CLIENTS_MAX) {
-        for suspect in of_client(state, client, &failure.blame(health, client)) {
+        for suspect in of_client(state, client, &failure, &failure.blame(health, client)) {
             let summary = format!(
                 "release {} is a suspect: its client {} began to fail requests when it was deployed",
                 suspect.release, suspect.client.key.workload
@@ -80,6 +80,7 @@ pub(super) fn problems(health: &Health<'_>) -> BTreeMap<WorkloadKey, Problem> {
 pub(super) fn of_client<'a>(
     state: &'a State,
     client: &'a Workload,
+    failure: &Failure,
     blame: &Blame,
 ) -> Vec<Suspect<'a>> {
     let record_of = |row: &Workload| state.release_record(&row.key, row.release);
@@ -99,8 +100,13 @@ pub(super) fn of_client<'a>(
     };
     let suspects = services.into_iter().filter_map(|(key, release, baseline)| {
         let service: &Workload = state.workload(key).filter(|row| !row.stopped)?;
+        let is_same_unit = unit_of(client).is_some() && unit_of(client) == unit_of(service);
         let (release, to) = match state.are_equivalent(key, service.release, release) {
-            true => (service.release, None),
+            true if is_same_unit => (service.release, None),
+            true => (
+                service.release,
+                before_untried_baseline(state, service, failure.good_at(state, client)),
+            ),
             false => (release, Some(baseline?)),
         };
         Some(Suspect {
@@ -108,8 +114,30 @@ pub(super) fn of_client<'a>(
             release,
             to,
             client,
-            is_same_unit: unit_of(client).is_some() && unit_of(client) == unit_of(service),
+            is_same_unit,
         })
     });
     suspects.collect()
+}
+
+/// Returns the last proven release of a service, if its client has served no request since the baseline took over. That
+/// baseline may have the same fault.
+fn before_untried_baseline(
+    state: &State,
+    service: &Workload,
+    good_at: Option<Timestamp>,
+) -> Option<u64> {
+    let key = &service.key;
+    let is_proven = |number: u64| {
+        state
+            .release_record(key, number)
+            .is_some_and(|record| record.is_proven())
+    };
+    let baseline = state
+        .baseline_for(key, service.release)
+        .filter(|number| !is_proven(*number))?;
+    state
+        .release_record(key, baseline)
+        .filter(|record| record.ran_at.map(|at| at + COUNTS_SETTLE) > good_at)?;
+    state.baseline_among(key, service.release, |row| is_proven(row.number))
 }

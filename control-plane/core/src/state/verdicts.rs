@@ -25,7 +25,7 @@ pub struct Verdicts {
     pub watch: Option<Watch>,
     /// The newest version of each secret that was rolled out successfully.
     pub rotated_secrets: BTreeMap<String, u64>,
-    /// The version of each secret that was last rolled back.
+    /// The newest version of each secret that was rolled back.
     pub rolled_back_secrets: BTreeMap<String, u64>,
     /// The job is stopped, but not at a user's request for this job alone, so its next deploy starts it.
     pub resumes_on_deploy: bool,

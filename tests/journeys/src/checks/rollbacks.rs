@@ -110,8 +110,14 @@ impl Rollbacks {
                     .rollouts
                     .last()
                     .is_some_and(|last| last.outcome == Outcome::Done && last.program.is_sound());
+                // A release that fails all requests when it is replaced may be rejected, whatever the cause.
+                let fails_requests = seen
+                    .problems
+                    .iter()
+                    .any(|found| found.code == "requests_failing");
                 is_deployed
                     && !seen.stopped
+                    && !fails_requests
                     && (app.is_job() || own_condition(step.before, *app) == Condition::Working)
             };
             let members = deploy
