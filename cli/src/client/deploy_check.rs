@@ -305,7 +305,9 @@ async fn check_problems(
                     | "volume_not_kept"
             )
     });
-    for problem in others.into_iter().chain(notices) {
+    let is_news =
+        |problem: &&Problem| !(session.is_restoring && problem.code == "restore_incomplete");
+    for problem in others.into_iter().chain(notices).filter(is_news) {
         warn(
             session,
             key,

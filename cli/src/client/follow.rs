@@ -26,7 +26,7 @@ use crate::ui::remote_text::{clean_line, plain_text, reason_text};
 /// Interval between polls of the replicas, and of a deployment whose server does not hold long polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// Time the server may be unreachable (during a restart or leader change) before following fails.
-const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
+pub const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
 /// Number of log lines shown for a failing replica.
 pub const LAST_LINES_MAX: usize = 20;
 /// Timeout for fetching those lines.

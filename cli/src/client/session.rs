@@ -31,6 +31,8 @@ pub struct Session {
     pub defaults: Scope,
     /// Keeps following a deployment that waits for a user, such as for an approval.
     pub until_live: bool,
+    /// The command restores a stack, so the steps that it has yet to take are no problem to report.
+    pub is_restoring: bool,
 }
 
 fn is_via_mcp() -> bool {
@@ -89,6 +91,7 @@ impl Session {
         let defaults = defaults.or(&compose.unwrap_or_default());
         Ok(Session {
             until_live: false,
+            is_restoring: false,
             terminal,
             client,
             scope,

@@ -14,8 +14,10 @@ use serde_json::json;
 
 use super::stack_backup;
 use crate::client::Session;
+use crate::client::follow::UNREACHABLE_MAX;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ProjectFile, Scope};
+use crate::ui::change_report::warn;
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
@@ -253,11 +255,21 @@ impl Target {
     pub async fn wait_until_ended(&self, is_removal: bool, limit: Duration) -> Result<(), Failure> {
         let started = tokio::time::Instant::now();
         let mut notice = WaitNotice::start();
+        let mut reached_at = started;
         loop {
             let workloads = match self.get().await {
                 Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
+                Err(failure)
+                    if failure.exit == Exit::Unreachable
+                        && reached_at.elapsed() < UNREACHABLE_MAX.min(limit) =>
+                {
+                    notice.report("the server is unreachable; reconnecting");
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
                 stack => stack?.workloads,
             };
+            reached_at = tokio::time::Instant::now();
             if let Some(other) = workloads
                 .iter()
                 .find(|workload| !workload.stopped || (is_removal && !workload.removing))
@@ -355,6 +367,9 @@ pub(super) fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
 async fn stop(target: &Target, wait: &WaitArgs) -> Result<(), Failure> {
     let terminal = target.session.terminal;
     let response = target.post("stop").await?;
+    for warning in &response.warnings {
+        warn(&terminal, &escape_control(warning));
+    }
     if terminal.json {
         terminal.json_document(&response)?;
     }
@@ -397,6 +412,7 @@ async fn start(target: &Target, action: &str, wait: &WaitArgs) -> Result<(), Fai
     let document = |last: &DeployResponse| StackActionResponse {
         deployments: last.deployments.clone(),
         suspended: response.suspended.clone(),
+        warnings: response.warnings.clone(),
         ..response
     };
     Box::pin(super::deploy::follow_with_document(

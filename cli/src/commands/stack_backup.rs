@@ -486,7 +486,8 @@ pub(super) async fn restore(
     let limit = wait.limit().ok_or_else(|| {
         Failure::usage("--no-wait cannot be used, because this command runs several steps")
     })?;
-    let (target, stack, members) = open(&args.target, global, terminal).await?;
+    let (mut target, stack, members) = open(&args.target, global, terminal).await?;
+    target.session.is_restoring = true;
     if members.is_empty() {
         return Err(Failure::new(
             Exit::NotFound,
@@ -555,6 +556,7 @@ pub(super) async fn restore(
             let is_exited = |member: &Member| member.is_completed && member.key.workload == **name;
             members.iter().any(is_exited)
         });
+    check_loaders_run(&restores, &resumed)?;
     if !exited.is_empty() {
         terminal.note(&format!(
             "these services have exited, and will stay stopped: {}",
@@ -593,6 +595,22 @@ pub(super) async fn restore(
         terminal.json_document(&json!({ "items": items, "not_restored": left_out }))?;
     }
     Ok(())
+}
+
+/// Fails if a dump belongs to a service that will not be started, and so could not load it.
+fn check_loaders_run(restores: &[Restore<'_>], resumed: &[&Name]) -> Result<(), Failure> {
+    let mut members = restores.iter().map(|restore| restore.member);
+    match members.find(|member| member.uses_dump() && !resumed.contains(&&member.key.workload)) {
+        Some(Member { key, .. }) => Err(Failure::new(
+            Exit::Conflict,
+            format!("cannot restore {key}, so nothing was changed"),
+        )
+        .because("it is stopped, and only a running service can load a dump")
+        .hint(format!(
+            "start it with `optimus restart {key}`, and run this command again"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Turns Ctrl-C into a failure, so that the command can say which steps it leaves undone.
@@ -700,7 +718,7 @@ async fn apply(
             format!("`optimus backup restore {key} --backup {:.8}`", backup.id)
         });
         let message = format!(
-            "the restore of {target} is incomplete, because the dump of {} was not loaded; start the services with `optimus stack start {target}`, and then run {}",
+            "the restore of {target} is incomplete, because the dump of {} has not been loaded; a load that is running continues, and `optimus backup` shows it; otherwise start the services with `optimus stack start {target}`, and then run {}",
             join(dumps.iter().map(|restore| &restore.member.key.workload)),
             join(commands)
         );

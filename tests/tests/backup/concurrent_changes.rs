@@ -1,6 +1,7 @@
 //! Backups and restores of a workload that is updated, stopped or removed meanwhile.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use optimus_tests::harness::{CliOutput, Sandbox, wait_for};
@@ -317,13 +318,13 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
 
     shop.run("backup run worker");
     shop.run("stop worker");
-    let skipped = shop.0.run(&["stack", "restore", "shop/prod", "--yes"]);
-    assert_ne!(skipped.code, 0);
-    assert!(
-        skipped.all().contains("the dump of worker was not loaded"),
-        "{}",
-        skipped.all()
-    );
+    let refused = shop
+        .0
+        .run(&["stack", "restore", "shop/prod", "--yes"])
+        .expect(5)
+        .all();
+    assert!(refused.contains("only a running service"), "{refused}");
+    assert_eq!(shop.stack()[0]["stopped"], false);
 }
 
 #[test]
@@ -380,18 +381,21 @@ fn retry_of_a_stack_restore_does_not_select_a_backup_of_the_mixed_data() {
         "worker",
         "run = 'exec sleep 6000'
         volumes = ['files']
-        backup.dump = 'cat $OPTIMUS_VOLUME_FILES/rows'
+        backup.dump = 'cd $OPTIMUS_VOLUME_FILES; ! rm broken && cat rows'
         backup.load = 'cat >$OPTIMUS_VOLUME_FILES/rows'",
     );
     let rows = shop.0.path("host/volumes/shop/prod/files/rows");
     fs::write(&rows, "backed up").unwrap();
     shop.run("stack backup shop/prod");
     fs::write(&rows, "damaged").unwrap();
-    // A stopped workload cannot load its dump, so only `web` is restored.
-    shop.run("stop worker");
+    // The current rows cannot be saved, so only `web` is restored.
+    fs::write(rows.with_file_name("broken"), "").unwrap();
     let restore = || shop.0.run(&["stack", "restore", "shop/prod", "--yes"]);
-    assert_ne!(restore().code, 0);
-    shop.run("stack start shop/prod");
+    let failed = restore().expect(1).all();
+    assert!(
+        failed.contains("has not been loaded") && !failed.contains("next step"),
+        "{failed}"
+    );
     shop.run("stack backup shop/prod");
 
     let refused = restore().expect(5).all();
@@ -406,6 +410,22 @@ fn retry_of_a_stack_restore_does_not_select_a_backup_of_the_mixed_data() {
     shop.run(&format!("{} --yes", advice.split('`').next().unwrap()));
     assert_eq!(fs::read_to_string(&rows).unwrap(), "backed up");
     assert!(!status().contains("restore_incomplete"), "{}", status());
+
+    // The newest backup may also be older than a restore that selected an earlier one.
+    let at = jiff::Timestamp::now();
+    shop.run("stack backup shop/prod");
+    fs::write(rows.with_file_name("broken"), "").unwrap();
+    shop.0
+        .run(&[
+            "stack",
+            "restore",
+            "shop/prod",
+            "--yes",
+            "--at",
+            &at.to_string(),
+        ])
+        .expect(1);
+    restore().expect(5);
 }
 
 #[test]
@@ -482,4 +502,25 @@ fn restore_during_the_watch_period_is_undone_instead_of_the_release() {
     shop.wait_for_mark("new");
     let releases = shop.run("releases worker").stdout;
     assert!(!releases.contains("rejected"), "{releases}");
+}
+
+#[test]
+fn stack_restore_waits_for_a_server_that_restarts_while_the_stack_stops() {
+    let mut shop = shop_with_slow_worker();
+    let mut command = shop.0.command(&["stack", "restore", "shop/prod", "--yes"]);
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    wait_for("web to stop", || {
+        (shop.stack()[0]["running"] == 0).then_some(())
+    });
+    shop.0.process(0).kill();
+    assert!(lines.any(|line| line.contains("reconnecting")));
+    shop.0.server();
+    shop.release();
+    let rest: Vec<_> = lines.collect();
+    assert!(child.wait().unwrap().success(), "{rest:?}");
+    shop.run("stop worker --no-wait");
+    shop.release();
 }

@@ -111,4 +111,7 @@ pub struct StackActionResponse {
     /// The workloads that are now stopped only for a backup or a restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suspended: Vec<Name>,
+    /// A sentence for each rollout that a stop has cancelled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

@@ -199,6 +199,7 @@ pub(super) async fn commit_workload_change(
     let mut before = None;
     let mut whole_deploy = None;
     let mut stop_report = None;
+    let mut stopped = None;
     let committed = commit(&ctx, fingerprint, &query, |state| {
         before = follows
             .as_ref()
@@ -207,6 +208,7 @@ pub(super) async fn commit_workload_change(
         let command = command(state)?;
         if let Command::StopWorkload { key } = &command {
             stop_report = settings::stop_report(state, key);
+            stopped = state.workload(key).cloned();
         }
         if let Command::ControlDeployment {
             key,
@@ -222,6 +224,9 @@ pub(super) async fn commit_workload_change(
     let state = &committed.state;
     let index = committed.index();
     let changed = committed.has_changed();
+    if let Some(warning) = stopped.and_then(|before| settings::cancelled_rollout(state, &before)) {
+        stop_report.get_or_insert_default().removals.push(warning);
+    }
     let row = follows.filter(|_| changed).and_then(|(key, started)| {
         let workload = state.workload(&key)?;
         // The command's own deployment may wait for an approval, while an older one is still the workload's.

@@ -130,7 +130,11 @@ fn select_unnamed<'a>(
         return Ok(Selection { point, ambiguity });
     }
     if let Some(plan) = state.planned_restore(key, now).filter(|plan| {
-        request.at.is_none() && !request.beside && plan.planned_at < point.reported_at
+        let is_planned = plan.until.is_none()
+            && row
+                .known_point(&plan.snapshot)
+                .is_some_and(|planned| planned.at == point.at);
+        request.at.is_none() && !request.beside && !is_planned
     }) {
         let choices = format!(
             "`{}` continues that restore; `--backup {:.8}` restores the backup of {}",

@@ -8,7 +8,7 @@ use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::backups::Overlap;
 use optimus_core::stacks::{self, StackAction};
 use optimus_core::state::{Command, EnvironmentKey, Feature, State};
-use optimus_core::view;
+use optimus_core::{settings, view};
 
 use super::backups::{backup_row, find_point};
 use super::environments::{environment_key, environment_scope, not_found_error};
@@ -116,7 +116,9 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let starts = matches!(action, StackAction::Start | StackAction::Restart);
+    let mut before = Vec::new();
     let committed = commit(&ctx, fingerprint, &query, |state| {
+        before = state.workloads_in(&key.project, &key.environment).cloned().collect();
         let stack = find(state, &key)?;
         if starts && stack.workloads.iter().all(|workload| workload.removing) {
             return Err(ApiError::conflict(format!("{key} has no workloads")).hint("deploy it with `optimus deploy`"));
@@ -165,6 +167,15 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
         index,
         changed: committed.has_changed(),
         deployments,
+        warnings: (before.iter().filter(|_| action == StackAction::Stop))
+            .filter_map(|row| {
+                Some(format!(
+                    "stopping {} {}",
+                    row.key,
+                    settings::cancelled_rollout(state, row)?
+                ))
+            })
+            .collect(),
         suspended: state
             .workloads_in(&key.project, &key.environment)
             .filter(|row| row.is_suspended())

@@ -32,7 +32,7 @@ pub enum AmbiguousRestore {
     )]
     PartlyLoaded,
     #[error(
-        "the newest backup was taken after a stack restore that did not reach this workload; `optimus status` has the command that continues it, and `--at 0s` selects the newest backup"
+        "a stack restore did not reach this workload, and had selected another backup or time; `optimus status` has the command that continues it, and `--at 0s` selects the newest backup"
     )]
     StackIncomplete,
 }

@@ -91,8 +91,13 @@ fn skipped_by_stack(
         true => "a stack restore has replaced the data of other workloads, but not of this one",
         false => "a stack restore has stopped it, but has not replaced its data",
     };
+    let needs_start = backups::uses_dump_command(state, key) && state.workload(key)?.stopped;
+    let start = match needs_start {
+        true => format!("run `optimus restart {key}`, and "),
+        false => String::new(),
+    };
     let next_step = format!(
-        "if that restore has ended, continue it with `{}`",
+        "if that restore has ended, {start}continue it with `{}`",
         plan.command(key)
     );
     let mut problem = warning(codes::RESTORE_INCOMPLETE, summary.to_owned(), next_step);

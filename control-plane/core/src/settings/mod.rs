@@ -13,8 +13,8 @@ pub use build_warnings::{build_warnings, promotion_warnings};
 pub use edit::{EditError, Edited, edit};
 pub use local_data::{add_data_left, add_planned_ties, new_ties, shared_host_paths};
 pub use report::{
-    action_report, add_replaced, deployment_report, first_report, overrides, overrides_toml,
-    report, stop_report, unchanged_report,
+    action_report, add_replaced, cancelled_rollout, deployment_report, first_report, overrides,
+    overrides_toml, report, stop_report, unchanged_report,
 };
 pub use toml::document;
 pub use write::values;

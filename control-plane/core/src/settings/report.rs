@@ -406,6 +406,33 @@ pub fn stop_report(state: &State, key: &WorkloadKey) -> Option<ChangeReport> {
     })
 }
 
+/// Describes the rollout that a stop has cancelled, given the workload from before the stop.
+pub fn cancelled_rollout(state: &State, before: &Workload) -> Option<String> {
+    let key = &before.key;
+    let next = state
+        .workload(key)
+        .filter(|row| row.stopped && row.release != before.release)?
+        .release;
+    let units = unit::membership(state, key, before.release)
+        .into_iter()
+        .collect();
+    let ahead: Vec<&str> = (state.workloads_in(&key.project, &key.environment))
+        .filter(|other| unit::is_in(state, &other.key, other.release, &units))
+        .map(|other| other.key.workload.as_str())
+        .collect();
+    let mut text = format!(
+        "cancels the rollout of release {}, so release {next} will start",
+        before.release
+    );
+    if !ahead.is_empty() {
+        text += &format!(
+            "; the new code of {} stays, so deploy again or roll that back",
+            ahead.join(", ")
+        );
+    }
+    Some(text)
+}
+
 /// Warns about each secret value that a release uses again after its rollback.
 fn reused_secrets(state: &State, before: &Release, after: &Release) -> Vec<String> {
     let records = state.verdicts_of(&after.key);

@@ -67,4 +67,11 @@ fn commands_report_every_service_that_returns() {
         output.contains("api still runs the code of an earlier deploy"),
         "{output}"
     );
+
+    for stop in ["stop web", "stack stop shop/dev"] {
+        assert_eq!(deploy(&cluster, stop, sound).0, 0);
+        let output = run(stop);
+        assert!(output.contains("the new code of api stays"), "{output}");
+        run("stack start shop/dev");
+    }
 }
