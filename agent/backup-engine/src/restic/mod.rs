@@ -9,6 +9,7 @@ mod catalog;
 mod inspect;
 mod online;
 mod passes;
+mod reading;
 mod replay;
 mod wal_key;
 
@@ -18,8 +19,8 @@ use std::time::{Duration, Instant};
 
 use optimus_common::backup::{
     BackupFailure, BackupParams, BackupTaskOutput, CopiedSnapshot, CopyParams, CreatedSnapshot,
-    DataSubset, ENTRIES_MAX, FailureKind, OnlineMethod, RepositoryConfig as At, RepositoryUsage,
-    RestoreParams, RestoreSummary, SnapshotEntry, SnapshotInfo,
+    DataSubset, FailureKind, OnlineMethod, RepositoryConfig as At, RepositoryUsage, RestoreParams,
+    RestoreSummary, SnapshotInfo,
 };
 use optimus_common::secret::SecretValue;
 use optimus_common::time::{Span, Timestamp};
@@ -44,7 +45,7 @@ use crate::source::Counters;
 use crate::storage::read_only::ReadOnlyStorage;
 use crate::storage::{self, Kind, Storage, storage_failed};
 use crate::storage_guard::StorageGuard;
-use crate::{keys, recovery, restore, wal};
+use crate::{keys, recovery, wal};
 
 /// Maximum wait for a conflicting repository lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -608,61 +609,15 @@ impl Engine for Restic {
     }
 
     fn list(&self, snapshot: &str, path: &str) -> Result<BackupTaskOutput, BackupFailure> {
-        let guard = self.new_guard();
-        let snapshot = self.find_snapshot(&guard, snapshot)?;
-        let repository = self
-            .open_repository(&guard)?
-            .to_indexed()
-            .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
-        let node = restore::find_node(&repository, snapshot.tree, path)?;
-        let nodes = match node.subtree {
-            Some(tree) => {
-                repository
-                    .get_tree(&tree)
-                    .map_err(self.classify_error(&guard, FailureKind::Damaged))?
-                    .nodes
-            }
-            None => vec![node],
-        };
-        let entry = |node: &rustic_core::repofile::Node| SnapshotEntry {
-            name: node.name().to_string_lossy().into_owned(),
-            kind: restore::kind_name(&node.node_type).to_owned(),
-            size: node.meta.size,
-            modified_at: node
-                .meta
-                .mtime
-                .and_then(|at| u64::try_from(at.as_millisecond()).ok())
-                .map(Timestamp),
-        };
-        Ok(BackupTaskOutput::Entries {
-            entries: nodes.iter().take(ENTRIES_MAX).map(entry).collect(),
-            more: nodes.len() > ENTRIES_MAX,
-        })
+        self.without_lock(|| self.list_entries(snapshot, path))
     }
 
     fn restore(&self, request: &RestoreParams) -> Result<RestoreSummary, BackupFailure> {
-        // A dry run does not wait for a lock.
-        let _lock = (!request.dry_run).then(|| self.lock(false)).transpose()?;
-        let guard = self.new_guard();
-        let snapshot = self.find_snapshot(&guard, &request.snapshot)?;
-        let repository = self
-            .open_repository(&guard)?
-            .to_indexed()
-            .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
-        let mut restored = match &request.replay {
-            Some(replay) if replay.is_data_restored => RestoreSummary::default(),
-            _ => restore::run(
-                &repository,
-                (&*self.storage, &self.cipher),
-                snapshot.tree,
-                request,
-                &self.counters,
-            )?,
-        };
-        if let Some(replay) = &request.replay {
-            restored.replay_end = Some(self.replay(&repository, &snapshot, request, replay)?);
+        if request.dry_run {
+            return self.without_lock(|| self.restore_snapshot(request));
         }
-        Ok(restored)
+        let _lock = self.lock(false)?;
+        self.restore_snapshot(request)
     }
 
     fn check(&self, subset: Option<DataSubset>) -> Result<BackupTaskOutput, BackupFailure> {

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod bucket;
+mod previews;
 mod remote;
 mod repository;
 mod support;
