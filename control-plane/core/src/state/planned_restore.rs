@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 
-/// After this time, nobody is expected to continue a stack restore.
+/// An unfinished stack restore expires after this time.
 const ABANDONED_AFTER: Span = Span::secs(7 * 24 * 3600);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
