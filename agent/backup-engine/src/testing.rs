@@ -53,30 +53,51 @@ pub fn params(data: PathBuf, freeze: Option<FreezeParams>) -> BackupParams {
     }
 }
 
+/// The storage calls that a test can observe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// A write or a partial read is about to begin.
+    Transfer(Kind),
+    Read(Kind),
+    /// A listing has been made, and is about to be returned.
+    Listed(Kind),
+    ListWal,
+}
+
 struct HookedStorage<F> {
     inner: LocalStorage,
     on_access: F,
-    list: Option<Box<dyn Fn() + Send + Sync>>,
 }
 
-/// Local storage that calls `hook` before each write or partial read. The hook may block or panic.
-pub fn hooked_storage(
+/// Local storage that calls `hook` for each access. The hook may block or panic.
+pub fn observed_storage(
     directory: &Path,
-    hook: impl Fn(Kind) + Send + Sync + 'static,
+    hook: impl Fn(Access) + Send + Sync + 'static,
 ) -> Arc<dyn Storage> {
     Arc::new(HookedStorage {
         inner: LocalStorage::new(directory),
         on_access: hook,
-        list: None,
     })
 }
 
-/// Local storage that calls `list` before listing a WAL archive. The hook may block.
+/// Local storage that calls `hook` before each write or partial read.
+pub fn hooked_storage(
+    directory: &Path,
+    hook: impl Fn(Kind) + Send + Sync + 'static,
+) -> Arc<dyn Storage> {
+    observed_storage(directory, move |access| {
+        if let Access::Transfer(kind) = access {
+            hook(kind);
+        }
+    })
+}
+
+/// Local storage that calls `list` before listing a WAL archive.
 pub fn slow_to_list(directory: &Path, list: impl Fn() + Send + Sync + 'static) -> Arc<dyn Storage> {
-    Arc::new(HookedStorage {
-        inner: LocalStorage::new(directory),
-        on_access: |_: Kind| (),
-        list: Some(Box::new(list)),
+    observed_storage(directory, move |access| {
+        if access == Access::ListWal {
+            list();
+        }
     })
 }
 
@@ -86,7 +107,7 @@ impl<F> Debug for HookedStorage<F> {
     }
 }
 
-impl<F: Fn(Kind) + Send + Sync + 'static> Storage for HookedStorage<F> {
+impl<F: Fn(Access) + Send + Sync + 'static> Storage for HookedStorage<F> {
     fn location(&self) -> String {
         self.inner.location()
     }
@@ -96,20 +117,23 @@ impl<F: Fn(Kind) + Send + Sync + 'static> Storage for HookedStorage<F> {
     }
 
     fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u64)>> {
-        self.inner.list(kind)
+        let files = self.inner.list(kind);
+        (self.on_access)(Access::Listed(kind));
+        files
     }
 
     fn read(&self, kind: Kind, id: &Id) -> io::Result<Bytes> {
+        (self.on_access)(Access::Read(kind));
         self.inner.read(kind, id)
     }
 
     fn read_part(&self, kind: Kind, id: &Id, offset: u64, length: usize) -> io::Result<Bytes> {
-        (self.on_access)(kind);
+        (self.on_access)(Access::Transfer(kind));
         self.inner.read_part(kind, id, offset, length)
     }
 
     fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
-        (self.on_access)(kind);
+        (self.on_access)(Access::Transfer(kind));
         self.inner.write(kind, id, content)
     }
 
@@ -122,9 +146,7 @@ impl<F: Fn(Kind) + Send + Sync + 'static> Storage for HookedStorage<F> {
     }
 
     fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {
-        if let Some(list) = &self.list {
-            list();
-        }
+        (self.on_access)(Access::ListWal);
         self.inner.list_wal(name)
     }
 

@@ -98,3 +98,63 @@ impl Restic {
         Ok(restored)
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::fs;
+    use std::sync::atomic::AtomicBool;
+    use std::sync::atomic::Ordering::Relaxed;
+    use std::sync::{Arc, Once};
+
+    use optimus_common::time::Span;
+
+    use super::*;
+    use crate::engine::Engine as _;
+    use crate::storage::local::LocalStorage;
+    use crate::testing::{Access, back_up, observed_storage, open};
+
+    #[test]
+    fn preview_and_listing_survive_a_prune() {
+        for is_preview in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let [data, repository, target] =
+                ["data", "repository", "target"].map(|name| dir.path().join(name));
+            let local = Arc::new(LocalStorage::new(&repository));
+            fs::create_dir(&data).unwrap();
+            let [old, kept] = ["old", "kept"].map(|content| {
+                fs::write(data.join("file"), content).unwrap();
+                let made = back_up(data.clone(), &repository, local.clone(), None);
+                made.unwrap().snapshot
+            });
+            let other = open(&repository, local).unwrap();
+            let has_read_snapshot = Arc::new(AtomicBool::new(false));
+            let prune = Arc::new(Once::new());
+            let (is_armed, once) = (has_read_snapshot.clone(), prune.clone());
+            // The prune comes between the listing of the index files and their reading.
+            let storage = observed_storage(&repository, move |access| match access {
+                Access::Read(Kind::Snapshot) => is_armed.store(true, Relaxed),
+                Access::Listed(Kind::Index) if is_armed.load(Relaxed) => once.call_once(|| {
+                    other.forget(std::slice::from_ref(&old), Span(0)).unwrap();
+                }),
+                _ => {}
+            });
+            let engine = open(&repository, storage).unwrap();
+            has_read_snapshot.store(false, Relaxed);
+            if is_preview {
+                let request = RestoreParams {
+                    snapshot: kept,
+                    paths: vec![],
+                    target,
+                    dry_run: true,
+                    replay: None,
+                    durable: false,
+                };
+                assert_eq!(engine.restore(&request).unwrap().files, 1);
+            } else {
+                engine.list(&kept, "/data").unwrap();
+            }
+            assert!(prune.is_completed());
+        }
+    }
+}

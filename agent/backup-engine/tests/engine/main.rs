@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod bucket;
-mod previews;
 mod remote;
 mod repository;
 mod support;
