@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use optimus_common::protocol::Phase;
 use optimus_core::replication::Replication;
-use optimus_core::state::{BackupPhase, BackupRun, BackupTask, PairPhase, State};
+use optimus_core::state::{PairPhase, State};
 use optimus_core::{backups, view};
 use optimus_host::spawn;
 use prometheus::{
@@ -192,18 +192,9 @@ impl BackupMetrics {
         }
         for (key, row) in &state.backups {
             let policy = backups::policy(state, key).map(|(_, policy)| policy);
+            let any_failed = !backups::open_failures(state, key, row).is_empty();
             let key = key.to_string();
             let point = row.points.last();
-            let ended =
-                |run: &BackupRun| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed);
-            let has_failed = |is_kind: fn(&BackupTask) -> bool| {
-                let last = row
-                    .runs
-                    .iter()
-                    .rev()
-                    .find(|run| is_kind(&run.task) && ended(run));
-                last.is_some_and(|run| run.phase == BackupPhase::Failed)
-            };
             newest
                 .with_label_values(&[&key])
                 .set(signed(point.map_or(0, |point| point.at.0 / 1000)));
@@ -240,9 +231,6 @@ impl BackupMetrics {
                     .set(signed(drill.backup_at.0 / 1000));
                 restore.set(&key, signed(drill.took.0));
             }
-            let any_failed = has_failed(|task| *task == BackupTask::Backup)
-                || has_failed(|task| matches!(task, BackupTask::Check { .. }))
-                || has_failed(|task| matches!(task, BackupTask::Drill { .. }));
             failed.with_label_values(&[&key]).set(i64::from(any_failed));
         }
     }
@@ -653,7 +641,7 @@ mod tests {
     use std::sync::Arc;
 
     use optimus_common::{Name, Timestamp, WorkloadKey};
-    use optimus_core::state::{BackupRow, Trigger};
+    use optimus_core::state::{BackupPhase, BackupRow, BackupRun, BackupTask, Trigger};
 
     use super::*;
 

@@ -9,8 +9,8 @@ use optimus_common::{Name, NodeId, RunId, Span};
 
 use super::*;
 use crate::backups::{
-    CHECK_PARTS, corruption, densest_snapshots, is_outdated_node, point_of, policy,
-    restore_start_result, snapshots_to_copy,
+    CHECK_PARTS, corruption, densest_snapshots, is_outdated_node, open_run_numbers, point_of,
+    policy, restore_start_result, snapshots_to_copy,
 };
 use crate::future_timestamps::zero_if_future;
 use crate::standby::is_primary_in_doubt;
@@ -670,12 +670,16 @@ impl Applier<'_> {
             _ => {}
         }
         self.follow_restore(key, row, &run, phase == BackupPhase::Succeeded);
+        let open = match self.state.supports(Feature::OpenFailures) {
+            true => open_run_numbers(self.state, key, row, self.at),
+            false => vec![],
+        };
         let ended = row.runs.iter().filter(|run| run.phase.is_final()).count();
         let mut excess = ended.saturating_sub(BACKUP_RUNS_KEPT);
         row.runs.retain(|run| {
-            let drop = excess > 0 && run.phase.is_final();
-            excess -= usize::from(drop);
-            !drop
+            let is_old = excess > 0 && run.phase.is_final();
+            excess -= usize::from(is_old);
+            !is_old || open.contains(&run.number)
         });
         if let Some(deployment) = start {
             self.resume_workload(key, deployment);

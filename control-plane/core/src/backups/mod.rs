@@ -10,6 +10,7 @@ pub mod corruption;
 mod deletion;
 mod destinations;
 pub mod drift;
+mod failures;
 pub mod new_database;
 mod overlaps;
 mod pairs;
@@ -49,6 +50,8 @@ use destinations::can_forget_now;
 pub use destinations::{
     authorize_repository_access, is_local_only, node_for_repository, node_named, repository_host,
 };
+pub use failures::open_failures;
+pub(crate) use failures::{open_failure, open_run_numbers};
 pub use overlaps::Overlap;
 pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
 pub use pairs::check_restore;
@@ -384,7 +387,9 @@ fn due_retention_task(
             .as_ref()
             .map(|proof| proof.snapshot.as_str());
         let mut candidates = pairs::retention_candidates(row, &points);
-        let protected = row.last_backups_of_removed_volumes(now);
+        let mut protected = row.last_backups_of_removed_volumes(now);
+        protected
+            .extend(failures::awaited_backups(state, key, row, now).map(|point| point.original()));
         candidates.retain(|point| !protected.contains(&point.original()));
         candidates.retain(|point| !attached::is_protected(state, key, row, point, now));
         let find_point = |id: &String| points.iter().find(|point| point.snapshot == *id);

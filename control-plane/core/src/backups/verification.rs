@@ -7,10 +7,9 @@ use optimus_common::reason::Reason;
 use optimus_common::text::counted;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
-use super::{BackupDecision, BackupSchedule, policy, zero_if_future};
+use super::{BackupDecision, BackupSchedule, open_failure, policy, zero_if_future};
 use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, RecoveryPoint, State, Trigger,
-    VerificationRecord,
+    BackupRow, BackupStep, BackupTask, RecoveryPoint, State, Trigger, VerificationRecord,
 };
 
 /// A repository's data is checked in this many parts, one per day.
@@ -90,8 +89,8 @@ pub(super) fn schedule_verification(
             .drilled
             .iter()
             .max_by_key(|record| zero_if_future(record.at, now));
-        let failed = last_run(row, |task| matches!(task, BackupTask::Drill { .. }))
-            .is_some_and(|run| run.phase == BackupPhase::Failed);
+        let is_drill = |task: &BackupTask| matches!(task, BackupTask::Drill { .. });
+        let failed = open_failure(state, key, row, is_drill).is_some();
         let every = if failed {
             drill.every.min(DRILL_RETRY_DELAY)
         } else {
@@ -174,13 +173,6 @@ fn last_verification<'a>(
         .find(|record| record.secondary_destination.as_deref() == destination)
 }
 
-/// Returns the last matching run that succeeded or failed. Cancelled runs prove nothing and are skipped.
-fn last_run(row: &BackupRow, is_match: impl Fn(&BackupTask) -> bool) -> Option<&Arc<BackupRun>> {
-    row.runs.iter().rev().find(|run| {
-        matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed) && is_match(&run.task)
-    })
-}
-
 /// Returns the most serious problem with a workload's backups, if any.
 pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     let row = state.backups.get(key)?;
@@ -190,7 +182,7 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
         return Some(Reason::Backups { what });
     }
     let failed = |what: &str, is_match: fn(&BackupTask) -> bool| {
-        let run = last_run(row, is_match).filter(|run| run.phase == BackupPhase::Failed)?;
+        let run = open_failure(state, key, row, is_match)?;
         Some(format!("the last {what} failed: {}", run.message))
     };
     let late = || {

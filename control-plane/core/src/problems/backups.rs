@@ -5,10 +5,11 @@ use std::sync::Arc;
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::backup::UnarchivedChanges;
 use optimus_common::spec::BackupPolicy;
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 
 use super::codes;
-use crate::backups;
+use crate::backups::{self, open_failure};
 use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, State};
 
 /// A backup that has been queued for longer is overdue.
@@ -36,12 +37,13 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
     found.extend(
         archiving_off(row)
             .or_else(|| corrupt(state, key, &policy.secondary_destinations, row))
-            .or_else(|| overdue(key, policy, row, now)),
+            .or_else(|| overdue(state, key, policy, row, now)),
     );
-    if let Some(error) = last_failure(row, |task| matches!(task, BackupTask::Drill { .. })) {
+    let is_drill = |task: &BackupTask| matches!(task, BackupTask::Drill { .. });
+    if let Some(run) = open_failure(state, key, row, is_drill) {
         found.push(warning(
             codes::RESTORE_TEST_FAILED,
-            format!("the last restore test failed: {error}"),
+            format!("the last restore test failed: {}", run.message),
             retry("test-restore", key),
         ));
     }
@@ -175,6 +177,7 @@ fn corrupt(
 }
 
 fn overdue(
+    state: &State,
     key: &WorkloadKey,
     policy: &BackupPolicy,
     row: &BackupRow,
@@ -191,8 +194,8 @@ fn overdue(
             && run.phase == BackupPhase::Waiting
             && now.since(run.created_at) > BACKUP_WAIT_MAX
     };
-    let failure = last_failure(row, |task| *task == BackupTask::Backup)
-        .map(|error| format!("the last backup failed: {error}"));
+    let failure = open_failure(state, key, row, |task| *task == BackupTask::Backup)
+        .map(|run| format!("the last backup failed: {}", run.message));
     // The RPO of a continuous backup applies to its WAL. Without an RPO, every automatic backup must succeed.
     let must_succeed =
         policy.continuous.is_some() || (policy.schedule.is_some() && policy.rpo.is_none());
@@ -236,22 +239,26 @@ fn degraded(
         Some(Reason::Backups { what }) => what,
         _ => failed_copy().or_else(|| wal_lag(state, key, row, now))?,
     };
-    let check_failed = last_failure(row, |task| matches!(task, BackupTask::Check { .. })).is_some();
+    let is_check = |task: &BackupTask| matches!(task, BackupTask::Check { .. });
+    let failed_check = open_failure(state, key, row, is_check).map(|run| &run.task);
     let is_slow = row
         .last_successful_drill
         .as_ref()
         .zip(policy.rto)
         .is_some_and(|(drill, rto)| drill.took > rto);
-    let command = match (check_failed, is_slow) {
-        (true, _) => "check",
-        (_, true) => "test-restore",
-        _ => "run",
+    let next_step = match failed_check {
+        Some(BackupTask::Check {
+            secondary_destination: Some(to),
+            ..
+        }) => retry(
+            &format!("check --destination {}", BackupDestination::short(to)),
+            key,
+        ),
+        Some(_) => retry("check", key),
+        None if is_slow => retry("test-restore", key),
+        None => retry("run", key),
     };
-    Some(warning(
-        codes::BACKUP_DEGRADED,
-        summary,
-        retry(command, key),
-    ))
+    Some(warning(codes::BACKUP_DEGRADED, summary, next_step))
 }
 
 fn wal_lag(state: &State, key: &WorkloadKey, row: &BackupRow, now: Timestamp) -> Option<String> {
@@ -337,12 +344,4 @@ pub(super) fn no_recovery_key(state: &State) -> Option<Problem> {
             "optimus backup keys create".to_owned(),
         )
     })
-}
-
-/// Returns the error of the last run of a task that succeeded or failed, if it failed.
-fn last_failure(row: &BackupRow, is_task: impl Fn(&BackupTask) -> bool) -> Option<&str> {
-    let last = row.runs.iter().rev().find(|run| {
-        is_task(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
-    })?;
-    (last.phase == BackupPhase::Failed).then_some(last.message.as_str())
 }

@@ -16,7 +16,7 @@ use super::{Trigger, scheduled_run_id};
 pub const BACKUPS_MAX: usize = 100_000;
 /// Longest time that a workload is frozen for a backup.
 pub const FREEZE_MAX: Span = Span::secs(10);
-/// Number of ended runs kept per workload.
+/// Number of ended runs kept per workload, apart from older failures that are still open.
 pub const BACKUP_RUNS_KEPT: usize = 20;
 /// Maximum number of recovery points per workload. Retention normally removes them earlier; beyond this limit
 /// some are dropped regardless of the policy.

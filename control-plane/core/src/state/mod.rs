@@ -114,7 +114,7 @@ pub use otlp::*;
 pub(crate) use overrides::{NAMED_OVERRIDES_MAX, entries_of};
 pub use pipeline_changes::*;
 pub use pipelines::*;
-pub use planned_restore::PlannedRestore;
+pub use planned_restore::{PlannedRestore, RESTORE_ABANDONED_AFTER};
 pub use pools::*;
 pub use quotas::*;
 pub use resources::*;

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 
-/// An unfinished stack restore expires after this time.
-const ABANDONED_AFTER: Span = Span::secs(7 * 24 * 3600);
+/// An unfinished restore expires after this time, because a repair by hand cannot be detected.
+pub const RESTORE_ABANDONED_AFTER: Span = Span::secs(7 * 24 * 3600);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedRestore {
@@ -36,7 +36,8 @@ impl State {
             let started = row.deployment.and_then(|id| self.deployments.get(&id));
             row.stopped && started.is_none_or(|started| started.created_at <= plan.planned_at)
         });
-        ((plan.is_mixed || has_stayed_stopped) && now.since(plan.planned_at) < ABANDONED_AFTER)
+        ((plan.is_mixed || has_stayed_stopped)
+            && now.since(plan.planned_at) < RESTORE_ABANDONED_AFTER)
             .then_some(plan)
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn policy() -> BackupPolicy {
 pub(super) struct BackupHarness {
     pub(super) world: World,
     pub(super) fails: bool,
-    error: &'static str,
+    pub(super) error: &'static str,
     restore_duration: Span,
     /// How far the node's clock is ahead.
     clock_ahead: Span,

@@ -25,6 +25,7 @@ mod alerts;
 mod artifacts;
 mod attached_backups;
 mod backup_destinations;
+mod backup_failures;
 mod backup_rescan;
 mod backups;
 mod blame;
