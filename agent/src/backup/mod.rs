@@ -748,14 +748,14 @@ impl Backups {
         if !safety_dump.exists() {
             if let Err(reason) = dump::dump(runs, &load.dump, &current_dump).await {
                 return refused(format!(
-                    "nothing was changed because the current data could not be saved: the `backup.dump` command {reason}; if the data is damaged, stop the workload, move its files aside, restart it and retry"
+                    "the dump was not loaded, because the current data could not be saved: the `backup.dump` command {reason}; if the data is damaged, stop the workload, move its files aside, restart it and retry"
                 ));
             }
             if let Err(error) = safety_dump.save(&current_dump) {
                 return failed(
                     FailureKind::Storage,
                     format!(
-                        "nothing was changed because the current data could not be saved: {error}"
+                        "the dump was not loaded, because the current data could not be saved: {error}"
                     ),
                 );
             }

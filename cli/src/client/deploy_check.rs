@@ -169,7 +169,8 @@ async fn report_restored(session: &Session, deployment: &Deployment) -> Result<(
     Ok(())
 }
 
-async fn fetch_problems(session: &Session, key: &WorkloadKey) -> Result<ProblemList, Failure> {
+/// Returns the problems of a workload, or none if the user may not read them.
+pub async fn fetch_problems(session: &Session, key: &WorkloadKey) -> Result<ProblemList, Failure> {
     let query = [
         ("project", key.project.to_string()),
         ("environment", key.environment.to_string()),

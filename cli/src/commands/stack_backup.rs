@@ -13,7 +13,7 @@ use optimus_common::text::counted;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde_json::json;
 
-use super::backup::{parse_point_in_time, wait_for_run};
+use super::backup::{parse_point_in_time, wait_for_run, warn_of_incomplete_restore};
 use super::stack::{StackArgs, Target, join};
 use crate::client::target::path;
 use crate::flags::{GlobalArgs, WaitArgs};
@@ -24,6 +24,7 @@ use crate::ui::format::{ago, local_time};
 use crate::ui::output::{Terminal, now};
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("no_wait", |arg| arg.hide(true)))]
 pub struct RestoreArgs {
     #[command(flatten)]
     target: StackArgs,
@@ -218,7 +219,9 @@ pub(super) async fn back_up(
     let mut items = Vec::new();
     let mut failed = Vec::new();
     let mut exit = Exit::Failed;
+    let mut awaits_restore = false;
     for (key, response) in requested {
+        awaits_restore |= warn_of_incomplete_restore(&target.session, key).await;
         let outcome = match response {
             Ok(response) => wait_for_run(&target.session, key, response, &args.wait).await,
             Err(failure) => Err(failure),
@@ -245,9 +248,11 @@ pub(super) async fn back_up(
     }
     if args.wait.limit().is_some() {
         let count = counted(items.len(), "workload");
-        terminal.note(&format!(
-            "backed up {count} of {target}; restore them with `optimus stack restore {target}`"
-        ));
+        let advice = match awaits_restore {
+            true => "these backups have the data of an incomplete restore".to_owned(),
+            false => format!("restore them with `optimus stack restore {target}`"),
+        };
+        terminal.note(&format!("backed up {count} of {target}; {advice}"));
     }
     Ok(())
 }

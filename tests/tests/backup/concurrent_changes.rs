@@ -296,7 +296,8 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
     let failed = restore().expect(1).all();
     assert!(failed.contains("partly loaded"), "{failed}");
 
-    shop.run("backup run worker");
+    let warned = shop.run("backup run worker").all();
+    assert!(warned.contains("backups may be incomplete"), "{warned}");
     let refused = restore().expect(5).all();
     let option = format!("--backup {:.8}", good.as_str().unwrap());
     assert!(refused.contains(&option), "{refused}");
@@ -396,7 +397,11 @@ fn retry_of_a_stack_restore_does_not_select_a_backup_of_the_mixed_data() {
         failed.contains("has not been loaded") && !failed.contains("next step"),
         "{failed}"
     );
-    shop.run("stack backup shop/prod");
+    let warned = shop.run("stack backup shop/prod").all();
+    assert!(
+        warned.contains("continue it with") && !warned.contains("restore them with"),
+        "{warned}"
+    );
 
     let refused = restore().expect(5).all();
     assert!(refused.contains("did not reach this workload"), "{refused}");

@@ -31,9 +31,11 @@ use self::restore::restore;
 use self::rm::remove;
 use self::usage::{list_repositories, show_usage};
 use super::scale::resolve_workload_for;
+use crate::client::deploy_check::fetch_problems;
 use crate::client::target::Purpose;
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::change_report::warn;
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
@@ -88,6 +90,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 .post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}"))
                 .await?
                 .value;
+            warn_of_incomplete_restore(&session, &key).await;
             wait_for_run(&session, &key, response, wait).await
         }
         Some(BackupCommand::Check {
@@ -246,4 +249,17 @@ async fn resolve_backup_workload(
         }),
         _ => resolve_workload_for(purpose, session, text, command).await,
     }
+}
+
+/// Warns if a backup would have the result of a restore that broke off, and returns whether it did.
+pub(super) async fn warn_of_incomplete_restore(session: &Session, key: &WorkloadKey) -> bool {
+    // The backup has been requested, so a failed lookup must not hide its result.
+    let list = fetch_problems(session, key).await.unwrap_or_default();
+    let mut problems = list.problems.iter().chain(&list.notices);
+    let incomplete = problems.find(|problem| problem.code == "restore_incomplete");
+    if let Some(problem) = incomplete {
+        let message = format!("{key}: {}; {}", problem.summary, problem.next_step);
+        warn(&session.terminal, &message);
+    }
+    incomplete.is_some()
 }
