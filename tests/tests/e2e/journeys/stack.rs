@@ -35,6 +35,8 @@ enum Action {
     Restore,
     /// Stops the stack while a restore is under way, and starts it when the restore has ended.
     StopDuringRestore,
+    /// Kills the client of a stack restore once it has stopped the stack, and repeats the command.
+    RetryStackRestore,
     /// Deletes the stack with its volumes, deploys it with scheduled backups, and restores after the first of them.
     Recreate,
 }
@@ -142,6 +144,7 @@ services:
             Action::Restart => return for_each_database("restart"),
             Action::RestartAgent => return,
             Action::StopDuringRestore => return stop_during_restore(sandbox),
+            Action::RetryStackRestore => return retry_stack_restore(sandbox),
             Action::Recreate => return self.recreate(sandbox),
             Action::BackUp => return drop(sandbox.run(&["backup", "run", DATABASES[0]]).expect(0)),
             Action::Restore => {
@@ -156,15 +159,35 @@ services:
     }
 }
 
+/// Returns for each workload whether it is stopped.
+fn stopped_workloads(sandbox: &Sandbox) -> Vec<bool> {
+    let output = sandbox.run(&["api", "/v1/projects/ledger/envs/dev/stack"]);
+    let stack = output.expect(0).json();
+    let workloads = stack["workloads"].as_array().unwrap().iter();
+    workloads
+        .map(|workload| workload["stopped"] == true)
+        .collect()
+}
+
+fn retry_stack_restore(sandbox: &Sandbox) {
+    let restore = ["stack", "restore", "ledger", "--yes"];
+    let mut client = sandbox.command(&restore).spawn().unwrap();
+    wait_for("the restore to stop the stack", || {
+        let has_ended = client.try_wait().unwrap().is_some();
+        (has_ended || stopped_workloads(sandbox).contains(&true)).then_some(())
+    });
+    client.kill().unwrap();
+    let status = client.wait().unwrap();
+    assert!(matches!(status.code(), None | Some(0)), "{status}");
+    sandbox.run(&restore).expect(0);
+    assert!(!stopped_workloads(sandbox).contains(&true));
+    let problems = sandbox.run(&["status", "--json"]).stdout;
+    assert!(!problems.contains("restore_incomplete"), "{problems}");
+}
+
 fn stop_during_restore(sandbox: &Sandbox) {
     let run = |line: &str| sandbox.run(&line.split(' ').collect::<Vec<_>>()).expect(0);
-    let stopped = || {
-        let stack = run("api /v1/projects/ledger/envs/dev/stack").json();
-        let workloads = stack["workloads"].as_array().unwrap().iter();
-        workloads
-            .map(|workload| workload["stopped"] == true)
-            .collect::<Vec<_>>()
-    };
+    let stopped = || stopped_workloads(sandbox);
     let started = run("backup restore named --yes --no-wait --json").json();
     let number = &started["number"];
     let restore = || {
@@ -235,7 +258,7 @@ fn script(seed: u64) -> Vec<Action> {
         Restore,
     );
     script.extend([AddReader, RollBack, AddMount, BackUp, RemoveMount, Restore]);
-    script.extend([BackUp, StopDuringRestore, Recreate]);
+    script.extend([BackUp, StopDuringRestore, RetryStackRestore, Recreate]);
     script
 }
 
@@ -263,8 +286,11 @@ fn stack_keeps_every_row_and_has_one_writer() {
         }
         let last_row = client.row;
         let is_recreation = matches!(action, Action::Recreate);
-        let is_restore =
-            is_recreation || matches!(action, Action::Restore | Action::StopDuringRestore);
+        let is_restore = is_recreation
+            || matches!(
+                action,
+                Action::Restore | Action::StopDuringRestore | Action::RetryStackRestore
+            );
         // Rows are at risk while a replica is being replaced, so the client keeps writing.
         std::thread::scope(|scope| {
             let command = scope.spawn(|| stack.perform(action, &sandbox));
