@@ -102,7 +102,7 @@ fn check_snapshots_exist(engine: &dyn Engine, expected: &[String]) -> Result<(),
         return Ok(());
     }
     let message = format!(
-        "the destination has lost {} of {} backups, including {}; take a new backup, and remove the lost ones with `optimus backup rm`",
+        "the destination has lost {} of {} backups, including {}; take a new backup, and remove the lost ones with `optimus backup rm --keep-copies`",
         missing.len(),
         expected.len(),
         missing[..missing.len().min(NAMED_SNAPSHOTS_MAX)].join(" ")

@@ -315,6 +315,16 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
     assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
     assert!(!status().contains("restore_incomplete"));
     shop.run(&retry);
+    // The history no longer has the failed load, but the newest backup still has its result.
+    for _ in 0..20 {
+        shop.run("backup check worker");
+    }
+    let refused = restore().expect(5).all();
+    assert!(refused.contains(&option), "{refused}");
+    let (_, partial) = refused.split_once("`--backup ").unwrap();
+    let preview = format!("backup restore worker --dry-run --backup {partial:.8}");
+    let warned = shop.run(&preview).all();
+    assert!(warned.contains("partial or mixed data"), "{warned}");
     assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
 
     shop.run("backup run worker");
@@ -415,6 +425,8 @@ fn retry_of_a_stack_restore_does_not_select_a_backup_of_the_mixed_data() {
     shop.run(&format!("{} --yes", advice.split('`').next().unwrap()));
     assert_eq!(fs::read_to_string(&rows).unwrap(), "backed up");
     assert!(!status().contains("restore_incomplete"), "{}", status());
+    let refused = restore().expect(5).all();
+    assert!(refused.contains("a restore was incomplete"), "{refused}");
 
     // The newest backup may also be older than a restore that selected an earlier one.
     let at = jiff::Timestamp::now();

@@ -4,6 +4,7 @@
 #[path = "../../../agent/backup-engine/tests/engine/bucket.rs"]
 mod bucket;
 mod concurrent_changes;
+mod damaged_destinations;
 mod databases;
 mod destinations;
 #[path = "../../../agent/tests/agent/container/engine.rs"]

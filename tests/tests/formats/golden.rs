@@ -1282,7 +1282,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 12] {
+fn stack_commands() -> [(&'static str, Command); 13] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,
@@ -1318,6 +1318,15 @@ fn stack_commands() -> [(&'static str, Command); 12] {
                     volume: "data2".parse().unwrap(),
                     written: true,
                 }],
+            },
+        ),
+        (
+            "delete_snapshots",
+            Command::Backup {
+                key: key(),
+                step: BackupStep::DeleteSnapshots {
+                    snapshots: vec!["0123abcd".into()],
+                },
             },
         ),
         ("suspend_workload", Command::SuspendWorkload { key: key() }),

@@ -164,6 +164,9 @@ pub enum BackupCommand {
         /// Remove all backups of the workload
         #[arg(long)]
         all: bool,
+        /// Remove only these IDs, and keep the same backups in the other destinations
+        #[arg(long, conflicts_with = "all")]
+        keep_copies: bool,
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,

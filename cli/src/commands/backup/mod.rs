@@ -180,6 +180,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             workload,
             backups,
             all,
+            keep_copies,
             yes,
             ..
         }) => {
@@ -199,6 +200,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                     backups: backups.clone(),
                     all: *all,
                     anyway: true,
+                    keep_copies: *keep_copies,
                 },
                 *yes,
             )

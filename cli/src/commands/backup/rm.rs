@@ -35,10 +35,14 @@ pub(super) async fn remove(
     for lost in &planned.loses {
         terminal.note(&format!("warning: {}", escape_control(lost)));
     }
+    let extent = match request.keep_copies {
+        true => "one destination",
+        false => "all destinations",
+    };
     confirm_required(
         &terminal,
         yes,
-        &format!("This will permanently remove {count_text} of {key} from all destinations."),
+        &format!("This will permanently remove {count_text} of {key} from {extent}."),
     )?;
     // Remove exactly the previewed backups, even if more have appeared since.
     request.backups = planned.backups;
@@ -52,7 +56,7 @@ pub(super) async fn remove(
         terminal.json_document(&response)?;
     }
     terminal.note(&format!(
-        "removed {count_text} of {key}; the storage is freed after a week"
+        "removed {count_text} of {key} from {extent}; the storage is freed after a week"
     ));
     Ok(())
 }

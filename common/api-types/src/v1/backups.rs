@@ -336,6 +336,9 @@ pub struct RemoveBackupsRequest {
     /// explains what would be lost.
     #[serde(default, alias = "force")]
     pub anyway: bool,
+    /// Remove only the snapshots in `backups`, and keep the same backups in the other destinations.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_copies: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -344,7 +347,7 @@ pub struct RemoveBackupsResponse {
     pub index: u64,
     /// False for a dry run.
     pub changed: bool,
-    /// For a dry run, the IDs of the backups that would be removed, excluding copies.
+    /// For a dry run, the IDs of the backups that would be removed. Copies are listed only with `keep_copies`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<String>,
     /// For a dry run, what the workload would lose in addition to these backups.

@@ -23,7 +23,7 @@ use optimus_common::spec::backup::destination::BackupDestination as BackupPlace;
 use optimus_common::spec::backup::directory::{self, DIRECTORIES_MAX};
 use optimus_common::{RunId, WorkloadKey};
 use optimus_control_plane::leader::backups::{self, BackupKeys, RepositoryLocation};
-use optimus_core::backups::{is_read_only_point, pause, read_only_pause};
+use optimus_core::backups::{Deletion, is_read_only_point, pause, read_only_pause};
 use optimus_core::state::{
     self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger,
 };
@@ -425,30 +425,40 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
         backups,
         all,
         anyway,
+        keep_copies,
     } = json::parse(&bytes)?;
     if all != backups.is_empty() || backups.len() > POINTS_MAX {
         return Err(ApiError::bad_request(format!(
             "specify either `backups` (at most {POINTS_MAX}) or `all`"
         )));
     }
+    if all && keep_copies {
+        return Err(ApiError::bad_request("`keep_copies` needs `backups`"));
+    }
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let mut selected = BTreeSet::new();
+    let mut selected = Deletion {
+        ids: BTreeSet::new(),
+        keeps_copies: keep_copies,
+    };
     let mut warnings = vec![];
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let row = backup_row(state, &key)?;
-        selected = if all {
+        selected.ids = if all {
             row.points
                 .iter()
                 .map(|point| point.original().to_owned())
                 .collect()
+        } else if keep_copies {
+            let snapshot = |id: &String| Ok(find_point(row, &key, id)?.snapshot.clone());
+            backups
+                .iter()
+                .map(snapshot)
+                .collect::<Result<_, ApiError>>()?
         } else {
             original_ids(row, &key, &backups)?
         };
-        let mut points = row
-            .points
-            .iter()
-            .filter(|point| selected.contains(point.original()));
+        let mut points = row.points.iter().filter(|point| selected.includes(point));
         if points.any(|point| is_read_only_point(state, &key, point)) {
             return Err(ApiError::conflict(
                 "the backups are in a destination that is attached read-only",
@@ -459,17 +469,16 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
             return Err(ApiError::conflict(warnings.join("; "))
                 .hint("set `force` to delete the backups regardless"));
         }
-        let snapshots = selected.iter().cloned().collect();
         Ok(Command::Backup {
             key: key.clone(),
-            step: BackupStep::Delete { snapshots },
+            step: selected.step(),
         })
     })
     .await?;
     let index = committed.index();
     let changed = committed.has_changed() && !query.dry_run;
     let (backups, warnings) = if query.dry_run {
-        (selected.into_iter().collect(), warnings)
+        (selected.ids.into_iter().collect(), warnings)
     } else {
         (vec![], vec![])
     };

@@ -7,7 +7,9 @@ use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
 use optimus_common::backup::{BackupOperation, BackupTaskOutput, RESTORE_WILL_FAIL};
 use optimus_common::{Timestamp, WorkloadKey};
 use optimus_core::backups::drift::{self, DriftError};
-use optimus_core::backups::{AmbiguousRestore, Removals, incomplete_load_before, rescan, versions};
+use optimus_core::backups::{
+    AmbiguousRestore, Removals, incomplete_load_before, last_sound_backup, rescan, versions,
+};
 use optimus_core::state::{self, BackupTask, CommandError, State};
 use optimus_core::view;
 
@@ -143,6 +145,23 @@ fn select_unnamed<'a>(
             point.at
         );
         let ambiguity = Some((AmbiguousRestore::StackIncomplete, choices));
+        return Ok(Selection { point, ambiguity });
+    }
+    let is_planned =
+        (state.planned_restore(key, now)).is_some_and(|plan| plan.snapshot == point.snapshot);
+    if request.at.is_none()
+        && !request.rehearsal
+        && !is_planned
+        && row.suspect.contains(point.original())
+    {
+        let mut choices = format!("`--backup {:.8}` restores it regardless", point.snapshot);
+        if let Some(sound) = last_sound_backup(row) {
+            choices += &format!(
+                "; `--backup {:.8}` restores the last backup before that, of {}",
+                sound.snapshot, sound.at
+            );
+        }
+        let ambiguity = Some((AmbiguousRestore::Suspect, choices));
         return Ok(Selection { point, ambiguity });
     }
     let selected = match request.at {
@@ -398,6 +417,12 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             );
             if replaces_data {
                 loses.extend(drift::volume_warnings(&state, &key, &point, &paths));
+            }
+            if ambiguity.is_none() && backup_row(&state, &key)?.suspect.contains(point.original()) {
+                loses.push(format!(
+                    "backup {:.8} was taken while a restore was incomplete, so it may have partial or mixed data",
+                    point.snapshot
+                ));
             }
             loses.extend(ambiguity.map(|(error, _)| format!("{RESTORE_WILL_FAIL}{error}")));
             ctx.json(

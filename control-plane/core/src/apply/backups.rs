@@ -9,8 +9,8 @@ use optimus_common::{Name, NodeId, RunId, Span};
 
 use super::*;
 use crate::backups::{
-    CHECK_PARTS, corruption, densest_snapshots, is_outdated_node, open_run_numbers, point_of,
-    policy, restore_start_result, snapshots_to_copy,
+    CHECK_PARTS, Deletion, corruption, densest_snapshots, is_outdated_node, mark_suspect,
+    open_run_numbers, point_of, policy, restore_start_result, snapshots_to_copy,
 };
 use crate::future_timestamps::zero_if_future;
 use crate::standby::is_primary_in_doubt;
@@ -264,9 +264,13 @@ impl Applier<'_> {
                 self.event(EventKind::Backup, &key.to_string(), detail, None);
                 Some(())
             }
-            BackupStep::Delete { snapshots } => {
-                let original_ids: BTreeSet<String> = snapshots.into_iter().collect();
-                match self.delete_backups(&key, &mut row, &original_ids) {
+            BackupStep::Delete { ref snapshots }
+            | BackupStep::DeleteSnapshots { ref snapshots } => {
+                let deletion = Deletion {
+                    ids: snapshots.iter().cloned().collect(),
+                    keeps_copies: matches!(step, BackupStep::DeleteSnapshots { .. }),
+                };
+                match self.delete_backups(&key, &mut row, &deletion) {
                     Ok(done) => done,
                     Err(refusal) => return ApplyResult::Refused(refusal),
                 }
@@ -293,13 +297,12 @@ impl Applier<'_> {
         self.done()
     }
 
-    /// Marks backups and their copies for deletion. `named` holds the IDs of the originals. Returns `None` if no backup
-    /// matches.
+    /// Marks backups for deletion. Returns `None` if no backup matches.
     fn delete_backups(
         &mut self,
         key: &WorkloadKey,
         row: &mut BackupRow,
-        named: &BTreeSet<String>,
+        deletion: &Deletion,
     ) -> Result<Option<()>, CommandError> {
         // Runs that read these backups must end first. A running replication could otherwise create an untracked copy.
         let before: &BackupRow = row;
@@ -308,10 +311,10 @@ impl Applier<'_> {
                 run.phase != BackupPhase::Waiting
                     && snapshots_to_copy(before, to)
                         .iter()
-                        .any(|id| named.contains(id))
+                        .any(|id| deletion.ids.contains(id))
             }
             BackupTask::Restore { .. } | BackupTask::Drill { .. } => {
-                point_of(before, &run.task).is_some_and(|point| named.contains(point.original()))
+                point_of(before, &run.task).is_some_and(|point| deletion.includes(point))
             }
             _ => false,
         };
@@ -324,7 +327,7 @@ impl Applier<'_> {
         let (deleted, remaining): (Vec<_>, Vec<_>) = row
             .points
             .drain(..)
-            .partition(|point| named.contains(point.original()));
+            .partition(|point| deletion.includes(point));
         row.points = remaining;
         let Some(newest) = deleted.iter().map(|point| point.at).max() else {
             return Ok(None);
@@ -518,6 +521,9 @@ impl Applier<'_> {
             point.reported_at = self.at;
             row.points.push(Arc::new(point));
             self.record_backup_origin(key, row);
+            if self.state.supports(Feature::OpenFailures) {
+                mark_suspect(self.state, key, row, self.at);
+            }
             if self.state.supports(Feature::RetentionTerms) {
                 row.record_term(policy(self.state, key).map(|(_, policy)| policy), self.at);
             }
@@ -632,6 +638,7 @@ impl Applier<'_> {
                         secondary_destination: secondary_destination.clone(),
                         at: self.at,
                         part: *part,
+                        failed_run: None,
                     },
                 );
             }
@@ -640,12 +647,22 @@ impl Applier<'_> {
                 let secondary_destination = point
                     .and_then(|point| point.copy_destination())
                     .map(str::to_owned);
+                let failed_run = match phase {
+                    BackupPhase::Failed if self.state.supports(Feature::OpenFailures) => {
+                        Some(number)
+                    }
+                    BackupPhase::Cancelled => (row.drilled.iter())
+                        .find(|last| last.secondary_destination == secondary_destination)
+                        .and_then(|last| last.failed_run),
+                    _ => None,
+                };
                 record_verification(
                     &mut row.drilled,
                     VerificationRecord {
                         secondary_destination,
                         at: self.at,
                         part: 0,
+                        failed_run,
                     },
                 );
                 if let Some(mut drill) = drill {

@@ -4,7 +4,10 @@
 use optimus_common::WorkloadKey;
 use optimus_common::backup::CORRUPT_REPOSITORY;
 
-use crate::state::{BackupPhase, CorruptRepository, RecoveryPoint, SecretScope, State};
+use super::policy;
+use crate::state::{BackupPhase, BackupRow, CorruptRepository, RecoveryPoint, SecretScope, State};
+
+pub(crate) const SUMMARY: &str = "the backups may not restore: a check has found corrupt data in their repository, which new backups reuse";
 
 /// Maximum number of entries per environment. The oldest is dropped first.
 const CORRUPT_MAX: usize = 64;
@@ -20,6 +23,24 @@ pub fn find<'s>(
     let environment = state.backup_keys.get(&SecretScope::for_workload(key))?;
     let mut known = environment.corrupt.iter();
     known.find(|corrupt| corrupt.repository == point.repository())
+}
+
+/// Returns a backup in a corrupt repository that has the workload's newest backup, or will get its next one.
+pub(crate) fn in_use<'r>(
+    state: &State,
+    key: &WorkloadKey,
+    row: &'r BackupRow,
+) -> Option<&'r RecoveryPoint> {
+    let policy = policy(state, key).map(|(_, policy)| policy);
+    // A rollback can return to an earlier destination.
+    let next = policy.and_then(|policy| row.originals().rfind(|point| point.to == policy.to));
+    let copies = (policy.iter())
+        .flat_map(|policy| &policy.secondary_destinations)
+        .filter_map(|to| row.newest_in(Some(to)));
+    let newest = row.newest_in(None).into_iter().chain(next).chain(copies);
+    newest
+        .map(|point| &**point)
+        .find(|point| find(state, key, point).is_some())
 }
 
 /// Applies the result of a check of `point`'s repository. A check of other data than the corrupt part clears nothing.

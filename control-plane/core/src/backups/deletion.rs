@@ -12,13 +12,39 @@ use super::destinations::can_forget_now;
 use super::retention::MAX_FORGET_PER_RUN;
 use super::{FORGET_INTERVAL, zero_if_future};
 use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupTask, DeletedBackup, RecoveryPoint, State,
+    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, DeletedBackup, RecoveryPoint, State,
 };
 
 /// Grace period for which unreferenced data stays in the repository.
 pub const PRUNE_GRACE_PERIOD: Span = Span::secs(7 * 24 * 3600);
 /// Extra delay before the second removal, to allow for clock skew between nodes.
 const CLOCK_SKEW_MARGIN: Span = Span::secs(24 * 3600);
+
+/// The backups that a user deletes.
+#[derive(Debug, Clone, Default)]
+pub struct Deletion {
+    /// The IDs of the originals or, with `keeps_copies`, of the snapshots.
+    pub ids: BTreeSet<String>,
+    /// The same backups stay in the other destinations.
+    pub keeps_copies: bool,
+}
+
+impl Deletion {
+    pub fn includes(&self, point: &RecoveryPoint) -> bool {
+        match self.keeps_copies {
+            true => self.ids.contains(&point.snapshot),
+            false => self.ids.contains(point.original()),
+        }
+    }
+
+    pub fn step(&self) -> BackupStep {
+        let snapshots = self.ids.iter().cloned().collect();
+        match self.keeps_copies {
+            true => BackupStep::DeleteSnapshots { snapshots },
+            false => BackupStep::Delete { snapshots },
+        }
+    }
+}
 
 /// Returns the removal that is due in one reachable repository. The second removal is an automatic task, so it waits
 /// while `outside_window` is set.
@@ -74,13 +100,12 @@ pub(super) fn due(
     })
 }
 
-/// Returns human-readable warnings about what deleting these backups would lose. `named` identifies copies by their
-/// original's ID.
+/// Returns human-readable warnings about what deleting these backups would lose.
 pub fn deletion_warnings(
     state: &State,
     key: &WorkloadKey,
     row: &BackupRow,
-    named: &BTreeSet<String>,
+    deletion: &Deletion,
 ) -> Vec<String> {
     if state.workload(key).is_none_or(|workload| workload.removing) {
         return vec![]; // Only the backups are left, and the user means to delete them.
@@ -88,7 +113,7 @@ pub fn deletion_warnings(
     let (deleted, remaining): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row
         .points
         .iter()
-        .partition(|point| named.contains(point.original()));
+        .partition(|point| deletion.includes(point));
     if remaining.is_empty() && !deleted.is_empty() {
         return vec![format!("{key} cannot be restored until its next backup")];
     }

@@ -1,6 +1,7 @@
 //! Finds the failed runs that are still open, and the backups that are needed to finish a restore.
 
 use std::collections::BTreeSet;
+use std::mem::replace;
 use std::sync::Arc;
 
 use optimus_common::{Timestamp, WorkloadKey};
@@ -8,40 +9,51 @@ use optimus_common::{Timestamp, WorkloadKey};
 use super::{incomplete_load, point_of, policy};
 use crate::state::{
     BackupPhase, BackupRow, BackupRun, BackupTask, RESTORE_ABANDONED_AFTER, RecoveryPoint, State,
+    VerificationRecord,
 };
 
-/// What a run proves. Only a later run with the same subject ends a failure.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Subject<'a> {
-    Backup,
-    Drill,
-    Check(Option<&'a String>),
+/// Returns the secondary destination that a check has read, or that a drill has failed on.
+pub(crate) fn destination_of<'a>(row: &'a BackupRow, run: &'a BackupRun) -> Option<&'a str> {
+    match &run.task {
+        BackupTask::Check {
+            secondary_destination,
+            ..
+        } => secondary_destination.as_deref(),
+        _ => match failed_drill(row, run) {
+            Some(record) => record.secondary_destination.as_deref(),
+            // Before cluster version 8, the destination was not recorded.
+            None => point_of(row, &run.task)?.copy_destination(),
+        },
+    }
 }
 
-/// Returns the failed backups, drills and checks that have not succeeded since, newest first. A cancelled run proves
-/// nothing, and a removed destination no longer counts.
+fn failed_drill<'a>(row: &'a BackupRow, run: &BackupRun) -> Option<&'a VerificationRecord> {
+    let mut records = row.drilled.iter();
+    records.find(|record| record.failed_run == Some(run.number))
+}
+
+/// Returns the failed backups, drills and checks that have not succeeded since in the same destination, newest first. A
+/// cancelled run proves nothing, and a removed destination no longer counts.
 pub fn open_failures<'a>(
     state: &State,
     key: &WorkloadKey,
     row: &'a BackupRow,
 ) -> Vec<&'a Arc<BackupRun>> {
-    let is_in_use = |to: &String| {
-        policy(state, key).is_some_and(|(_, policy)| policy.secondary_destinations.contains(to))
+    let copies = policy(state, key).map(|(_, policy)| &policy.secondary_destinations);
+    let is_in_use = |to: &str| copies.is_some_and(|copies| copies.iter().any(|used| used == to));
+    let (mut has_backup, mut has_drill, mut checked) = (false, false, BTreeSet::new());
+    let mut is_last = |run: &'a BackupRun| match &run.task {
+        BackupTask::Backup => !replace(&mut has_backup, true),
+        BackupTask::Drill { .. } => {
+            !replace(&mut has_drill, true) || failed_drill(row, run).is_some()
+        }
+        BackupTask::Check { .. } => checked.insert(destination_of(row, run)),
+        _ => false,
     };
-    let subject = |run: &'a BackupRun| match &run.task {
-        BackupTask::Backup => Some(Subject::Backup),
-        BackupTask::Drill { .. } => Some(Subject::Drill),
-        BackupTask::Check {
-            secondary_destination: to,
-            ..
-        } if to.as_ref().is_none_or(is_in_use) => Some(Subject::Check(to.as_ref())),
-        _ => None,
-    };
-    let mut seen = BTreeSet::new();
     (row.runs.iter().rev())
         .filter(|run| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed))
-        .filter(|run| subject(run).is_some_and(|subject| seen.insert(subject)))
-        .filter(|run| run.phase == BackupPhase::Failed)
+        .filter(|run| is_last(run) && run.phase == BackupPhase::Failed)
+        .filter(|run| destination_of(row, run).is_none_or(is_in_use))
         .collect()
 }
 
@@ -73,6 +85,26 @@ pub(crate) fn open_run_numbers(
     open.map(|run| run.number).collect()
 }
 
+/// Marks the newest backup if it may have the partial result of a restore.
+pub(crate) fn mark_suspect(state: &State, key: &WorkloadKey, row: &mut BackupRow, now: Timestamp) {
+    let is_mixed = (state.planned_restore(key, now)).is_some_and(|plan| plan.is_mixed);
+    if is_mixed || incomplete_load(row, |_| true).is_some() {
+        let newest = row.points.last().map(|point| point.snapshot.clone());
+        row.suspect.extend(newest);
+    }
+    if !row.suspect.is_empty() {
+        let listed: BTreeSet<&str> = row.points.iter().map(|point| point.original()).collect();
+        row.suspect.retain(|id| listed.contains(id.as_str()));
+    }
+}
+
+/// Returns the newest backup that is not suspect, if the newest of all is.
+pub fn last_sound_backup(row: &BackupRow) -> Option<&Arc<RecoveryPoint>> {
+    let is_suspect = |point: &&Arc<RecoveryPoint>| row.suspect.contains(point.original());
+    row.points.last().filter(is_suspect)?;
+    row.current_points().rfind(|point| !is_suspect(point))
+}
+
 /// Returns the backups that an incomplete restore needs. Later backups may have its partial result, and must not
 /// displace them.
 pub(super) fn awaited_backups<'a>(
@@ -84,5 +116,8 @@ pub(super) fn awaited_backups<'a>(
     let planned =
         (state.planned_restore(key, now)).and_then(|plan| row.known_point(&plan.snapshot));
     let loaded = recent_incomplete_load(row, now).and_then(|run| point_of(row, &run.task));
-    planned.into_iter().chain(loaded)
+    planned
+        .into_iter()
+        .chain(loaded)
+        .chain(last_sound_backup(row))
 }

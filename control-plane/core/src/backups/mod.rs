@@ -45,13 +45,13 @@ pub use attached::{
     BackupPause, attach_command, attached_repositories, is_read_only_point, pause, read_only_pause,
 };
 pub use catalog::catalog_imports;
-pub use deletion::{PRUNE_GRACE_PERIOD, deletion_warnings};
+pub use deletion::{Deletion, PRUNE_GRACE_PERIOD, deletion_warnings};
 use destinations::can_forget_now;
 pub use destinations::{
     authorize_repository_access, is_local_only, node_for_repository, node_named, repository_host,
 };
-pub use failures::open_failures;
-pub(crate) use failures::{open_failure, open_run_numbers};
+pub(crate) use failures::{destination_of, mark_suspect, open_failure, open_run_numbers};
+pub use failures::{last_sound_backup, open_failures};
 pub use overlaps::Overlap;
 pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
 pub use pairs::check_restore;

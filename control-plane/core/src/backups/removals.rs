@@ -35,6 +35,10 @@ pub enum AmbiguousRestore {
         "a stack restore did not reach this workload, and had selected another backup or time; `optimus status` has the command that continues it, and `--at 0s` selects the newest backup"
     )]
     StackIncomplete,
+    #[error(
+        "the newest backup was taken while a restore was incomplete, so the restore needs `--backup` or `--at`"
+    )]
+    Suspect,
 }
 
 /// The removal of a volume, and its last backup.

@@ -10,11 +10,11 @@ use optimus_common::spec::BackupPolicy;
 use optimus_common::{Span, Timestamp};
 
 use super::zero_if_future;
-use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, RecoveryPoint};
+use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, RecoveryPoint, Trigger};
 
 /// Maximum number of backups copied by one run.
 const MAX_COPIES_PER_RUN: usize = 20;
-/// Delay after an attempt that failed or was cancelled.
+/// Delay after an attempt that failed or was cancelled, unless a user has taken a backup since.
 const RETRY_DELAY: Span = Span::secs(1800);
 
 /// Replication status of one destination.
@@ -65,23 +65,36 @@ fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<Rec
     later.filter(move |point| from.is_none_or(|from| point.reported_at > from))
 }
 
-pub fn replication_status(row: &BackupRow, to: &str) -> ReplicationStatus {
+/// Returns the last attempt that succeeded or failed, if it failed.
+fn failed_attempt<'a>(row: &'a BackupRow, to: &str) -> Option<&'a Arc<BackupRun>> {
     let is_copy_task = |task: &BackupTask| matches!(task, BackupTask::Copy { to: destination } if destination == to);
     let last = row.runs.iter().rev().find(|run| {
         is_copy_task(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
     });
+    last.filter(|run| run.phase == BackupPhase::Failed)
+}
+
+pub fn replication_status(row: &BackupRow, to: &str) -> ReplicationStatus {
     ReplicationStatus {
         newest: newest(row, to).map(|copy| copy.at),
         missing: missing(row, to).count(),
-        failed: last
-            .filter(|run| run.phase == BackupPhase::Failed)
-            .map(|run| run.message.clone()),
+        failed: failed_attempt(row, to).map(|run| run.message.clone()),
     }
 }
 
 /// Returns the snapshots to copy next, all from the same repository.
 pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
-    let mut missing = missing(row, to).peekable();
+    // A former repository may be damaged or gone. After a failed attempt, it no longer holds up the backups in the
+    // current one.
+    let current = row.newest_in(None);
+    let is_current =
+        |point: &RecoveryPoint| current.is_some_and(|newest| newest.same_repository(point));
+    let skips_former = failed_attempt(row, to).is_some_and(|run| {
+        missing(row, to).any(|point| is_current(point) && point.reported_at <= run.created_at)
+    });
+    let mut missing = missing(row, to)
+        .filter(|point| !skips_former || is_current(point))
+        .peekable();
     let Some(first) = missing.peek().copied() else {
         return vec![];
     };
@@ -106,6 +119,14 @@ fn ended_on_lost_node(row: &BackupRow, run: &BackupRun) -> bool {
             .is_some_and(|change| run.created_at <= change.at)
 }
 
+fn has_manual_backup_after(row: &BackupRow, attempt: &BackupRun) -> bool {
+    row.runs.iter().any(|run| {
+        run.number > attempt.number
+            && (&run.task, run.trigger) == (&BackupTask::Backup, Trigger::Request)
+            && run.phase == BackupPhase::Succeeded
+    })
+}
+
 pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> ReplicationDue {
     let mut earliest = ReplicationDue::Never;
     for to in &policy.secondary_destinations {
@@ -118,7 +139,8 @@ pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Rep
             .iter()
             .rev()
             .find(|run| is_copy_task(&run.task))
-            .filter(|run| run.phase != BackupPhase::Succeeded && !ended_on_lost_node(row, run));
+            .filter(|run| run.phase != BackupPhase::Succeeded && !ended_on_lost_node(row, run))
+            .filter(|run| !has_manual_backup_after(row, run));
         match failed
             .map(|run| zero_if_future(run.since, now) + RETRY_DELAY)
             .filter(|retry_at| now < *retry_at)

@@ -7,7 +7,10 @@ use optimus_common::reason::Reason;
 use optimus_common::text::counted;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
-use super::{BackupDecision, BackupSchedule, open_failure, policy, zero_if_future};
+use super::{
+    BackupDecision, BackupSchedule, corruption, destination_of, open_failure, policy,
+    zero_if_future,
+};
 use crate::state::{
     BackupRow, BackupStep, BackupTask, RecoveryPoint, State, Trigger, VerificationRecord,
 };
@@ -90,8 +93,8 @@ pub(super) fn schedule_verification(
             .iter()
             .max_by_key(|record| zero_if_future(record.at, now));
         let is_drill = |task: &BackupTask| matches!(task, BackupTask::Drill { .. });
-        let failed = open_failure(state, key, row, is_drill).is_some();
-        let every = if failed {
+        let failed = open_failure(state, key, row, is_drill).map(|run| destination_of(row, run));
+        let every = if failed.is_some() {
             drill.every.min(DRILL_RETRY_DELAY)
         } else {
             drill.every
@@ -101,8 +104,10 @@ pub(super) fn schedule_verification(
             // Rotate through the destinations, but repeat one whose drill failed.
             let last_drilled_at =
                 |destination: Option<&str>| match last_verification(&row.drilled, destination) {
-                    Some(record) if failed && last == Some(record) => Timestamp(0),
-                    record => record.map_or(Timestamp(0), |record| zero_if_future(record.at, now)),
+                    _ if failed == Some(destination) => None,
+                    record => {
+                        Some(record.map_or(Timestamp(0), |record| zero_if_future(record.at, now)))
+                    }
                 };
             let next = destinations
                 .iter()
@@ -230,6 +235,7 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
                 matches!(task, BackupTask::Drill { .. })
             })
         })
+        .or_else(|| corruption::in_use(state, key, row).map(|_| corruption::SUMMARY.to_owned()))
         .or_else(unsaved)
         .or_else(late)
         .or_else(slow)

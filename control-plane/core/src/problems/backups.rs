@@ -9,7 +9,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 
 use super::codes;
-use crate::backups::{self, open_failure};
+use crate::backups::{self, corruption, destination_of, open_failure};
 use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, State};
 
 /// A backup that has been queued for longer is overdue.
@@ -24,7 +24,7 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
         return vec![];
     };
     let Some((_, policy)) = backups::policy(state, key) else {
-        return Vec::from_iter(corrupt(state, key, &[], row));
+        return Vec::from_iter(corrupt(state, key, row));
     };
     if let Some(pause) = backups::pause(state, key) {
         return vec![warning(
@@ -36,7 +36,7 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
     let mut found = vec![];
     found.extend(
         archiving_off(row)
-            .or_else(|| corrupt(state, key, &policy.secondary_destinations, row))
+            .or_else(|| corrupt(state, key, row))
             .or_else(|| overdue(state, key, policy, row, now)),
     );
     let is_drill = |task: &BackupTask| matches!(task, BackupTask::Drill { .. });
@@ -44,7 +44,10 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
         found.push(warning(
             codes::RESTORE_TEST_FAILED,
             format!("the last restore test failed: {}", run.message),
-            retry("test-restore", key),
+            retry(
+                &format!("test-restore{}", destination_flag(destination_of(row, run))),
+                key,
+            ),
         ));
     }
     if found.is_empty() {
@@ -66,6 +69,11 @@ fn warning(code: &str, summary: String, next_step: String) -> Problem {
 
 fn retry(command: &str, key: &WorkloadKey) -> String {
     format!("fix the cause, then run `optimus backup {command} {key}`")
+}
+
+fn destination_flag(secondary: Option<&str>) -> String {
+    let flag = |to| format!(" --destination {}", BackupDestination::short(to));
+    secondary.map(flag).unwrap_or_default()
 }
 
 pub(super) fn incomplete_restore(
@@ -155,24 +163,27 @@ fn archiving_off(row: &BackupRow) -> Option<Problem> {
     ))
 }
 
-fn corrupt(
-    state: &State,
-    key: &WorkloadKey,
-    copies: &[String],
-    row: &BackupRow,
-) -> Option<Problem> {
-    let destinations = std::iter::once(None).chain(copies.iter().map(|to| Some(to.as_str())));
-    let point = destinations
-        .filter_map(|destination| row.newest_in(destination))
-        .find(|point| backups::corruption::find(state, key, point).is_some())?;
+fn corrupt(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<Problem> {
+    let point = corruption::in_use(state, key, row)?;
+    let destination = destination_flag(point.copy_destination());
+    // A check reads the repository of the newest backup.
+    let is_checked = row
+        .newest_in(point.copy_destination())
+        .is_some_and(|newest| newest.same_repository(point));
+    let backup = match is_checked {
+        true => String::new(),
+        false => format!("`optimus backup run {key}` and "),
+    };
     let setting = match point.copy_of {
         Some(_) => "backup.secondary_destinations",
         None => "backup.to",
     };
     Some(warning(
         codes::BACKUP_OVERDUE,
-        "the backups may not restore: a check has found corrupt data in their repository, which new backups reuse".to_owned(),
-        format!("deploy with a new destination in `{setting}`; if you have repaired the repository, run `optimus backup check {key} --read-data`"),
+        corruption::SUMMARY.to_owned(),
+        format!(
+            "deploy with a new destination in `{setting}`; if you have repaired the repository, run {backup}`optimus backup check {key} --read-data{destination}`"
+        ),
     ))
 }
 
@@ -240,21 +251,17 @@ fn degraded(
         _ => failed_copy().or_else(|| wal_lag(state, key, row, now))?,
     };
     let is_check = |task: &BackupTask| matches!(task, BackupTask::Check { .. });
-    let failed_check = open_failure(state, key, row, is_check).map(|run| &run.task);
+    let failed_check = open_failure(state, key, row, is_check);
     let is_slow = row
         .last_successful_drill
         .as_ref()
         .zip(policy.rto)
         .is_some_and(|(drill, rto)| drill.took > rto);
     let next_step = match failed_check {
-        Some(BackupTask::Check {
-            secondary_destination: Some(to),
-            ..
-        }) => retry(
-            &format!("check --destination {}", BackupDestination::short(to)),
+        Some(run) => retry(
+            &format!("check{}", destination_flag(destination_of(row, run))),
             key,
         ),
-        Some(_) => retry("check", key),
         None if is_slow => retry("test-restore", key),
         None => retry("run", key),
     };

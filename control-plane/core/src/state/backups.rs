@@ -106,6 +106,9 @@ pub struct BackupRow {
     /// The IDs of the originals in which a restore or a drill has found no initialized database.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unusable: BTreeSet<String>,
+    /// The IDs of the originals that were taken while a restore was incomplete.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub suspect: BTreeSet<String>,
     /// The snapshots after which a check or a drill could not read all of the WAL.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub broken_wal: BTreeSet<String>,
@@ -207,6 +210,9 @@ pub struct VerificationRecord {
     /// The part of the data that the check read. Always 0 for a drill.
     #[serde(default)]
     pub part: u32,
+    /// The number of the last drill that failed, until one has passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_run: Option<u64>,
 }
 
 /// A backup that can be restored.
@@ -509,6 +515,8 @@ pub enum BackupStep {
     /// Deletes these backups and their copies.
     #[serde(rename = "LetGo")]
     Delete { snapshots: Vec<String> },
+    /// Deletes these snapshots, and keeps the same backups in other destinations.
+    DeleteSnapshots { snapshots: Vec<String> },
     /// Queues a restore into a new volume, on which `database` is then deployed.
     RestoreAs {
         id: RunId,

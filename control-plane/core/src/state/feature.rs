@@ -149,8 +149,10 @@ features! {
     VolumeRemovals = 8;
     /// A workload records why it is stopped, and a backup or a restore that stops it yields to deployments and to users.
     Suspensions = 8;
-    /// A failed backup run stays in the history until its task has succeeded.
+    /// A failed backup run stays in the history until its task has succeeded, and backups of a partial restore are marked.
     OpenFailures = 8;
+    /// A backup can be deleted from a single destination.
+    SnapshotDeletion = 8;
     /// Host paths and engine volumes tie their users to a node, unless they are declared as shared.
     LocalData = 8;
     /// Containers are kept off the ports that a node's ingress holds.

@@ -848,7 +848,10 @@ fn deletion_warns_about_lost_recovery_options() {
         world.now = world.now + Span::secs(60);
     }
     let warnings = |world: &World, indexes: &[usize]| {
-        let named = indexes.iter().map(|n| snapshots[*n].clone()).collect();
+        let named = backups::Deletion {
+            ids: indexes.iter().map(|n| snapshots[*n].clone()).collect(),
+            keeps_copies: false,
+        };
         backups::deletion_warnings(&world.state, &key("db"), &world.row(), &named).join("; ")
     };
     let first = world.row().points[0].at;

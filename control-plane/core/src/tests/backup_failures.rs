@@ -122,6 +122,26 @@ fn check_of_one_destination_does_not_hide_the_failure_of_another() {
 }
 
 #[test]
+fn failed_drill_of_a_copy_is_repeated_there_after_a_drill_of_the_original() {
+    let mut world = world_with(None, &[BUCKET], |policy| {
+        policy.restore_test = Some(DrillPolicy::default());
+    });
+    world.run(3);
+    request(&mut world, BackupTask::Backup, false);
+    let [original, copy] = [None, Some(BUCKET)].map(|destination| BackupTask::Drill {
+        snapshot: world.row().newest_in(destination).unwrap().snapshot.clone(),
+    });
+    request(&mut world, copy.clone(), true);
+    world.run(1);
+    request(&mut world, original, false);
+    let next_step = problem(&world, "restore_test_failed").unwrap().next_step;
+    assert!(next_step.contains(BUCKET), "{next_step}");
+    world.now = world.now + Span::secs(6 * 3600);
+    assert_eq!(world.settle_backups(|_| false)[0].0, copy);
+    assert_eq!(problem(&world, "restore_test_failed"), None);
+}
+
+#[test]
 fn failed_check_ends_with_the_removal_of_its_destination() {
     let mut world = world_with(None, &[BUCKET], |_| ());
     world.run(3);
@@ -156,6 +176,7 @@ fn partly_loaded_backup_can_be_restored_again_for_a_week() {
     back_up_hourly(&mut harness, 3);
     assert!(!is_listed(&harness, &snapshot));
     assert_eq!(problem(&harness.world, "restore_incomplete"), None);
+    assert!(harness.row().suspect.is_empty());
 }
 
 #[test]

@@ -302,7 +302,10 @@ fn backup_that_a_restore_abandoned_is_no_base_for_the_wal() {
         ..RecoveryPoint::clone(&first)
     }));
     row.rewinds.push(Rewind { to: first.at, at });
-    let named = [first.snapshot.clone()].into();
+    let named = backups::Deletion {
+        ids: [first.snapshot.clone()].into(),
+        keeps_copies: false,
+    };
     let warnings = backups::deletion_warnings(&world.state, &key("db"), &world.row(), &named);
     assert!(warnings[0].contains("no remaining backup"), "{warnings:?}");
 

@@ -115,6 +115,7 @@ impl Gated for BackupStep {
             | Self::SetOverdue { .. }
             | Self::SetUnarchived { .. }
             | Self::Delete { .. } => Feature::FirstRelease,
+            Self::DeleteSnapshots { .. } => Feature::SnapshotDeletion,
             Self::WalStatus { .. } => Feature::WalStatus,
             Self::Import(_) | Self::Rescan(_) => Feature::AttachedBackups,
             Self::Request { task, .. } => task.feature(),

@@ -1,0 +1,177 @@
+//! One of two destinations is damaged, and the user follows the advice.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use optimus_tests::harness::{CliOutput, Sandbox, wait_for};
+use serde_json::Value;
+
+struct Shop(Sandbox);
+
+impl Shop {
+    /// Starts a workload that backs up to `primary`, and copies its backups to `secondary`.
+    fn start() -> Self {
+        let mut sandbox = Sandbox::new();
+        sandbox.server();
+        let ports = format!("{}-{}", sandbox.workload_ports, sandbox.workload_ports + 9);
+        sandbox.another_agent("host", 1, &ports);
+        let shop = Self(sandbox);
+        fs::create_dir(shop.0.path("secondary")).unwrap();
+        shop.deploy("primary");
+        fs::write(shop.rows(), "backed up").unwrap();
+        shop.run("backup run web").expect(0);
+        shop.wait_for_copy();
+        shop
+    }
+
+    fn deploy(&self, primary: &str) {
+        let [to, secondary] = [primary, "secondary"].map(|name| self.0.path(name));
+        fs::create_dir(&to).unwrap();
+        let file = format!(
+            "project = 'shop'
+            [service.web]
+            cpu = 0.1
+            run = 'exec sleep 6000'
+            volumes = ['data']
+            backup = {{ to = {to:?}, secondary_destinations = [{secondary:?}] }}"
+        );
+        let dir = self.0.project("web", &[("optimus.toml", &file)]);
+        self.run(&format!("deploy {} --env prod", dir.display()))
+            .expect(0);
+    }
+
+    fn run(&self, line: &str) -> CliOutput {
+        self.0.run(&line.split_whitespace().collect::<Vec<_>>())
+    }
+
+    fn rows(&self) -> PathBuf {
+        self.0.path("host/volumes/shop/prod/data/rows")
+    }
+
+    fn in_secondary(&self, command: &str) -> CliOutput {
+        let secondary = self.0.path("secondary");
+        self.run(&format!("{command} --destination {}", secondary.display()))
+    }
+
+    fn overview(&self) -> Value {
+        self.run("api /v1/backups").expect(0).json()["items"][0].clone()
+    }
+
+    fn wait_for_copy(&self) {
+        wait_for("the replication", || {
+            (self.overview()["copies"][0]["missing"] == 0).then_some(())
+        });
+    }
+
+    fn wait_for_failed_copy(&self) {
+        wait_for("the replication to fail", || {
+            let run = &self.overview()["last_run"];
+            (run["task"] == "copy" && run["phase"] == "failed").then_some(())
+        });
+    }
+
+    /// Returns the commands that `status` advises.
+    fn advice(&self) -> Vec<String> {
+        let status = self.run("api /v1/problems").expect(0).json();
+        let problems = status["problems"].as_array().unwrap().iter();
+        problems
+            .flat_map(|problem| problem["next_step"].as_str().unwrap().split('`'))
+            .filter_map(|text| Some(text.strip_prefix("optimus ")?.to_owned()))
+            .collect()
+    }
+
+    fn follow_advice(&self) {
+        let commands = self.advice();
+        assert!(!commands.is_empty());
+        for command in commands {
+            self.run(&command).expect(0);
+        }
+    }
+
+    /// Changes a byte in each pack of a destination. A second call repairs them.
+    fn flip_bytes(&self, destination: &str) {
+        let directories = files_in(&self.0.path(destination).join("shop/prod/data"));
+        for pack in directories.iter().flat_map(|path| files_in(path)) {
+            let mut bytes = fs::read(&pack).unwrap();
+            bytes[20] ^= 1;
+            fs::write(pack, bytes).unwrap();
+        }
+    }
+}
+
+fn files_in(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap();
+    entries.map(|entry| entry.unwrap().path()).collect()
+}
+
+#[test]
+fn removal_of_a_lost_backup_keeps_it_in_the_other_destination() {
+    let shop = Shop::start();
+    for destination in ["secondary", "primary"] {
+        let check = || match destination {
+            "primary" => shop.run("backup check web"),
+            _ => shop.in_secondary("backup check web"),
+        };
+        let lost = files_in(&shop.0.path(destination).join("shop/prod/snapshots")).remove(0);
+        fs::remove_file(&lost).unwrap();
+        let failed = check().expect(1).stderr;
+        let (_, advice) = failed.split_once("lost ones with `optimus ").unwrap();
+        let (command, _) = advice.split_once('`').unwrap();
+        let id = lost.file_name().unwrap().display();
+        shop.run(&format!("{command} web {id} --yes")).expect(0);
+        shop.wait_for_copy();
+        shop.in_secondary("backup check web").expect(0);
+        fs::write(shop.rows(), "changed").unwrap();
+        shop.run("backup restore web --yes").expect(0);
+        assert_eq!(fs::read_to_string(shop.rows()).unwrap(), "backed up");
+    }
+}
+
+#[test]
+fn problems_of_a_secondary_destination_end_with_their_next_steps() {
+    let shop = Shop::start();
+    shop.flip_bytes("secondary");
+    shop.in_secondary("backup test-restore web").expect(1);
+    shop.run("backup test-restore web").expect(0);
+    assert_eq!(shop.advice().len(), 1);
+    shop.in_secondary("backup check web --read-data").expect(1);
+    shop.flip_bytes("secondary");
+    shop.follow_advice();
+    assert_eq!(shop.advice(), [""; 0]);
+
+    let [mounted, unmounted] = ["secondary", "unmounted"].map(|name| shop.0.path(name));
+    fs::rename(&mounted, &unmounted).unwrap();
+    shop.run("backup run web").expect(0);
+    shop.wait_for_failed_copy();
+    fs::rename(&unmounted, &mounted).unwrap();
+    shop.follow_advice();
+    shop.wait_for_copy();
+    assert_eq!(shop.advice(), [""; 0]);
+}
+
+#[test]
+fn replaced_primary_holds_up_no_copies_and_is_reported_after_a_rollback() {
+    let shop = Shop::start();
+    let [mounted, unmounted] = ["secondary", "unmounted"].map(|name| shop.0.path(name));
+    fs::rename(&mounted, &unmounted).unwrap();
+    fs::write(shop.rows(), "never copied").unwrap();
+    shop.run("backup run web").expect(0);
+    shop.wait_for_failed_copy();
+    fs::rename(&unmounted, &mounted).unwrap();
+    shop.flip_bytes("primary");
+    shop.run("backup check web --read-data").expect(1);
+
+    shop.deploy("fresh");
+    shop.run("backup run web").expect(0);
+    shop.wait_for_failed_copy();
+    shop.run("backup check web").expect(0);
+    shop.follow_advice();
+    shop.wait_for_copy();
+    assert_eq!(shop.advice(), [""; 0]);
+
+    shop.run("rollback web --yes").expect(0);
+    let status = shop.run("status").all();
+    assert!(status.contains("the backups may not restore"), "{status}");
+    let concern = shop.overview()["concern"].to_string();
+    assert!(concern.contains("corrupt"), "{concern}");
+}
