@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use optimus_host::speedup::{SPEEDUP_ENV, STARTUP_CHECK_SPEEDUP_ENV};
 pub use optimus_test_support::cgroup::Cgroup;
 use optimus_test_support::{Ports, cgroup};
-pub use optimus_test_support::{WAIT_TIMEOUT, wait_for, wait_for_within};
+pub use optimus_test_support::{WAIT_TIMEOUT, process_environment, wait_for, wait_for_within};
 use serde_json::Value;
 
 /// The factor by which [`Sandbox::with_short_intervals`] shortens the intervals.

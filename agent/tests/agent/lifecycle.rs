@@ -1,6 +1,5 @@
 //! Tests of the agent with real processes, limits and health checks. Needs root and cgroups (v1, v2 or hybrid).
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::net::TcpListener;
@@ -622,9 +621,8 @@ fn cancelled_start_leaves_no_process() {
         started.is_err_and(|refused| refused.reason.to_string().contains("the start was aborted"))
     );
     let belongs_to_run = |process: procfs::process::Process| {
-        let environ = process.environ().unwrap_or_default();
-        environ
-            .get(OsStr::new("TMPDIR"))
+        optimus_test_support::process_environment(process.pid())
+            .get("TMPDIR")
             .is_some_and(|tmp| Path::new(tmp).starts_with(&allocs_dir))
     };
     wait_for("no process of the run remains", || {

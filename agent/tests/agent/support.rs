@@ -19,7 +19,7 @@ use optimus_common::protocol::{
 use optimus_common::spec::{CommandLine, WorkloadSpec};
 use optimus_test_support::cgroup;
 use optimus_test_support::wait_for;
-use optimus_test_support::{Ports, env_ahead, test_env};
+use optimus_test_support::{Ports, env_ahead, process_environment, test_env};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
@@ -341,9 +341,8 @@ impl Node {
             .unwrap()
             .filter_map(Result::ok);
         let matching = all.filter(|p| {
-            let environ = p.environ().unwrap_or_default();
-            environ
-                .get(std::ffi::OsStr::new("TMPDIR"))
+            process_environment(p.pid())
+                .get("TMPDIR")
                 .is_some_and(|tmp| Path::new(tmp).starts_with(&runs))
         });
         matching.map(|p| p.pid()).collect()

@@ -7,11 +7,13 @@ pub mod cgroup;
 mod claims;
 pub mod disk;
 mod env;
+mod process;
 mod specs;
 mod wait;
 
 pub use self::claims::{Claim, Ports};
 pub use self::env::{env_ahead, test_env};
+pub use self::process::process_environment;
 pub use self::specs::{desired, probe, spec};
 pub use self::wait::{
     WAIT_TIMEOUT, until, until_some, until_some_within, wait_for, wait_for_within,

@@ -59,11 +59,7 @@ const NOBODY: u32 = 65_534;
 
 /// Reads an environment variable of a process.
 fn variable(pid: i32, name: &str) -> Option<String> {
-    let bytes = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let own = bytes
-        .split(|b| *b == 0)
-        .find_map(|line| line.strip_prefix(format!("{name}=").as_bytes()));
-    own.map(|value| String::from_utf8_lossy(value).into_owned())
+    process_environment(pid).remove(name)
 }
 
 /// Returns the workload's running replica and the directory of its config files.

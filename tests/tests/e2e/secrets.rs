@@ -72,11 +72,7 @@ fn replica_api_key(sandbox: &Sandbox) -> String {
         let [replica] = items.as_slice() else {
             return None;
         };
-        let bytes = std::fs::read(format!("/proc/{}/environ", replica["pid"].as_i64()?)).ok()?;
-        let own = bytes
-            .split(|b| *b == 0)
-            .find_map(|line| line.strip_prefix(b"API_KEY="));
-        own.map(|value| String::from_utf8_lossy(value).into_owned())
+        process_environment(replica["pid"].as_i64()? as i32).remove("API_KEY")
     })
 }
 
@@ -233,11 +229,7 @@ fn restarted_agent_provides_secrets_without_a_server() {
             .find(|pid| *pid != before)
     });
     // The config file is also rendered again, from the agent's sealed copy of the secret.
-    let environment = std::fs::read_to_string(format!("/proc/{restarted_pid}/environ")).unwrap();
-    let files = environment
-        .split('\0')
-        .find_map(|line| line.strip_prefix("OPTIMUS_FILES="))
-        .unwrap();
+    let files = &process_environment(restarted_pid)["OPTIMUS_FILES"];
     assert_eq!(
         std::fs::read_to_string(format!("{files}/conf")).unwrap(),
         "key = zebra-third-4713 of prod"
@@ -272,11 +264,7 @@ fn workload_identity_token_verifies_against_the_published_keys() {
         (sandbox.run(&["deploy", &dir, "--env", "prod"]).code == 0).then_some(())
     });
     let pid = pid_of(&sandbox.ready_replicas("web", 1)[0]);
-    let environment = std::fs::read_to_string(format!("/proc/{pid}/environ")).unwrap();
-    let path = environment
-        .split('\0')
-        .find_map(|line| line.strip_prefix("OPTIMUS_IDENTITY_VAULT="))
-        .unwrap();
+    let path = &process_environment(pid)["OPTIMUS_IDENTITY_VAULT"];
     let token = std::fs::read_to_string(format!("/proc/{pid}/root{path}")).unwrap();
 
     // Verify the token as its audience would, with the cluster's published keys.

@@ -153,8 +153,8 @@ fn replicas_stop_with_the_host_but_not_with_the_agent() {
         })
     });
     assert_eq!(replica["restarts"], 0, "{replica}");
-    let environment = fs::read(format!("/proc/{}/environ", pid_of(&replica))).unwrap();
-    assert!(!String::from_utf8_lossy(&environment).contains("NOTIFY_SOCKET"));
+    let environment = process_environment(pid_of(&replica));
+    assert!(!environment.is_empty() && !environment.contains_key("NOTIFY_SOCKET"));
 }
 
 #[test]
