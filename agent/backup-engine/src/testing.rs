@@ -48,6 +48,7 @@ pub fn params(data: PathBuf, freeze: Option<FreezeParams>) -> BackupParams {
         freeze,
         wal: None,
         tolerate: vec![],
+        suspect: false,
         exclude: vec![],
         online: None,
     }

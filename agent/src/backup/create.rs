@@ -213,6 +213,7 @@ impl Backups {
             continuous,
             tolerate,
             exclude,
+            suspect,
             ..
         } = &request.task
         else {
@@ -257,6 +258,7 @@ impl Backups {
             tolerate: tolerate.clone(),
             exclude,
             online: None,
+            suspect: *suspect,
         })
     }
 

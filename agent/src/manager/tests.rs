@@ -704,6 +704,7 @@ async fn backup_does_not_start_while_an_allocation_is_starting() {
             continuous: false,
             dump: vec![],
             tolerate: vec![],
+            suspect: false,
             exclude: vec![],
         };
         let handler = node.backup_handler();

@@ -93,6 +93,9 @@ pub struct CatalogSnapshot {
     pub stored_bytes: u64,
     /// The ID of the original, if the snapshot is a copy from another destination.
     pub copy_of: Option<String>,
+    /// Whether the snapshot was taken while a restore was incomplete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspect: bool,
 }
 
 /// A restore at `at` that returned the data to `to`.

@@ -314,6 +314,9 @@ pub struct BackupParams {
     /// Set if the first source is a managed database that keeps running.
     #[serde(default)]
     pub online: Option<OnlineMethod>,
+    /// Set if a restore is incomplete. The snapshot records this for clusters that have no record of the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspect: bool,
 }
 
 /// How the backup of a running database becomes consistent without a freeze.

@@ -145,6 +145,9 @@ pub enum BackupOperation {
         tolerate: Vec<String>,
         #[serde(default)]
         exclude: Vec<String>,
+        /// See [`BackupParams::suspect`](super::BackupParams::suspect).
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        suspect: bool,
     },
     List {
         snapshot: String,

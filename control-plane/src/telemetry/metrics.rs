@@ -203,7 +203,7 @@ impl BackupMetrics {
                 .set(signed(point.map_or(0, |point| point.bytes)));
             count
                 .with_label_values(&[&key])
-                .set(signed(row.originals().count() as u64));
+                .set(signed(row.backup_count() as u64));
             frozen.set(
                 &key,
                 signed(

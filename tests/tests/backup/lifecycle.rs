@@ -837,6 +837,7 @@ fn backup_and_restore_memory_is_bounded() {
         freeze: None,
         wal: None,
         tolerate: vec![],
+        suspect: false,
         exclude: vec![],
         online: None,
     };
@@ -905,6 +906,7 @@ fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
             freeze: None,
             wal: None,
             tolerate: vec![],
+            suspect: false,
             exclude: vec![],
             online: None,
         }))

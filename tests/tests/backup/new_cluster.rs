@@ -394,3 +394,65 @@ fn recovery_after_a_rehearsal_has_the_rows_of_the_original_cluster() {
     assert!(restored.contains("since its last restore"), "{restored}");
     assert_eq!(sql(&new, "select n from t order by n"), "1\n2");
 }
+
+#[test]
+fn new_cluster_does_not_select_the_backup_of_an_incomplete_restore() {
+    let offsite = Offsite::new();
+    // The new cluster has only the copies.
+    offsite.write_project(&format!(
+        "name = 'web'
+        run = 'exec sleep 6000'
+        volumes = ['uploads']
+        [backup]
+        schedule = '0 3 1 1 *'
+        copies_to = ['{}']
+        dump = 'cd $OPTIMUS_VOLUME_UPLOADS; test -e rows || echo new >rows; cat rows'
+        load = 'cd $OPTIMUS_VOLUME_UPLOADS; if rm broken; then head -c 1 >rows; exit 1; fi; cat >rows'",
+        offsite.destination()
+    ));
+    let file = |cluster: &Sandbox, name: &str| upload(cluster).with_file_name(name);
+    let list = |cluster: &Sandbox| {
+        let listed = cluster.run(&["backup", "ls", "web", "--json"]).expect(0);
+        listed.json()["items"].as_array().unwrap().clone()
+    };
+    let old = new_cluster();
+    offsite.store_credentials(&old);
+    offsite.sh(&old, "optimus deploy").expect(0);
+    wait_for_backups(&old, "web", 2);
+    fs::write(file(&old, "rows"), "123").unwrap();
+    old.run(&["backup", "run", "web"]).expect(0);
+    fs::write(file(&old, "broken"), "").unwrap();
+    old.run(&["backup", "restore", "web", "--yes"]).expect(1);
+    old.run(&["backup", "run", "web"]).expect(0);
+    wait_for_backups(&old, "web", 6);
+    offsite.create_recovery_key(&old);
+    destroy(old);
+
+    let new = new_cluster();
+    offsite.store_credentials(&new);
+    let attach = format!(
+        "export AWS_ACCESS_KEY_ID=ID AWS_SECRET_ACCESS_KEY=SECRET
+        optimus backup attach {EXAMPLE_DESTINATION} < ~/recovery-key.txt"
+    );
+    offsite.sh(&new, &attach).expect(0);
+    offsite.sh(&new, "optimus deploy").expect(0);
+    let refused = new.run(&["backup", "restore", "web", "--yes"]).expect(5);
+    new.run(&["stack", "restore", "shop/dev", "--yes"])
+        .expect(5);
+    let backups = list(&new);
+    let marks: Vec<_> = backups.iter().map(|item| item["suspect"] == true).collect();
+    assert_eq!(marks, [true, false, false]);
+    let table = new.run(&["backup", "ls", "web"]).expect(0).stdout;
+    assert_eq!(table.matches("(suspect)").count(), 1, "{table}");
+    let sound = &backups[1]["id"].as_str().unwrap()[..8];
+    assert!(refused.all().contains(sound), "{}", refused.all());
+    new.run(&["backup", "restore", "web", "--yes", "--backup", sound])
+        .expect(0);
+    assert_eq!(fs::read_to_string(file(&new, "rows")).unwrap(), "123");
+
+    fs::write(file(&new, "rows"), "later").unwrap();
+    let at = backups[1]["at"].as_str().unwrap();
+    new.run(&["stack", "restore", "shop/dev", "--yes", "--at", at])
+        .expect(0);
+    assert_eq!(fs::read_to_string(file(&new, "rows")).unwrap(), "123");
+}

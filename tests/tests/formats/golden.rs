@@ -1370,6 +1370,7 @@ fn stack_commands() -> [(&'static str, Command); 13] {
                 }],
                 last_number: 12,
                 wal_until: None,
+                suspect: Default::default(),
             })),
         ),
         (

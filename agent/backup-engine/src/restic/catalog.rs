@@ -133,6 +133,7 @@ fn describe(file: &SnapshotFile) -> Option<(Name, CatalogSnapshot)> {
         bytes: info.bytes,
         stored_bytes: file.summary.as_ref().map_or(0, |sum| sum.data_added_packed),
         copy_of: original.map(|original| original.to_hex().to_string()),
+        suspect: file.description.as_deref() == Some(super::SUSPECT_DESCRIPTION),
     };
     Some((name, snapshot))
 }

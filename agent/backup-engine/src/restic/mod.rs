@@ -51,6 +51,9 @@ use crate::{keys, recovery, wal};
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Program version recorded in each snapshot.
 const PROGRAM: &str = concat!("optimus ", env!("CARGO_PKG_VERSION"));
+/// The description of a snapshot that was taken during an incomplete restore. It is part of the stored format. It is not
+/// a tag, because every version reads the first tag as the workload.
+const SUSPECT_DESCRIPTION: &str = "taken during an incomplete restore";
 
 /// A repository that was opened with its password.
 pub struct Restic {
@@ -555,6 +558,7 @@ impl Engine for Restic {
             username: "root".into(),
             program_version: PROGRAM.into(),
             label: request.id.clone(),
+            description: request.suspect.then(|| SUSPECT_DESCRIPTION.to_owned()),
             tags,
             paths,
             tree: pass.tree,

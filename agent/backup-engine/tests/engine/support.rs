@@ -82,6 +82,7 @@ impl Fixture {
             freeze: None,
             wal: None,
             tolerate: vec![],
+            suspect: false,
             exclude: vec![],
             online: None,
         }

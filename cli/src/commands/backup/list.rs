@@ -213,7 +213,10 @@ pub(super) async fn list_recovery_points(
     let now = now();
     let row = |point: &RecoveryPoint| {
         vec![
-            short_id(&point.id).to_owned(),
+            match point.suspect {
+                true => format!("{} (suspect)", short_id(&point.id)),
+                false => short_id(&point.id).to_owned(),
+            },
             local_time(point.at),
             format_age(now.since(point.at)),
             if point.missed > 0 {
@@ -248,6 +251,9 @@ pub(super) async fn list_recovery_points(
         ],
         page.items.iter().map(row).collect(),
     )?;
+    if page.items.iter().any(|point| point.suspect) {
+        terminal.note("a suspect backup was taken while a restore was incomplete, and may have partial or mixed data");
+    }
     Ok(())
 }
 

@@ -145,6 +145,9 @@ pub struct RecoveryPoint {
     /// Whether WAL archiving continues from this backup, which allows point-in-time recovery to any later time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub continuous: bool,
+    /// Whether the backup was taken while a restore was incomplete, so that it may have partial or mixed data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspect: bool,
 }
 
 fn is_none(files: &u64) -> bool {

@@ -137,7 +137,7 @@ pub(crate) async fn list_recovery_points(ctx: Ctx) -> Result<Response, ApiError>
         state.index,
         points[..end].iter().rev().filter(is_listed),
         |point| point.snapshot.clone(),
-        |point| Some(view::recovery_point(&state, point)),
+        |point| Some(view::recovery_point(&state, &key, point)),
     )?;
     ctx.page(&page)
 }
@@ -291,7 +291,7 @@ pub(super) async fn request_run_for(
         }
         _ => None,
     };
-    let backup = backup.map(|point| view::recovery_point(state, point));
+    let backup = backup.map(|point| view::recovery_point(state, key, point));
     let response = committed.respond(
         ctx,
         &BackupRunResponse {

@@ -406,7 +406,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     };
     match previewed.map_err(name_copy)? {
         BackupTaskOutput::Restored(preview) => {
-            let backup = view::recovery_point(&state, &point);
+            let backup = view::recovery_point(&state, &key, &point);
             let mut loses = optimus_core::backups::restore_losses(
                 &state,
                 &key,
@@ -418,7 +418,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             if replaces_data {
                 loses.extend(drift::volume_warnings(&state, &key, &point, &paths));
             }
-            if ambiguity.is_none() && backup_row(&state, &key)?.suspect.contains(point.original()) {
+            if ambiguity.is_none() && backup.suspect {
                 loses.push(format!(
                     "backup {:.8} was taken while a restore was incomplete, so it may have partial or mixed data",
                     point.snapshot

@@ -47,6 +47,7 @@ impl Applier<'_> {
             rewinds,
             last_number,
             wal_until,
+            suspect,
         } = import;
         let is_outdated = has_outdated_rehearsal(row, wal_until);
         points.retain(|point| is_outdated || row.known_point(&point.snapshot).is_none());
@@ -83,6 +84,7 @@ impl Applier<'_> {
             attached.at = self.at;
             attached.resumed_at = None;
         }
+        row.suspect.extend(suspect);
         self.add_history(row, points, rewinds, last_number);
         Ok(Some(()))
     }
@@ -123,6 +125,7 @@ impl Applier<'_> {
                 found
                     .rewinds
                     .retain(|new| row.rewinds.iter().all(|known| known.at < new.at));
+                row.suspect.extend(found.suspect);
                 self.add_history(row, found.points, found.rewinds, found.last_number);
             }
             RescanStep::Attempted(attempt) => {

@@ -1,5 +1,7 @@
 //! Converts the catalog of a repository to recovery points.
 
+use std::collections::BTreeSet;
+
 use optimus_common::backup::WorkloadCatalog;
 use optimus_common::spec::backup::directory;
 use optimus_common::{Name, NodeId};
@@ -43,12 +45,18 @@ pub fn catalog_imports(
         to: restore.to,
         at: restore.at,
     });
+    let marked = found.snapshots.iter().filter(|snapshot| snapshot.suspect);
+    let suspect: BTreeSet<&str> = marked.map(|snapshot| snapshot.id.as_str()).collect();
     let import = |points: &[RecoveryPoint]| BackupImport {
         to: to.unwrap_or_default().to_owned(),
         points: points.to_vec(),
         rewinds: rewinds.clone().collect(),
         last_number: found.last_restore_number,
         wal_until: found.wal_until,
+        suspect: (points.iter())
+            .filter(|point| suspect.contains(point.snapshot.as_str()))
+            .map(|point| point.original().to_owned())
+            .collect(),
     };
     points.chunks(POINTS_PER_COMMAND).map(import).collect()
 }

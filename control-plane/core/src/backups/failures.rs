@@ -85,10 +85,15 @@ pub(crate) fn open_run_numbers(
     open.map(|run| run.number).collect()
 }
 
+/// Returns whether the workload's data may be the partial result of a restore.
+pub fn has_partial_data(state: &State, key: &WorkloadKey, row: &BackupRow, now: Timestamp) -> bool {
+    (state.planned_restore(key, now)).is_some_and(|plan| plan.is_mixed)
+        || incomplete_load(row, |_| true).is_some()
+}
+
 /// Marks the newest backup if it may have the partial result of a restore.
 pub(crate) fn mark_suspect(state: &State, key: &WorkloadKey, row: &mut BackupRow, now: Timestamp) {
-    let is_mixed = (state.planned_restore(key, now)).is_some_and(|plan| plan.is_mixed);
-    if is_mixed || incomplete_load(row, |_| true).is_some() {
+    if has_partial_data(state, key, row, now) {
         let newest = row.points.last().map(|point| point.snapshot.clone());
         row.suspect.extend(newest);
     }
@@ -98,10 +103,11 @@ pub(crate) fn mark_suspect(state: &State, key: &WorkloadKey, row: &mut BackupRow
     }
 }
 
-/// Returns the newest backup that is not suspect, if the newest of all is.
+/// Returns the newest backup that is not suspect, if the one that a restore would select is.
 pub fn last_sound_backup(row: &BackupRow) -> Option<&Arc<RecoveryPoint>> {
     let is_suspect = |point: &&Arc<RecoveryPoint>| row.suspect.contains(point.original());
-    row.points.last().filter(is_suspect)?;
+    let newest = row.current_points().next_back().or(row.points.last());
+    newest.filter(is_suspect)?;
     row.current_points().rfind(|point| !is_suspect(point))
 }
 

@@ -51,7 +51,7 @@ pub use destinations::{
     authorize_repository_access, is_local_only, node_for_repository, node_named, repository_host,
 };
 pub(crate) use failures::{destination_of, mark_suspect, open_failure, open_run_numbers};
-pub use failures::{last_sound_backup, open_failures};
+pub use failures::{has_partial_data, last_sound_backup, open_failures};
 pub use overlaps::Overlap;
 pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
 pub use pairs::check_restore;

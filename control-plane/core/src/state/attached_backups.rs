@@ -41,6 +41,9 @@ pub struct BackupImport {
     /// The time of the newest WAL in the destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_until: Option<Timestamp>,
+    /// The IDs of the originals that were taken while a restore was incomplete.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub suspect: BTreeSet<String>,
 }
 
 impl BackupRow {

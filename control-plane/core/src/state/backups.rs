@@ -615,6 +615,11 @@ impl BackupRow {
     pub fn originals(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
         self.points.iter().filter(|point| point.copy_of.is_none())
     }
+    /// Counts each backup once, even if only its copies are left.
+    pub fn backup_count(&self) -> usize {
+        let ids = self.points.iter().map(|point| point.original());
+        ids.collect::<BTreeSet<_>>().len()
+    }
     /// Returns the newest point at or before `at` that is in the history of the data at that time. An original is
     /// preferred over its copies.
     pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {

@@ -38,6 +38,7 @@ fn attached() -> BackupHarness {
         rewinds: vec![],
         last_number: 40,
         wal_until: None,
+        suspect: Default::default(),
     };
     let next_id = row(&harness).next_id(&key("db"));
     harness.world.now = harness.world.now + Span::secs(1);
@@ -178,6 +179,7 @@ fn attaching_again_pauses_a_rehearsal_whose_data_is_outdated_or_gone() {
             rewinds: vec![],
             last_number: 40,
             wal_until: has_newer_wal.then_some(now),
+            suspect: Default::default(),
         };
         harness.world.apply(Command::Backup {
             key: key("db"),

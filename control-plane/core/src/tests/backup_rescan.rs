@@ -65,6 +65,7 @@ fn move_waits_for_the_rescan_and_uses_the_newer_backup() {
             bytes: 1,
             stored_bytes: 1,
             copy_of: None,
+            suspect: false,
         }],
         ..WorkloadCatalog::default()
     };
@@ -87,6 +88,36 @@ fn move_waits_for_the_rescan_and_uses_the_newer_backup() {
     assert_eq!(pause(&world.state, &key("db")), None);
     let counts = ["db", "later"].map(|name| world.state.backups[&key(name)].points.len());
     assert_eq!(counts, [2, 1]);
+}
+
+#[test]
+fn rescan_finds_the_backups_of_an_incomplete_restore() {
+    let mut world = restored();
+    let snapshot = |id: &str, age, suspect| CatalogSnapshot {
+        id: id.into(),
+        at: world.now - Span::secs(age),
+        entries: vec!["data".into()],
+        files: 1,
+        bytes: 1,
+        stored_bytes: 1,
+        copy_of: Some(format!("{id} original")),
+        suspect,
+    };
+    let found = WorkloadCatalog {
+        snapshots: vec![snapshot("partial", 10, true), snapshot("sound", 20, false)],
+        ..WorkloadCatalog::default()
+    };
+    let catalog = Catalog {
+        salt: String::new(),
+        workloads: [(key("db").workload, found)].into(),
+        omitted: 0,
+    };
+    let unread = rescan::unread(&world.state, &key("db")).remove(0);
+    for command in unread.record(&world.state, &catalog) {
+        world.apply(command);
+    }
+    let sound = crate::backups::last_sound_backup(&world.state.backups[&key("db")]);
+    assert_eq!(sound.unwrap().snapshot, "sound");
 }
 
 /// Replaces the node `spare` with a new node of the same name. Returns the catalog of the old node.
@@ -115,6 +146,7 @@ fn replace_storage_node(world: &mut World) -> Catalog {
             bytes: 1,
             stored_bytes: 1,
             copy_of: None,
+            suspect: false,
         }],
         ..WorkloadCatalog::default()
     };

@@ -22,7 +22,11 @@ fn node_name(state: &State, node: optimus_common::NodeId) -> String {
         .map_or_else(|| node.to_string(), |host| host.facts.name.clone())
 }
 
-pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint {
+pub fn recovery_point(
+    state: &State,
+    key: &WorkloadKey,
+    point: &RecoveryPoint,
+) -> api::RecoveryPoint {
     let RecoveryPoint {
         snapshot,
         at,
@@ -38,7 +42,7 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
         skipped_files,
         continuous,
         copy_of,
-    } = row;
+    } = point;
     api::RecoveryPoint {
         id: snapshot.clone(),
         at: *at,
@@ -54,6 +58,7 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
         continuous: *continuous,
         to: to.clone(),
         copy_of: copy_of.clone(),
+        suspect: (state.backups.get(key)).is_some_and(|row| row.suspect.contains(point.original())),
     }
 }
 
@@ -207,7 +212,7 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
 /// Describes the newest backup and the last restore drill in one sentence. Returns `None` if there are no backups.
 pub(super) fn describe_backups(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<String> {
     let row = state.backups.get(key)?;
-    let newest = row.originals().next_back()?.at;
+    let newest = row.points.last()?.at;
     let drill_summary = row.last_successful_drill.as_ref().map_or_else(
         || "no restore test has passed yet".to_owned(),
         |DrillRecord {
@@ -248,8 +253,11 @@ pub fn backups(
         policy: policy.cloned(),
         copies: replication_statuses(row, policy),
         next_at: backups::next_start(state, key, row, now),
-        count: row.originals().count() as u32, // Bounded by `POINTS_MAX`.
-        newest: row.points.last().map(|point| recovery_point(state, point)),
+        count: row.backup_count() as u32, // Bounded by `POINTS_MAX`.
+        newest: row
+            .points
+            .last()
+            .map(|point| recovery_point(state, key, point)),
         last_run: row.runs.last().map(|run| backup_run(state, key, run)),
         proved: row.last_successful_drill.as_ref().map(|proof| {
             let DrillRecord {

@@ -77,6 +77,8 @@ pub fn request_for_run(
                 exclude: backup_policy
                     .map(|policy| policy.exclude.clone())
                     .unwrap_or_default(),
+                suspect: row
+                    .is_some_and(|row| backups::has_partial_data(state, key, row, run.since)),
             }
         }
         // A move restores only volumes, whatever else the backup or the current policy has.

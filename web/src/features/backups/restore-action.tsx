@@ -128,6 +128,7 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
               <option key={option.id} value={option.id}>
                 {short(option.at)} · {shortId(option)} · {bytes(option.bytes)}
                 {option.copy_of && ` · copy at ${option.to}`}
+                {option.suspect && " · taken during an incomplete restore"}
               </option>
             ))}
           </Select>
