@@ -13,6 +13,7 @@ mod reading;
 mod replay;
 mod wal_key;
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -327,7 +328,15 @@ impl Restic {
             options.read_data = true;
             options.read_data_subset = ReadSubsetOption::IdSubSet((number, of.max(1)));
         }
-        self.evaluate_check(guard, repository.check(options))
+        // If a tree is corrupt, the library goes on to read the data while its other threads still read trees, and
+        // may panic. Without the data, it reports that tree.
+        match catch_unwind(AssertUnwindSafe(|| repository.check(options))) {
+            Ok(checked) => self.evaluate_check(guard, checked),
+            Err(panic) => {
+                self.evaluate_check(guard, repository.check(CheckOptions::default()))?;
+                resume_unwind(panic)
+            }
+        }
     }
 
     fn evaluate_check(

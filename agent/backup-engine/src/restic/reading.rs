@@ -157,4 +157,35 @@ mod tests {
             assert!(prune.is_completed());
         }
     }
+
+    #[test]
+    fn full_check_reports_corrupt_trees_in_slow_storage() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, repository] = ["data", "repository"].map(|name| dir.path().join(name));
+        let local = Arc::new(LocalStorage::new(&repository));
+        fs::create_dir(&data).unwrap();
+        for content in ["first", "second", "third"] {
+            fs::write(data.join("file"), content).unwrap();
+            back_up(data.clone(), &repository, local.clone(), None).unwrap();
+        }
+        let directories = fs::read_dir(repository.join("data")).unwrap().flatten();
+        for pack in directories.flat_map(|entry| fs::read_dir(entry.path()).unwrap().flatten()) {
+            let size = pack.metadata().unwrap().len() as usize;
+            fs::remove_file(pack.path()).unwrap();
+            fs::write(pack.path(), vec![0; size]).unwrap();
+        }
+        // The first tree fails while the others are still being read.
+        let has_read_tree = AtomicBool::new(false);
+        let storage = observed_storage(&repository, move |access| {
+            if access == Access::Read(Kind::Pack) && has_read_tree.swap(true, Relaxed) {
+                std::thread::sleep(std::time::Duration::from_millis(500));
+            }
+        });
+        let all = optimus_common::backup::DataSubset {
+            number: 1,
+            total: 1,
+        };
+        let failure = open(&repository, storage).unwrap().check(Some(all));
+        assert_eq!(failure.unwrap_err().kind, FailureKind::Damaged);
+    }
 }
