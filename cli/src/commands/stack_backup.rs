@@ -13,7 +13,9 @@ use optimus_common::text::counted;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde_json::json;
 
-use super::backup::{parse_point_in_time, wait_for_run, warn_of_incomplete_restore};
+use super::backup::{
+    last_sound_time, parse_point_in_time, wait_for_run, warn_of_incomplete_restore,
+};
 use super::stack::{StackArgs, Target, join};
 use crate::client::target::path;
 use crate::flags::{GlobalArgs, WaitArgs};
@@ -409,18 +411,31 @@ async fn preview<'m>(
             .hint("choose its data with `--at`: a time before the first deletion, or `--at 0s` for the newest backups"));
     }
     let restores = select(restores);
-    for (key, warning) in warnings {
-        if restores.iter().all(|restore| restore.member.key != *key) {
-            continue;
+    let keys: Vec<&WorkloadKey> = restores.iter().map(|restore| &restore.member.key).collect();
+    let mut causes = Vec::new();
+    for (key, warning) in warnings.iter().filter(|(key, _)| keys.contains(key)) {
+        match warning.strip_prefix(RESTORE_WILL_FAIL) {
+            Some(cause) => causes.push(format!("{}: {cause}", key.workload)),
+            None => warn(
+                &target.session.terminal,
+                &format!("{}: {warning}", key.workload),
+            ),
         }
-        if let Some(cause) = warning.strip_prefix(RESTORE_WILL_FAIL) {
-            let headline = format!("cannot restore {key}, so nothing was changed");
-            return Err(Failure::new(Exit::Conflict, headline).because(cause));
-        }
-        warn(
-            &target.session.terminal,
-            &format!("{}: {warning}", key.workload),
+    }
+    if !causes.is_empty() {
+        let mut failure = Failure::new(
+            Exit::Conflict,
+            format!("cannot restore {target}, so nothing was changed"),
         );
+        failure.causes = causes;
+        if at.is_none()
+            && let Some(sound) = last_sound_time(&target.session, &keys).await?
+        {
+            failure = failure.hint(format!(
+                "`--at {sound}` restores the last backups before the incomplete restore"
+            ));
+        }
+        return Err(failure);
     }
     // The server would refuse the others only because the stack still runs, or does not run yet.
     let can_check =

@@ -541,3 +541,69 @@ fn stack_restore_waits_for_a_server_that_restarts_while_the_stack_stops() {
     shop.run("stop worker --no-wait");
     shop.release();
 }
+
+#[test]
+fn half_restored_stack_can_return_to_consistent_data_or_be_accepted() {
+    let shop = Shop::start();
+    shop.finish("web", 1);
+    shop.deploy(
+        "worker",
+        "run = 'exec sleep 6000'
+        volumes = ['files']
+        backup.dump = 'cat $OPTIMUS_VOLUME_FILES/rows'
+        backup.load = 'cd $OPTIMUS_VOLUME_FILES; ! rm broken && cat >rows'",
+    );
+    let files =
+        ["data", "files"].map(|name| shop.0.path(&format!("host/volumes/shop/prod/{name}/rows")));
+    let back_up = |version: &str| {
+        for file in &files {
+            fs::write(file, version).unwrap();
+        }
+        shop.run("stack backup shop/prod");
+    };
+    let versions = || {
+        files
+            .each_ref()
+            .map(|file| fs::read_to_string(file).unwrap())
+    };
+    back_up("first");
+    let first = jiff::Timestamp::now().to_string();
+    back_up("second");
+    let restore = |flags: &[&str]| {
+        shop.0
+            .run(&[&["stack", "restore", "shop/prod", "--yes"], flags].concat())
+    };
+    let break_restore = || {
+        fs::write(files[1].with_file_name("broken"), "").unwrap();
+        restore(&["--at", &first]).expect(1);
+        assert_eq!(versions(), ["first", "second"]);
+        shop.run("stack backup shop/prod");
+    };
+
+    break_restore();
+    // The restored workload does not match the others either.
+    shop.0.run(&["backup", "restore", "web", "--yes"]).expect(5);
+    let refused = restore(&[]).expect(5).all();
+    let (_, advice) = refused.split_once("hint: `--at ").unwrap();
+    restore(&["--at", advice.split('`').next().unwrap()]).expect(0);
+    assert_eq!(versions(), ["second", "second"]);
+
+    break_restore();
+    let status = || shop.0.run(&["status", "--json"]).stdout;
+    let accept = "backup run shop/prod/worker --force";
+    assert!(status().contains(accept), "{}", status());
+    shop.run(accept);
+    assert!(!status().contains("restore_incomplete"), "{}", status());
+    back_up("third");
+    restore(&[]).expect(0);
+}
+
+#[test]
+fn waiting_backup_names_the_workload_that_uses_the_repository() {
+    let shop = Shop::start();
+    shop.deploy("worker", "run = 'exec sleep 6000'\nvolumes = ['files']");
+    let run = shop.run("backup run worker --no-wait --json").json();
+    let message = run["message"].as_str().unwrap();
+    assert!(message.contains("backup cancel shop/prod/web"), "{run}");
+    shop.finish("web", 1);
+}

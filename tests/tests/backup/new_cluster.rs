@@ -77,6 +77,14 @@ impl Offsite {
         }
     }
 
+    fn attach_bucket(&self, cluster: &Sandbox) {
+        let script = format!(
+            "export AWS_ACCESS_KEY_ID=ID AWS_SECRET_ACCESS_KEY=SECRET
+            optimus backup attach {EXAMPLE_DESTINATION} < ~/recovery-key.txt"
+        );
+        self.sh(cluster, &script).expect(0);
+    }
+
     /// Creates the recovery key, which must open the existing repositories at once.
     fn create_recovery_key(&self, cluster: &Sandbox) {
         self.sh(cluster, "optimus backup keys create > ~/recovery-key.txt")
@@ -429,12 +437,7 @@ fn new_cluster_does_not_select_the_backup_of_an_incomplete_restore() {
     destroy(old);
 
     let new = new_cluster();
-    offsite.store_credentials(&new);
-    let attach = format!(
-        "export AWS_ACCESS_KEY_ID=ID AWS_SECRET_ACCESS_KEY=SECRET
-        optimus backup attach {EXAMPLE_DESTINATION} < ~/recovery-key.txt"
-    );
-    offsite.sh(&new, &attach).expect(0);
+    offsite.attach_bucket(&new);
     offsite.sh(&new, "optimus deploy").expect(0);
     let refused = new.run(&["backup", "restore", "web", "--yes"]).expect(5);
     new.run(&["stack", "restore", "shop/dev", "--yes"])
@@ -455,4 +458,54 @@ fn new_cluster_does_not_select_the_backup_of_an_incomplete_restore() {
     new.run(&["stack", "restore", "shop/dev", "--yes", "--at", at])
         .expect(0);
     assert_eq!(fs::read_to_string(file(&new, "rows")).unwrap(), "123");
+}
+
+#[test]
+fn new_cluster_does_not_write_to_a_primary_destination_that_is_not_attached() {
+    let offsite = Offsite::new();
+    let disk = offsite.dir.path().join("disk");
+    fs::create_dir(&disk).unwrap();
+    let write_project = |copies: &str| {
+        offsite.write_project(&format!(
+            "name = 'web'\nrun = 'exec sleep 6000'\nvolumes = ['uploads']
+            backup = {{ schedule = '0 3 1 1 *', to = '{}', copies_to = [{copies}] }}",
+            disk.display()
+        ));
+    };
+    let old = new_cluster();
+    let back_up = |content: &str| {
+        fs::write(upload(&old), content).unwrap();
+        old.run(&["backup", "run", "web"]).expect(0);
+    };
+    write_project(&format!("'{}'", offsite.destination()));
+    offsite.store_credentials(&old);
+    offsite.sh(&old, "optimus deploy").expect(0);
+    wait_for_backups(&old, "web", 2);
+    back_up("copied");
+    wait_for_backups(&old, "web", 4);
+    offsite.create_recovery_key(&old);
+    write_project("");
+    offsite.sh(&old, "optimus deploy").expect(0);
+    back_up("only on the disk");
+    destroy(old);
+
+    let new = new_cluster();
+    offsite.attach_bucket(&new);
+    let deployed = offsite.sh(&new, "optimus deploy").expect(0).all();
+    let restore = || {
+        new.run(&["backup", "restore", "web", "--yes"]).expect(0);
+        fs::read_to_string(upload(&new)).unwrap()
+    };
+    assert_eq!(restore(), "copied", "{deployed}");
+    let refused = new.run(&["backup", "run", "web"]).expect(1).all();
+    assert!(refused.contains("optimus backup attach"), "{refused}");
+    let attach = format!(
+        "optimus backup attach {} < ~/recovery-key.txt",
+        disk.display()
+    );
+    wait_for("the attachment", || {
+        (offsite.sh(&new, &attach).code == 0).then_some(())
+    });
+    assert_eq!(restore(), "only on the disk");
+    new.run(&["backup", "run", "web"]).expect(0);
 }

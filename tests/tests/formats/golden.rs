@@ -1282,7 +1282,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 13] {
+fn stack_commands() -> [(&'static str, Command); 14] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,
@@ -1326,6 +1326,15 @@ fn stack_commands() -> [(&'static str, Command); 13] {
                 key: key(),
                 step: BackupStep::DeleteSnapshots {
                     snapshots: vec!["0123abcd".into()],
+                },
+            },
+        ),
+        (
+            "accept_data",
+            Command::Backup {
+                key: key(),
+                step: BackupStep::AcceptData {
+                    id: optimus_common::RunId(uuid(7)),
                 },
             },
         ),

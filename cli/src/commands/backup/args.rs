@@ -46,7 +46,7 @@ pub enum BackupCommand {
             requires = "directories"
         )]
         on: Option<String>,
-        /// Back up the current data although attached backups have not been restored
+        /// Accept the current data although attached backups were not restored, or a restore is incomplete
         #[arg(long, conflicts_with = "directories")]
         force: bool,
         #[command(flatten)]

@@ -8,13 +8,16 @@ mod keys;
 mod list;
 mod restore;
 mod rm;
+mod suspect;
 mod usage;
 mod wait;
 
 pub use args::{Args, AttachArgs, BackupCommand, EXAMPLES, KeysCommand};
 pub use format::format_size;
 pub use keys::KEY_PATH;
-pub(super) use {args::parse_point_in_time, wait::wait_for_result, wait::wait_for_run};
+pub(super) use {
+    args::parse_point_in_time, suspect::last_sound_time, wait::wait_for_result, wait::wait_for_run,
+};
 
 use optimus_api_types::v1::{
     BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest,

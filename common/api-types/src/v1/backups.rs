@@ -216,7 +216,7 @@ pub struct CreateBackupRequest {
     /// The ID or name of the node that has the `directories`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
-    /// Back up the current data although the workload has attached backups that were not restored.
+    /// Accept the current data although attached backups were not restored, or a restore is incomplete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }

@@ -23,7 +23,9 @@ use optimus_common::spec::backup::destination::BackupDestination as BackupPlace;
 use optimus_common::spec::backup::directory::{self, DIRECTORIES_MAX};
 use optimus_common::{RunId, WorkloadKey};
 use optimus_control_plane::leader::backups::{self, BackupKeys, RepositoryLocation};
-use optimus_core::backups::{Deletion, is_read_only_point, pause, read_only_pause};
+use optimus_core::backups::{
+    Deletion, has_incomplete_restore, is_read_only_point, pause, read_only_pause,
+};
 use optimus_core::state::{
     self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger,
 };
@@ -255,12 +257,9 @@ pub(super) async fn request_run_for(
     new_database: Option<restore_as::Target>,
     task: impl FnOnce(&State) -> Result<BackupTask, ApiError>,
 ) -> Result<Response, ApiError> {
-    let query: ChangeQuery = ctx.query()?;
-    let fingerprint = RequestFingerprint::from_request(ctx, bytes)?;
-    let id = RunId(fingerprint.id().0); // a retry requests the same run
-    let committed = commit(ctx, fingerprint, &query, |state| {
+    commit_run(ctx, bytes, key, |state, id| {
         let task = task(state)?;
-        let step = match &new_database {
+        Ok(match &new_database {
             Some(target) => {
                 let database = restore_as::plan(ctx, state, key, target, &task)?;
                 BackupStep::RestoreAs { id, task, database }
@@ -270,10 +269,25 @@ pub(super) async fn request_run_for(
                 task,
                 trigger: Trigger::Request,
             },
-        };
+        })
+    })
+    .await
+}
+
+/// Commits the step that queues a run with the given ID, and responds with that run.
+async fn commit_run(
+    ctx: &Ctx,
+    bytes: &[u8],
+    key: &WorkloadKey,
+    step: impl FnOnce(&State, RunId) -> Result<BackupStep, ApiError>,
+) -> Result<Response, ApiError> {
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(ctx, bytes)?;
+    let id = RunId(fingerprint.id().0); // a retry requests the same run
+    let committed = commit(ctx, fingerprint, &query, |state| {
         Ok(Command::Backup {
             key: key.clone(),
-            step,
+            step: step(state, id)?,
         })
     })
     .await?;
@@ -334,7 +348,8 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
         .iter()
         .try_for_each(|path| directory::check(path))
         .map_err(|reason| ApiError::bad_request(format!("`directories`: {reason}")))?;
-    request_run(&ctx, &bytes, &key, |state| match &on {
+    let task = |state: &State| {
+        match &on {
         Some(_) if state.workload(&key).is_some() => {
             Err(ApiError::conflict(format!("{key} is a workload; its project file defines what is backed up"))
                 .hint("set backup = { directories = [\"/srv/uploads\"] } in the project file, or use another name for this backup"))
@@ -354,6 +369,19 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
             }
             Ok(BackupTask::Backup)
         }
+    }
+    };
+    commit_run(&ctx, &bytes, &key, |state, id| {
+        let task = task(state)?;
+        let accepts_data = force
+            && task == BackupTask::Backup
+            && state.supports(state::Feature::OpenFailures)
+            && has_incomplete_restore(state, &key, ctx.store().env.clock.now());
+        let trigger = Trigger::Request;
+        Ok(match accepts_data {
+            true => BackupStep::AcceptData { id },
+            false => BackupStep::Request { id, task, trigger },
+        })
     })
     .await
 }

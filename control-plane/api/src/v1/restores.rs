@@ -398,7 +398,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     let name_copy = |error: ApiError| {
         match copy {
         Some(copy) => error.hint(format!(
-            "if this destination is lost or damaged, use the backup's copy in another one: add `--backup {:.10}`",
+            "if this destination is lost or damaged, use the backup's copy in another one: `optimus backup restore {key} --backup {:.10}`",
             copy.snapshot
         )),
         None => error,

@@ -126,7 +126,9 @@ impl Applier<'_> {
                     .rewinds
                     .retain(|new| row.rewinds.iter().all(|known| known.at < new.at));
                 row.suspect.extend(found.suspect);
+                let known_until = row.points.iter().map(|point| point.at).max();
                 self.add_history(row, found.points, found.rewinds, found.last_number);
+                crate::backups::follow_found_backup(row, known_until);
             }
             RescanStep::Attempted(attempt) => {
                 let attempts = row.rescan.as_mut()?;

@@ -36,6 +36,16 @@ fn record_verification(all: &mut Vec<VerificationRecord>, new: VerificationRecor
     all.drain(..excess);
 }
 
+fn check_queue(key: &WorkloadKey, row: &BackupRow) -> Result<(), CommandError> {
+    match row.live().next() {
+        Some(first) if row.live().count() >= WAITING_MAX => Err(CommandError::BackupInProgress {
+            key: key.clone(),
+            run: first.number,
+        }),
+        _ => Ok(()),
+    }
+}
+
 /// Records whether a run that read a whole backup has found a database in it.
 fn record_usability(row: &mut BackupRow, task: &BackupTask, phase: BackupPhase, message: &str) {
     let points = &row.points;
@@ -128,8 +138,14 @@ impl Applier<'_> {
                 Some(())
             }
             BackupStep::Due { .. } => None, // Each scheduled time is decided only once.
-            BackupStep::Request { id, .. } if row.runs.iter().any(|run| run.id == id) => None,
-            BackupStep::Request { .. } | BackupStep::RestoreAs { .. }
+            BackupStep::Request { id, .. } | BackupStep::AcceptData { id }
+                if row.runs.iter().any(|run| run.id == id) =>
+            {
+                None
+            }
+            BackupStep::Request { .. }
+            | BackupStep::RestoreAs { .. }
+            | BackupStep::AcceptData { .. }
                 if crate::databases::upgrade::in_progress(self.state, &key).is_some() =>
             {
                 return ApplyResult::Refused(DatabaseError::Upgrading(key).into());
@@ -159,11 +175,18 @@ impl Applier<'_> {
                 {
                     return ApplyResult::Refused(CommandError::VolumeMoving(volume));
                 }
-                if row.live().count() >= WAITING_MAX {
-                    let run = row.live().next().map_or(0, |run| run.number);
-                    return ApplyResult::Refused(CommandError::BackupInProgress { key, run });
+                if let Err(refusal) = check_queue(&key, &row) {
+                    return ApplyResult::Refused(refusal);
                 }
                 self.new_backup_run(&mut row, id, task, trigger);
+                Some(())
+            }
+            BackupStep::AcceptData { id } => {
+                if let Err(refusal) = check_queue(&key, &row) {
+                    return ApplyResult::Refused(refusal);
+                }
+                crate::backups::record_complete_data(&mut row, self.at);
+                self.new_backup_run(&mut row, id, BackupTask::Backup, Trigger::Request);
                 Some(())
             }
             BackupStep::EnterPhase { number, node, .. }
@@ -610,6 +633,8 @@ impl Applier<'_> {
                 row.rewinds.drain(..excess);
                 if phase == BackupPhase::Succeeded {
                     self.end_planned_restore(key, row, snapshot);
+                    row.partial_at
+                        .take_if(|_| crate::backups::replaces_data(&task));
                 }
             }
             BackupTask::Restore {

@@ -10,7 +10,10 @@ use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 
 use super::drift::{self, DriftError};
 use super::{backup_sources, point_of, policy, uses_dump_command, volumes_of, wal_archive_config};
-use crate::state::{BackupRow, BackupTask, Node, RecoveryPoint, SecretScope, State, VolumeKey};
+use crate::state::{
+    BackupPhase, BackupRow, BackupRun, BackupTask, Node, RecoveryPoint, SecretScope, State,
+    VolumeKey,
+};
 
 fn is_named(node: &Node, name_or_id: &str) -> bool {
     node.facts.name == name_or_id || name_or_id.parse::<NodeId>().is_ok_and(|id| id == node.id)
@@ -248,6 +251,20 @@ pub(super) fn locked_repositories(
         .chain(remote)
         .map(|location| (location, SecretScope::for_workload(key)))
         .collect()
+}
+
+/// Returns the repositories that a run is using now.
+pub(super) fn held_repositories(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    run: &BackupRun,
+) -> Vec<(String, SecretScope)> {
+    let is_active = !matches!(run.phase, BackupPhase::Waiting | BackupPhase::Starting);
+    match run.node {
+        Some(node) if is_active => locked_repositories(state, key, row, &run.task, node),
+        _ => vec![],
+    }
 }
 
 /// Selects the node for a restore: the node with the volumes, if it can reach the repository.

@@ -1,4 +1,4 @@
-//! Finds the failed runs that are still open, and the backups that are needed to finish a restore.
+//! Finds the failed runs that are still open.
 
 use std::collections::BTreeSet;
 use std::mem::replace;
@@ -6,11 +6,9 @@ use std::sync::Arc;
 
 use optimus_common::{Timestamp, WorkloadKey};
 
-use super::{incomplete_load, point_of, policy};
-use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupTask, RESTORE_ABANDONED_AFTER, RecoveryPoint, State,
-    VerificationRecord,
-};
+use super::partial_data::recent_incomplete_load;
+use super::{point_of, policy};
+use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, State, VerificationRecord};
 
 /// Returns the secondary destination that a check has read, or that a drill has failed on.
 pub(crate) fn destination_of<'a>(row: &'a BackupRow, run: &'a BackupRun) -> Option<&'a str> {
@@ -68,11 +66,6 @@ pub(crate) fn open_failure<'a>(
     failures.find(|run| is_kind(&run.task))
 }
 
-fn recent_incomplete_load(row: &BackupRow, now: Timestamp) -> Option<&Arc<BackupRun>> {
-    let is_recent = |at: Timestamp| now.since(at) < RESTORE_ABANDONED_AFTER;
-    incomplete_load(row, |_| true).filter(|run| run.ended_at.is_some_and(is_recent))
-}
-
 /// Returns the numbers of the runs that must stay in the history, because they are the only record of a problem.
 pub(crate) fn open_run_numbers(
     state: &State,
@@ -83,47 +76,4 @@ pub(crate) fn open_run_numbers(
     let failures = open_failures(state, key, row).into_iter();
     let open = failures.chain(recent_incomplete_load(row, now));
     open.map(|run| run.number).collect()
-}
-
-/// Returns whether the workload's data may be the partial result of a restore.
-pub fn has_partial_data(state: &State, key: &WorkloadKey, row: &BackupRow, now: Timestamp) -> bool {
-    (state.planned_restore(key, now)).is_some_and(|plan| plan.is_mixed)
-        || incomplete_load(row, |_| true).is_some()
-}
-
-/// Marks the newest backup if it may have the partial result of a restore.
-pub(crate) fn mark_suspect(state: &State, key: &WorkloadKey, row: &mut BackupRow, now: Timestamp) {
-    if has_partial_data(state, key, row, now) {
-        let newest = row.points.last().map(|point| point.snapshot.clone());
-        row.suspect.extend(newest);
-    }
-    if !row.suspect.is_empty() {
-        let listed: BTreeSet<&str> = row.points.iter().map(|point| point.original()).collect();
-        row.suspect.retain(|id| listed.contains(id.as_str()));
-    }
-}
-
-/// Returns the newest backup that is not suspect, if the one that a restore would select is.
-pub fn last_sound_backup(row: &BackupRow) -> Option<&Arc<RecoveryPoint>> {
-    let is_suspect = |point: &&Arc<RecoveryPoint>| row.suspect.contains(point.original());
-    let newest = row.current_points().next_back().or(row.points.last());
-    newest.filter(is_suspect)?;
-    row.current_points().rfind(|point| !is_suspect(point))
-}
-
-/// Returns the backups that an incomplete restore needs. Later backups may have its partial result, and must not
-/// displace them.
-pub(super) fn awaited_backups<'a>(
-    state: &State,
-    key: &WorkloadKey,
-    row: &'a BackupRow,
-    now: Timestamp,
-) -> impl Iterator<Item = &'a Arc<RecoveryPoint>> {
-    let planned =
-        (state.planned_restore(key, now)).and_then(|plan| row.known_point(&plan.snapshot));
-    let loaded = recent_incomplete_load(row, now).and_then(|run| point_of(row, &run.task));
-    planned
-        .into_iter()
-        .chain(loaded)
-        .chain(last_sound_backup(row))
 }

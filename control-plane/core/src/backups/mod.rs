@@ -14,6 +14,7 @@ mod failures;
 pub mod new_database;
 mod overlaps;
 mod pairs;
+mod partial_data;
 mod recovery_key;
 mod removals;
 mod replication;
@@ -50,12 +51,16 @@ use destinations::can_forget_now;
 pub use destinations::{
     authorize_repository_access, is_local_only, node_for_repository, node_named, repository_host,
 };
-pub(crate) use failures::{destination_of, mark_suspect, open_failure, open_run_numbers};
-pub use failures::{has_partial_data, last_sound_backup, open_failures};
+pub use failures::open_failures;
+pub(crate) use failures::{destination_of, open_failure, open_run_numbers};
 pub use overlaps::Overlap;
 pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
 pub use pairs::check_restore;
 pub(crate) use pairs::{is_outdated_node, is_paired, replaces_data};
+pub(crate) use partial_data::{
+    follow_found_backup, found_incomplete_restore, mark_suspect, record_complete_data,
+};
+pub use partial_data::{has_incomplete_restore, has_partial_data, last_sound_backup};
 pub use recovery_key::{RepositoryId, UsedRepository, used_repositories};
 pub use removals::{AmbiguousRestore, Removals};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
@@ -122,14 +127,8 @@ pub fn decide(
     // Only one run at a time may use a repository.
     let mut busy = BusyRepositories::new();
     for (key, row, run) in working {
-        let Some(node) = run
-            .node
-            .filter(|_| !matches!(run.phase, BackupPhase::Waiting | BackupPhase::Starting))
-        else {
-            continue;
-        };
-        for repository in destinations::locked_repositories(state, key, row, &run.task, node) {
-            busy.entry(repository).or_default().push(node);
+        for repository in destinations::held_repositories(state, key, row, run) {
+            busy.entry(repository).or_default().extend(run.node);
         }
     }
     let mut repositories = BTreeSet::new();
@@ -307,7 +306,7 @@ fn schedule(
             None => {}
         }
         if schedule::awaits_first_backup(state, key, row, now)
-            || attached::needs_first_backup(state, key, row)
+            || attached::needs_first_backup(state, key, row, now)
         {
             return decision
                 .steps
@@ -388,8 +387,9 @@ fn due_retention_task(
             .map(|proof| proof.snapshot.as_str());
         let mut candidates = pairs::retention_candidates(row, &points);
         let mut protected = row.last_backups_of_removed_volumes(now);
-        protected
-            .extend(failures::awaited_backups(state, key, row, now).map(|point| point.original()));
+        protected.extend(
+            partial_data::awaited_backups(state, key, row, now).map(|point| point.original()),
+        );
         candidates.retain(|point| !protected.contains(&point.original()));
         candidates.retain(|point| !attached::is_protected(state, key, row, point, now));
         let find_point = |id: &String| points.iter().find(|point| point.snapshot == *id);
@@ -584,6 +584,11 @@ fn advance_run(
             }
         },
         _ if !run.cancelled && yields_to_restore(state, key, run) => {
+            let from = restores::cancellable_from(run, now);
+            if now < from {
+                decision.wake(from);
+                return decision.work.push((key.clone(), run.clone()));
+            }
             let start = new_id();
             decision
                 .steps

@@ -5,15 +5,19 @@ use std::sync::Arc;
 
 use optimus_common::backup::{EXACT_RESTORES_ATTRIBUTE, PARTLY_LOADED, WalReplayEnd};
 use optimus_common::spec::ContinuousDatabase;
-use optimus_common::{NodeId, Timestamp, WorkloadKey};
+use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
-use super::destinations::{select_node, volume_node};
+use super::destinations::{held_repositories, locked_repositories, select_node, volume_node};
 use super::overlaps::check_rollouts;
 use super::{point_of, policy, replaces_data, requires_stop};
+use crate::future_timestamps::zero_if_future;
 use crate::state::{
     BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature, RecoveryPoint, State,
     Trigger,
 };
+
+/// A replication that has run for this long is cancelled if a restore waits.
+const REPLICATION_GRACE_PERIOD: Span = Span::secs(60);
 
 fn has_exact_restores(state: &State, node: NodeId) -> bool {
     state
@@ -52,7 +56,7 @@ pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option
     let selected = select_node(state, key, row, &run.task).and_then(|node| {
         check_rollouts(state, key, row, run)
             .map(|()| node)
-            .map_err(|overlap| format!("nothing was stopped or changed: {overlap}"))
+            .map_err(|overlap| format!("the workload's data is unchanged: {overlap}"))
     });
     let error = match selected {
         _ if run.cancelled => "cancelled".to_owned(),
@@ -76,29 +80,44 @@ pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option
     })
 }
 
-/// Returns whether a run is a restore test or a scheduled check, and a restore is waiting. The workloads of an
-/// environment share their repositories, so this applies to all of them. The first backup of a new primary yields to a
-/// restore of its own database.
+/// Returns whether a run is a restore test, a scheduled check or a replication, and a restore is waiting. The workloads
+/// of an environment share their repositories, so this applies to all of them. The first backup of a new primary yields
+/// to a restore of its own database.
 pub(crate) fn yields_to_restore(state: &State, key: &WorkloadKey, run: &BackupRun) -> bool {
     if run.task == BackupTask::Backup {
         return delays_restore_after_failover(state, key);
     }
-    let is_verification = match run.task {
-        BackupTask::Drill { .. } => true,
+    let can_wait = match run.task {
+        BackupTask::Drill { .. } | BackupTask::Copy { .. } => true,
         BackupTask::Check { .. } => run.trigger == Trigger::Schedule,
         _ => false,
     };
-    let is_neighbour =
-        |other: &WorkloadKey| other.project == key.project && other.environment == key.environment;
+    can_wait
+        && state.supports(Feature::FetchFirst)
+        && environment_runs(state, key).any(|(_, _, run)| is_waiting_restore(run))
+}
+
+/// Returns the time from which a running task is cancelled for a restore. A short replication may finish first.
+pub(super) fn cancellable_from(run: &BackupRun, now: Timestamp) -> Timestamp {
+    match run.task {
+        BackupTask::Copy { .. } => zero_if_future(run.since, now) + REPLICATION_GRACE_PERIOD,
+        _ => now,
+    }
+}
+
+/// Returns the unfinished runs of all workloads in the environment of `key`.
+fn environment_runs<'a>(
+    state: &'a State,
+    key: &'a WorkloadKey,
+) -> impl Iterator<Item = (&'a WorkloadKey, &'a BackupRow, &'a Arc<BackupRun>)> {
+    let is_neighbour = |(other, _): &(&WorkloadKey, &Arc<BackupRow>)| {
+        other.project == key.project && other.environment == key.environment
+    };
     let earlier = state.backups.range(..key.clone()).rev();
     let later = state.backups.range(key.clone()..);
-    is_verification
-        && state.supports(Feature::FetchFirst)
-        && earlier
-            .take_while(|(other, _)| is_neighbour(other))
-            .chain(later.take_while(|(other, _)| is_neighbour(other)))
-            .flat_map(|(_, row)| row.live())
-            .any(|run| is_waiting_restore(run))
+    (earlier.take_while(is_neighbour))
+        .chain(later.take_while(is_neighbour))
+        .flat_map(|(key, row)| row.live().map(move |run| (key, &**row, run)))
 }
 
 /// Returns whether a restore is waiting while the primary has no backup. That backup is due again afterwards.
@@ -131,7 +150,7 @@ pub(crate) fn incomplete_load(
 ) -> Option<&Arc<BackupRun>> {
     let restores = row.runs.iter().filter(|run| replaces_data(&run.task));
     restores
-        .filter(|run| run.ended_at.is_some_and(&counts))
+        .filter(|run| run.ended_at.is_some_and(&counts) && run.ended_at > row.complete_at)
         .rfind(|run| run.phase == BackupPhase::Succeeded || run.message.contains(PARTLY_LOADED))
         .filter(|run| run.phase != BackupPhase::Succeeded)
 }
@@ -148,11 +167,20 @@ pub(crate) fn restore_status(state: &State, key: &WorkloadKey, run: &BackupRun) 
     if let Err(overlap) = check_rollouts(state, key, row, run) {
         return Some(overlap.to_string());
     }
-    let ahead = row
-        .live()
-        .find(|other| is_waiting_restore(run) && other.phase != BackupPhase::Waiting)?;
+    if let Some(ahead) = row.live().find(|other| other.phase != BackupPhase::Waiting) {
+        let number = ahead.number;
+        return is_waiting_restore(run).then(|| {
+            format!("operation {number} must end first; `optimus backup cancel {key}` cancels it")
+        });
+    }
+    let node = select_node(state, key, row, &run.task).ok()?;
+    let needed = locked_repositories(state, key, row, &run.task, node);
+    let (owner, _, ahead) = environment_runs(state, key).find(|(owner, row, other)| {
+        let held = held_repositories(state, owner, row, other);
+        held.iter().any(|repository| needed.contains(repository))
+    })?;
     Some(format!(
-        "operation {} must end first; `optimus backup cancel {key}` cancels it",
+        "operation {} of {owner} is using the repository; `optimus backup cancel {owner}` cancels it",
         ahead.number
     ))
 }

@@ -10,7 +10,7 @@ use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 
 use super::codes;
 use crate::backups::{self, corruption, destination_of, open_failure};
-use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, State};
+use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, Feature, State};
 
 /// A backup that has been queued for longer is overdue.
 const BACKUP_WAIT_MAX: Span = Span::secs(3600);
@@ -82,7 +82,13 @@ pub(super) fn incomplete_restore(
     now: Timestamp,
 ) -> Option<Problem> {
     let row = state.backups.get(key)?;
-    let mut problem = partial_load(key, row).or_else(|| skipped_by_stack(state, key, row, now))?;
+    let mut problem = partial_load(key, row)
+        .or_else(|| skipped_by_stack(state, key, row, now))
+        .or_else(|| found_by_rescan(key, row, now))?;
+    if state.supports(Feature::OpenFailures) {
+        problem.next_step +=
+            &format!("; to keep the current data instead, run `optimus backup run {key} --force`");
+    }
     if now.since(problem.since?) >= INCOMPLETE_RESTORE_RECENT {
         problem.severity = ProblemSeverity::Notice;
     }
@@ -126,6 +132,19 @@ fn partial_load(key: &WorkloadKey, row: &BackupRow) -> Option<Problem> {
     );
     problem.since = run.ended_at;
     problem.evidence.push(run.message.clone());
+    Some(problem)
+}
+
+fn found_by_rescan(key: &WorkloadKey, row: &BackupRow, now: Timestamp) -> Option<Problem> {
+    let since = backups::found_incomplete_restore(row, now)?;
+    let backup = backups::last_sound_backup(row)
+        .map_or("ID".to_owned(), |point| format!("{:.8}", point.snapshot));
+    let mut problem = warning(
+        codes::RESTORE_INCOMPLETE,
+        "a restore was incomplete before the cluster's state was restored, so the data and later backups may be incomplete".to_owned(),
+        format!("restore the last sound backup with `optimus backup restore {key} --backup {backup}`"),
+    );
+    problem.since = Some(since);
     Some(problem)
 }
 

@@ -131,6 +131,12 @@ pub struct BackupRow {
     /// Set by a stack restore, until a restore has replaced the data. Read it with [`super::State::planned_restore`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planned_restore: Option<super::PlannedRestore>,
+    /// When a user accepted the data as complete, or the time of a sound backup that a rescan found.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_at: Option<Timestamp>,
+    /// The time of a suspect backup that a rescan found as the newest, until the data is restored or accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial_at: Option<Timestamp>,
 }
 
 /// The server that can open a backup. The backup may outlive the database and its releases.
@@ -517,6 +523,8 @@ pub enum BackupStep {
     Delete { snapshots: Vec<String> },
     /// Deletes these snapshots, and keeps the same backups in other destinations.
     DeleteSnapshots { snapshots: Vec<String> },
+    /// Accepts the current data as complete despite an incomplete restore, and queues its backup.
+    AcceptData { id: RunId },
     /// Queues a restore into a new volume, on which `database` is then deployed.
     RestoreAs {
         id: RunId,

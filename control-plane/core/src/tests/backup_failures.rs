@@ -12,7 +12,7 @@ use crate::backups;
 
 const HOURS_PER_DAY: u64 = 24;
 
-fn problem(world: &World, code: &str) -> Option<Problem> {
+pub(super) fn problem(world: &World, code: &str) -> Option<Problem> {
     let row = world.state.workload(&key("db")).unwrap();
     let problems = crate::problems::of_workload(&world.state, None, row, world.now);
     problems.into_iter().find(|problem| problem.code == code)

@@ -3,6 +3,7 @@
 use optimus_common::backup::{Catalog, CatalogSnapshot, WorkloadCatalog};
 use optimus_common::model::volumes::VolumeSource;
 
+use super::backup_failures::problem;
 use super::backups::{BackupHarness, policy};
 use super::*;
 use crate::backups::{pause, rescan};
@@ -90,10 +91,9 @@ fn move_waits_for_the_rescan_and_uses_the_newer_backup() {
     assert_eq!(counts, [2, 1]);
 }
 
-#[test]
-fn rescan_finds_the_backups_of_an_incomplete_restore() {
-    let mut world = restored();
-    let snapshot = |id: &str, age, suspect| CatalogSnapshot {
+/// Records copies that the restored state lacks, the newest first: each with its ID, age and whether it is suspect.
+fn find_backups(world: &mut World, found: &[(&str, u64, bool)]) {
+    let snapshot = |&(id, age, suspect): &(&str, u64, bool)| CatalogSnapshot {
         id: id.into(),
         at: world.now - Span::secs(age),
         entries: vec!["data".into()],
@@ -104,7 +104,7 @@ fn rescan_finds_the_backups_of_an_incomplete_restore() {
         suspect,
     };
     let found = WorkloadCatalog {
-        snapshots: vec![snapshot("partial", 10, true), snapshot("sound", 20, false)],
+        snapshots: found.iter().map(snapshot).collect(),
         ..WorkloadCatalog::default()
     };
     let catalog = Catalog {
@@ -116,8 +116,48 @@ fn rescan_finds_the_backups_of_an_incomplete_restore() {
     for command in unread.record(&world.state, &catalog) {
         world.apply(command);
     }
-    let sound = crate::backups::last_sound_backup(&world.state.backups[&key("db")]);
-    assert_eq!(sound.unwrap().snapshot, "sound");
+}
+
+fn has_partial_data(world: &World) -> bool {
+    let row = &world.state.backups[&key("db")];
+    crate::backups::has_partial_data(&world.state, &key("db"), row, world.now)
+}
+
+#[test]
+fn rescan_finds_an_incomplete_restore_that_lasts_until_the_data_is_accepted() {
+    let mut world = restored();
+    find_backups(&mut world, &[("partial", 10, true), ("sound", 20, false)]);
+    let found = problem(&world, "restore_incomplete").unwrap();
+    assert!(found.next_step.contains("--backup sound"), "{found:?}");
+    assert!(has_partial_data(&world));
+    let id = optimus_common::RunId(world.next_id());
+    world.apply(Command::Backup {
+        key: key("db"),
+        step: BackupStep::AcceptData { id },
+    });
+    assert_eq!(problem(&world, "restore_incomplete"), None);
+    assert!(!has_partial_data(&world));
+}
+
+#[test]
+fn sound_backup_shows_that_a_failed_load_was_repeated() {
+    let mut world = restored();
+    let row = Arc::make_mut(world.state.backups.get_mut(&key("db")).unwrap());
+    let run = Arc::make_mut(&mut row.runs[0]);
+    run.task = BackupTask::Restore {
+        snapshot: row.points[0].snapshot.clone(),
+        paths: vec![],
+        in_place: true,
+        until: None,
+        into: None,
+        on: None,
+    };
+    run.phase = BackupPhase::Failed;
+    run.message = optimus_common::backup::PARTLY_LOADED.to_owned();
+    assert!(has_partial_data(&world));
+    find_backups(&mut world, &[("sound", 10, false), ("partial", 20, true)]);
+    assert_eq!(problem(&world, "restore_incomplete"), None);
+    assert!(!has_partial_data(&world));
 }
 
 /// Replaces the node `spare` with a new node of the same name. Returns the catalog of the old node.

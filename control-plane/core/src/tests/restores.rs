@@ -366,3 +366,23 @@ fn volume_cannot_be_removed_while_a_restore_replaces_it() {
     apply(&mut world, BackupStep::Cancel { number: 2, start });
     assert!(matches!(world.apply(remove), ApplyResult::Done { .. }));
 }
+
+#[test]
+fn restore_goes_ahead_of_a_long_replication() {
+    let (mut world, snapshot) = backed_up();
+    let to = "/mnt/second".to_owned();
+    request(&mut world, BackupTask::Copy { to });
+    request_restore(&mut world, snapshot);
+    let decide =
+        |world: &World| backups::decide(&world.state, world.now, &mut || DeploymentId(id(9)));
+    let early = decide(&world);
+    assert_eq!((early.steps.len(), early.work.len()), (0, 1));
+    let minute_later = world.now + Span::secs(60);
+    assert!(early.wake_at.is_some_and(|at| at <= minute_later));
+    world.now = minute_later;
+    let steps = decide(&world).steps;
+    assert!(
+        matches!(steps[..], [(_, BackupStep::Cancel { number: 2, .. })]),
+        "{steps:?}"
+    );
+}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use optimus_common::backup::{
-    AttachedAccess, BackupLimits, BackupOperation, BackupRequest, DerivedRecoveryKey,
+    AttachedAccess, BackupLimits, BackupOperation, BackupRequest, DerivedRecoveryKey, Inspection,
     RepositoryAccess,
 };
 use optimus_common::env::Entropy;
@@ -215,6 +215,7 @@ impl BackupKeys {
         &self,
         state: &State,
         key: &WorkloadKey,
+        to: Option<&String>,
         task: &BackupOperation,
     ) -> Result<AttachedAccess, String> {
         let environment = SecretScope::for_workload(key);
@@ -228,7 +229,23 @@ impl BackupKeys {
             is_rehearsal: backups::read_only_pause(state, key).is_some(),
             ..AttachedAccess::default()
         };
-        for repository in backups::attached_repositories(state, &environment) {
+        let attached = backups::attached_repositories(state, &environment);
+        // The same recovery key opens the other cluster's other destinations. They may have newer backups, which a
+        // backup by this cluster would hide.
+        let is_attached = |to: &String| {
+            (attached.iter())
+                .any(|found| destination::BackupDestination::is_same_repository(&found.to, to))
+        };
+        let adopts_repository = matches!(
+            task,
+            BackupOperation::Backup { .. }
+                | BackupOperation::ShipWal { .. }
+                | BackupOperation::Inspect(Inspection::Password | Inspection::AddRecoveryKey)
+        );
+        if adopts_repository && to.is_some_and(|to| !is_attached(to)) {
+            return Ok(access);
+        }
+        for repository in attached {
             let text = self.open(state, environment.clone(), ATTACHED, &repository.sealed_key)?;
             let derived = serde_json::from_str(text.reveal())
                 .map_err(|_| format!("the stored key of {} is corrupt", repository.to))?;
@@ -310,7 +327,7 @@ impl BackupKeys {
             password,
             previous_passwords,
             recovery: self.recovery_access(state)?,
-            attached: self.attached_access(state, key, &task)?,
+            attached: self.attached_access(state, key, to, &task)?,
             limits: backups::policy(state, key)
                 .map_or_else(BackupLimits::default, |(_, policy)| limits_of(policy)),
             abandoned_runs: state

@@ -211,7 +211,7 @@ async fn drive_run(
     }
     let outcome = outcome.map_err(|why| {
         if tracked.is_fetch && !run.cancelled {
-            format!("nothing was stopped or changed: {why}")
+            format!("the workload's data is unchanged: {why}")
         } else {
             why
         }

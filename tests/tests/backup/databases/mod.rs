@@ -266,7 +266,7 @@ fn restore_that_cannot_succeed_does_not_stop_the_database() {
     assert!(refusal("0s").contains("point-in-time recovery failed"));
     shell(&format!("rm {second}.*"));
     let gap = refusal("0s");
-    assert!(gap.contains("nothing was stopped or changed"), "{gap}");
+    assert!(gap.contains("data is unchanged"), "{gap}");
     let tested = db.sandbox.run(&["backup", "test-restore", "db"]).expect(1);
     assert!(
         tested.stderr.contains("take a new backup"),
