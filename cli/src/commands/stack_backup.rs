@@ -14,7 +14,7 @@ use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde_json::json;
 
 use super::backup::{
-    last_sound_time, parse_point_in_time, wait_for_run, warn_of_incomplete_restore,
+    last_sound_time, parse_point_in_time, preview_restore, wait_for_run, warn_of_incomplete_restore,
 };
 use super::stack::{StackArgs, Target, join};
 use crate::client::target::path;
@@ -325,18 +325,14 @@ async fn preview_member(
     members: &[Member],
     at: Option<Timestamp>,
 ) -> Result<Option<RestorePreview>, Failure> {
-    let client = &target.session.client;
-    let url = format!("{}:preview-restore", path(&member.key));
-    let headline = format!("cannot restore {}", member.key);
+    let (session, key) = (&target.session, &member.key);
     let mut request = RestoreRequest {
         at,
         ..RestoreRequest::default()
     };
-    let mut response = client
-        .post::<RestorePreview>(&url, &request, &headline)
-        .await;
+    let mut response = preview_restore(session, key, &request).await;
     let backup = match &response {
-        Ok(planned) => Some(planned.value.backup.clone()),
+        Ok(planned) => Some(planned.backup.clone()),
         // The workload's backups are all newer.
         Err(failure) if failure.exit == Exit::NotFound && at.is_some() => return Ok(None),
         // The workload may mount none of the backup's volumes.
@@ -345,16 +341,14 @@ async fn preview_member(
                 beside: true,
                 ..request.clone()
             };
-            let found = client
-                .post::<RestorePreview>(&url, &beside, &headline)
-                .await;
-            found.ok().map(|planned| planned.value.backup)
+            let found = preview_restore(session, key, &beside).await;
+            found.ok().map(|planned| planned.backup)
         }
         Err(_) => None,
     };
     let restore = backup.map(|backup| Restore { member, backup });
     let Some(mut restore) = restore.filter(Restore::has_moved_volume) else {
-        return Ok(Some(response?.value));
+        return Ok(Some(response?));
     };
     let volumes = &mut restore.backup.volumes;
     volumes.retain(|volume| match member.is_removed {
@@ -366,13 +360,11 @@ async fn preview_member(
     }
     if restore.has_moved_volume() || member.is_removed {
         request.paths = restore.request(at).paths;
-        response = client
-            .post::<RestorePreview>(&url, &request, &headline)
-            .await;
+        response = preview_restore(session, key, &request).await;
     }
     Ok(Some(RestorePreview {
         backup: restore.backup,
-        ..response?.value
+        ..response?
     }))
 }
 

@@ -67,6 +67,9 @@ pub struct Catalog {
     pub workloads: BTreeMap<Name, WorkloadCatalog>,
     /// The number of snapshots beyond [`CATALOG_MAX`].
     pub omitted: u64,
+    /// The key of the WAL archive is corrupt, so the catalog has only the backups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_wal_unreadable: bool,
 }
 
 /// The backups and the WAL archive of one workload.

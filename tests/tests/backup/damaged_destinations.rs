@@ -175,3 +175,37 @@ fn replaced_primary_holds_up_no_copies_and_is_reported_after_a_rollback() {
     let concern = shop.overview()["concern"].to_string();
     assert!(concern.contains("corrupt"), "{concern}");
 }
+
+#[test]
+fn restore_from_a_hung_destination_advises_its_copy() {
+    let shop = Shop::start();
+    // Reading a pipe without a writer blocks, like a hung network mount.
+    let config = shop.0.path("primary/shop/prod/config");
+    fs::remove_file(&config).unwrap();
+    assert!(
+        std::process::Command::new("mkfifo")
+            .arg(&config)
+            .status()
+            .unwrap()
+            .success()
+    );
+    fs::write(shop.rows(), "changed").unwrap();
+    let output = shop.run("backup restore web --yes");
+    let failed = output.all();
+    assert!(
+        output.code != 0 && failed.contains("restore a copy"),
+        "{failed}"
+    );
+    assert!(!failed.contains("cannot reach the server"), "{failed}");
+    let listed = shop.run("backup ls web --json").expect(0).json();
+    let mut backups = listed["items"].as_array().unwrap().iter();
+    let copy = backups
+        .find(|backup| backup["copy_of"].is_string())
+        .unwrap();
+    shop.run(&format!(
+        "backup restore web --yes --backup {}",
+        copy["id"].as_str().unwrap()
+    ))
+    .expect(0);
+    assert_eq!(fs::read_to_string(shop.rows()).unwrap(), "backed up");
+}

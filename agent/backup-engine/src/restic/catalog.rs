@@ -6,7 +6,8 @@ use std::path::Path;
 
 use optimus_common::Name;
 use optimus_common::backup::{
-    BackupFailure, CATALOG_MAX, Catalog, CatalogRestore, CatalogSnapshot, WorkloadCatalog,
+    BackupFailure, CATALOG_MAX, Catalog, CatalogRestore, CatalogSnapshot, FailureKind,
+    WorkloadCatalog,
 };
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::wal::{ENCRYPTED_SUFFIX, RESTORED_PREFIX, UNDONE_PREFIX};
@@ -45,8 +46,14 @@ impl Restic {
                 omitted += 1;
             }
         }
-        if snapshots.iter().any(wal_key::is_key_snapshot) {
-            let key = self.wal_key(&snapshots, false)?;
+        let has_wal = snapshots.iter().any(wal_key::is_key_snapshot);
+        let key = match has_wal.then(|| self.wal_key(&snapshots, false)).transpose() {
+            // A new cluster can still restore the backups themselves.
+            Err(failure) if failure.kind == FailureKind::Damaged && salt.is_some() => None,
+            key => key?,
+        };
+        let is_wal_unreadable = has_wal && key.is_none();
+        if let Some(key) = key {
             for (name, workload) in &mut workloads {
                 self.describe_wal(name.as_str(), &key, scratch, workload)
                     .map_err(storage_failed)?;
@@ -56,6 +63,7 @@ impl Restic {
             salt: salt.unwrap_or_default(),
             workloads,
             omitted,
+            is_wal_unreadable,
         })
     }
 

@@ -201,4 +201,36 @@ mod tests {
             assert_eq!(run(&config(password), Inspection::Password), opened);
         }
     }
+
+    #[test]
+    fn backups_are_attached_despite_a_corrupt_wal_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, path, wal] = ["data", "repository", "wal"].map(|name| dir.path().join(name));
+        fs::create_dir(&data).unwrap();
+        let storage = Arc::new(LocalStorage::new(&path));
+        let engine = crate::testing::open(&path, storage.clone()).unwrap();
+        engine.start_wal(&wal).unwrap();
+        let key_packs = storage.list(Kind::Pack).unwrap();
+        back_up(data, &path, storage.clone(), None).unwrap();
+        let password = SecretValue::new("secret".to_owned()).unwrap();
+        let key = recovery::derive_with_new_salt("key");
+        let config = RepositoryConfig {
+            recovery: Some(key.clone()),
+            attached_keys: vec![key],
+            ..RepositoryConfig::in_directory(&path, password)
+        };
+        let run = |inspection| inspect(&config, inspection, dir.path(), Arc::default()).unwrap();
+        run(Inspection::AddRecoveryKey);
+        let catalog = || match run(Inspection::Catalog) {
+            InspectionResult::Catalog(found) => (found.workloads.len(), found.is_wal_unreadable),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(catalog(), (1, false));
+        for (id, size) in key_packs {
+            storage.remove(Kind::Pack, &id).unwrap();
+            let zeros = vec![0; size as usize].into();
+            storage.write(Kind::Pack, &id, vec![zeros]).unwrap();
+            assert_eq!(catalog(), (1, true));
+        }
+    }
 }

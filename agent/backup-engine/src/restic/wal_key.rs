@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use super::{PROGRAM, Restic};
 use crate::crypt::sha256;
 use crate::restore;
-use crate::storage::Kind;
+use crate::storage::{Kind, storage_failed};
 use crate::wal::{KEY_DIR, KEY_FILE, KEY_TAG, WalKey, set_recipient};
 
 pub(super) fn is_key_snapshot(snapshot: &SnapshotFile) -> bool {
@@ -73,7 +73,8 @@ impl Restic {
                 &repository,
                 snapshot.tree,
                 &format!("/{KEY_DIR}/{KEY_FILE}"),
-            )?;
+            )
+            .map_err(|failure| guard.first_error().map_or(failure, storage_failed))?;
             for id in node.content.iter().flatten() {
                 let blob = repository
                     .get_blob_cached(&BlobId::from(**id), BlobType::Data)

@@ -57,6 +57,7 @@ pub async fn run(session: &Session, args: &AttachArgs) -> Result<(), Failure> {
             Ok(response) => {
                 attached.workloads.extend(response.workloads);
                 attached.omitted += response.omitted;
+                attached.warnings.extend(response.warnings);
             }
             Err(error) => {
                 let cause = error.causes.join(": ");
@@ -185,6 +186,9 @@ fn print(
     attached: &AttachBackupsResponse,
     read_only: bool,
 ) -> Result<(), Failure> {
+    for warning in &attached.warnings {
+        warn(terminal, warning);
+    }
     if attached.omitted > 0 {
         let omitted = attached.omitted;
         warn(

@@ -6,9 +6,9 @@ mod format;
 mod get;
 mod keys;
 mod list;
+mod preview;
 mod restore;
 mod rm;
-mod suspect;
 mod usage;
 mod wait;
 
@@ -16,7 +16,8 @@ pub use args::{Args, AttachArgs, BackupCommand, EXAMPLES, KeysCommand};
 pub use format::format_size;
 pub use keys::KEY_PATH;
 pub(super) use {
-    args::parse_point_in_time, suspect::last_sound_time, wait::wait_for_result, wait::wait_for_run,
+    args::parse_point_in_time, preview::last_sound_time, preview::preview_restore,
+    wait::wait_for_result, wait::wait_for_run,
 };
 
 use optimus_api_types::v1::{

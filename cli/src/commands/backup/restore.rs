@@ -36,12 +36,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     if !(terminal.stdin_tty && terminal.stderr_tty) {
         confirm_required(&terminal, skip_prompt, &warning)?;
     }
-    let preview = format!("{workload_path}:preview-restore");
-    let planned = session
-        .client
-        .post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}"))
-        .await?
-        .value;
+    let planned = super::preview_restore(session, &key, &request).await?;
     if args.dry_run && terminal.json {
         terminal.json_document(&planned)?;
         return Ok(());

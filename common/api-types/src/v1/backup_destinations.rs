@@ -81,6 +81,9 @@ pub struct AttachBackupsResponse {
     pub workloads: Vec<AttachedWorkload>,
     /// The number of old backups that were not attached, because the repository has too many.
     pub omitted: u64,
+    /// What cannot be restored from the destination.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Set if the node is still reading, and nothing is attached yet. Repeat the request with this value as `resume`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<RunId>,

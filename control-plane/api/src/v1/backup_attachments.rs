@@ -137,14 +137,22 @@ pub(crate) async fn attach_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     };
     let key = keys.iter().find(|key| key.salt == catalog.salt);
     let key = key.ok_or_else(|| ApiError::bad_request("`resume` belongs to another request"))?;
-    let describe = |state: &State| AttachBackupsResponse {
+    let describe = |state: &State| {
+        AttachBackupsResponse {
         workloads: catalog
             .workloads
             .iter()
             .filter_map(|(name, found)| summarize(state, workload_key(&environment, name), found))
             .collect(),
         omitted: catalog.omitted,
+        warnings: Vec::from_iter(catalog.is_wal_unreadable.then(|| {
+            format!(
+                "the WAL key of {}/{} is corrupt, so this destination can restore its backups, but not the changes after them; attach a secondary destination if there is one, and set `backup.to` to a new one",
+                environment.project, environment.environment
+            )
+        })),
         pending: None,
+    }
     };
     if query.dry_run {
         return ctx.json(state.index, &describe(&state));

@@ -71,6 +71,8 @@ impl Applier<'_> {
             // A backup removes the snapshots of failed runs by their IDs, which the other cluster may have used too.
             row.runs.retain(|run| run.phase == BackupPhase::Succeeded);
             row.removed_volumes.clear();
+            // An incomplete stack restore has selected older backups.
+            row.planned_restore = None;
         }
         let attached = row.attached.get_or_insert_with(|| AttachedBackups {
             destinations: Default::default(),

@@ -99,14 +99,8 @@ pub(super) fn is_protected(
     (is_recent && row.is_attached(point)) || is_read_only_point(state, key, point)
 }
 
-/// Returns whether the restored workload needs its first backup by this cluster, which shows that it can write. It
-/// waits for the rest of a stack restore.
-pub(super) fn needs_first_backup(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    now: Timestamp,
-) -> bool {
+/// Returns whether the restored workload needs its first backup by this cluster, which shows that it can write.
+pub(super) fn needs_first_backup(state: &State, key: &WorkloadKey, row: &BackupRow) -> bool {
     let Some(since) = row.attached.as_ref().and_then(|found| found.resumed_at) else {
         return false;
     };
@@ -118,7 +112,6 @@ pub(super) fn needs_first_backup(
             .last()
             .is_some_and(|last| last.reported_at <= since)
         && !row.runs.iter().any(is_attempt)
-        && !super::has_partial_data(state, key, row, now)
         && state
             .allocs_of(key)
             .any(|alloc| alloc.run && alloc.is_ready())

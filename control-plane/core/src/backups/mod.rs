@@ -296,7 +296,12 @@ fn schedule(
         None => {}
     }
     if row.live().next().is_none() && backup_schedule.window_opens_at.is_none() {
-        match wal::first_backup_due(state, key, row, now) {
+        let awaits_backup = schedule::awaits_first_backup(state, key, row, now)
+            || attached::needs_first_backup(state, key, row);
+        let first_due = (awaits_backup.then_some(now))
+            .or_else(|| wal::first_backup_due(state, key, row, now))
+            .map(|due| due.max(partial_data::stack_restore_until(state, key, now)));
+        match first_due {
             Some(due) if due <= now => {
                 return decision
                     .steps
@@ -304,13 +309,6 @@ fn schedule(
             }
             Some(due) => decision.wake(due),
             None => {}
-        }
-        if schedule::awaits_first_backup(state, key, row, now)
-            || attached::needs_first_backup(state, key, row, now)
-        {
-            return decision
-                .steps
-                .push((key.clone(), wal::base_backup_step(key, row)));
         }
         let copy = match replication::due(row, policy, now) {
             replication::ReplicationDue::Now(to) => Some(BackupTask::Copy { to }),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use optimus_common::{Timestamp, WorkloadKey};
 
-use super::{incomplete_load, point_of};
+use super::{START_TIMEOUT, incomplete_load, point_of};
+use crate::future_timestamps::zero_if_future;
 use crate::state::{BackupRow, BackupRun, RESTORE_ABANDONED_AFTER, RecoveryPoint, State};
 
 pub(super) fn recent_incomplete_load(row: &BackupRow, now: Timestamp) -> Option<&Arc<BackupRun>> {
@@ -36,6 +37,16 @@ pub fn has_partial_data(state: &State, key: &WorkloadKey, row: &BackupRow, now: 
         || stack.any(|workload| is_mixed(&workload.key))
         || incomplete_load(row, |_| true).is_some()
         || found_incomplete_restore(row, now).is_some()
+}
+
+/// Returns until when a first backup waits for a stack restore in its environment. The backup would be suspect, and
+/// could hold up the remaining steps.
+pub(super) fn stack_restore_until(state: &State, key: &WorkloadKey, now: Timestamp) -> Timestamp {
+    let stack = state.workloads_in(&key.project, &key.environment);
+    let plans = stack.filter_map(|workload| state.planned_restore(&workload.key, now));
+    let ends = (plans.filter(|plan| plan.is_mixed))
+        .map(|plan| zero_if_future(plan.planned_at, now) + START_TIMEOUT);
+    ends.max().unwrap_or_default()
 }
 
 /// Records that the data was complete at `at`, which ends the restores that were incomplete before.

@@ -226,6 +226,25 @@ pub fn restores_before_hold(state: &State) -> Vec<(WorkloadKey, u64)> {
         .collect()
 }
 
+/// Warns that the WAL follows a restore by the other cluster, which this cluster's user may not know of.
+fn describe_rewind(row: &BackupRow, point: &RecoveryPoint, at: Timestamp) -> Option<String> {
+    let rewind = (row.rewinds.iter()).rfind(|rewind| point.at < rewind.at && rewind.at <= at)?;
+    let is_skipped = |later: &&Arc<RecoveryPoint>| later.at > point.at && row.is_rewound(later, at);
+    let newer = row.current_points().rfind(is_skipped).map(|later| {
+        format!(
+            "; `--backup {:.8}` restores the later backup of {}",
+            later.snapshot, later.at
+        )
+    });
+    Some(format!(
+        "at {}, the other cluster restored this database to {}, so the changes in between will be missing; if that was part of a stack restore \
+         that broke off, the other workloads' backups do not match{}",
+        rewind.at,
+        rewind.to,
+        newer.unwrap_or_default()
+    ))
+}
+
 /// Describes what the data will lack after a restore of `point` to `at`. `reached` is the preview of the WAL replay.
 pub fn restore_losses(
     state: &State,
@@ -259,6 +278,7 @@ pub fn restore_losses(
             "all changes in this cluster since its last restore {fate}"
         ));
     }
+    losses.extend(row.and_then(|row| describe_rewind(row, point, at)));
     if reached.next.is_none() {
         losses.extend(super::drift::archiving_warning(state, key, point, at));
     }

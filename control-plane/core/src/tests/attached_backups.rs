@@ -189,3 +189,91 @@ fn attaching_again_pauses_a_rehearsal_whose_data_is_outdated_or_gone() {
         assert_eq!(attached_count(&harness), 3);
     }
 }
+
+/// Attaches a backup that is newer than all others.
+fn attach_newer(harness: &mut BackupHarness, rewinds: Vec<Rewind>) {
+    let point = RecoveryPoint {
+        snapshot: "newer".into(),
+        at: harness.world.now,
+        to: Some("s3://acme/primary".into()),
+        ..RecoveryPoint::clone(&row(harness).points[0])
+    };
+    let import = BackupImport {
+        to: "s3://acme/primary".into(),
+        points: vec![point],
+        rewinds,
+        last_number: 40,
+        wal_until: None,
+        suspect: Default::default(),
+    };
+    harness.world.apply(Command::Backup {
+        key: key("db"),
+        step: BackupStep::Import(import),
+    });
+}
+
+fn plan_mixed_restore(harness: &mut BackupHarness) {
+    let plan = PlannedRestore {
+        snapshot: "old-10".into(),
+        until: None,
+        planned_at: harness.world.now,
+        is_mixed: true,
+    };
+    let row = harness.world.state.backups.get_mut(&key("db")).unwrap();
+    Arc::make_mut(row).planned_restore = Some(plan);
+}
+
+#[test]
+fn newer_destination_replaces_the_choice_of_an_incomplete_stack_restore() {
+    let mut harness = attached();
+    plan_mixed_restore(&mut harness);
+    attach_newer(&mut harness, vec![]);
+    assert_eq!(row(&harness).planned_restore, None);
+    assert!(row(&harness).awaits_restore());
+}
+
+#[test]
+fn first_backup_waits_an_hour_for_the_rest_of_a_stack_restore() {
+    let mut harness = attached();
+    let now = harness.world.now;
+    let restored = Arc::make_mut(harness.world.state.backups.get_mut(&key("db")).unwrap());
+    restored.attached.as_mut().unwrap().resumed_at = Some(now);
+    plan_mixed_restore(&mut harness);
+    let starts_backup = |now| {
+        let steps =
+            crate::backups::decide(&harness.world.state, now, &mut || DeploymentId(id(9))).steps;
+        steps.iter().any(|(_, step)| {
+            matches!(
+                step,
+                BackupStep::Request {
+                    task: BackupTask::Backup,
+                    ..
+                }
+            )
+        })
+    };
+    assert!(!starts_backup(now));
+    assert!(starts_backup(now + Span::secs(3600)));
+}
+
+#[test]
+fn replay_warns_of_a_restore_by_the_other_cluster() {
+    let mut harness = attached();
+    let base = row(&harness).points[0].clone();
+    let rewind = Rewind {
+        to: base.at,
+        at: harness.world.now + Span::secs(1),
+    };
+    attach_newer(&mut harness, vec![rewind]);
+    let warnings = |at| {
+        let (state, reached) = (&harness.world.state, Default::default());
+        crate::backups::restore_losses(state, &key("db"), &base, Some(at), Some(&reached), true)
+            .join("; ")
+    };
+    assert!(
+        warnings(rewind.at).contains("`--backup newer`"),
+        "{}",
+        warnings(rewind.at)
+    );
+    assert!(!warnings(base.at).contains("the other cluster"));
+}

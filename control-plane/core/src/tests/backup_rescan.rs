@@ -76,6 +76,7 @@ fn move_waits_for_the_rescan_and_uses_the_newer_backup() {
             .map(|name| (key(name).workload, newer.clone()))
             .into(),
         omitted: 0,
+        is_wal_unreadable: false,
     };
     let unread = rescan::unread(&world.state, &key("db")).remove(0);
     // A new leader may repeat the commands.
@@ -111,6 +112,7 @@ fn find_backups(world: &mut World, found: &[(&str, u64, bool)]) {
         salt: String::new(),
         workloads: [(key("db").workload, found)].into(),
         omitted: 0,
+        is_wal_unreadable: false,
     };
     let unread = rescan::unread(&world.state, &key("db")).remove(0);
     for command in unread.record(&world.state, &catalog) {
@@ -194,6 +196,7 @@ fn replace_storage_node(world: &mut World) -> Catalog {
         salt: String::new(),
         workloads: [(key("db").workload, found)].into(),
         omitted: 0,
+        is_wal_unreadable: false,
     }
 }
 

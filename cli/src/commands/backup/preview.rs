@@ -1,0 +1,67 @@
+//! Previews a restore, and finds an alternative if the selected backup cannot be used.
+
+use optimus_api_types::v1::{Page, RecoveryPoint, RestorePreview, RestoreRequest};
+use optimus_common::{Timestamp, WorkloadKey};
+
+use crate::client::{Session, target};
+use crate::ui::error::{Exit, Failure};
+
+async fn list_backups(session: &Session, key: &WorkloadKey) -> Result<Vec<RecoveryPoint>, Failure> {
+    let url = format!("{}/backups", target::path(key));
+    let headline = format!("cannot list the backups of {key}");
+    let copies = [("copies", "true".to_owned())];
+    let page: Page<RecoveryPoint> = session.client.list(&url, &copies, &headline).await?;
+    Ok(page.items)
+}
+
+/// Previews a restore. The server waits for the backup's destination, so a timeout need not be the server's fault.
+pub async fn preview_restore(
+    session: &Session,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+) -> Result<RestorePreview, Failure> {
+    let url = format!("{}:preview-restore", target::path(key));
+    let headline = format!("cannot restore {key}");
+    let failure = match session.client.post(&url, request, &headline).await {
+        Ok(response) => return Ok(response.value),
+        Err(failure) if failure.exit == Exit::Unreachable => failure,
+        Err(failure) => return Err(failure),
+    };
+    let Ok(backups) = list_backups(session, key).await else {
+        return Err(failure);
+    };
+    let hint = match backups.iter().any(|point| point.copy_of.is_some()) {
+        true => format!(
+            "check the destination, or restore a copy in another one: `optimus backup ls {key}` lists them, and `optimus backup restore {key} --backup ID` restores one"
+        ),
+        false => "check the destination, and try again".to_owned(),
+    };
+    Err(Failure::new(failure.exit, headline)
+        .because(
+            "the server responds, but the backup could not be read from its destination in time",
+        )
+        .hint(hint))
+}
+
+/// Returns the time of the last backup of these workloads before the incomplete restore.
+pub async fn last_sound_time(
+    session: &Session,
+    workloads: &[&WorkloadKey],
+) -> Result<Option<Timestamp>, Failure> {
+    let (mut sound, mut suspect) = (Vec::new(), Vec::new());
+    for key in workloads {
+        let backups = list_backups(session, key).await?;
+        let newest_first = backups.iter();
+        let trailing = newest_first.clone().take_while(|point| point.suspect);
+        suspect.extend(trailing.map(|point| point.at));
+        sound.extend(
+            newest_first
+                .filter(|point| !point.suspect)
+                .map(|point| point.at),
+        );
+    }
+    let first_suspect = suspect.into_iter().min();
+    Ok((sound.into_iter())
+        .filter(|at| Some(*at) < first_suspect)
+        .max())
+}
