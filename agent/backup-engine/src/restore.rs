@@ -27,7 +27,10 @@ use crate::archive::BlobOpener;
 use crate::crypt::{Cipher, id_of};
 use crate::source::{Counters, FileErrors, unix_mode};
 use crate::storage::{Kind, Storage, storage_failed};
+use crate::storage_guard::one_line;
 
+/// The start of the error of a file whose content the repository did not deliver intact.
+pub const BAD_CONTENT: &str = "part of the file is missing or corrupt";
 /// Name of the staging directory. One move out of it is cheaper than a temporary name for each file.
 const STAGING_DIR: &str = ".optimus-restore";
 /// Number of threads that write files.
@@ -92,7 +95,7 @@ pub fn children<S: IndexedFull>(
     let damaged = |error: Box<rustic_core::RusticError>| {
         BackupFailure::new(
             FailureKind::Damaged,
-            format!("a directory is missing or corrupt: {}", error.display_log()),
+            format!("a directory is missing or corrupt: {}", one_line(&error)),
         )
     };
     Ok(repository.get_tree(tree).map_err(damaged)?.nodes)
@@ -571,15 +574,12 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
                             .repository
                             .get_blob_cached(&BlobId::from(**id), BlobType::Data);
                         single_blob.as_deref().map_err(|error| {
-                            io::Error::other(format!(
-                                "part of the file is missing from the repository: {}",
-                                error.display_log()
-                            ))
+                            io::Error::other(format!("{BAD_CONTENT}: {}", one_line(error)))
                         })?
                     }
                 };
                 if id_of(content) != **id {
-                    return Err(io::Error::other("part of the file is corrupt"));
+                    return Err(io::Error::other(BAD_CONTENT));
                 }
                 size += content.len() as u64;
                 is_hole = content.iter().all(|byte| *byte == 0);

@@ -44,6 +44,15 @@ fn kind(file_type: FileType) -> Kind {
     }
 }
 
+/// Formats a library error as one line, without the library's advice to report a bug.
+pub(crate) fn one_line(error: &RusticError) -> String {
+    let text = error.display_log();
+    let text = text.split("For more information").next().unwrap_or(&text);
+    let lines = text.strip_prefix("Error: ").unwrap_or(text).lines();
+    let lines = lines.map(str::trim).filter(|line| !line.is_empty());
+    lines.collect::<Vec<_>>().join(" ")
+}
+
 impl StorageGuard {
     /// Creates a guard that refuses reads and writes once `cancelled` is set. The library has no other way to be
     /// cancelled.

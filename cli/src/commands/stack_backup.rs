@@ -534,6 +534,16 @@ pub(super) async fn restore(
             ago(backup.at, now())
         ));
     }
+    let mut continuous = (restores.iter().filter(|restore| restore.backup.continuous))
+        .map(|restore| &restore.member.key.workload)
+        .peekable();
+    if args.at.is_none() && continuous.peek().is_some() {
+        let message = format!(
+            "the archived changes of {} since these backups will not be replayed; pass `--at 0s` for the latest state",
+            join(continuous)
+        );
+        warn(&terminal, &message);
+    }
     let is_left_out = |volume: &&Name| {
         members
             .iter()

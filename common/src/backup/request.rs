@@ -13,7 +13,11 @@ use crate::units::Millicores;
 pub const EXACT_RESTORES_ATTRIBUTE: &str = "agent.exact_restores";
 /// The start of the error of a check that has found corrupt data.
 pub const CORRUPT_REPOSITORY: &str = "the repository is corrupt";
-/// The start of the result of a backup in such a repository.
+/// Part of the error of a restore or a drill that has read corrupt data. It must not match the output of a user's command.
+pub const CORRUPT_BACKUP: &str = "the backup's stored data is corrupt";
+/// Part of the error of a restore or a drill whose destination failed to deliver data, perhaps only for a moment.
+pub const UNREADABLE_BACKUP: &str = "the backup's stored data cannot be read";
+/// The start of the result of a backup in a corrupt repository.
 pub const MAY_NOT_RESTORE: &str = "it may not restore, because its repository is corrupt; ";
 /// Part of the error of a restore whose load command did not succeed.
 pub const PARTLY_LOADED: &str = "the backup may be partly loaded";

@@ -90,13 +90,37 @@ impl Shop {
 
     /// Changes a byte in each pack of a destination. A second call repairs them.
     fn flip_bytes(&self, destination: &str) {
-        let directories = files_in(&self.0.path(destination).join("shop/prod/data"));
-        for pack in directories.iter().flat_map(|path| files_in(path)) {
-            let mut bytes = fs::read(&pack).unwrap();
-            bytes[20] ^= 1;
-            fs::write(pack, bytes).unwrap();
-        }
+        self.packs(destination)
+            .iter()
+            .for_each(|pack| flip_byte(pack));
     }
+
+    fn packs(&self, destination: &str) -> Vec<PathBuf> {
+        let directories = files_in(&self.0.path(destination).join("shop/prod/data"));
+        directories.iter().flat_map(|path| files_in(path)).collect()
+    }
+
+    /// Returns the pack with the file's content, which a preview does not read. It is smaller than that of the trees.
+    fn content_pack(&self, destination: &str) -> PathBuf {
+        let packs = self.packs(destination).into_iter();
+        packs
+            .min_by_key(|pack| pack.metadata().unwrap().len())
+            .unwrap()
+    }
+
+    /// Checks that a command returns the changed data to the backup.
+    fn expect_restore(&self, line: &str) -> String {
+        fs::write(self.rows(), "changed").unwrap();
+        let output = self.run(line).expect(0).all();
+        assert_eq!(fs::read_to_string(self.rows()).unwrap(), "backed up");
+        output
+    }
+}
+
+fn flip_byte(pack: &Path) {
+    let mut bytes = fs::read(pack).unwrap();
+    bytes[20] ^= 1;
+    fs::write(pack, bytes).unwrap();
 }
 
 fn files_in(directory: &Path) -> Vec<PathBuf> {
@@ -133,7 +157,11 @@ fn problems_of_a_secondary_destination_end_with_their_next_steps() {
     shop.flip_bytes("secondary");
     shop.in_secondary("backup test-restore web").expect(1);
     shop.run("backup test-restore web").expect(0);
-    assert_eq!(shop.advice().len(), 1);
+    assert!(
+        shop.advice()
+            .iter()
+            .any(|command| command.contains("test-restore"))
+    );
     shop.in_secondary("backup check web --read-data").expect(1);
     shop.flip_bytes("secondary");
     shop.follow_advice();
@@ -208,4 +236,73 @@ fn restore_from_a_hung_destination_advises_its_copy() {
     ))
     .expect(0);
     assert_eq!(fs::read_to_string(shop.rows()).unwrap(), "backed up");
+}
+
+#[test]
+fn corruption_that_a_restore_finds_fails_backups_and_leads_to_the_copy() {
+    let shop = Shop::start();
+    let file =
+        "project = 'shop'\n[service.api]\ncpu = 0.1\nrun = 'exec sleep 6000'\nvolumes = ['files']";
+    let dir = shop.0.project("api", &[("optimus.toml", file)]);
+    shop.run(&format!("deploy {} --env prod", dir.display()))
+        .expect(0);
+    shop.run("backup run api").expect(0);
+    flip_byte(&shop.content_pack("primary"));
+    let failed = shop.run("stack restore shop/prod --yes").expect(1).all();
+    assert!(
+        failed.contains("another destination has this backup"),
+        "{failed}"
+    );
+    assert!(!failed.contains("For more infor"), "{failed}");
+    let advice = shop.advice();
+    let step = advice
+        .iter()
+        .find(|command| command.starts_with("backup restore shop/prod/web"));
+    shop.expect_restore(&format!("{} --yes", step.unwrap()));
+    let status = shop.run("status").all();
+    assert!(
+        status.contains("has replaced the data of other workloads"),
+        "{status}"
+    );
+    let output = shop.expect_restore("stack restore shop/prod --yes");
+    assert!(output.contains("this is a copy"), "{output}");
+
+    // The next backup refers to the same corrupt data.
+    let refused = shop.run("backup run web").expect(1).stderr;
+    assert!(refused.contains("may not restore"), "{refused}");
+    flip_byte(&shop.content_pack("primary"));
+    shop.run("backup check web --read-data").expect(0);
+    shop.run("backup run web").expect(0);
+}
+
+#[test]
+fn restore_uses_the_copy_while_the_primary_cannot_be_read() {
+    let shop = Shop::start();
+    let (pack, aside) = (shop.content_pack("primary"), shop.0.path("aside"));
+    fs::rename(&pack, &aside).unwrap();
+    shop.run("backup restore web --yes").expect(1);
+    shop.expect_restore("backup restore web --yes");
+    // The fault may pass, so it does not count as corruption.
+    fs::rename(&aside, &pack).unwrap();
+    shop.run("backup run web").expect(0);
+    shop.wait_for_copy();
+
+    fs::remove_dir_all(shop.0.path("primary/shop")).unwrap();
+    for command in ["backup restore web --yes", "stack restore shop/prod --yes"] {
+        let output = shop.expect_restore(command);
+        assert!(output.contains("this is a copy"), "{output}");
+    }
+}
+
+#[test]
+fn emptied_secondary_is_not_in_sync_after_a_check() {
+    let shop = Shop::start();
+    let [repository, aside] = ["secondary/shop", "aside"].map(|name| shop.0.path(name));
+    let is_in_sync = || shop.run("backup").expect(0).stdout.contains("in sync");
+    fs::rename(&repository, &aside).unwrap();
+    shop.in_secondary("backup check web").expect(1);
+    assert!(!is_in_sync() && shop.overview()["copies"][0]["damaged"].is_string());
+    fs::rename(&aside, &repository).unwrap();
+    shop.follow_advice();
+    assert!(is_in_sync());
 }

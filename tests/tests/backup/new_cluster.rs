@@ -447,6 +447,8 @@ fn new_cluster_does_not_select_the_backup_of_an_incomplete_restore() {
     assert_eq!(marks, [true, false, false]);
     let table = new.run(&["backup", "ls", "web"]).expect(0).stdout;
     assert_eq!(table.matches("(suspect)").count(), 1, "{table}");
+    let tested = new.run(&["backup", "test-restore", "web"]).expect(0).all();
+    assert!(tested.contains("partial or mixed data"), "{tested}");
     let sound = &backups[1]["id"].as_str().unwrap()[..8];
     assert!(refused.all().contains(sound), "{}", refused.all());
     new.run(&["backup", "restore", "web", "--yes", "--backup", sound])

@@ -45,7 +45,7 @@ use crate::lock::Lock;
 use crate::source::Counters;
 use crate::storage::read_only::ReadOnlyStorage;
 use crate::storage::{self, Kind, Storage, storage_failed};
-use crate::storage_guard::StorageGuard;
+use crate::storage_guard::{StorageGuard, one_line};
 use crate::{keys, recovery, wal};
 
 /// Maximum wait for a conflicting repository lock.
@@ -70,17 +70,6 @@ pub struct Restic {
 
 fn failure(kind: FailureKind) -> impl Fn(Box<RusticError>) -> BackupFailure {
     move |error| BackupFailure::new(kind, one_line(&error))
-}
-
-/// Formats a library error as one line.
-fn one_line(error: &RusticError) -> String {
-    let text = error.display_log();
-    text.strip_prefix("Error: ")
-        .unwrap_or(&text)
-        .lines()
-        .map(str::trim)
-        .collect::<Vec<_>>()
-        .join(" ")
 }
 
 impl Restic {

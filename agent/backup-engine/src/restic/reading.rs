@@ -1,14 +1,15 @@
 //! Lists and restores the files of a snapshot.
 
 use optimus_common::backup::{
-    BackupFailure, BackupTaskOutput, ENTRIES_MAX, FailureKind, RestoreParams, RestoreSummary,
-    SnapshotEntry,
+    BackupFailure, BackupTaskOutput, CORRUPT_BACKUP, ENTRIES_MAX, FailureKind, RestoreParams,
+    RestoreSummary, SnapshotEntry, UNREADABLE_BACKUP,
 };
 use optimus_common::time::Timestamp;
 
 use super::Restic;
 use crate::restore;
 use crate::storage::Kind;
+use crate::storage_guard::StorageGuard;
 
 /// Maximum number of attempts of a read that overlaps with changes to the index.
 const ATTEMPTS_MAX: usize = 4;
@@ -90,13 +91,28 @@ impl Restic {
                 snapshot.tree,
                 request,
                 &self.counters,
-            )?,
+            )
+            .map_err(|failure| name_bad_data(failure, &guard))?,
         };
         if let Some(replay) = &request.replay {
             restored.replay_end = Some(self.replay(&repository, &snapshot, request, replay)?);
         }
         Ok(restored)
     }
+}
+
+/// Marks a restore that failed because of the repository. Its data is corrupt only if the storage delivered all of it.
+fn name_bad_data(mut failure: BackupFailure, guard: &StorageGuard) -> BackupFailure {
+    let mut errors = failure.problems.iter().map(|problem| &problem.error);
+    if failure.kind == FailureKind::Damaged
+        || errors.any(|error| error.starts_with(restore::BAD_CONTENT))
+    {
+        let cause = guard
+            .first_error()
+            .map_or(CORRUPT_BACKUP, |_| UNREADABLE_BACKUP);
+        failure.message = format!("{cause}: {}", failure.message);
+    }
+    failure
 }
 
 #[cfg(test)]

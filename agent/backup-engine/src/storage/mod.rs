@@ -93,7 +93,7 @@ pub(crate) fn no_repository(storage: &dyn Storage) -> String {
     let location = storage.location();
     let advice = match location.starts_with("s3://") {
         true => "check its address, and whether its objects were deleted",
-        false => "check that its disk is mounted",
+        false => "check that its disk is mounted, or use a new directory if it was erased",
     };
     format!("no repository found in {location}; {advice}")
 }

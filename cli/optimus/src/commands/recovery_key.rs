@@ -158,7 +158,7 @@ pub async fn verify_key(session: &Session) -> Result<(), Failure> {
     if !causes.is_empty() {
         let headline = format!("the recovery key did not open {} of {total}", causes.len());
         let failure = Failure::new(Exit::Failed, headline)
-            .hint("fix the cause and try again; the cluster adds the key to each repository that it can write to");
+            .hint("fix the cause and try again; the cluster adds the key to each repository that it can write to. If a destination is gone for good, remove its backups with `optimus backup rm --keep-copies`");
         return Err(causes.into_iter().fold(failure, Failure::because));
     }
     terminal.note(&format!("it opens {total}"));

@@ -100,6 +100,9 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
                 .max()
             {
                 None => "-".into(),
+                Some(_) if backups.copies.iter().any(|copies| copies.damaged.is_some()) => {
+                    paint.bad("failing")
+                }
                 Some(0)
                     if backups
                         .wal_destinations

@@ -158,6 +158,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 .post::<BackupRunResponse>(&path, &request, &headline)
                 .await?
                 .value;
+            if response
+                .backup
+                .as_ref()
+                .is_some_and(|backup| backup.suspect)
+            {
+                warn(
+                    &terminal,
+                    "this backup was taken while a restore was incomplete, so it may have partial or mixed data even if the test passes",
+                );
+            }
             wait_for_run(&session, &key, response, wait).await
         }
         Some(BackupCommand::Show {

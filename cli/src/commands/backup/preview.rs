@@ -1,6 +1,7 @@
 //! Previews a restore, and finds an alternative if the selected backup cannot be used.
 
 use optimus_api_types::v1::{Page, RecoveryPoint, RestorePreview, RestoreRequest};
+use optimus_common::backup::{CORRUPT_BACKUP, UNREADABLE_BACKUP};
 use optimus_common::{Timestamp, WorkloadKey};
 
 use crate::client::{Session, target};
@@ -41,6 +42,27 @@ pub async fn preview_restore(
             "the server responds, but the backup could not be read from its destination in time",
         )
         .hint(hint))
+}
+
+/// Returns what to restore instead, if a restore failed with `error` because it could not read `backup`.
+pub(super) async fn advise_other_backup(
+    session: &Session,
+    key: &WorkloadKey,
+    backup: &RecoveryPoint,
+    error: &str,
+) -> Option<String> {
+    if !error.contains(CORRUPT_BACKUP) && !error.contains(UNREADABLE_BACKUP) {
+        return None;
+    }
+    let backups = list_backups(session, key).await.ok()?;
+    let is_copy = |other: &&RecoveryPoint| other.at == backup.at && other.id != backup.id;
+    Some(match backups.iter().find(is_copy) {
+        Some(copy) => format!(
+            "another destination has this backup too; pass `--backup {:.10}` to `optimus backup restore {key}`",
+            copy.id
+        ),
+        None => format!("`optimus backup ls {key}` lists the other backups"),
+    })
 }
 
 /// Returns the time of the last backup of these workloads before the incomplete restore.

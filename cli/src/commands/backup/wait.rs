@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use optimus_api_types::v1::{BackupPhase, BackupProgress, BackupRun, BackupRunResponse};
+use optimus_api_types::v1::{
+    BackupPhase, BackupProgress, BackupRun, BackupRunResponse, BackupTask,
+};
 use optimus_common::WorkloadKey;
 use optimus_common::backup::MAY_NOT_RESTORE;
 
 use super::format::{format_progress, task_label};
+use super::preview::advise_other_backup;
 use crate::client::{Session, target};
 use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
@@ -76,9 +79,7 @@ pub async fn wait_for_run(
     match message.is_some_and(|message| message.starts_with(MAY_NOT_RESTORE)) {
         true => Err(
             Failure::new(Exit::Failed, format!("the backup of {key} may not restore"))
-                .because(
-                    "a check has found corrupt data in its repository, which new backups reuse",
-                )
+                .because("its repository has corrupt data, which new backups reuse")
                 .hint("set `backup.to` to a new destination, deploy, and back up again"),
         ),
         false => Ok(()),
@@ -96,7 +97,7 @@ pub async fn wait_for_result(
     let BackupRunResponse {
         mut run,
         mut index,
-        backup: _,
+        backup,
     } = response;
     let name = format!("{} of {key}", task_label(run.task));
     let Some(limit) = wait.limit() else {
@@ -179,9 +180,14 @@ pub async fn wait_for_result(
             Exit::Conflict,
             format!("the {name} was cancelled after {duration}"),
         )),
-        _ => Err(
-            Failure::new(Exit::Failed, format!("the {name} failed after {duration}"))
-                .because(escape_control(&run.message)),
-        ),
+        _ => {
+            let mut failure =
+                Failure::new(Exit::Failed, format!("the {name} failed after {duration}"))
+                    .because(escape_control(&run.message));
+            if let Some(backup) = backup.filter(|_| run.task == BackupTask::Restore) {
+                failure.hint = advise_other_backup(session, key, &backup, &run.message).await;
+            }
+            Err(failure)
+        }
     }
 }

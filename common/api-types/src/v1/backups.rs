@@ -58,6 +58,9 @@ pub struct BackupCopies {
     /// The error from the last copy attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
+    /// Why the existing copies may not restore: a check, a restore test or a restore has failed in this destination.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged: Option<String>,
 }
 
 /// How far a database can be recovered from one destination.
@@ -272,7 +275,7 @@ pub struct DownloadBackupRequest {
 pub struct BackupRunResponse {
     pub index: u64,
     pub run: BackupRun,
-    /// The backup being restored.
+    /// The backup being restored or tested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<RecoveryPoint>,
 }

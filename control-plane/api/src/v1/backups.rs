@@ -300,7 +300,7 @@ async fn commit_run(
         ))
     })?;
     let backup = match &run.task {
-        BackupTask::Restore { snapshot, .. } => {
+        BackupTask::Restore { snapshot, .. } | BackupTask::Drill { snapshot } => {
             row.points.iter().find(|point| point.snapshot == *snapshot)
         }
         _ => None,

@@ -8,7 +8,8 @@ use optimus_common::backup::{BackupOperation, BackupTaskOutput, RESTORE_WILL_FAI
 use optimus_common::{Timestamp, WorkloadKey};
 use optimus_core::backups::drift::{self, DriftError};
 use optimus_core::backups::{
-    AmbiguousRestore, Removals, incomplete_load_before, last_sound_backup, rescan, versions,
+    AmbiguousRestore, Removals, alternatives, incomplete_load_before, last_sound_backup, rescan,
+    versions,
 };
 use optimus_core::state::{self, BackupTask, CommandError, State};
 use optimus_core::view;
@@ -26,7 +27,7 @@ use crate::request::lookup::find_node;
 const CLOCK_SKEW_MAX: optimus_common::Span = optimus_common::Span::secs(10);
 
 /// Selects the recovery point for a restore request. Unless the request names one, a copy at another destination
-/// substitutes for an unavailable original.
+/// substitutes for an unavailable original, and for a damaged one unless the WAL is replayed, which may end earlier there.
 fn select_point<'a>(
     state: &'a State,
     key: &'a WorkloadKey,
@@ -37,24 +38,18 @@ fn select_point<'a>(
     let check = |point: &state::RecoveryPoint| {
         optimus_core::backups::check_restore(state, row, point, request.at)
     };
-    let is_available = |point: &&Arc<state::RecoveryPoint>| {
-        let node = optimus_core::backups::node_for_repository(state, point)
-            .ok()
-            .and_then(|node| state.nodes.get(&node));
-        node.is_some_and(|node| node.up) && check(point).is_ok()
-    };
     let or_copy = |point: &'a Arc<state::RecoveryPoint>| {
-        let copy = || {
-            row.points
-                .iter()
-                .filter(|copy| copy.copy_of.as_ref() == Some(&point.snapshot))
-                .find(is_available)
+        let own = alternatives::is_reachable(state, point).then_some(point);
+        let available: Vec<_> = (own
+            .into_iter()
+            .chain(alternatives::copies(state, row, point)))
+        .filter(|point| check(point).is_ok())
+        .collect();
+        let is_intact = |point: &&&Arc<state::RecoveryPoint>| {
+            replays_wal_of(request, point) || !alternatives::is_damaged(state, key, row, point)
         };
-        if is_available(&point) {
-            point
-        } else {
-            copy().unwrap_or(point)
-        }
+        let selected = available.iter().find(is_intact).or(available.first());
+        selected.map_or(point, |point| *point)
     };
     if request.backup.is_none()
         && let Some(unread) = rescan::unread(state, key)
@@ -140,15 +135,15 @@ fn select_unnamed<'a>(
     }) {
         let choices = format!(
             "`{}` continues that restore; `--backup {:.8}` restores the backup of {}",
-            plan.command(key),
+            alternatives::planned_command(state, key, plan),
             point.snapshot,
             point.at
         );
         let ambiguity = Some((AmbiguousRestore::StackIncomplete, choices));
         return Ok(Selection { point, ambiguity });
     }
-    let is_planned =
-        (state.planned_restore(key, now)).is_some_and(|plan| plan.snapshot == point.snapshot);
+    let is_planned = (state.planned_restore(key, now))
+        .is_some_and(|plan| row.is_same_backup(&plan.snapshot, &point.snapshot));
     if request.at.is_none()
         && !request.rehearsal
         && !is_planned
@@ -201,6 +196,10 @@ fn client_pins_preview(headers: &http::HeaderMap) -> bool {
 /// Individual files are restored as the backup has them.
 fn replays_wal(request: &RestoreRequest) -> bool {
     !request.beside || request.paths.is_empty()
+}
+
+fn replays_wal_of(request: &RestoreRequest, point: &state::RecoveryPoint) -> bool {
+    point.continuous && request.at.is_some() && replays_wal(request)
 }
 
 /// Returns the paths to restore, or none for the whole backup.
@@ -340,6 +339,49 @@ fn restore_task(
     })
 }
 
+/// Previews `point` on its node. If that fails, a copy substitutes for it under the rules of [`select_point`].
+async fn read_backup_or_copy(
+    ctx: &Ctx,
+    state: &State,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+    point: &Arc<state::RecoveryPoint>,
+    operation: impl Fn(&state::RecoveryPoint) -> BackupOperation,
+) -> Result<(Arc<state::RecoveryPoint>, BackupTaskOutput), ApiError> {
+    let error = match call_agent(ctx, state, key, point, operation(point)).await {
+        Ok(output) => return Ok((point.clone(), output)),
+        Err(error) => error,
+    };
+    let row = backup_row(state, key)?;
+    let copies: Vec<_> = alternatives::copies(state, row, point)
+        .filter(|copy| optimus_core::backups::check_restore(state, row, copy, request.at).is_ok())
+        .collect();
+    if request.backup.is_some() || replays_wal_of(request, point) {
+        return Err(match copies.first() {
+            Some(copy) => error.hint(format!(
+                "if this destination is lost or damaged, use the backup's copy in another one: pass `--backup {:.10}` to `optimus backup restore {key}`",
+                copy.snapshot
+            )),
+            None => error,
+        });
+    }
+    for copy in copies {
+        if let Ok(output) = call_agent(ctx, state, key, copy, operation(copy)).await {
+            return Ok((copy.clone(), output));
+        }
+    }
+    let mut elsewhere = row
+        .points
+        .iter()
+        .filter(|other| !other.same_repository(point));
+    Err(match elsewhere.any(|other| other.original() != point.original()) {
+        true => error.hint(format!(
+            "if this destination is lost or damaged, choose a backup in another one with `--backup`; `optimus backup ls {key}` lists them"
+        )),
+        false => error,
+    })
+}
+
 /// Preview what a restore would write.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:preview-restore", tag = "backups",
     operation_id = "preview_restore", request_body = Option<RestoreRequest>, responses((status = 200, body = RestorePreview)))]
@@ -367,9 +409,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     // Individual files can be previewed without `to_new_volume`.
     request.beside |= drift::replaced_volumes(&point, &request.paths).len() < request.paths.len();
     let paths = select_paths(&state, &key, &point, &request)?;
-    let until = request
-        .at
-        .filter(|_| point.continuous && replays_wal(&request));
+    let until = request.at.filter(|_| replays_wal_of(&request, &point));
     let replaces_data = !request.beside;
     // Let the agent refuse a swap before the workload stops. With `until`, the flag would also select the live WAL
     // directory, which a preview must not write to.
@@ -377,11 +417,11 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
         && until.is_none()
         && optimus_core::backups::policy(&state, &key)
             .is_none_or(|(_, policy)| policy.dump.is_none());
-    let operation = BackupOperation::Restore {
+    let operation = |point: &state::RecoveryPoint| BackupOperation::Restore {
         snapshot: point.snapshot.clone(),
         paths: paths.clone(),
         volumes: if replaces_data {
-            drift::replaced_volumes(&point, &paths)
+            drift::replaced_volumes(point, &paths)
         } else {
             point.volumes.clone()
         },
@@ -392,19 +432,9 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
         load: None,
         into: None,
     };
-    let previewed = call_agent(&ctx, &state, &key, &point, operation).await;
-    let copy = (backup_row(&state, &key)?.points.iter())
-        .find(|other| other.at == point.at && other.snapshot != point.snapshot);
-    let name_copy = |error: ApiError| {
-        match copy {
-        Some(copy) => error.hint(format!(
-            "if this destination is lost or damaged, use the backup's copy in another one: `optimus backup restore {key} --backup {:.10}`",
-            copy.snapshot
-        )),
-        None => error,
-    }
-    };
-    match previewed.map_err(name_copy)? {
+    let (point, previewed) =
+        read_backup_or_copy(&ctx, &state, &key, &request, &point, operation).await?;
+    match previewed {
         BackupTaskOutput::Restored(preview) => {
             let backup = view::recovery_point(&state, &key, &point);
             let mut loses = optimus_core::backups::restore_losses(
@@ -423,6 +453,12 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
                     "backup {:.8} was taken while a restore was incomplete, so it may have partial or mixed data",
                     point.snapshot
                 ));
+            }
+            if request.backup.is_none()
+                && (backup_row(&state, &key)?.originals())
+                    .any(|original| point.copy_of.as_ref() == Some(&original.snapshot))
+            {
+                loses.push("this is a copy in a secondary destination, because the original is unavailable or damaged".to_owned());
             }
             loses.extend(ambiguity.map(|(error, _)| format!("{RESTORE_WILL_FAIL}{error}")));
             ctx.json(

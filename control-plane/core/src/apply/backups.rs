@@ -519,7 +519,7 @@ impl Applier<'_> {
             repository,
             drill,
         } = outcome;
-        self.record_check(key, row, &task, phase, &message);
+        self.record_corruption(key, row, &task, phase, &message);
         let reuses_corrupt_data = point
             .as_ref()
             .is_some_and(|point| corruption::find(self.state, key, point).is_some());
@@ -746,8 +746,8 @@ impl Applier<'_> {
         Some(())
     }
 
-    /// Records what the result of a check shows about its repository.
-    fn record_check(
+    /// Records what the result of a task shows about its repository.
+    fn record_corruption(
         &mut self,
         key: &WorkloadKey,
         row: &BackupRow,
@@ -755,16 +755,13 @@ impl Applier<'_> {
         phase: BackupPhase,
         message: &str,
     ) -> Option<()> {
-        let BackupTask::Check { part, .. } = task else {
-            return None;
-        };
         let point = point_of(row, task)?;
         if !self.state.supports(Feature::CorruptRepositories) {
             return None;
         }
         let environment = SecretScope::for_workload(key);
         let known = &mut Arc::make_mut(self.state.backup_keys.get_mut(&environment)?).corrupt;
-        corruption::record(known, point, *part, phase, message);
+        corruption::record(known, point, task, phase, message);
         Some(())
     }
 

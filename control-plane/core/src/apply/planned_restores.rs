@@ -30,11 +30,8 @@ impl Applier<'_> {
         row: &mut BackupRow,
         snapshot: &str,
     ) {
-        let Some(plan) = row
-            .planned_restore
-            .take()
-            .filter(|plan| plan.snapshot == snapshot)
-        else {
+        let plan = row.planned_restore.take();
+        let Some(plan) = plan.filter(|plan| row.is_same_backup(&plan.snapshot, snapshot)) else {
             return;
         };
         let waits = |other: &WorkloadKey, row: &BackupRow| {

@@ -1,13 +1,16 @@
-//! Remembers the repositories in which a check has found corrupt data. A backup does not store again what its repository
-//! lists, so every later backup there may be corrupt too.
+//! Remembers the repositories in which a check or a restore has found corrupt data. A backup does not store again what
+//! its repository lists, so every later backup there may be corrupt too.
 
 use optimus_common::WorkloadKey;
-use optimus_common::backup::CORRUPT_REPOSITORY;
+use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_REPOSITORY};
 
 use super::policy;
-use crate::state::{BackupPhase, BackupRow, CorruptRepository, RecoveryPoint, SecretScope, State};
+use crate::state::{
+    BackupPhase, BackupRow, BackupTask, CorruptRepository, RecoveryPoint, SecretScope, State,
+};
 
-pub(crate) const SUMMARY: &str = "the backups may not restore: a check has found corrupt data in their repository, which new backups reuse";
+pub(crate) const SUMMARY: &str =
+    "the backups may not restore: their repository has corrupt data, which new backups reuse";
 
 /// Maximum number of entries per environment. The oldest is dropped first.
 const CORRUPT_MAX: usize = 64;
@@ -43,14 +46,19 @@ pub(crate) fn in_use<'r>(
         .find(|point| find(state, key, point).is_some())
 }
 
-/// Applies the result of a check of `point`'s repository. A check of other data than the corrupt part clears nothing.
+/// Applies the result of a task that has read `point`'s repository. Only a check of the corrupt part clears it.
 pub(crate) fn record(
     known: &mut Vec<CorruptRepository>,
     point: &RecoveryPoint,
-    part: Option<(u32, u32)>,
+    task: &BackupTask,
     phase: BackupPhase,
     message: &str,
 ) {
+    let (part, marker) = match task {
+        BackupTask::Check { part, .. } => (*part, CORRUPT_REPOSITORY),
+        _ if phase == BackupPhase::Failed => (ALL_DATA, CORRUPT_BACKUP),
+        _ => return,
+    };
     let found = CorruptRepository {
         repository: point.repository(),
         part,
@@ -60,7 +68,7 @@ pub(crate) fn record(
             let was_read = corrupt.part.is_none() || corrupt.part == part || part == ALL_DATA;
             corrupt.repository != found.repository || !was_read
         });
-    } else if message.contains(CORRUPT_REPOSITORY) && !known.contains(&found) {
+    } else if message.contains(marker) && !known.contains(&found) {
         known.push(found);
         known.drain(..known.len().saturating_sub(CORRUPT_MAX));
     }

@@ -4,6 +4,7 @@
 //! ID for its lifetime. An agent that receives the same request again only reports progress, so a new leader can simply
 //! resend it.
 
+pub mod alternatives;
 mod attached;
 mod catalog;
 pub mod corruption;

@@ -114,7 +114,7 @@ fn skipped_by_stack(
     };
     let next_step = format!(
         "if that restore has ended, {start}continue it with `{}`",
-        plan.command(key)
+        backups::alternatives::planned_command(state, key, plan)
     );
     let mut problem = warning(codes::RESTORE_INCOMPLETE, summary.to_owned(), next_step);
     problem.since = Some(plan.planned_at);
@@ -214,10 +214,9 @@ fn overdue(
     now: Timestamp,
 ) -> Option<Problem> {
     let newest = || {
-        row.newest_in(None)
-            .map_or("there is no backup".into(), |point| {
-                format!("the latest backup is from {}", point.at)
-            })
+        (row.newest_in(None).or(row.points.last())).map_or("there is no backup".into(), |point| {
+            format!("the latest backup is from {}", point.at)
+        })
     };
     let is_stuck = |run: &Arc<BackupRun>| {
         run.task == BackupTask::Backup

@@ -565,7 +565,7 @@ pub struct BackupKey {
     /// The environment's repositories that another cluster created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attached: Vec<super::AttachedRepository>,
-    /// The environment's repositories in which a check has found corrupt data.
+    /// The environment's repositories in which a check or a restore has found corrupt data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub corrupt: Vec<CorruptRepository>,
 }
@@ -622,6 +622,11 @@ impl BackupRow {
     /// Returns the points that are not copies, oldest first.
     pub fn originals(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
         self.points.iter().filter(|point| point.copy_of.is_none())
+    }
+    /// Returns whether two snapshots are the same backup, perhaps in different destinations.
+    pub fn is_same_backup(&self, first: &str, second: &str) -> bool {
+        let original = |id| self.known_point(id).map_or(id, |point| point.original());
+        original(first) == original(second)
     }
     /// Counts each backup once, even if only its copies are left.
     pub fn backup_count(&self) -> usize {

@@ -18,16 +18,6 @@ pub struct PlannedRestore {
     pub is_mixed: bool,
 }
 
-impl PlannedRestore {
-    /// Returns the command that carries out this step alone.
-    pub fn command(&self, key: &WorkloadKey) -> String {
-        match self.until {
-            Some(until) => format!("optimus backup restore {key} --at {until}"),
-            None => format!("optimus backup restore {key} --backup {:.8}", self.snapshot),
-        }
-    }
-}
-
 impl State {
     /// Returns the restore that a workload waits for. A stack that was started before any data changed waits for none.
     pub fn planned_restore(&self, key: &WorkloadKey, now: Timestamp) -> Option<&PlannedRestore> {

@@ -63,7 +63,12 @@ pub fn recovery_point(
 }
 
 /// Returns the replication status of each secondary destination in the policy.
-fn replication_statuses(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<api::BackupCopies> {
+fn replication_statuses(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    policy: Option<&BackupPolicy>,
+) -> Vec<api::BackupCopies> {
     let destinations = policy
         .map(|policy| policy.secondary_destinations.as_slice())
         .unwrap_or_default();
@@ -78,6 +83,7 @@ fn replication_statuses(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<a
             newest,
             missing: missing as u32,
             failed,
+            damaged: backups::alternatives::damage_in(state, key, row, to),
         } // Bounded by `POINTS_MAX`.
     };
     destinations.iter().map(to_api).collect()
@@ -251,7 +257,7 @@ pub fn backups(
     api::WorkloadBackups {
         key: key.clone(),
         policy: policy.cloned(),
-        copies: replication_statuses(row, policy),
+        copies: replication_statuses(state, key, row, policy),
         next_at: backups::next_start(state, key, row, now),
         count: row.backup_count() as u32, // Bounded by `POINTS_MAX`.
         newest: row

@@ -58,6 +58,13 @@ fn wal_is_replicated_to_all_copy_destinations() {
             .then_some(())
     });
 
+    let preview = db
+        .sandbox
+        .run(&["stack", "restore", "shop/prod", "--dry-run"])
+        .expect(0)
+        .all();
+    assert!(preview.contains("pass `--at 0s`"), "{preview}");
+
     // One destination loses a segment.
     let [_, lost, newest] = [(); 3].map(|()| {
         db.sql("insert into orders values ('later')");

@@ -39,6 +39,10 @@ enum Action {
     RetryStackRestore,
     /// Deletes the stack with its volumes, deploys it with scheduled backups, and restores after the first of them.
     Recreate,
+    /// Sends the backups to a new destination, and their copies to a second one.
+    AddSecondary,
+    /// Restores while the first of those destinations is missing.
+    RestoreFromCopy,
 }
 
 /// The state of the Compose file.
@@ -49,6 +53,7 @@ struct Stack {
     is_unshared: bool,
     has_reader: bool,
     has_schedule: bool,
+    has_secondary: bool,
 }
 
 impl Stack {
@@ -74,10 +79,16 @@ impl Stack {
         } else {
             ""
         };
-        let schedule = if self.has_schedule {
-            ", x-optimus: { backup: { schedule: '0 3 29 2 *' } }"
+        let destinations = if self.has_secondary {
+            let [to, copies] = ["primary", "secondary"].map(|name| sandbox.project(name, &[]));
+            format!(", to: {to:?}, secondary_destinations: [{copies:?}]")
         } else {
-            ""
+            String::new()
+        };
+        let schedule = if self.has_schedule {
+            format!(", x-optimus: {{ backup: {{ schedule: '0 3 29 2 *'{destinations} }} }}")
+        } else {
+            String::new()
         };
         // PostgreSQL's own lock file does not work across containers. Its processes inherit this lock.
         let file = format!(
@@ -125,6 +136,21 @@ services:
         self.perform(Action::Restore, sandbox);
     }
 
+    fn restore_from_copy(&mut self, sandbox: &Sandbox) {
+        wait_for("the replication", || {
+            let overview = sandbox.run(&["backup", "--json"]).expect(0).json();
+            let mut workloads = overview["items"].as_array()?.iter();
+            workloads
+                .any(|item| item["copies"][0]["missing"] == 0)
+                .then_some(())
+        });
+        let repository = sandbox.project("primary", &[]).join("ledger");
+        let aside = sandbox.path("aside");
+        fs::rename(&repository, &aside).unwrap();
+        self.perform(Action::Restore, sandbox);
+        fs::rename(&aside, &repository).unwrap();
+    }
+
     fn perform(&mut self, action: Action, sandbox: &Sandbox) {
         let for_each_database = |verb| {
             for name in DATABASES {
@@ -136,6 +162,7 @@ services:
             Action::AddMount => self.has_extra_mount = true,
             Action::RemoveMount => self.has_extra_mount = false,
             Action::Unshare => self.is_unshared = true,
+            Action::AddSecondary => self.has_secondary = true,
             Action::AddReader => {
                 self.has_reader = true;
                 self.variable += 1;
@@ -146,6 +173,7 @@ services:
             Action::StopDuringRestore => return stop_during_restore(sandbox),
             Action::RetryStackRestore => return retry_stack_restore(sandbox),
             Action::Recreate => return self.recreate(sandbox),
+            Action::RestoreFromCopy => return self.restore_from_copy(sandbox),
             Action::BackUp => return drop(sandbox.run(&["backup", "run", DATABASES[0]]).expect(0)),
             Action::Restore => {
                 return drop(
@@ -259,6 +287,7 @@ fn script(seed: u64) -> Vec<Action> {
     );
     script.extend([AddReader, RollBack, AddMount, BackUp, RemoveMount, Restore]);
     script.extend([BackUp, StopDuringRestore, RetryStackRestore, Recreate]);
+    script.extend([AddSecondary, BackUp, RestoreFromCopy]);
     script
 }
 
@@ -289,7 +318,10 @@ fn stack_keeps_every_row_and_has_one_writer() {
         let is_restore = is_recreation
             || matches!(
                 action,
-                Action::Restore | Action::StopDuringRestore | Action::RetryStackRestore
+                Action::Restore
+                    | Action::RestoreFromCopy
+                    | Action::StopDuringRestore
+                    | Action::RetryStackRestore
             );
         // Rows are at risk while a replica is being replaced, so the client keeps writing.
         std::thread::scope(|scope| {

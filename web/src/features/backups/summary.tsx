@@ -30,14 +30,14 @@ export function BackupStats({ backups }: { backups: Backups }) {
 }
 
 export function BackupSettings({ backups: { policy, newest, copies = [], wal_destinations: wal = [] } }: { backups: Backups }) {
-  const secondary = copies.map(({ to, newest: latest, missing, failed }): ReactNode => (
+  const secondary = copies.map(({ to, newest: latest, missing, failed, damaged }): ReactNode => (
     <div key={to}>
       <Code>{to}</Code> <span className="text-soft">{latest ? <>latest copy from <Time at={latest} /></> : "no copies yet"}{missing > 0 && `, ${missing} pending`}</span>
-      {failed && (
-        <p className="text-bad">
-          <Message>{failed}</Message>
+      {[...new Set([failed, damaged])].map((error) => error && (
+        <p key={error} className="text-bad">
+          <Message>{error}</Message>
         </p>
-      )}
+      ))}
     </div>
   ));
   const recoveryPoints = wal.map(({ to, up_to_date, recovery_point, message }): ReactNode => (

@@ -1,0 +1,84 @@
+//! Finds the copies that can replace a backup whose destination is damaged.
+
+use std::sync::Arc;
+
+use optimus_common::WorkloadKey;
+use optimus_common::backup::UNREADABLE_BACKUP;
+
+use super::{corruption, destination_of, node_for_repository, open_failures, point_of};
+use crate::state::{BackupPhase, BackupRow, BackupTask, PlannedRestore, RecoveryPoint, State};
+
+/// Returns the same backup in the other destinations whose node is up.
+pub fn copies<'a>(
+    state: &'a State,
+    row: &'a BackupRow,
+    point: &'a RecoveryPoint,
+) -> impl Iterator<Item = &'a Arc<RecoveryPoint>> {
+    let is_same = |other: &RecoveryPoint| {
+        other.original() == point.original() && other.snapshot != point.snapshot
+    };
+    (row.points.iter()).filter(move |other| is_same(other) && is_reachable(state, other))
+}
+
+/// Returns whether the node that reads a backup is up.
+pub fn is_reachable(state: &State, point: &RecoveryPoint) -> bool {
+    let node = node_for_repository(state, point).ok();
+    node.and_then(|node| state.nodes.get(&node))
+        .is_some_and(|node| node.up)
+}
+
+/// Returns whether a backup's repository is corrupt, or the last attempt to read the backup failed.
+pub fn is_damaged(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    point: &RecoveryPoint,
+) -> bool {
+    let last_read = row.runs.iter().rfind(|run| {
+        matches!(
+            run.task,
+            BackupTask::Restore { .. } | BackupTask::Drill { .. }
+        ) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
+            && point_of(row, &run.task).is_some_and(|read| read.snapshot == point.snapshot)
+    });
+    last_read.is_some_and(|run| run.message.contains(UNREADABLE_BACKUP))
+        || corruption::find(state, key, point).is_some()
+}
+
+/// Returns the ID of an undamaged copy if the backup is damaged, and otherwise the backup's own.
+fn intact_id<'a>(state: &'a State, key: &WorkloadKey, snapshot: &'a str) -> &'a str {
+    let copy = state.backups.get(key).and_then(|row| {
+        let is_damaged = |point: &RecoveryPoint| is_damaged(state, key, row, point);
+        let point = row
+            .known_point(snapshot)
+            .filter(|point| is_damaged(point))?;
+        copies(state, row, point).find(|copy| !is_damaged(copy))
+    });
+    copy.map_or(snapshot, |copy| &copy.snapshot)
+}
+
+/// Returns why the copies in a secondary destination cannot be trusted.
+pub(crate) fn damage_in(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    to: &str,
+) -> Option<String> {
+    let mut failures = open_failures(state, key, row).into_iter();
+    match failures.find(|run| destination_of(row, run) == Some(to)) {
+        Some(run) => Some(run.message.clone()),
+        None => corruption::find(state, key, row.newest_in(Some(to))?)
+            .map(|_| corruption::SUMMARY.to_owned()),
+    }
+}
+
+/// Returns the command that carries out one step of a stack restore.
+pub fn planned_command(state: &State, key: &WorkloadKey, plan: &PlannedRestore) -> String {
+    match plan.until {
+        Some(until) => format!("optimus backup restore {key} --at {until}"),
+        None => format!(
+            "optimus backup restore {key} --backup {:.8}",
+            intact_id(state, key, &plan.snapshot)
+        ),
+    }
+}
