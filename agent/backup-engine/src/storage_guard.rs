@@ -46,8 +46,12 @@ fn kind(file_type: FileType) -> Kind {
 
 /// Formats a library error as one line, without the library's advice to report a bug.
 pub(crate) fn one_line(error: &RusticError) -> String {
-    let text = error.display_log();
-    let text = text.split("For more information").next().unwrap_or(&text);
+    shorten(&error.display_log())
+}
+
+/// Does the same for the text of an error.
+pub(crate) fn shorten(text: &str) -> String {
+    let text = text.split("For more information").next().unwrap_or(text);
     let lines = text.strip_prefix("Error: ").unwrap_or(text).lines();
     let lines = lines.map(str::trim).filter(|line| !line.is_empty());
     lines.collect::<Vec<_>>().join(" ")

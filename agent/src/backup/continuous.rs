@@ -123,12 +123,14 @@ impl Backups {
                 volumes,
                 inbox: Some(wal_inbox(&self.data_dir, key)),
                 has_remote_key: !BackupDestination::is_local(policy.to.as_deref()),
+                may_unmount: policy.to.as_ref().is_some_and(|to| to.starts_with('/')),
             }),
             _ => ContinuousTask::Sqlite(WalWatchParams {
                 wal_dir: log,
                 volumes,
                 inbox: None,
                 has_remote_key: false,
+                may_unmount: false,
             }),
         };
         let followed = self

@@ -43,7 +43,7 @@ use std::time::Duration;
 use optimus_common::backup::{
     BackupEvent, BackupFailure, BackupOperation, BackupRequest, BackupTaskOutput, CopyParams,
     DumpCommands, FailureKind, PARTLY_LOADED, Progress, ReplayParams, RepositoryConfig,
-    RestoreParams, RestoreSummary, WorkerJob, WorkerTask,
+    RestoreParams, RestoreSummary, WAL_NOT_COLLECTED, WorkerJob, WorkerTask,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::backup::directory;
@@ -472,6 +472,13 @@ impl Backups {
                 ..RestoreSummary::default()
             }));
         }
+        let missing_archive =
+            self.missing_archive(&request.workload, request.wal_destination.as_deref());
+        // A move has no volumes to replace.
+        let replaces_database = *in_place && until.is_some() && !volumes.is_empty();
+        if let Some(reason) = missing_archive.clone().filter(|_| replaces_database) {
+            return failed(FailureKind::Refused, reason);
+        }
         if *in_place && !*dry_run {
             let disk = if self.volumes_dir.is_dir() {
                 &self.volumes_dir
@@ -606,9 +613,7 @@ impl Backups {
                     Ok(place) => {
                         restored.location = place;
                         if let Some(reason) = collect_error {
-                            restored.location += &format!(
-                                "; changes that the database had not archived yet are not included: {reason}"
-                            );
+                            restored.location += &format!("; {WAL_NOT_COLLECTED}: {reason}");
                         }
                         if *in_place && let Some(until) = until {
                             self.record_restore_in_wal(request, *until);
@@ -623,6 +628,12 @@ impl Backups {
                         )
                     }
                 }
+            }
+            BackupEvent::Done(BackupTaskOutput::Restored(preview)) => {
+                BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+                    missing_archive,
+                    ..preview
+                }))
             }
             other if *dry_run => other,
             other => {

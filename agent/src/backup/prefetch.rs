@@ -147,11 +147,10 @@ pub(super) fn refuse_inexact(result: BackupEvent, snapshot: &str, until: Timesta
             "the backup has only part of a database or tablespace that was being dropped; choose a time before that backup to keep it, or a time after the drop",
         );
     }
-    // The reported time is rounded down.
-    let latest = reached.last.map(|last| last + Span(1));
-    let Some(missing) = reached.missing.as_ref().filter(|_| latest < Some(until)) else {
+    let Some(missing) = reached.gap_before(until) else {
         return result;
     };
+    let latest = reached.last.map(|last| last + Span(1));
     let option = latest.map_or_else(
         || format!("--backup {snapshot:.10}"),
         |at| format!("--at {at}"),

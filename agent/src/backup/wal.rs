@@ -133,6 +133,18 @@ impl Backups {
         Ok(log)
     }
 
+    /// Explains why a database cannot be restored in place, if its archive has vanished together with the repository.
+    /// The restore would miss the newest changes, and start an archive in the empty mount point.
+    pub(super) fn missing_archive(&self, key: &WorkloadKey, to: Option<&str>) -> Option<String> {
+        let reason = self.writable_wal_dir(key, to).err()?;
+        let repository = Path::new(to?)
+            .join(key.project.as_str())
+            .join(key.environment.as_str());
+        (!repository.join("config").exists()).then(|| format!(
+            "{reason}; if it was erased, first deploy with a new directory in `backup.to`; a restore with `--as` or `--to-new-volume` does not need the archive"
+        ))
+    }
+
     fn started_marker(&self, key: &WorkloadKey) -> PathBuf {
         self.local_backups_dir
             .join(STARTED_DIR)

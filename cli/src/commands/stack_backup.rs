@@ -7,14 +7,15 @@ use optimus_api_types::v1::{
     RestoreRequest, Stack, StackActionResponse, StartStackRequest, StopStackRequest, Workload,
     WorkloadBackups,
 };
-use optimus_common::backup::RESTORE_WILL_FAIL;
+use optimus_common::backup::{RESTORE_WILL_FAIL, WalReplayEnd};
 use optimus_common::spec::{Kind, MountSource, WorkloadSpec};
 use optimus_common::text::counted;
-use optimus_common::{Name, Timestamp, WorkloadKey};
+use optimus_common::{Name, Span, Timestamp, WorkloadKey};
 use serde_json::json;
 
 use super::backup::{
-    last_sound_time, parse_point_in_time, preview_restore, wait_for_run, warn_of_incomplete_restore,
+    check_replay, last_sound_time, parse_point_in_time, preview_restore, wait_for_result,
+    wait_for_run, warn_of_incomplete_restore,
 };
 use super::stack::{StackArgs, Target, join};
 use crate::client::target::path;
@@ -55,6 +56,8 @@ struct Member {
 struct Restore<'m> {
     member: &'m Member,
     backup: RecoveryPoint,
+    /// The preview of the WAL replay.
+    reached: Option<WalReplayEnd>,
 }
 
 impl Restore<'_> {
@@ -78,7 +81,7 @@ impl Restore<'_> {
             .filter(|_| self.has_moved_volume() || self.member.is_removed);
         RestoreRequest {
             paths: named.map(|volume| format!("/{volume}")).collect(),
-            backup: at.is_none().then(|| self.backup.id.clone()),
+            backup: (at.is_none() || self.backup.copy_of.is_some()).then(|| self.backup.id.clone()),
             at,
             ..RestoreRequest::default()
         }
@@ -245,7 +248,7 @@ pub(super) async fn back_up(
     if !failed.is_empty() {
         return Err(
             Failure::new(exit, format!("the backup of {target} is incomplete"))
-                .because(format!("not backed up: {}", join(failed))),
+                .because(format!("without a usable backup: {}", join(failed))),
         );
     }
     if args.wait.limit().is_some() {
@@ -346,7 +349,11 @@ async fn preview_member(
         }
         Err(_) => None,
     };
-    let restore = backup.map(|backup| Restore { member, backup });
+    let restore = backup.map(|backup| Restore {
+        member,
+        backup,
+        reached: None,
+    });
     let Some(mut restore) = restore.filter(Restore::has_moved_volume) else {
         return Ok(Some(response?));
     };
@@ -387,15 +394,20 @@ async fn preview<'m>(
             let origin = warning.split("; ").next().unwrap_or(warning);
             removals.push(format!("{}: {origin}", member.key.workload));
         }
-        let gap = planned.reached.filter(|reached| reached.missing.is_some());
-        let gap = gap.map(|reached| {
-            format!("the WAL has a gap, so the restore cannot reach that time: {reached}")
+        let gap = (planned.reached.as_ref().zip(at))
+            .filter(|(reached, at)| reached.gap_before(*at).is_some());
+        let gap = gap.map(|(reached, _)| {
+            let latest = reached.last.unwrap_or(planned.backup.at) + Span(1);
+            format!("{RESTORE_WILL_FAIL}the WAL has a gap: {reached}; pass `--at {latest}` to restore everything before it")
         });
         for warning in planned.warning.into_iter().chain(gap).chain(planned.loses) {
             warnings.push((&member.key, warning));
         }
-        let backup = planned.backup;
-        restores.push(Restore { member, backup });
+        restores.push(Restore {
+            member,
+            backup: planned.backup,
+            reached: planned.reached,
+        });
     }
     if !removals.is_empty() {
         return Err(Failure::new(Exit::Conflict, "cannot restore the stack, because a volume was deleted")
@@ -459,7 +471,8 @@ async fn run_restore(
         .client
         .post::<BackupRunResponse>(&url, &request, &headline)
         .await?;
-    wait_for_run(&target.session, key, response.value, wait).await
+    let result = wait_for_result(&target.session, key, response.value, wait).await?;
+    check_replay(key, restore.reached.as_ref(), result.as_deref())
 }
 
 /// Starts the workloads that ran before the restore. Their endpoints are left out, because standard output may be JSON.
@@ -516,7 +529,7 @@ pub(super) async fn restore(
         )
         .hint("`optimus backup` lists the backups"));
     }
-    for Restore { member, backup } in &restores {
+    for Restore { member, backup, .. } in &restores {
         let data = backup
             .volumes
             .iter()
@@ -548,7 +561,7 @@ pub(super) async fn restore(
         members
             .iter()
             .any(|member| member.spec.placement.volumes.contains(volume))
-            && !restores.iter().any(|Restore { member, backup }| {
+            && !restores.iter().any(|Restore { member, backup, .. }| {
                 backup.volumes.contains(volume)
                     || (member.uses_dump() && member.spec.placement.volumes.contains(volume))
             })
@@ -612,7 +625,7 @@ pub(super) async fn restore(
         }
     }
     if terminal.json {
-        let item = |Restore { member, backup }: &Restore<'_>| json!({ "workload": member.key.to_string(), "backup": backup });
+        let item = |Restore { member, backup, .. }: &Restore<'_>| json!({ "workload": member.key.to_string(), "backup": backup });
         let items: Vec<_> = restores.iter().map(item).collect();
         terminal.json_document(&json!({ "items": items, "not_restored": left_out }))?;
     }
@@ -674,7 +687,7 @@ async fn apply(
     }
     let planned = restores
         .iter()
-        .map(|Restore { member, backup }| PlannedRestore {
+        .map(|Restore { member, backup, .. }| PlannedRestore {
             workload: member.key.workload.clone(),
             backup: backup.id.clone(),
             at: args.at,
@@ -735,7 +748,7 @@ async fn apply(
     };
     let result = until_interrupted(finished).await;
     if !dumps.is_empty() {
-        let commands = dumps.iter().map(|Restore { member, backup }| {
+        let commands = dumps.iter().map(|Restore { member, backup, .. }| {
             let key = &member.key;
             format!("`optimus backup restore {key} --backup {:.8}`", backup.id)
         });
@@ -781,6 +794,7 @@ mod tests {
         Restore {
             member,
             backup: serde_json::from_value(backup).unwrap(),
+            reached: None,
         }
     }
 

@@ -187,6 +187,9 @@ pub struct RestoreSummary {
     /// The point that WAL replay reached.
     #[serde(rename = "reached", default)]
     pub replay_end: Option<WalReplayEnd>,
+    /// In a preview: why a database cannot be restored in place, because it could not archive its WAL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_archive: Option<String>,
 }
 
 /// The point that a database reaches when its WAL is replayed on top of a backup.
@@ -235,6 +238,13 @@ impl WalReplayEnd {
         result.contains(GAP) && wanted.exceeds_result(result)
     }
 
+    /// Returns the missing segment, if it keeps the replay from reaching `until`.
+    pub fn gap_before(&self, until: Timestamp) -> Option<&str> {
+        // The reported time is rounded down.
+        let latest = self.last.map(|last| last + Span(1));
+        self.missing.as_deref().filter(|_| latest < Some(until))
+    }
+
     /// Returns whether this preview promised more than a restore delivered. `result` is the message of the restore,
     /// which is the only record of where its replay ended.
     pub fn exceeds_result(&self, result: &str) -> bool {
@@ -242,7 +252,9 @@ impl WalReplayEnd {
             let at: jiff::Timestamp = rest.split([',', ';']).next()?.parse().ok()?;
             u64::try_from(at.as_millisecond()).ok().map(Timestamp)
         });
-        (delivered.is_some() || result.contains(NO_CHANGES)) && delivered < self.last
+        let lacks_pending = self.pending.is_some() && result.contains(super::WAL_NOT_COLLECTED);
+        lacks_pending
+            || (delivered.is_some() || result.contains(NO_CHANGES)) && delivered < self.last
     }
 }
 
@@ -363,5 +375,11 @@ mod tests {
             let result = format!("3 files, 1 MiB: in place; {}", end(delivered));
             assert_eq!(end(previewed).exceeds_result(&result), is_short, "{result}");
         }
+        let pending = WalReplayEnd {
+            pending: Some(Timestamp(1)),
+            ..WalReplayEnd::default()
+        };
+        assert!(pending.exceeds_result(crate::backup::WAL_NOT_COLLECTED));
+        assert!(!pending.exceeds_result(NO_CHANGES));
     }
 }

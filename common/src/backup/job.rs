@@ -243,6 +243,9 @@ pub struct WalWatchParams {
     /// Whether the archive's key belongs to a repository that is not on this node.
     #[serde(default)]
     pub has_remote_key: bool,
+    /// Whether the archive is in a policy's directory, whose disk may be unmounted.
+    #[serde(default)]
+    pub may_unmount: bool,
 }
 
 /// Parameters for shipping a WAL archive to a repository's location.

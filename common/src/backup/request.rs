@@ -27,6 +27,11 @@ pub const RESTORE_WILL_FAIL: &str = "the restore will fail: ";
 pub const NO_DATABASE: &str = "the backup does not contain an initialized database";
 /// The start of the error of a check or a drill that has found a gap in the WAL.
 pub const WAL_GAP: &str = "the changes from WAL segment";
+/// The start of the error for an archived file whose content has changed.
+pub const CORRUPT_WAL: &str = "the archived WAL is corrupt";
+/// Part of the result of a restore that could not collect the WAL from the data directory.
+pub const WAL_NOT_COLLECTED: &str =
+    "changes that the database had not archived yet are not included";
 /// The start of the error for WAL that cannot be decrypted.
 pub const NO_WAL_KEY: &str = "the repository has no WAL key";
 

@@ -626,3 +626,28 @@ fn data_of_a_lost_host_is_restored_from_a_backup_copy() {
     cluster.sandbox.run(&["backup", "run", "db"]).expect(0);
     assert_eq!(restore(), b"newer");
 }
+
+#[test]
+fn secondary_directory_is_on_the_workloads_node_although_the_primary_is_remote() {
+    let disk = tempfile::tempdir().unwrap();
+    let policy = format!("{{ to = 'node:host-b', copies_to = [{:?}] }}", disk.path());
+    let mut cluster = TwoNodes::new(&policy);
+    let file = cluster.volume("host-a").join("file");
+    fs::write(&file, "backed up").unwrap();
+    cluster.sandbox.run(&["backup", "run", "db"]).expect(0);
+    let copy = wait_for("the copy", || cluster.points("db").into_iter().nth(1));
+    assert_eq!(copy["node_name"], "host-a");
+
+    fs::write(&file, "changed").unwrap();
+    cluster.sandbox.process(cluster.agents[1]).kill();
+    wait_for("the storage node to be down", || {
+        let nodes = cluster.sandbox.run(&["nodes", "--json"]).expect(0).json();
+        let mut nodes = nodes["items"].as_array()?.iter();
+        nodes.any(|node| node["phase"] != "up").then_some(())
+    });
+    cluster
+        .sandbox
+        .run(&["backup", "restore", "db", "--yes"])
+        .expect(0);
+    assert_eq!(fs::read_to_string(file).unwrap(), "backed up");
+}

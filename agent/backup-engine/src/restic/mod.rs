@@ -45,7 +45,7 @@ use crate::lock::Lock;
 use crate::source::Counters;
 use crate::storage::read_only::ReadOnlyStorage;
 use crate::storage::{self, Kind, Storage, storage_failed};
-use crate::storage_guard::{StorageGuard, one_line};
+use crate::storage_guard::{StorageGuard, one_line, shorten};
 use crate::{keys, recovery, wal};
 
 /// Maximum wait for a conflicting repository lock.
@@ -339,7 +339,7 @@ impl Restic {
             .0
             .iter()
             .filter(|(level, _)| format!("{level:?}") == "Error")
-            .map(|(_, error)| error.to_string());
+            .map(|(_, error)| shorten(&error.to_string()));
         let bad: Vec<String> = errors
             .filter(|error| !error.contains(ORPHAN_PACK_ERROR))
             .collect();

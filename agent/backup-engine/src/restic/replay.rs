@@ -3,7 +3,7 @@
 use std::io;
 
 use optimus_common::backup::{
-    BackupFailure, FailureKind, ReplayParams, RestoreParams, WalReplayEnd,
+    BackupFailure, CORRUPT_WAL, FailureKind, ReplayParams, RestoreParams, WalReplayEnd,
 };
 use optimus_common::time::Timestamp;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
@@ -37,10 +37,11 @@ impl Restic {
         replay: &ReplayParams,
     ) -> Result<WalReplayEnd, BackupFailure> {
         let failed = |error: io::Error| {
-            BackupFailure::new(
-                FailureKind::Incomplete,
-                format!("point-in-time recovery failed: {error}"),
-            )
+            let cause = match error.kind() {
+                io::ErrorKind::InvalidData => CORRUPT_WAL,
+                _ => "point-in-time recovery failed",
+            };
+            BackupFailure::new(FailureKind::Incomplete, format!("{cause}: {error}"))
         };
         let backup_time: Timestamp = to_timestamp(&snapshot.time);
         let until: Timestamp = replay.until;

@@ -935,6 +935,7 @@ mod tests {
         connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
         let request = WalWatchParams {
             has_remote_key: false,
+            may_unmount: false,
             wal_dir: log.clone(),
             volumes: vec![BackupSource {
                 name: "data".into(),
@@ -1128,6 +1129,7 @@ mod tests {
         fs::write(&wal, "frames").unwrap();
         let request = WalWatchParams {
             has_remote_key: false,
+            may_unmount: false,
             wal_dir: log,
             volumes: vec![],
             inbox: None,

@@ -254,6 +254,7 @@ pub fn follow(
     let mut archived_until = wall_time();
     let mut reported_failing = false;
     let mut has_caught_up = false;
+    let mut had_archive = false;
     let mut next_capture = clock.now();
     loop {
         let is_stopping = stop.load(Ordering::Relaxed);
@@ -265,6 +266,15 @@ pub fn follow(
             continue;
         }
         let mut poll = || -> io::Result<()> {
+            // Without an archive the inbox is discarded, which would leave a gap once the disk returns.
+            let has_archive = recipient(&request.wal_dir)?.is_some();
+            if request.may_unmount && had_archive && !has_archive {
+                return Err(io::Error::other(format!(
+                    "the archive is no longer in {}; check that its disk is mounted",
+                    request.wal_dir.display()
+                )));
+            }
+            had_archive = has_archive;
             if server.is_none() && is_capture_due {
                 server = find_data_dir(request)?; // `None` until the data directory exists
             }
@@ -396,6 +406,7 @@ mod tests {
         follow(
             &WalWatchParams {
                 has_remote_key: false,
+                may_unmount: false,
                 wal_dir: archive_dir,
                 volumes,
                 inbox: None,
@@ -404,6 +415,41 @@ mod tests {
             &clock,
             &mut |changes| at_risk.push(changes.is_some()),
         );
+        assert_eq!(at_risk, [true]);
+    }
+
+    #[test]
+    fn inbox_is_kept_while_the_archives_disk_is_unmounted() {
+        let dir = tempfile::tempdir().unwrap();
+        let [archive_dir, unmounted, inbox, data_dir] =
+            ["log", "unmounted", "inbox", "data"].map(|name| dir.path().join(name));
+        create_data_dir(&data_dir);
+        fs::create_dir(&inbox).unwrap();
+        set_recipient(&archive_dir, &WalKey::generate().recipient()).unwrap();
+        let segment = inbox.join("000000010000000000000004");
+        let (stop, unmount) = (AtomicBool::new(false), std::sync::Once::new());
+        let clock = FakeClock::new(|now| {
+            unmount.call_once(|| {
+                fs::rename(&archive_dir, &unmounted).unwrap();
+                fs::write(&segment, "changes").unwrap();
+            });
+            stop.store(now > ARCHIVE_INTERVAL * 2, Ordering::Relaxed);
+        });
+        let request = WalWatchParams {
+            has_remote_key: false,
+            may_unmount: true,
+            wal_dir: archive_dir.clone(),
+            volumes: vec![optimus_common::backup::BackupSource {
+                name: "data".into(),
+                path: data_dir,
+            }],
+            inbox: Some(inbox),
+        };
+        let mut at_risk = Vec::new();
+        follow(&request, &stop, &clock, &mut |changes| {
+            at_risk.push(changes.is_some())
+        });
+        assert!(segment.exists() && !archive_dir.exists());
         assert_eq!(at_risk, [true]);
     }
 
@@ -470,6 +516,7 @@ mod tests {
         }];
         let request = WalWatchParams {
             has_remote_key: false,
+            may_unmount: false,
             wal_dir: archive_dir.clone(),
             volumes,
             inbox: None,

@@ -104,13 +104,22 @@ impl WalKey {
         let with_path =
             |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let sealed = age::Decryptor::new(BufReader::new(File::open(path).map_err(with_path)?))
-            .map_err(|error| with_path(io::Error::other(error)))?;
+            .map_err(|error| {
+                with_path(match error {
+                    age::DecryptError::Io(error)
+                        if error.kind() != io::ErrorKind::UnexpectedEof =>
+                    {
+                        error
+                    }
+                    _ => io::Error::new(io::ErrorKind::InvalidData, "the file's header is damaged"),
+                })
+            })?;
         let compressed =
             sealed.decrypt(self.0.iter().map(|identity| identity as &dyn age::Identity));
         zstd::Decoder::new(compressed.map_err(|error| {
             with_path(match error {
                 age::DecryptError::NoMatchingKeys => io::Error::new(FOREIGN_KEY, "the file was archived for another destination; restore to a time after the next backup"),
-                error => io::Error::other(error),
+                error => io::Error::new(io::ErrorKind::InvalidData, error),
             })
         })?)
     }

@@ -17,7 +17,7 @@ pub use format::format_size;
 pub use keys::KEY_PATH;
 pub(super) use {
     args::parse_point_in_time, preview::last_sound_time, preview::preview_restore,
-    wait::wait_for_result, wait::wait_for_run,
+    restore::check_replay, wait::wait_for_result, wait::wait_for_run,
 };
 
 use optimus_api_types::v1::{

@@ -58,7 +58,7 @@ pub(super) async fn advise_other_backup(
     let is_copy = |other: &&RecoveryPoint| other.at == backup.at && other.id != backup.id;
     Some(match backups.iter().find(is_copy) {
         Some(copy) => format!(
-            "another destination has this backup too; pass `--backup {:.10}` to `optimus backup restore {key}`",
+            "another destination has this backup too, as {:.10}; repeat the command to use it, with that ID if you passed `--backup`; if it fails too, `optimus backup ls {key}` lists earlier backups",
             copy.id
         ),
         None => format!("`optimus backup ls {key}` lists the other backups"),

@@ -1,7 +1,8 @@
 //! `optimus backup restore`: previews, confirms and starts a restore.
 
 use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
-use optimus_common::backup::RESTORE_WILL_FAIL;
+use optimus_common::WorkloadKey;
+use optimus_common::backup::{RESTORE_WILL_FAIL, WalReplayEnd};
 
 use super::args::RestoreArgs;
 use super::format::{format_destination, format_size, short_id};
@@ -86,6 +87,8 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         // Restore the previewed backup, even if a newer one has appeared since.
         request.backup = Some(backup.id.clone());
         request.at = None;
+    } else if !will_fail && backup.copy_of.is_some() {
+        request.backup = Some(backup.id.clone());
     }
     let response = session
         .client
@@ -104,8 +107,17 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
             key.project
         ));
     }
-    match reached.as_ref().zip(result) {
-        Some((previewed, result)) if previewed.exceeds_result(&result) => Err(
+    check_replay(&key, reached.as_ref(), result.as_deref())
+}
+
+/// Fails if the `result` of a restore lacks changes that its preview has promised.
+pub fn check_replay(
+    key: &WorkloadKey,
+    reached: Option<&WalReplayEnd>,
+    result: Option<&str>,
+) -> Result<(), Failure> {
+    match reached.zip(result) {
+        Some((previewed, result)) if previewed.exceeds_result(result) => Err(
             Failure::new(Exit::Failed, format!("the restore of {key} ended earlier than previewed"))
                 .because(format!("the preview was: {previewed}"))
                 .hint("check the restored data before you restore again: a restore deletes the data that was replaced over a day ago"),

@@ -27,7 +27,7 @@ use crate::request::lookup::find_node;
 const CLOCK_SKEW_MAX: optimus_common::Span = optimus_common::Span::secs(10);
 
 /// Selects the recovery point for a restore request. Unless the request names one, a copy at another destination
-/// substitutes for an unavailable original, and for a damaged one unless the WAL is replayed, which may end earlier there.
+/// substitutes for an unavailable or damaged original.
 fn select_point<'a>(
     state: &'a State,
     key: &'a WorkloadKey,
@@ -45,9 +45,8 @@ fn select_point<'a>(
             .chain(alternatives::copies(state, row, point)))
         .filter(|point| check(point).is_ok())
         .collect();
-        let is_intact = |point: &&&Arc<state::RecoveryPoint>| {
-            replays_wal_of(request, point) || !alternatives::is_damaged(state, key, row, point)
-        };
+        let is_intact =
+            |point: &&&Arc<state::RecoveryPoint>| !alternatives::is_damaged(state, key, row, point);
         let selected = available.iter().find(is_intact).or(available.first());
         selected.map_or(point, |point| *point)
     };
@@ -198,10 +197,6 @@ fn replays_wal(request: &RestoreRequest) -> bool {
     !request.beside || request.paths.is_empty()
 }
 
-fn replays_wal_of(request: &RestoreRequest, point: &state::RecoveryPoint) -> bool {
-    point.continuous && request.at.is_some() && replays_wal(request)
-}
-
 /// Returns the paths to restore, or none for the whole backup.
 fn select_paths(
     state: &State,
@@ -339,7 +334,7 @@ fn restore_task(
     })
 }
 
-/// Previews `point` on its node. If that fails, a copy substitutes for it under the rules of [`select_point`].
+/// Previews `point` on its node. If that fails or finds a gap in the WAL, a copy substitutes for an unnamed backup.
 async fn read_backup_or_copy(
     ctx: &Ctx,
     state: &State,
@@ -348,38 +343,33 @@ async fn read_backup_or_copy(
     point: &Arc<state::RecoveryPoint>,
     operation: impl Fn(&state::RecoveryPoint) -> BackupOperation,
 ) -> Result<(Arc<state::RecoveryPoint>, BackupTaskOutput), ApiError> {
-    let error = match call_agent(ctx, state, key, point, operation(point)).await {
-        Ok(output) => return Ok((point.clone(), output)),
-        Err(error) => error,
+    let is_complete = |result: &Result<BackupTaskOutput, ApiError>| match result {
+        Ok(BackupTaskOutput::Restored(preview)) => (preview.replay_end.as_ref().zip(request.at))
+            .is_none_or(|(reached, at)| reached.gap_before(at).is_none()),
+        _ => false,
     };
     let row = backup_row(state, key)?;
-    let copies: Vec<_> = alternatives::copies(state, row, point)
-        .filter(|copy| optimus_core::backups::check_restore(state, row, copy, request.at).is_ok())
-        .collect();
-    if request.backup.is_some() || replays_wal_of(request, point) {
-        return Err(match copies.first() {
-            Some(copy) => error.hint(format!(
-                "if this destination is lost or damaged, use the backup's copy in another one: pass `--backup {:.10}` to `optimus backup restore {key}`",
-                copy.snapshot
-            )),
-            None => error,
-        });
-    }
-    for copy in copies {
-        if let Ok(output) = call_agent(ctx, state, key, copy, operation(copy)).await {
-            return Ok((copy.clone(), output));
+    let result = call_agent(ctx, state, key, point, operation(point)).await;
+    if request.backup.is_none() && !is_complete(&result) {
+        for copy in alternatives::copies(state, row, point) {
+            if optimus_core::backups::check_restore(state, row, copy, request.at).is_err() {
+                continue;
+            }
+            let other = call_agent(ctx, state, key, copy, operation(copy)).await;
+            if is_complete(&other) {
+                return Ok((copy.clone(), other?));
+            }
         }
     }
-    let mut elsewhere = row
-        .points
-        .iter()
-        .filter(|other| !other.same_repository(point));
-    Err(match elsewhere.any(|other| other.original() != point.original()) {
-        true => error.hint(format!(
-            "if this destination is lost or damaged, choose a backup in another one with `--backup`; `optimus backup ls {key}` lists them"
+    let advise = |error: ApiError| {
+        match row.points.len() {
+        1 => error,
+        _ => error.hint(format!(
+            "if this backup is lost or damaged, choose a copy or an earlier one with `--backup`; `optimus backup ls {key}` lists them"
         )),
-        false => error,
-    })
+    }
+    };
+    Ok((point.clone(), result.map_err(advise)?))
 }
 
 /// Preview what a restore would write.
@@ -409,7 +399,9 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     // Individual files can be previewed without `to_new_volume`.
     request.beside |= drift::replaced_volumes(&point, &request.paths).len() < request.paths.len();
     let paths = select_paths(&state, &key, &point, &request)?;
-    let until = request.at.filter(|_| replays_wal_of(&request, &point));
+    let until = request
+        .at
+        .filter(|_| point.continuous && replays_wal(&request));
     let replaces_data = !request.beside;
     // Let the agent refuse a swap before the workload stops. With `until`, the flag would also select the live WAL
     // directory, which a preview must not write to.
@@ -436,6 +428,15 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
         read_backup_or_copy(&ctx, &state, &key, &request, &point, operation).await?;
     match previewed {
         BackupTaskOutput::Restored(preview) => {
+            if let Some(reason) = preview
+                .missing_archive
+                .filter(|_| replaces_data && point.continuous)
+            {
+                return Err(ApiError::conflict(
+                    "the database could not archive its WAL after the restore",
+                )
+                .hint(reason));
+            }
             let backup = view::recovery_point(&state, &key, &point);
             let mut loses = optimus_core::backups::restore_losses(
                 &state,

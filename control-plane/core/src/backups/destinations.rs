@@ -207,8 +207,29 @@ pub(super) fn select_node(
         BackupTask::Drill { .. } if !is_local => {
             running_replica_node(state, key).map_or_else(|| restore_node(state, key, point, &point.volumes, false), Ok)
         }
+        BackupTask::Copy { to } if !is_local && BackupDestination::is_local(Some(to)) => {
+            Ok(directory_copy_node(state, key, row, point, to))
+        }
         _ => node_for_repository(state, point),
     }
+}
+
+/// Selects the node that copies a remote backup to the directory `to`. That is the workload's node, which also ships the
+/// WAL there. Without WAL, copies that began on the storage node continue there, because only it may have the directory.
+fn directory_copy_node(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    point: &RecoveryPoint,
+    to: &str,
+) -> NodeId {
+    let host = repository_host(state, point.to.as_deref()).and_then(Result::ok);
+    let earlier = row.newest_in(Some(to)).map(|copy| copy.node);
+    let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.up);
+    host.filter(|host| earlier == Some(*host) && !point.continuous)
+        .or(Some(point.node).filter(is_up))
+        .or_else(|| volume_node(state, key))
+        .unwrap_or(point.node)
 }
 
 /// Returns the destination of the repository that a task uses.

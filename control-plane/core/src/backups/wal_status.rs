@@ -1,6 +1,6 @@
 //! Tracks the recovery point of each destination of a continuous backup.
 
-use optimus_common::backup::{NO_WAL_KEY, UnarchivedChanges, WAL_GAP, WalBacklog};
+use optimus_common::backup::{CORRUPT_WAL, NO_WAL_KEY, UnarchivedChanges, WAL_GAP, WalBacklog};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::wal::{base_backups, unbroken_since};
@@ -128,7 +128,7 @@ pub fn record_wal_verification(
     };
     if phase == BackupPhase::Succeeded {
         row.broken_wal.remove(&point.snapshot);
-    } else if [WAL_GAP, NO_WAL_KEY]
+    } else if [WAL_GAP, NO_WAL_KEY, CORRUPT_WAL]
         .iter()
         .any(|cause| message.starts_with(cause))
     {

@@ -197,13 +197,23 @@ fn corrupt(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<Problem>
         Some(_) => "backup.secondary_destinations",
         None => "backup.to",
     };
-    Some(warning(
+    let mut problem = warning(
         codes::BACKUP_OVERDUE,
         corruption::SUMMARY.to_owned(),
         format!(
             "deploy with a new destination in `{setting}`; if you have repaired the repository, run {backup}`optimus backup check {key} --read-data{destination}`"
         ),
-    ))
+    );
+    let only_copies = |to| {
+        format!(
+            "only the secondary destination {} is known to be affected",
+            BackupDestination::short(to)
+        )
+    };
+    problem
+        .evidence
+        .extend(point.copy_destination().map(only_copies));
+    Some(problem)
 }
 
 fn overdue(

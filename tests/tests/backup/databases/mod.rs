@@ -2,6 +2,7 @@
 //! need root and cgroups.
 
 mod copies;
+mod damaged_destinations;
 mod verification;
 
 use std::fs;

@@ -71,6 +71,7 @@ function Summary({ workload, point, body }: { workload: Key; point: RecoveryPoin
         </Banner>
       )}
       <input type="hidden" name="previewed" value={data?.reached?.last ?? ""} />
+      {body.at && data?.backup.copy_of && <input type="hidden" name="copy" value={data.backup.id} />}
       {!data && <PreventSubmit reason="The restore needs a successful preview." />}
     </>
   );
@@ -187,6 +188,8 @@ export function restoreAction(source: RestoreSource, initial: RestoreTarget): Ac
     request: (form) => {
       previewed = formText(form, "previewed");
       const body = JSON.parse(formText(form, "body") || "{}") as RestoreBody;
+      // The preview has selected a copy if the original is damaged.
+      body.backup ??= formText(form, "copy") || undefined;
       const paths = (body.paths ?? []).map((path): [string, string] => ["--path", path]);
       const cli = optimus("backup", "restore", address(workload), ["--at", body.at], ["--backup", body.backup?.slice(0, 8)], ...paths, body.to_new_volume && "--to-new-volume", ["--as", body.as], ["--into", body.into]);
       return { path: `${workloadPath(workload)}:restore`, body, cli };
