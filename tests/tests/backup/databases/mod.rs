@@ -264,7 +264,7 @@ fn restore_that_cannot_succeed_does_not_stop_the_database() {
     });
     let second = db.wal().join(&segments[1]).display().to_string();
     shell(&format!("truncate -s -1 {second}.zst.age"));
-    assert!(refusal("0s").contains("point-in-time recovery failed"));
+    assert!(refusal("0s").contains("the archived WAL is corrupt"));
     shell(&format!("rm {second}.*"));
     let gap = refusal("0s");
     assert!(gap.contains("data is unchanged"), "{gap}");
