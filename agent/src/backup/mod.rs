@@ -476,7 +476,13 @@ impl Backups {
             self.missing_archive(&request.workload, request.wal_destination.as_deref());
         // A move has no volumes to replace.
         let replaces_database = *in_place && until.is_some() && !volumes.is_empty();
-        if let Some(reason) = missing_archive.clone().filter(|_| replaces_database) {
+        // The preview of a copy may run on another node, so this one must name the archive.
+        let previews_primary =
+            *dry_run && request.to == request.wal_destination && !self.has_repository_dir(request);
+        if let Some(reason) = missing_archive
+            .clone()
+            .filter(|_| replaces_database || previews_primary)
+        {
             return failed(FailureKind::Refused, reason);
         }
         if *in_place && !*dry_run {

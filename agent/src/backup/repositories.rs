@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::WorkloadKey;
 use optimus_common::backup::{
-    BackupRequest, RepositoryAccess, RepositoryConfig, RepositoryStorage, S3Credentials, S3Location,
+    BackupRequest, NOT_MOUNTED, RepositoryAccess, RepositoryConfig, RepositoryStorage,
+    S3Credentials, S3Location,
 };
 use optimus_common::protocol::RepositoryOpen;
 use optimus_common::spec::backup::destination::{BackupDestination, Bucket};
@@ -207,9 +208,7 @@ pub(super) fn require_mounted(dir: &str) -> Result<PathBuf, String> {
     if Path::new(dir).is_dir() {
         Ok(PathBuf::from(dir))
     } else {
-        Err(format!(
-            "directory {dir} does not exist on this node; check that its disk is mounted"
-        ))
+        Err(format!("directory {dir} {NOT_MOUNTED}"))
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use optimus_common::WorkloadKey;
+use optimus_common::backup::{BackupRequest, NOT_MOUNTED};
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::spec::ContinuousDatabase;
 use optimus_common::wal::{
@@ -133,16 +134,28 @@ impl Backups {
         Ok(log)
     }
 
-    /// Explains why a database cannot be restored in place, if its archive has vanished together with the repository.
-    /// The restore would miss the newest changes, and start an archive in the empty mount point.
+    /// Explains why a database cannot be restored in place, if its archive has vanished. The restore would miss the
+    /// newest changes, and start an archive in the empty mount point. Creating the directory confirms that it was erased.
     pub(super) fn missing_archive(&self, key: &WorkloadKey, to: Option<&str>) -> Option<String> {
         let reason = self.writable_wal_dir(key, to).err()?;
-        let repository = Path::new(to?)
-            .join(key.project.as_str())
-            .join(key.environment.as_str());
-        (!repository.join("config").exists()).then(|| format!(
-            "{reason}; if it was erased, first deploy with a new directory in `backup.to`; a restore with `--as` or `--to-new-volume` does not need the archive"
-        ))
+        match self.wal_dir(key, to) {
+            Ok(dir) if dir.exists() => None,
+            Ok(dir) => Some(format!(
+                "the WAL archive {} {NOT_MOUNTED}, or create that directory if the disk was erased",
+                dir.display()
+            )),
+            Err(_) => Some(reason),
+        }
+    }
+
+    /// Returns whether the directory of the request's primary destination has a repository.
+    pub(super) fn has_repository_dir(&self, request: &BackupRequest) -> bool {
+        let archive = self.wal_dir(&request.workload, request.wal_destination.as_deref());
+        archive.is_ok_and(|dir| {
+            dir.ancestors()
+                .nth(2)
+                .is_some_and(|repository| repository.join("config").exists())
+        })
     }
 
     fn started_marker(&self, key: &WorkloadKey) -> PathBuf {

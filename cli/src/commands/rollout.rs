@@ -127,6 +127,9 @@ async fn send_action(
         "promote" => format!("promoted {key}"),
         "pause" => format!("paused the deployment of {key}; continue with `optimus resume {key}`"),
         "resume" => format!("resumed the deployment of {key}"),
+        "abort" if !response.value.changed => {
+            format!("the deployment of {key} had already failed or been aborted")
+        }
         "abort" => format!("aborted the deployment of {key}"),
         _ => format!("retried the deployment of {key}"),
     };

@@ -235,7 +235,7 @@ impl WalReplayEnd {
             last: Some(time),
             ..WalReplayEnd::default()
         };
-        result.contains(GAP) && wanted.exceeds_result(result)
+        result.contains(GAP) && wanted.is_after_result(result)
     }
 
     /// Returns the missing segment, if it keeps the replay from reaching `until`.
@@ -248,13 +248,17 @@ impl WalReplayEnd {
     /// Returns whether this preview promised more than a restore delivered. `result` is the message of the restore,
     /// which is the only record of where its replay ended.
     pub fn exceeds_result(&self, result: &str) -> bool {
+        let lacks_pending = self.pending.is_some() && result.contains(super::WAL_NOT_COLLECTED);
+        let has_new_gap = self.missing.is_none() && result.contains(GAP);
+        lacks_pending || has_new_gap || self.is_after_result(result)
+    }
+
+    fn is_after_result(&self, result: &str) -> bool {
         let delivered = result.split_once(LAST_CHANGE).and_then(|(_, rest)| {
             let at: jiff::Timestamp = rest.split([',', ';']).next()?.parse().ok()?;
             u64::try_from(at.as_millisecond()).ok().map(Timestamp)
         });
-        let lacks_pending = self.pending.is_some() && result.contains(super::WAL_NOT_COLLECTED);
-        lacks_pending
-            || (delivered.is_some() || result.contains(NO_CHANGES)) && delivered < self.last
+        (delivered.is_some() || result.contains(NO_CHANGES)) && delivered < self.last
     }
 }
 
@@ -381,5 +385,11 @@ mod tests {
         };
         assert!(pending.exceeds_result(crate::backup::WAL_NOT_COLLECTED));
         assert!(!pending.exceeds_result(NO_CHANGES));
+        let gap = WalReplayEnd {
+            missing: Some("5".into()),
+            ..end(Some(5000))
+        };
+        assert!(end(Some(5000)).exceeds_result(&gap.to_string()));
+        assert!(!gap.exceeds_result(&gap.to_string()));
     }
 }

@@ -29,6 +29,8 @@ pub const NO_DATABASE: &str = "the backup does not contain an initialized databa
 pub const WAL_GAP: &str = "the changes from WAL segment";
 /// The start of the error for an archived file whose content has changed.
 pub const CORRUPT_WAL: &str = "the archived WAL is corrupt";
+/// Part of the error for a policy's directory or a WAL archive that is missing.
+pub const NOT_MOUNTED: &str = "does not exist on this node; check that its disk is mounted";
 /// Part of the result of a restore that could not collect the WAL from the data directory.
 pub const WAL_NOT_COLLECTED: &str =
     "changes that the database had not archived yet are not included";

@@ -690,6 +690,18 @@ fn hooks_run_in_a_replica_and_a_failing_pre_hook_aborts_the_backup() {
 }
 
 #[test]
+fn sqlite_preview_says_that_unarchived_changes_are_lost() {
+    let bank = Bank::new("backup = { continuous = \"sqlite\" }");
+    bank.back_up();
+    let args = ["backup", "restore", "db", "--at", "0s", "--dry-run"];
+    // The follower may archive a later change just before the preview reads the archive.
+    wait_for("the warning", || {
+        let preview = bank.sandbox.run(&args).expect(0).all();
+        preview.contains("so any changes after").then_some(())
+    });
+}
+
+#[test]
 fn backup_fails_after_a_check_found_corruption_until_the_destination_changes() {
     let bank = Bank::new("");
     bank.back_up();

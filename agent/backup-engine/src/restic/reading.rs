@@ -11,25 +11,27 @@ use crate::restore;
 use crate::storage::Kind;
 use crate::storage_guard::StorageGuard;
 
-/// Maximum number of attempts of a read that overlaps with changes to the index.
+/// Maximum number of attempts of a read that overlaps with changes to the repository.
 const ATTEMPTS_MAX: usize = 4;
 
 impl Restic {
-    /// Runs a read that must not wait for a lock. A prune may replace files meanwhile, so a failed read is repeated if
-    /// the index has changed.
+    /// Runs a read that must not wait for a lock. A prune may remove files meanwhile, so a failed read is repeated if
+    /// the index or the snapshots have changed.
     pub(super) fn without_lock<T>(
         &self,
         read: impl Fn() -> Result<T, BackupFailure>,
     ) -> Result<T, BackupFailure> {
-        let index_files = || {
-            let mut files = self.storage.list(Kind::Index).ok()?;
-            files.sort();
-            Some(files)
+        let listings = || {
+            [Kind::Index, Kind::Snapshot].map(|kind| {
+                let mut files = self.storage.list(kind).ok()?;
+                files.sort();
+                Some(files)
+            })
         };
         for _ in 1..ATTEMPTS_MAX {
-            let before = index_files();
+            let before = listings();
             match read() {
-                Err(_) if index_files() != before => {}
+                Err(_) if listings() != before => {}
                 result => return result,
             }
         }
@@ -172,6 +174,31 @@ mod tests {
             }
             assert!(prune.is_completed());
         }
+    }
+
+    #[test]
+    fn listing_survives_the_removal_of_another_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, repository] = ["data", "repository"].map(|name| dir.path().join(name));
+        let local = Arc::new(LocalStorage::new(&repository));
+        fs::create_dir(&data).unwrap();
+        let [old, kept] = [(); 2].map(|()| {
+            back_up(data.clone(), &repository, local.clone(), None)
+                .unwrap()
+                .snapshot
+        });
+        let (file, removal) = (repository.join("snapshots").join(old), Once::new());
+        let removed = file.clone();
+        let storage = observed_storage(&repository, move |access| {
+            if access == Access::Read(Kind::Snapshot) {
+                removal.call_once(|| fs::remove_file(&removed).unwrap());
+            }
+        });
+        open(&repository, storage)
+            .unwrap()
+            .list(&kept, "/data")
+            .unwrap();
+        assert!(!file.exists());
     }
 
     #[test]

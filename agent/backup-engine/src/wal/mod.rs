@@ -151,7 +151,10 @@ pub struct WalArchive {
 struct RemoteArchive {
     storage: Arc<dyn Storage>,
     name: String,
+    /// The files that the local directory lacks.
     files: BTreeMap<String, WalFile>,
+    /// The others, which can replace a damaged local file.
+    duplicates: BTreeMap<String, WalFile>,
 }
 
 impl WalArchive {
@@ -167,13 +170,14 @@ impl WalArchive {
                 .into_iter()
                 .map(|file| (file.path.clone(), file))
                 .collect();
-            local_files
-                .iter()
-                .for_each(|file| drop(files.remove(&file.path)));
+            let duplicates = (local_files.iter())
+                .filter_map(|file| files.remove_entry(&file.path))
+                .collect();
             Ok::<_, io::Error>(RemoteArchive {
                 storage,
                 name,
                 files,
+                duplicates,
             })
         };
         let remote_source = remote_source.map(list_remote).transpose()?;
@@ -240,12 +244,28 @@ impl WalArchive {
             .filter_map(move |file| Some((file.path.strip_prefix(kind)?, file.at)))
     }
 
-    /// Opens a file for reading, downloading it first if necessary.
+    /// Opens a file for reading, downloading it first if it is missing or damaged here.
     ///
     /// # Errors
     /// Fails if the file is unavailable, damaged or encrypted for another key.
     pub fn open(&self, key: &WalKey, file: &ArchivedFile) -> io::Result<impl Read + use<>> {
+        let local = self.dir.join(&file.file.path);
         if let Some(remote) = &self.remote {
+            let is_damaged = || {
+                let read = key
+                    .open(&local)
+                    .and_then(|mut content| io::copy(&mut content, &mut io::sink()));
+                read.is_err_and(|error| error.kind() != FOREIGN_KEY)
+            };
+            if let Some(copy) = remote
+                .duplicates
+                .get(&file.file.path)
+                .filter(|_| is_damaged())
+            {
+                let content = remote.storage.read_wal(&remote.name, copy)?;
+                let _ = fs::remove_file(&local); // if it stays, reading it fails below
+                wal_files::put(&self.dir, copy, &content)?;
+            }
             // Download the checksum too, so that the file is recognized if archiving continues in this directory.
             let checksum_path = file.file.path.replace(ENCRYPTED_SUFFIX, ".sha256");
             for file in [checksum_path, file.file.path.clone()]
@@ -261,7 +281,7 @@ impl WalArchive {
                 }
             }
         }
-        key.open(&self.dir.join(&file.file.path))
+        key.open(&local)
     }
 }
 

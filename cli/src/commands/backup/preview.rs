@@ -1,7 +1,7 @@
 //! Previews a restore, and finds an alternative if the selected backup cannot be used.
 
 use optimus_api_types::v1::{Page, RecoveryPoint, RestorePreview, RestoreRequest};
-use optimus_common::backup::{CORRUPT_BACKUP, UNREADABLE_BACKUP};
+use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_WAL, UNREADABLE_BACKUP};
 use optimus_common::{Timestamp, WorkloadKey};
 
 use crate::client::{Session, target};
@@ -51,7 +51,10 @@ pub(super) async fn advise_other_backup(
     backup: &RecoveryPoint,
     error: &str,
 ) -> Option<String> {
-    if !error.contains(CORRUPT_BACKUP) && !error.contains(UNREADABLE_BACKUP) {
+    if ![CORRUPT_BACKUP, CORRUPT_WAL, UNREADABLE_BACKUP]
+        .iter()
+        .any(|cause| error.contains(cause))
+    {
         return None;
     }
     let backups = list_backups(session, key).await.ok()?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
-use optimus_common::backup::{BackupOperation, BackupTaskOutput, RESTORE_WILL_FAIL};
+use optimus_common::backup::{BackupOperation, BackupTaskOutput, NOT_MOUNTED, RESTORE_WILL_FAIL};
 use optimus_common::{Timestamp, WorkloadKey};
 use optimus_core::backups::drift::{self, DriftError};
 use optimus_core::backups::{
@@ -334,6 +334,12 @@ fn restore_task(
     })
 }
 
+fn archive_is_missing(reason: &str) -> ApiError {
+    ApiError::conflict(reason).hint(
+        "a restore in place needs the WAL archive: mount its disk, or create the missing directory if the disk was erased; `--as` restores a new database without it",
+    )
+}
+
 /// Previews `point` on its node. If that fails or finds a gap in the WAL, a copy substitutes for an unnamed backup.
 async fn read_backup_or_copy(
     ctx: &Ctx,
@@ -350,6 +356,16 @@ async fn read_backup_or_copy(
     };
     let row = backup_row(state, key)?;
     let result = call_agent(ctx, state, key, point, operation(point)).await;
+    let archives_there = optimus_core::backups::policy(state, key)
+        .is_some_and(|(_, policy)| policy.continuous.is_some() && policy.to == point.to);
+    if let Err(error) = &result
+        && error.detail.contains(NOT_MOUNTED)
+        && archives_there
+        && point.continuous
+        && !request.beside
+    {
+        return Err(archive_is_missing(&error.detail));
+    }
     if request.backup.is_none() && !is_complete(&result) {
         for copy in alternatives::copies(state, row, point) {
             if optimus_core::backups::check_restore(state, row, copy, request.at).is_err() {
@@ -432,10 +448,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
                 .missing_archive
                 .filter(|_| replaces_data && point.continuous)
             {
-                return Err(ApiError::conflict(
-                    "the database could not archive its WAL after the restore",
-                )
-                .hint(reason));
+                return Err(archive_is_missing(&reason));
             }
             let backup = view::recovery_point(&state, &key, &point);
             let mut loses = optimus_core::backups::restore_losses(
@@ -459,7 +472,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
                 && (backup_row(&state, &key)?.originals())
                     .any(|original| point.copy_of.as_ref() == Some(&original.snapshot))
             {
-                loses.push("this is a copy in a secondary destination, because the original is unavailable or damaged".to_owned());
+                loses.push(format!("this is a copy in a secondary destination, because the original is unavailable or damaged; run `optimus backup check {key} --read-data` before you rely on new backups"));
             }
             loses.extend(ambiguity.map(|(error, _)| format!("{RESTORE_WILL_FAIL}{error}")));
             ctx.json(

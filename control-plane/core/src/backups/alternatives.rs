@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
-use optimus_common::backup::UNREADABLE_BACKUP;
+use optimus_common::backup::{CORRUPT_WAL, UNREADABLE_BACKUP};
 
 use super::{corruption, destination_of, node_for_repository, open_failures, point_of};
 use crate::state::{BackupPhase, BackupRow, BackupTask, PlannedRestore, RecoveryPoint, State};
@@ -41,8 +41,9 @@ pub fn is_damaged(
         ) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
             && point_of(row, &run.task).is_some_and(|read| read.snapshot == point.snapshot)
     });
-    last_read.is_some_and(|run| run.message.contains(UNREADABLE_BACKUP))
-        || corruption::find(state, key, point).is_some()
+    last_read.is_some_and(|run| {
+        run.message.contains(UNREADABLE_BACKUP) || run.message.contains(CORRUPT_WAL)
+    }) || corruption::find(state, key, point).is_some()
 }
 
 /// Returns the ID of an undamaged copy if the backup is damaged, and otherwise the backup's own.

@@ -11,7 +11,9 @@ use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, Feature, State
 /// The reason why a run cannot have its workloads stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum Overlap {
-    #[error("a deployment of {0} is in progress; let it end, or run `optimus abort {0}`")]
+    #[error(
+        "a deployment of {0} is in progress; let it end, or run `optimus abort {0}`; if it crashes on its data, run `optimus stop {0}` instead"
+    )]
     Rollout(WorkloadKey),
     #[error(
         "{0} was deployed or started in the meantime, so no data was read or replaced; try again"

@@ -281,10 +281,12 @@ pub fn restore_losses(
     losses.extend(row.and_then(|row| describe_rewind(row, point, at)));
     if reached.next.is_none() {
         losses.extend(super::drift::archiving_warning(state, key, point, at));
-        // Only the primary destination is known to have all the WAL.
-        let is_elsewhere = policy(state, key).is_some_and(|(_, policy)| policy.to != point.to);
+        // Only PostgreSQL's primary destination is known to have all changes, because a restore collects the rest.
+        let may_lack_changes = policy(state, key).is_some_and(|(_, policy)| {
+            policy.to != point.to || policy.continuous == Some(ContinuousDatabase::Sqlite)
+        });
         let end = reached.last.unwrap_or(point.at);
-        if is_elsewhere && reached.pending.is_none() && reached.missing.is_none() && end < at {
+        if may_lack_changes && reached.pending.is_none() && reached.missing.is_none() && end < at {
             losses.push(format!(
                 "this destination may lack the newest WAL, so any changes after {end} {fate}"
             ));

@@ -113,8 +113,10 @@ fn skipped_by_stack(
         false => String::new(),
     };
     let next_step = format!(
-        "if that restore has ended, {start}continue it with `{}`",
-        backups::alternatives::planned_command(state, key, plan)
+        "if that restore has ended, {start}continue it with `{}`, and finally run `optimus stack start {}/{}`",
+        backups::alternatives::planned_command(state, key, plan),
+        key.project,
+        key.environment
     );
     let mut problem = warning(codes::RESTORE_INCOMPLETE, summary.to_owned(), next_step);
     problem.since = Some(plan.planned_at);

@@ -102,22 +102,16 @@ fn restore_in_place_waits_for_an_unmounted_primary_or_its_replacement() {
     shop.db.sql("delete from orders");
     shop.archive_row();
     fs::remove_dir_all(primary.join("shop")).unwrap();
-    let fresh = primary.join("2");
-    fs::create_dir(&fresh).unwrap();
-    let project = shop.db.sandbox.path("example");
-    let file = project.join("optimus.toml");
-    let text = fs::read_to_string(&file).unwrap();
-    fs::write(
-        &file,
-        text.replace(&format!("{primary:?}"), &format!("{fresh:?}")),
-    )
-    .unwrap();
-    shop.run(&format!(
-        "deploy {} --project shop --env prod",
-        project.display()
-    ))
-    .expect(0);
-    shop.db.restore(&["--at", &before, "--yes"]);
+    shop.run("stop db").expect(0);
+    let refused = shop
+        .run(&format!("backup restore db --at {before} --yes"))
+        .expect(5)
+        .stderr;
+    let (_, named) = refused.split_once("the WAL archive ").unwrap();
+    fs::create_dir_all(named.split(' ').next().unwrap()).unwrap();
+    shop.run(&format!("backup restore db --at {before} --yes"))
+        .expect(0);
+    shop.run("restart db").expect(0);
     assert_eq!(shop.rows(), "3");
 }
 
@@ -141,6 +135,14 @@ fn stack_restore_replays_the_wal_of_an_intact_destination_or_stops_nothing() {
     fs::rename(&aside, shop.segment("secondary", &lost)).unwrap();
     shop.run("stack restore shop/prod --at 0s --yes").expect(0);
     assert_eq!(shop.rows(), "3");
+}
+
+#[test]
+fn copy_of_a_corrupt_segment_is_replayed() {
+    let shop = Shop::start();
+    flip_bytes(&shop.segment("primary", &shop.archive_row()));
+    shop.db.restore(&["--at", "0s", "--yes"]);
+    assert_eq!(shop.rows(), "1");
 }
 
 #[test]
