@@ -476,7 +476,7 @@ impl Backups {
             self.missing_archive(&request.workload, request.wal_destination.as_deref());
         // A move has no volumes to replace.
         let replaces_database = *in_place && until.is_some() && !volumes.is_empty();
-        // The preview of a copy may run on another node, so this one must name the archive.
+        // A secondary destination may be previewed on another node, so the primary's preview reports a missing archive.
         let previews_primary =
             *dry_run && request.to == request.wal_destination && !self.has_repository_dir(request);
         if let Some(reason) = missing_archive

@@ -157,10 +157,13 @@ fn problems_of_a_secondary_destination_end_with_their_next_steps() {
     shop.flip_bytes("secondary");
     shop.in_secondary("backup test-restore web").expect(1);
     shop.run("backup test-restore web").expect(0);
-    assert!(
-        shop.advice()
-            .iter()
-            .any(|command| command.contains("test-restore"))
+    let secondary = shop.0.path("secondary").display().to_string();
+    assert_eq!(
+        shop.advice(),
+        [
+            format!("backup check shop/prod/web --read-data --destination {secondary}"),
+            format!("backup test-restore --destination {secondary} shop/prod/web"),
+        ]
     );
     shop.in_secondary("backup check web --read-data").expect(1);
     shop.flip_bytes("secondary");

@@ -255,7 +255,13 @@ impl WalArchive {
                 let read = key
                     .open(&local)
                     .and_then(|mut content| io::copy(&mut content, &mut io::sink()));
-                read.is_err_and(|error| error.kind() != FOREIGN_KEY)
+                // Other errors may pass, and must not cost an intact file.
+                read.is_err_and(|error| {
+                    matches!(
+                        error.kind(),
+                        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+                    )
+                })
             };
             if let Some(copy) = remote
                 .duplicates
