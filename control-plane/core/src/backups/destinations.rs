@@ -216,6 +216,7 @@ pub(super) fn select_node(
 
 /// Selects the node that copies a remote backup to the directory `to`. That is the workload's node, which also ships the
 /// WAL there. Without WAL, copies that began on the storage node continue there, because only it may have the directory.
+/// For the same reason, the storage node takes over if the workload's node has never had it.
 fn directory_copy_node(
     state: &State,
     key: &WorkloadKey,
@@ -227,6 +228,7 @@ fn directory_copy_node(
     let earlier = row.newest_in(Some(to)).map(|copy| copy.node);
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.up);
     host.filter(|host| earlier == Some(*host) && !point.continuous)
+        .or_else(|| super::replication::fallback_node(state, row, to))
         .or(Some(point.node).filter(is_up))
         .or_else(|| volume_node(state, key))
         .unwrap_or(point.node)

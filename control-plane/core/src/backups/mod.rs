@@ -311,7 +311,7 @@ fn schedule(
             Some(due) => decision.wake(due),
             None => {}
         }
-        let copy = match replication::due(row, policy, now) {
+        let copy = match replication::due(state, row, policy, now) {
             replication::ReplicationDue::Now(to) => Some(BackupTask::Copy { to }),
             replication::ReplicationDue::At(at) => {
                 decision.wake(at);

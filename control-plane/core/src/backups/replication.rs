@@ -6,11 +6,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use optimus_common::backup::NOT_MOUNTED;
 use optimus_common::spec::BackupPolicy;
-use optimus_common::{Span, Timestamp};
+use optimus_common::{NodeId, Span, Timestamp};
 
+use super::destinations::repository_host;
 use super::zero_if_future;
-use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, RecoveryPoint, Trigger};
+use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, RecoveryPoint, State, Trigger};
 
 /// Maximum number of backups copied by one run.
 const MAX_COPIES_PER_RUN: usize = 20;
@@ -127,7 +129,23 @@ fn has_manual_backup_after(row: &BackupRow, attempt: &BackupRun) -> bool {
     })
 }
 
-pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> ReplicationDue {
+/// Returns the storage node, if the last attempt to copy its backups did not find the directory `to` on another node,
+/// and that node has no copies.
+pub(super) fn fallback_node(state: &State, row: &BackupRow, to: &str) -> Option<NodeId> {
+    let tried = failed_attempt(row, to)
+        .filter(|run| run.message.contains(NOT_MOUNTED))?
+        .node?;
+    let host = repository_host(state, missing(row, to).next()?.to.as_deref())?.ok()?;
+    let has_copies_elsewhere = newest(row, to).is_some_and(|copy| copy.node != host);
+    (tried != host && !has_copies_elsewhere).then_some(host)
+}
+
+pub(super) fn due(
+    state: &State,
+    row: &BackupRow,
+    policy: &BackupPolicy,
+    now: Timestamp,
+) -> ReplicationDue {
     let mut earliest = ReplicationDue::Never;
     for to in &policy.secondary_destinations {
         if missing(row, to).next().is_none() {
@@ -140,7 +158,10 @@ pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Rep
             .rev()
             .find(|run| is_copy_task(&run.task))
             .filter(|run| run.phase != BackupPhase::Succeeded && !ended_on_lost_node(row, run))
-            .filter(|run| !has_manual_backup_after(row, run));
+            .filter(|run| !has_manual_backup_after(row, run))
+            .filter(|run| {
+                run.phase != BackupPhase::Failed || fallback_node(state, row, to).is_none()
+            });
         match failed
             .map(|run| zero_if_future(run.since, now) + RETRY_DELAY)
             .filter(|retry_at| now < *retry_at)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use optimus_common::RunId;
-use optimus_common::backup::{RepositoryUsage, UnarchivedChanges, WalBacklog};
+use optimus_common::backup::{NOT_MOUNTED, RepositoryUsage, UnarchivedChanges, WalBacklog};
 use optimus_common::spec::{
     BackupPolicy, ContinuousDatabase, DrillPolicy, RetentionPolicy, Schedule,
 };
@@ -101,6 +101,13 @@ impl World {
         &mut self,
         fails: impl Fn(&BackupTask) -> bool,
     ) -> Vec<(BackupTask, NodeId)> {
+        self.settle_backups_with(|task, _| fails(task).then_some("it is full"))
+    }
+
+    fn settle_backups_with(
+        &mut self,
+        error: impl Fn(&BackupTask, NodeId) -> Option<&'static str>,
+    ) -> Vec<(BackupTask, NodeId)> {
         let mut done = Vec::new();
         for _ in 0..100 {
             let mut ids = self.ids;
@@ -117,10 +124,9 @@ impl World {
             for (key, run) in decision.work {
                 let node = run.node.unwrap();
                 done.push((run.task.clone(), node));
-                let outcome = if fails(&run.task) {
-                    Err("it is full".to_owned())
-                } else {
-                    Ok(self.outcome(&run.task, node))
+                let outcome = match error(&run.task, node) {
+                    Some(error) => Err(error.to_owned()),
+                    None => Ok(self.outcome(&run.task, node)),
                 };
                 self.apply(Command::Backup {
                     key,
@@ -260,6 +266,34 @@ fn each_destination_gets_copies_and_applies_retention() {
         }
     }
     assert_eq!(view::repositories(&world.state).len(), 1);
+}
+
+#[test]
+fn secondary_directory_is_on_the_storage_node_if_only_that_has_it() {
+    // Takes a backup while the directory is on these nodes, and returns the nodes that try to copy it.
+    let copy = |world: &mut World, present: &[NodeId]| {
+        let is_copy = |task: &BackupTask| matches!(task, BackupTask::Copy { .. });
+        world.request_backup();
+        let done = world.settle_backups_with(|task, node| {
+            (is_copy(task) && !present.contains(&node)).then_some(NOT_MOUNTED)
+        });
+        world.now = world.now + Span::secs(60);
+        let copies = done.into_iter().filter(|(task, _)| is_copy(task));
+        copies.map(|(_, node)| node).collect::<Vec<_>>()
+    };
+    let (own, storage) = (host(0), host(1));
+    let new_world = || world(Some("node:host-1"), &["/mnt/copies"]);
+
+    let mut world = new_world();
+    assert_eq!(copy(&mut world, &[]), [own, storage]);
+    assert_eq!(copy(&mut world, &[storage]), [own, storage]);
+    assert_eq!(copy(&mut world, &[own, storage]), [storage]);
+    assert_eq!(replication_status(&world.row(), "/mnt/copies").missing, 0);
+
+    // An unmounted disk does not move the copies.
+    let mut world = new_world();
+    assert_eq!(copy(&mut world, &[own, storage]), [own]);
+    assert_eq!(copy(&mut world, &[storage]), [own]);
 }
 
 #[test]
