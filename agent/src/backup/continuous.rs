@@ -84,6 +84,10 @@ impl Backups {
                     if let Err(why) = this.follow_once(&key, &volumes, &policy, &stop, &unsaved).await {
                         tracing::warn!(workload = %key, why, "continuous backup failed; database changes are not being archived");
                         *unsaved.lock() = Some(UnarchivedChanges { since, why });
+                        // The agent may die before the replicas stop.
+                        if this.writable_wal_dir(&key, policy.to.as_deref()).is_err() {
+                            this.record_interruption(&key, &policy);
+                        }
                         tokio::select! {
                             () = stop.cancelled() => {}
                             () = clock.sleep(RESTART_DELAY) => {}
@@ -92,6 +96,9 @@ impl Backups {
                 }
             };
             restart_on_panic("databases", &*clock, &stop, follow_loop).await;
+            if unsaved.lock().is_some() {
+                this.record_interruption(&key, &policy);
+            }
             *unsaved.lock() = None;
             drop(exclusive);
             this.followers.lock().retain(|_, state| state.guard.strong_count() > 0 || Arc::strong_count(&state.exclusive) > 1);
@@ -109,6 +116,11 @@ impl Backups {
         unsaved: &Mutex<Option<UnarchivedChanges>>,
     ) -> Result<(), String> {
         let log = self.writable_wal_dir(key, policy.to.as_deref())?;
+        self.end_interruption(key, &log)
+            .map_err(|error| format!("{}: {error}", log.display()))?;
+        // The worker reports only changes of its status.
+        *unsaved.lock() = None;
+        let may_unmount = policy.to.as_ref().is_some_and(|to| to.starts_with('/'));
         let volumes_dir = self.volumes(key, None);
         let volumes = volumes
             .iter()
@@ -123,14 +135,14 @@ impl Backups {
                 volumes,
                 inbox: Some(wal_inbox(&self.data_dir, key)),
                 has_remote_key: !BackupDestination::is_local(policy.to.as_deref()),
-                may_unmount: policy.to.as_ref().is_some_and(|to| to.starts_with('/')),
+                may_unmount,
             }),
             _ => ContinuousTask::Sqlite(WalWatchParams {
                 wal_dir: log,
                 volumes,
                 inbox: None,
                 has_remote_key: false,
-                may_unmount: false,
+                may_unmount,
             }),
         };
         let followed = self
@@ -176,7 +188,15 @@ impl Backups {
         };
         // Closing stdin makes the worker archive the remaining changes and exit.
         drop(input);
-        let _ = tokio::time::timeout(STOP_TIMEOUT, worker.child.wait()).await;
+        let finish = async {
+            while let Ok(Some(line)) = lines.next_line().await {
+                if let Ok(report) = serde_json::from_str(&line) {
+                    *unsaved.lock() = report;
+                }
+            }
+            worker.child.wait().await
+        };
+        let _ = tokio::time::timeout(STOP_TIMEOUT, finish).await;
         worker.kill().await;
         ended
     }

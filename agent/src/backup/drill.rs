@@ -81,28 +81,11 @@ impl Backups {
     ) -> Result<(ReplayParams, Option<Spool>), String> {
         if BackupDestination::is_local(request.to.as_deref()) {
             let wal = self.wal_dir(&request.workload, request.to.as_deref())?;
-            return Ok((
-                ReplayParams {
-                    wal,
-                    until,
-                    remote_name: None,
-                    continues_archiving: false,
-                    is_data_restored: false,
-                },
-                None,
-            ));
+            return Ok((ReplayParams::new(wal, None, until), None));
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
-        Ok((
-            ReplayParams {
-                wal,
-                until,
-                remote_name: Some(request.workload.workload.to_string()),
-                continues_archiving: false,
-                is_data_restored: false,
-            },
-            Some(spool),
-        ))
+        let name = request.workload.workload.to_string();
+        Ok((ReplayParams::new(wal, Some(name), until), Some(spool)))
     }
 
     pub(super) async fn drill(

@@ -17,6 +17,7 @@ mod fetch;
 mod freeze;
 mod handover;
 mod inspect;
+mod interruption;
 mod load;
 mod new_database;
 mod online;
@@ -361,6 +362,7 @@ impl Backups {
                 subset,
                 expected,
                 wal,
+                read_wal_since,
             } => {
                 let task = WorkerTask::Check {
                     subset: *subset,
@@ -369,8 +371,24 @@ impl Backups {
                 let job = WorkerJob { repository, task };
                 let spec = drill_target.and_then(|target| target.alloc.spec().ok());
                 let volumes = spec.map(|spec| spec.placement.volumes).unwrap_or_default();
-                let check =
-                    self.check_with_wal(request, job, wal.as_ref(), &volumes, requester_handle);
+                // Nothing captures the last segment of a stopped PostgreSQL, which shows whether the archive has lost its
+                // newest files.
+                if wal.is_some()
+                    && runs.is_empty()
+                    && !job.repository.read_only
+                    && request.to == request.wal_destination
+                    && let Err(why) = self.collect_unarchived(request, &volumes).await
+                {
+                    tracing::warn!(workload = %request.workload, why, "failed to collect the WAL for a check");
+                }
+                let check = self.check_with_wal(
+                    request,
+                    job,
+                    wal.as_ref(),
+                    *read_wal_since,
+                    &volumes,
+                    requester_handle,
+                );
                 return Box::pin(check).await;
             }
             BackupOperation::Forget {

@@ -133,8 +133,9 @@ impl Backups {
             };
         let replay = replay.map(|replay| ReplayParams {
             // The running database keeps its archive's key.
-            continues_archiving: replay.continues_archiving && !request.fetch_only,
+            continues_archiving: *in_place && !request.fetch_only,
             is_data_restored: fetched.is_some(),
+            unarchived_at: self.last_unarchived_at(&request.workload),
             ..replay
         });
         let paths = paths.clone();
@@ -295,28 +296,10 @@ impl Backups {
         let remote = (!is_wal_with_backups).then(|| request.workload.workload.to_string());
         let has_local = continues_archiving || is_wal_with_backups || log.join(RECIPIENT).exists();
         if has_local && !ignores_local {
-            return Ok((
-                Some(ReplayParams {
-                    wal: log,
-                    until,
-                    remote_name: remote,
-                    continues_archiving,
-                    is_data_restored: false,
-                }),
-                None,
-            ));
+            return Ok((Some(ReplayParams::new(log, remote, until)), None));
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
-        Ok((
-            Some(ReplayParams {
-                wal,
-                until,
-                remote_name: remote,
-                continues_archiving,
-                is_data_restored: false,
-            }),
-            Some(spool),
-        ))
+        Ok((Some(ReplayParams::new(wal, remote, until)), Some(spool)))
     }
 
     /// Creates a temporary directory for WAL downloaded from a backup's destination.

@@ -1,7 +1,8 @@
 //! Extends the integrity check of a repository to the WAL that is stored beside it.
 
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, RestoreParams, WorkerJob,
+    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, ReplayParams, RestoreParams,
+    WorkerJob,
 };
 use optimus_common::{Name, Timestamp};
 
@@ -10,11 +11,13 @@ use super::{Backups, Requester, failed};
 
 impl Backups {
     /// Runs the check `job`, and then looks for a gap in the destination's WAL between the snapshot and the time in `wal`.
+    /// It also reads the files that were archived after `verify_since`.
     pub(super) async fn check_with_wal(
         &self,
         request: &BackupRequest,
         job: WorkerJob,
         wal: Option<&(String, Timestamp)>,
+        mut verify_since: Option<Timestamp>,
         volumes: &[Name],
         requester: &Requester,
     ) -> BackupEvent {
@@ -27,18 +30,22 @@ impl Backups {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let preview = RestoreParams {
-            snapshot: snapshot.clone(),
-            paths: vec![],
-            target: replay.wal.join("preview"),
-            dry_run: true,
-            replay: Some(replay),
-            durable: false,
-        };
         let mut previous = None;
         for delay in [std::time::Duration::ZERO, SHIPPING_DELAY] {
             tokio::time::sleep(delay).await;
-            let job = self.run_restore_job(repository.clone(), preview.clone(), None, requester);
+            let preview = RestoreParams {
+                snapshot: snapshot.clone(),
+                paths: vec![],
+                target: replay.wal.join("preview"),
+                dry_run: true,
+                replay: Some(ReplayParams {
+                    verify_since: verify_since.take(),
+                    unarchived_at: self.interrupted_at(&request.workload),
+                    ..replay.clone()
+                }),
+                durable: false,
+            };
+            let job = self.run_restore_job(repository.clone(), preview, None, requester);
             let missing = match job.await {
                 BackupEvent::Done(BackupTaskOutput::Restored(planned)) => missing_segment(&planned),
                 other => return other,

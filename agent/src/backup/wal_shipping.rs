@@ -53,7 +53,7 @@ pub(super) struct ShipperHandle {
     unshipped: Arc<Mutex<Option<UnarchivedChanges>>>,
 }
 
-fn timestamp(at: SystemTime) -> Timestamp {
+pub(super) fn timestamp(at: SystemTime) -> Timestamp {
     Timestamp(
         u64::try_from(
             at.duration_since(UNIX_EPOCH)
@@ -167,7 +167,7 @@ impl Backups {
             .cloned();
         BackupEvent::Done(BackupTaskOutput::WalStatus {
             unarchived: unsaved,
-            continuous_since,
+            continuous_since: continuous_since.max(self.interrupted_at(&request.workload)),
             backlog: Some(WalBacklog {
                 unarchived,
                 unshipped,

@@ -402,4 +402,25 @@ pub struct ReplayParams {
     /// The target already has the snapshot's files, so only the replay is prepared.
     #[serde(default)]
     pub is_data_restored: bool,
+    /// Also read every file that was archived after this time, and fail if one is damaged.
+    #[serde(default)]
+    pub verify_since: Option<Timestamp>,
+    /// The last time at which a SQLite database was known to have changes that could not be archived.
+    #[serde(default)]
+    pub unarchived_at: Option<Timestamp>,
+}
+
+impl ReplayParams {
+    /// Returns the parameters for a database that will not archive into `wal`.
+    pub fn new(wal: PathBuf, remote_name: Option<String>, until: Timestamp) -> Self {
+        ReplayParams {
+            wal,
+            until,
+            remote_name,
+            continues_archiving: false,
+            is_data_restored: false,
+            verify_since: None,
+            unarchived_at: None,
+        }
+    }
 }

@@ -201,6 +201,9 @@ pub enum BackupOperation {
         /// A snapshot, and the time up to which the destination's WAL must continue it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         wal: Option<(String, Timestamp)>,
+        /// With `wal`: read the content of the files that were archived after this time.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        read_wal_since: Option<Timestamp>,
     },
     Forget {
         snapshots: Vec<String>,

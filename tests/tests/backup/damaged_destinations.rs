@@ -309,3 +309,35 @@ fn emptied_secondary_is_not_in_sync_after_a_check() {
     shop.follow_advice();
     assert!(is_in_sync());
 }
+
+#[test]
+fn corruption_that_a_read_without_a_run_finds_fails_backups() {
+    let shop = Shop::start();
+    let download = shop.0.path("download");
+    for (read, code) in [
+        ("restore web --dry-run", 0),
+        (&format!("get web ID /data/rows {}", download.display()), 5),
+        ("show web ID /data", 5),
+    ] {
+        let listed = shop.run("backup ls web --json").expect(0).json();
+        let read = format!("backup {read}").replace(
+            " ID ",
+            &format!(" {} ", listed["items"][0]["id"].as_str().unwrap()),
+        );
+        let packs = shop.packs("primary");
+        let intact: Vec<_> = packs.iter().map(|pack| fs::read(pack).unwrap()).collect();
+        for (pack, bytes) in packs.iter().zip(&intact) {
+            fs::write(pack, vec![0; bytes.len()]).unwrap();
+        }
+        shop.run(&read).expect(code);
+        for (pack, bytes) in packs.iter().zip(&intact) {
+            fs::write(pack, bytes).unwrap();
+        }
+        let refused = shop.run("backup run web").expect(1).stderr;
+        assert!(refused.contains("may not restore"), "{read}: {refused}");
+        shop.wait_for_copy();
+        shop.follow_advice();
+        shop.run("backup run web").expect(0);
+        shop.wait_for_copy();
+    }
+}

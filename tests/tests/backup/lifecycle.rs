@@ -135,7 +135,7 @@ impl Bank {
     }
 }
 
-fn sqlite_query(database: &std::path::Path, query: &str) -> String {
+pub(crate) fn sqlite_query(database: &std::path::Path, query: &str) -> String {
     let mut sqlite = Command::new("sqlite3");
     // The workload may hold the database lock.
     let output = sqlite

@@ -15,5 +15,6 @@ mod lifecycle;
 mod new_cluster;
 mod recreated_volumes;
 mod schedule;
+mod sqlite_archive;
 mod support;
 mod volume_moves;

@@ -1282,7 +1282,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 14] {
+fn stack_commands() -> [(&'static str, Command); 15] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,
@@ -1335,6 +1335,16 @@ fn stack_commands() -> [(&'static str, Command); 14] {
                 key: key(),
                 step: BackupStep::AcceptData {
                     id: optimus_common::RunId(uuid(7)),
+                },
+            },
+        ),
+        (
+            "record_damage",
+            Command::Backup {
+                key: key(),
+                step: BackupStep::RecordDamage {
+                    snapshot: "0123abcd".into(),
+                    damage: optimus_core::state::Damage::Wal,
                 },
             },
         ),

@@ -49,12 +49,14 @@ impl Restic {
             .open_repository(&guard)?
             .to_indexed()
             .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
-        let node = restore::find_node(&repository, snapshot.tree, path)?;
+        let corrupt = |failure| name_bad_data(failure, &guard);
+        let node = restore::find_node(&repository, snapshot.tree, path).map_err(corrupt)?;
         let nodes = match node.subtree {
             Some(tree) => {
                 repository
                     .get_tree(&tree)
-                    .map_err(self.classify_error(&guard, FailureKind::Damaged))?
+                    .map_err(self.classify_error(&guard, FailureKind::Damaged))
+                    .map_err(corrupt)?
                     .nodes
             }
             None => vec![node],

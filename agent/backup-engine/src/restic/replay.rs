@@ -12,11 +12,13 @@ use rustic_core::{BlobId, IndexedFull, Repository, TreeId};
 use super::{Restic, to_timestamp};
 use crate::restore;
 use crate::sqlite;
+use crate::sqlite::recovery::{note_lost_files, note_unarchived};
 use crate::wal::extent::BackupExtent;
 use crate::wal::plan::{BaseBackup, ReplayPlan, Segment};
 use crate::wal::preview::preview;
 use crate::wal::records::SegmentHeader;
 use crate::wal::recovery::{self, CONTROL, DEPTH_MAX, VERSION};
+use crate::wal::verify::is_damage;
 use crate::wal::{WalArchive, set_recipient};
 
 /// The kind of database found in a snapshot.
@@ -37,9 +39,9 @@ impl Restic {
         replay: &ReplayParams,
     ) -> Result<WalReplayEnd, BackupFailure> {
         let failed = |error: io::Error| {
-            let cause = match error.kind() {
-                io::ErrorKind::InvalidData => CORRUPT_WAL,
-                _ => "point-in-time recovery failed",
+            let cause = match is_damage(&error) {
+                true => CORRUPT_WAL,
+                false => "point-in-time recovery failed",
             };
             BackupFailure::new(FailureKind::Incomplete, format!("{cause}: {error}"))
         };
@@ -59,7 +61,14 @@ impl Restic {
             .remote_name
             .clone()
             .map(|name| (self.storage.clone(), name));
+        // Read this first, so that the listing has every file that it mentions.
+        let archived = sqlite::follow::archived_until(&replay.wal);
         let archive = WalArchive::read(&replay.wal, remote).map_err(failed)?;
+        if let Some(since) = replay.verify_since {
+            archive
+                .verify(&key, since, backup_time)
+                .map_err(|error| BackupFailure::new(FailureKind::Incomplete, error.to_string()))?;
+        }
         let reached = match (found, request.dry_run) {
             (DatabaseKind::Postgres(system, data), true) => {
                 let wal_files = match restore::find_node(repository, data, "pg_wal")?.subtree {
@@ -99,7 +108,13 @@ impl Restic {
                 sqlite::recovery::prepare(&request.target, &archive, &key, backup_time, until)
             }
         };
-        let reached = reached.map_err(failed)?;
+        let mut reached = reached.map_err(failed)?;
+        if found == DatabaseKind::Sqlite {
+            note_lost_files(&mut reached, &archive, &archived, backup_time, until);
+            if let Some(unarchived_at) = replay.unarchived_at {
+                note_unarchived(&mut reached, backup_time, until.min(unarchived_at));
+            }
+        }
         if replay.continues_archiving && !request.dry_run {
             set_recipient(&replay.wal, &key.recipient()).map_err(failed)?;
         }

@@ -205,6 +205,8 @@ struct Database {
     needs_chain_marker: bool,
     /// Progress at the last moment when everything read had been archived.
     saved: Option<(Timestamp, SavedProgress)>,
+    /// When the newest change was read.
+    changed_at: Option<Timestamp>,
     /// Whether the last poll found changes.
     is_busy: bool,
     /// Error of the last poll.
@@ -267,6 +269,7 @@ impl Database {
             archived_until: archived_up_to,
             needs_chain_marker: false,
             saved: saved_progress,
+            changed_at: None,
             is_busy: false,
             poll_problem: None,
             problem: None,
@@ -314,9 +317,12 @@ impl Database {
             let meta = open.index.metadata()?;
             let is_detached = index.as_ref().is_err_and(is_missing);
             let is_detached = is_detached || index?.ino() != meta.ino();
-            let before = open.cursor.transactions;
+            let before = open.cursor.clone();
             let outcome = open.poll(&mut self.pages);
-            self.is_busy = open.cursor.transactions != before;
+            self.is_busy = open.cursor.transactions != before.transactions;
+            if open.cursor != before {
+                self.changed_at = Some(now());
+            }
             match outcome {
                 // The last connection to close checkpoints the WAL and then removes it.
                 Ok(PollOutcome::CaughtUp) if is_detached => {
@@ -405,7 +411,9 @@ impl Database {
             self.needs_chain_marker = false;
         }
         if self.pages.is_dirty {
-            let until = at.max(self.archived_until + Span(1));
+            // A restore to any time after the newest change must include it.
+            let until = self.changed_at.map_or(at, |changed_at| changed_at.min(at));
+            let until = until.max(self.archived_until + Span(1));
             write(
                 SqliteSegment {
                     from: self.since,
@@ -446,6 +454,20 @@ fn archive_end(archive_dir: &Path, name: &str) -> Timestamp {
     files.filter_map(until).max().unwrap_or_default()
 }
 
+/// Returns the boot ID and the progress of each database, as the last follower saved them.
+fn read_progress(archive_dir: &Path) -> (String, BTreeMap<String, (Timestamp, SavedProgress)>) {
+    let text = fs::read(archive_dir.join(POSITION_FILE)).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+/// Returns the time up to which each database was archived in this directory, by its ID.
+pub(crate) fn archived_until(archive_dir: &Path) -> BTreeMap<u64, Timestamp> {
+    let (_, progress) = read_progress(archive_dir);
+    (progress.iter())
+        .map(|(name, (until, _))| (database_id(name), *until))
+        .collect()
+}
+
 struct Follower<'a> {
     request: &'a WalWatchParams,
     databases: BTreeMap<String, Database>,
@@ -453,12 +475,12 @@ struct Follower<'a> {
     unlogged: BTreeMap<String, (MtimeNanos, Option<Timestamp>)>,
     /// Progress saved by the previous follower.
     saved: BTreeMap<String, (Timestamp, SavedProgress)>,
-    /// This follower's progress file, as last written.
-    progress_json: Vec<u8>,
     /// The kernel's boot ID.
     boot: String,
     /// Error of the last search for databases.
     problem: Option<String>,
+    /// Whether this follower has seen the archive's recipient.
+    had_archive: bool,
 }
 
 impl Follower<'_> {
@@ -544,8 +566,19 @@ impl Follower<'_> {
         // Everything read so far is older than this time.
         let at = now();
         let recipient = recipient(&self.request.wal_dir);
+        let is_unmounted =
+            self.request.may_unmount && self.had_archive && matches!(recipient, Ok(None));
+        self.had_archive |= matches!(recipient, Ok(Some(_)));
         for database in self.databases.values_mut() {
             let archived = match &recipient {
+                _ if is_unmounted && !database.pages.is_dirty && !database.needs_chain_marker => {
+                    Ok(())
+                }
+                // One file for the whole outage would hide that the times within it cannot be restored.
+                _ if is_unmounted => {
+                    database.restart_chain(at);
+                    Err("the WAL archive is missing; check that its disk is mounted".to_owned())
+                }
                 Ok(recipient) => database
                     .archive(&self.request.wal_dir, recipient.as_deref(), at)
                     .map_err(|error| error.to_string()),
@@ -562,18 +595,14 @@ impl Follower<'_> {
             .collect();
         // Without the progress file, the next follower would start a new chain. It is rewritten only if it differs, so
         // that the shipper does not look for new files.
+        let path = self.request.wal_dir.join(POSITION_FILE);
         if let Ok(text) = serde_json::to_vec(&(&self.boot, &progress))
             && !progress.is_empty()
-            && text != self.progress_json
+            && !fs::read(&path).is_ok_and(|current| current == text)
         {
-            let path = self.request.wal_dir.join(POSITION_FILE);
             let temp_path = self.request.wal_dir.join(format!("{POSITION_FILE}.new"));
-            if fs::write(&temp_path, &text)
-                .and_then(|()| fs::rename(temp_path, path))
-                .is_ok()
-            {
-                self.progress_json = text;
-            }
+            // The next round tries again.
+            let _ = fs::write(&temp_path, &text).and_then(|()| fs::rename(temp_path, path));
         }
         self.databases
             .values()
@@ -624,11 +653,7 @@ pub fn follow(
     report: &mut dyn FnMut(Option<&UnarchivedChanges>),
 ) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let progress = fs::read(request.wal_dir.join(POSITION_FILE))
-        .ok()
-        .and_then(|text| serde_json::from_slice(&text).ok());
-    let (previous_boot, mut progress): (String, BTreeMap<String, (Timestamp, SavedProgress)>) =
-        progress.unwrap_or_default();
+    let (previous_boot, mut progress) = read_progress(&request.wal_dir);
     // A power failure can remove already archived changes from a database. After a reboot, the chain of an open
     // database must therefore not continue.
     progress.retain(|_, (_, progress)| {
@@ -639,9 +664,9 @@ pub fn follow(
         databases: BTreeMap::new(),
         unlogged: BTreeMap::new(),
         saved: progress,
-        progress_json: vec![],
         boot,
         problem: None,
+        had_archive: false,
     };
     let mut next_search = clock.now();
     let startup_ends = next_search + STARTUP_PERIOD;
@@ -700,6 +725,7 @@ pub fn follow(
 mod tests {
     use std::io::{BufRead as _, BufReader, Lines, Read as _, Write as _};
     use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+    use std::time::UNIX_EPOCH;
 
     use optimus_common::backup::{BackupSource, WalReplayEnd};
 
@@ -950,6 +976,7 @@ mod tests {
                 .len()
         };
         let stop = AtomicBool::new(false);
+        let progress_file = || File::open(log.join(POSITION_FILE)).unwrap();
         let mut changed = None::<(Duration, usize)>;
         let mut latencies = Vec::<Duration>::new();
         let clock = FakeClock::new(|now| match changed {
@@ -971,13 +998,16 @@ mod tests {
                     "expected the initial marker and one file per change"
                 );
                 assert!(
-                    !latencies.is_empty() || !log.join(POSITION_FILE).exists(),
+                    !latencies.is_empty()
+                        || progress_file().metadata().unwrap().modified().unwrap() == UNIX_EPOCH,
                     "the progress file must not be rewritten while idle"
                 );
                 connection.run("insert into t (b) values (1)");
                 changed = Some((now, before));
             }
-            None if now < Duration::from_secs(20) => drop(fs::remove_file(log.join(POSITION_FILE))),
+            None if now < Duration::from_secs(20) => {
+                progress_file().set_modified(UNIX_EPOCH).unwrap()
+            }
             None => {}
         });
         super::follow(&request, &stop, &clock, &mut |unsaved| {
@@ -1027,6 +1057,7 @@ mod tests {
                 connection.run("insert into t (b) values ('small')");
             }
             fixture.followed.poll().unwrap();
+            fixture.followed.changed_at = Some(began + Span::secs(7 * n));
             fixture
                 .followed
                 .archive(
@@ -1040,6 +1071,7 @@ mod tests {
         connection.run("insert into t (b) values ('last')");
         fixture.followed.poll().unwrap();
         let until = began + Span::secs(2 * 3600);
+        fixture.followed.changed_at = Some(until);
         fixture
             .followed
             .archive(&fixture.log, Some(&fixture.key.recipient()), until)
@@ -1135,11 +1167,11 @@ mod tests {
             inbox: None,
         };
         let mut follower = Follower {
+            had_archive: false,
             request: &request,
             databases: BTreeMap::from([(NAME.to_owned(), followed)]),
             unlogged: BTreeMap::new(),
             saved: BTreeMap::new(),
-            progress_json: vec![],
             boot: String::new(),
             problem: None,
         };

@@ -1,5 +1,6 @@
 //! Point-in-time recovery for SQLite: rolls restored databases forward with their archived changes.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -71,6 +72,36 @@ fn merge_reached(total: &mut WalReplayEnd, one: WalReplayEnd) {
     total.next = [total.next, next].into_iter().flatten().min();
     total.files += files;
     total.missing = total.missing.take().or(missing);
+}
+
+/// Reports a gap if the archive ends before `until`, a time up to which changes are known to be unarchived. The archive
+/// itself shows that gap only once archiving has resumed.
+pub(crate) fn note_unarchived(reached: &mut WalReplayEnd, backup_at: Timestamp, until: Timestamp) {
+    let end = reached.last.unwrap_or(backup_at);
+    if reached.next.is_none() && end < until {
+        (reached.missing).get_or_insert_with(|| format!("for the period after {end}"));
+    }
+}
+
+/// Reports a gap if the newest files of a database have vanished. `archived` has the time up to which each was archived.
+pub(crate) fn note_lost_files(
+    reached: &mut WalReplayEnd,
+    archive: &WalArchive,
+    archived: &BTreeMap<u64, Timestamp>,
+    backup_at: Timestamp,
+    until: Timestamp,
+) {
+    for (system, archived_until) in archived {
+        let files = archive.files(*system);
+        let ends = files
+            .iter()
+            .filter_map(|file| Some(SqliteSegment::parse(&file.name)?.until));
+        let end = ends.fold(backup_at, Timestamp::max);
+        if end < until.min(*archived_until) {
+            (reached.missing)
+                .get_or_insert_with(|| format!("for the period from {end} to {archived_until}"));
+        }
+    }
 }
 
 /// Fails if an earlier state was restored within the range. The archive does not record that change, so only a later
@@ -171,7 +202,10 @@ fn roll_forward(
             .take(FILE_MAX)
             .read_to_end(&mut content)?;
         if apply_wal(&database, &content)? == 0 {
-            return Err(io::Error::other(format!("{} is corrupt", file.name)));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{} is corrupt", file.name),
+            ));
         }
     }
     database.sync_all()?;

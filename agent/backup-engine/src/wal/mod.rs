@@ -18,6 +18,7 @@ pub mod records;
 pub mod recovery;
 mod recovery_settings;
 mod stop_point;
+pub(crate) mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -103,29 +104,25 @@ impl WalKey {
     pub fn open(&self, path: &Path) -> io::Result<impl Read + use<>> {
         let with_path =
             |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        let sealed = age::Decryptor::new(BufReader::new(File::open(path).map_err(with_path)?))
-            .map_err(|error| {
-                with_path(match error {
-                    age::DecryptError::Io(error)
-                        if error.kind() != io::ErrorKind::UnexpectedEof =>
-                    {
-                        error
-                    }
-                    _ => io::Error::new(io::ErrorKind::InvalidData, "the file's header is damaged"),
-                })
-            })?;
+        let file = File::open(path).map_err(with_path)?;
+        self.decrypt(BufReader::new(file)).map_err(with_path)
+    }
+
+    fn decrypt<R: Read>(&self, file: R) -> io::Result<impl Read + use<R>> {
+        let sealed = age::Decryptor::new(file).map_err(|error| match error {
+            age::DecryptError::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => error,
+            _ => io::Error::new(io::ErrorKind::InvalidData, "the file's header is damaged"),
+        })?;
         let compressed =
             sealed.decrypt(self.0.iter().map(|identity| identity as &dyn age::Identity));
-        zstd::Decoder::new(compressed.map_err(|error| {
-            with_path(match error {
-                age::DecryptError::NoMatchingKeys => io::Error::new(FOREIGN_KEY, "the file was archived for another destination; restore to a time after the next backup"),
-                error => io::Error::new(io::ErrorKind::InvalidData, error),
-            })
+        zstd::Decoder::new(compressed.map_err(|error| match error {
+            age::DecryptError::NoMatchingKeys => io::Error::new(FOREIGN_KEY, "the file is damaged, or was archived for another destination; restore to a time after the next backup"),
+            error => io::Error::new(io::ErrorKind::InvalidData, error),
         })?)
     }
 }
 
-/// The kind of error for a file that is encrypted for the key of another repository.
+/// The kind of error for a file that is encrypted for the key of another repository, or whose recipient is damaged.
 const FOREIGN_KEY: io::ErrorKind = io::ErrorKind::Unsupported;
 
 /// One archived file of a database.
@@ -252,16 +249,8 @@ impl WalArchive {
         let local = self.dir.join(&file.file.path);
         if let Some(remote) = &self.remote {
             let is_damaged = || {
-                let read = key
-                    .open(&local)
-                    .and_then(|mut content| io::copy(&mut content, &mut io::sink()));
-                // Other errors may pass, and must not cost an intact file.
-                read.is_err_and(|error| {
-                    matches!(
-                        error.kind(),
-                        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
-                    )
-                })
+                key.verify_file(&local)
+                    .is_err_and(|error| verify::is_damage(&error))
             };
             if let Some(copy) = remote
                 .duplicates
@@ -269,8 +258,11 @@ impl WalArchive {
                 .filter(|_| is_damaged())
             {
                 let content = remote.storage.read_wal(&remote.name, copy)?;
-                let _ = fs::remove_file(&local); // if it stays, reading it fails below
-                wal_files::put(&self.dir, copy, &content)?;
+                // The local file may be intact for another key, so only a readable copy replaces it.
+                if key.verify(&content[..]).is_ok() {
+                    let _ = fs::remove_file(&local); // if it stays, reading it fails below
+                    wal_files::put(&self.dir, copy, &content)?;
+                }
             }
             // Download the checksum too, so that the file is recognized if archiving continues in this directory.
             let checksum_path = file.file.path.replace(ENCRYPTED_SUFFIX, ".sha256");

@@ -591,11 +591,35 @@ pub(super) async fn call_agent(
         BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => {
             Err(ApiError::bad_request(failure.message))
         }
-        BackupEvent::Failed(failure) => Err(ApiError::conflict(failure.message)),
+        BackupEvent::Failed(failure) => {
+            Err(read_failed(ctx, state, key, point, failure.message).await)
+        }
         BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(ApiError::internal(
             "the agent's last message was not a result",
         )),
     }
+}
+
+/// Returns the error for a failed read of `point`, and records any corruption that it has found.
+async fn read_failed(
+    ctx: &Ctx,
+    state: &State,
+    key: &WorkloadKey,
+    point: &state::RecoveryPoint,
+    message: String,
+) -> ApiError {
+    if let Some(step) =
+        optimus_core::backups::corruption::step_for_error(state, key, point, &message)
+    {
+        let command = Command::Backup {
+            key: key.clone(),
+            step,
+        };
+        if let Err(error) = ctx.store().propose(command).await {
+            tracing::warn!(workload = %key, %error, "failed to record that a backup is corrupt");
+        }
+    }
+    ApiError::conflict(message)
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -662,7 +686,7 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
         tokio::select! {
             event = events.recv() => match event {
                 Some(BackupEvent::Progress(_)) => {}
-                Some(BackupEvent::Failed(failure)) => return Err(ApiError::conflict(failure.message)),
+                Some(BackupEvent::Failed(failure)) => return Err(read_failed(&ctx, &state, &key, point, failure.message).await),
                 Some(event) => break Some(event),
                 None => return Err(ApiError::conflict("the agent closed the stream unexpectedly")),
             },

@@ -377,13 +377,12 @@ async fn read_backup_or_copy(
             }
         }
     }
-    let advise = |error: ApiError| {
-        match row.points.len() {
+    let hint = format!(
+        "if this backup is lost or damaged, choose a copy or an earlier one with `--backup`; `optimus backup ls {key}` lists them"
+    );
+    let advise = |error: ApiError| match row.points.len() {
         1 => error,
-        _ => error.hint(format!(
-            "if this backup is lost or damaged, choose a copy or an earlier one with `--backup`; `optimus backup ls {key}` lists them"
-        )),
-    }
+        _ => error.hint(hint),
     };
     Ok((point.clone(), result.map_err(advise)?))
 }

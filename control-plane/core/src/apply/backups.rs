@@ -16,9 +16,9 @@ use crate::future_timestamps::zero_if_future;
 use crate::standby::is_primary_in_doubt;
 use crate::state::{
     BACKUP_MESSAGE_MAX, BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase,
-    BackupRow, BackupRun, BackupStep, BackupTask, DeletedBackup, DrillRecord, FORMER_KEYS_MAX,
-    POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, Rewind, SecretScope, VerificationRecord, Volume,
-    VolumeKey, WrappedDataKey,
+    BackupRow, BackupRun, BackupStep, BackupTask, Damage, DeletedBackup, DrillRecord,
+    FORMER_KEYS_MAX, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, Rewind, SecretScope,
+    VerificationRecord, Volume, VolumeKey, WrappedDataKey,
 };
 
 /// Maximum number of queued runs per workload.
@@ -157,6 +157,9 @@ impl Applier<'_> {
                 trigger: Trigger::Schedule,
                 ..
             } if crate::backups::pause(self.state, &key).is_some() => None,
+            BackupStep::RecordDamage { snapshot, damage } => {
+                self.record_damage(&key, &mut row, &snapshot, damage)
+            }
             BackupStep::Rescan(step) => self.rescan_step(&mut row, step),
             BackupStep::Import(import) => match self.import_backups(&key, &mut row, import) {
                 Ok(done) => done,
@@ -759,9 +762,26 @@ impl Applier<'_> {
         if !self.state.supports(Feature::CorruptRepositories) {
             return None;
         }
-        let environment = SecretScope::for_workload(key);
-        let known = &mut Arc::make_mut(self.state.backup_keys.get_mut(&environment)?).corrupt;
+        let known = corruption::known_mut(self.state, key)?;
         corruption::record(known, point, task, phase, message);
+        Some(())
+    }
+
+    fn record_damage(
+        &mut self,
+        key: &WorkloadKey,
+        row: &mut BackupRow,
+        snapshot: &str,
+        damage: Damage,
+    ) -> Option<()> {
+        let point = row.known_point(snapshot)?.clone();
+        match damage {
+            Damage::Data => {
+                let known = corruption::known_mut(self.state, key)?;
+                corruption::add(known, &point, corruption::ALL_DATA);
+            }
+            Damage::Wal => crate::backups::record_broken_wal(row, &point),
+        }
         Some(())
     }
 

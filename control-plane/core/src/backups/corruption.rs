@@ -1,12 +1,15 @@
-//! Remembers the repositories in which a check or a restore has found corrupt data. A backup does not store again what
+//! Remembers the repositories in which a read has found corrupt data. A backup does not store again what
 //! its repository lists, so every later backup there may be corrupt too.
 
+use std::sync::Arc;
+
 use optimus_common::WorkloadKey;
-use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_REPOSITORY};
+use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_REPOSITORY, CORRUPT_WAL};
 
 use super::policy;
 use crate::state::{
-    BackupPhase, BackupRow, BackupTask, CorruptRepository, RecoveryPoint, SecretScope, State,
+    BackupPhase, BackupRow, BackupStep, BackupTask, CorruptRepository, Damage, Feature,
+    RecoveryPoint, SecretScope, State,
 };
 
 pub(crate) const SUMMARY: &str =
@@ -15,7 +18,7 @@ pub(crate) const SUMMARY: &str =
 /// Maximum number of entries per environment. The oldest is dropped first.
 const CORRUPT_MAX: usize = 64;
 /// The part of a check that reads all data.
-const ALL_DATA: Option<(u32, u32)> = Some((0, 1));
+pub(crate) const ALL_DATA: Option<(u32, u32)> = Some((0, 1));
 
 /// Returns the corruption of the repository that has `point`. The workloads of an environment share their repositories.
 pub fn find<'s>(
@@ -59,17 +62,56 @@ pub(crate) fn record(
         _ if phase == BackupPhase::Failed => (ALL_DATA, CORRUPT_BACKUP),
         _ => return,
     };
+    if phase == BackupPhase::Succeeded {
+        known.retain(|corrupt| {
+            let was_read = corrupt.part.is_none() || corrupt.part == part || part == ALL_DATA;
+            corrupt.repository != point.repository() || !was_read
+        });
+    } else if message.contains(marker) {
+        add(known, point, part);
+    }
+}
+
+pub(crate) fn add(
+    known: &mut Vec<CorruptRepository>,
+    point: &RecoveryPoint,
+    part: Option<(u32, u32)>,
+) {
     let found = CorruptRepository {
         repository: point.repository(),
         part,
     };
-    if phase == BackupPhase::Succeeded {
-        known.retain(|corrupt| {
-            let was_read = corrupt.part.is_none() || corrupt.part == part || part == ALL_DATA;
-            corrupt.repository != found.repository || !was_read
-        });
-    } else if message.contains(marker) && !known.contains(&found) {
+    if !known.contains(&found) {
         known.push(found);
         known.drain(..known.len().saturating_sub(CORRUPT_MAX));
     }
+}
+
+/// Returns the corrupt repositories of the workload's environment.
+pub(crate) fn known_mut<'s>(
+    state: &'s mut State,
+    key: &WorkloadKey,
+) -> Option<&'s mut Vec<CorruptRepository>> {
+    let environment = state.backup_keys.get_mut(&SecretScope::for_workload(key))?;
+    Some(&mut Arc::make_mut(environment).corrupt)
+}
+
+/// Returns the step that records the `error` from reading `point` outside a run, if it shows corruption that is not known yet.
+pub fn step_for_error(
+    state: &State,
+    key: &WorkloadKey,
+    point: &RecoveryPoint,
+    error: &str,
+) -> Option<BackupStep> {
+    let row = state.backups.get(key)?;
+    let damage = if error.starts_with(CORRUPT_BACKUP) && find(state, key, point).is_none() {
+        Damage::Data
+    } else if error.starts_with(CORRUPT_WAL) && !row.broken_wal.contains(&point.snapshot) {
+        Damage::Wal
+    } else {
+        return None;
+    };
+    let snapshot = point.snapshot.clone();
+    (state.supports(Feature::CorruptRepositories))
+        .then_some(BackupStep::RecordDamage { snapshot, damage })
 }

@@ -6,8 +6,8 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 use super::wal::{base_backups, unbroken_since};
 use super::{point_of, policy};
 use crate::state::{
-    BACKUP_MESSAGE_MAX, BackupPhase, BackupRow, BackupStep, BackupTask, Feature, State, WalLag,
-    WalStatus,
+    BACKUP_MESSAGE_MAX, BackupPhase, BackupRow, BackupStep, BackupTask, Feature, RecoveryPoint,
+    State, WalLag, WalStatus,
 };
 
 /// A change reaches a healthy destination within this time.
@@ -112,7 +112,7 @@ pub fn update_wal_status(
     (statuses != row.wal).then_some(BackupStep::WalStatus { statuses })
 }
 
-/// Records whether a check or a drill could read the WAL after its backup. Shipping more WAL does not close a gap.
+/// Records whether a task could read the WAL after its backup. Shipping more WAL does not close a gap.
 pub fn record_wal_verification(
     row: &mut BackupRow,
     task: &BackupTask,
@@ -123,17 +123,39 @@ pub fn record_wal_verification(
     row.broken_wal
         .retain(|id| points.iter().any(|point| point.snapshot == *id));
     let is_verification = matches!(task, BackupTask::Check { .. } | BackupTask::Drill { .. });
-    let Some(point) = point_of(row, task).filter(|_| is_verification).cloned() else {
+    let Some(point) = point_of(row, task).cloned() else {
         return;
     };
-    if phase == BackupPhase::Succeeded {
+    // A restore may end before the newest WAL, and names its gaps differently.
+    let causes = match is_verification {
+        true => &[WAL_GAP, NO_WAL_KEY, CORRUPT_WAL][..],
+        false => &[CORRUPT_WAL],
+    };
+    if phase == BackupPhase::Succeeded && is_verification {
         row.broken_wal.remove(&point.snapshot);
-    } else if [WAL_GAP, NO_WAL_KEY, CORRUPT_WAL]
-        .iter()
-        .any(|cause| message.starts_with(cause))
-    {
-        row.broken_wal.insert(point.snapshot.clone());
+    } else if causes.iter().any(|cause| message.starts_with(cause)) {
+        record_broken_wal(row, &point);
     }
+}
+
+/// Returns the time from which a check of `point` and of the `part` of its repository reads the content of the WAL.
+pub fn wal_to_read_since(
+    row: &BackupRow,
+    point: &RecoveryPoint,
+    part: Option<(u32, u32)>,
+) -> Option<Timestamp> {
+    if part == super::corruption::ALL_DATA {
+        let points = row.points.iter();
+        let bases = points.filter(|other| other.continuous && other.same_repository(point));
+        return bases.map(|base| base.at).min();
+    }
+    // Every check that passes declares the WAL usable.
+    (part.is_some() || row.broken_wal.contains(&point.snapshot)).then_some(point.at)
+}
+
+/// Records that the WAL after `point` cannot be replayed.
+pub fn record_broken_wal(row: &mut BackupRow, point: &RecoveryPoint) {
+    row.broken_wal.insert(point.snapshot.clone());
     if let Some(broken) = status_if_broken(row, point.to.as_deref())
         && let Some(status) = row.wal.iter_mut().find(|status| status.to == point.to)
     {

@@ -535,6 +535,15 @@ pub enum BackupStep {
     Import(super::BackupImport),
     /// Records the search for backups after a restore of the cluster state.
     Rescan(super::RescanStep),
+    /// Records corruption that a read outside a run has found, such as a preview.
+    RecordDamage { snapshot: String, damage: Damage },
+}
+
+/// The part of a backup that is corrupt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Damage {
+    Data,
+    Wal,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

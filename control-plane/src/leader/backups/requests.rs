@@ -145,6 +145,13 @@ pub fn request_for_run(
             let reads_data = run.trigger == Trigger::Request
                 || !matches!(to, Some(Ok(destination::BackupDestination::S3(_))));
             let points = row.into_iter().flat_map(|row| &row.points);
+            // No SQLite WAL leads past a restore. The automatic backup that follows it does.
+            let is_sqlite = backup_policy.is_some_and(|policy| {
+                policy.continuous == Some(optimus_common::spec::ContinuousDatabase::Sqlite)
+            });
+            let restored_at = row
+                .and_then(|row| row.rewinds.last())
+                .map(|rewind| rewind.at);
             BackupOperation::Check {
                 expected: points
                     .filter(|other| {
@@ -158,7 +165,11 @@ pub fn request_for_run(
                     .as_ref()
                     .filter(|point| point.continuous)
                     .filter(|point| row.is_some_and(|row| !row.is_rewound(point, run.created_at)))
+                    .filter(|point| !(is_sqlite && restored_at > Some(point.at)))
                     .map(|point| (point.snapshot.clone(), run.created_at)),
+                read_wal_since: row.zip(point.as_ref()).and_then(|(row, point)| {
+                    backups::wal_to_read_since(row, point, part.filter(|_| reads_data))
+                }),
                 subset: part
                     .filter(|_| reads_data)
                     .map(|(number, of)| DataSubset { number, total: of }),

@@ -175,3 +175,38 @@ fn retry_of_a_stack_restore_replays_the_wal_on_the_copy_of_a_corrupt_backup() {
     assert!(output.contains("this is a copy"), "{output}");
     assert_eq!(shop.rows(), "1");
 }
+
+#[test]
+fn check_reads_every_segment_since_the_backup() {
+    let shop = Shop::start();
+    // A preview reads only the last few segments.
+    let [first, ..] = [(); 6].map(|()| shop.archive_row());
+    let secondary = format!(" --destination {}", shop.disk("secondary").display());
+    for (disk, option) in [("primary", ""), ("secondary", &secondary)] {
+        let check = || shop.run(&format!("backup check db --read-data{option}"));
+        flip_bytes(&shop.segment(disk, &first));
+        let failed = check().expect(1).stderr;
+        assert!(failed.contains(&first), "{failed}");
+        flip_bytes(&shop.segment(disk, &first));
+        check().expect(0);
+    }
+}
+
+#[test]
+fn check_of_a_stopped_database_finds_that_its_newest_wal_is_lost() {
+    let shop = Shop::start();
+    let first_lost = shop.segment("primary", &shop.archive_row());
+    shop.db.sql("insert into orders values ('last')");
+    shop.run("stop db").expect(0);
+    shop.run("backup check db").expect(0);
+    for file in fs::read_dir(first_lost.parent().unwrap())
+        .unwrap()
+        .flatten()
+    {
+        if file.path() >= first_lost {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    let failed = shop.run("backup check db").expect(1).stderr;
+    assert!(failed.contains("is missing"), "{failed}");
+}

@@ -116,6 +116,7 @@ impl Gated for BackupStep {
             | Self::SetUnarchived { .. }
             | Self::Delete { .. } => Feature::FirstRelease,
             Self::DeleteSnapshots { .. } => Feature::SnapshotDeletion,
+            Self::RecordDamage { .. } => Feature::CorruptRepositories,
             Self::AcceptData { .. } => Feature::OpenFailures,
             Self::WalStatus { .. } => Feature::WalStatus,
             Self::Import(_) | Self::Rescan(_) => Feature::AttachedBackups,

@@ -1,0 +1,210 @@
+//! The WAL archive of a SQLite database is damaged, or unavailable for a while.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use optimus_common::wal::is_mark;
+use optimus_tests::harness::{CliOutput, Sandbox, wait_for, wait_for_within};
+
+use crate::lifecycle::sqlite_query;
+
+/// Keeps the database open, so that its WAL stays.
+const APP: &str = r#"
+import os, sqlite3, time
+db = sqlite3.connect(os.path.join(os.environ["OPTIMUS_VOLUME_DATA"], "notes.db"), isolation_level=None)
+db.executescript("pragma journal_mode=wal; create table if not exists notes (text)")
+time.sleep(6000)
+"#;
+
+struct Notes(Sandbox);
+
+impl Notes {
+    /// Starts a database whose archive in `disk` continues its newest backup.
+    fn start() -> Self {
+        let mut sandbox = Sandbox::new();
+        sandbox.server();
+        let ports = format!("{}-{}", sandbox.workload_ports, sandbox.workload_ports + 9);
+        sandbox.another_agent("host", 1, &ports);
+        let to = sandbox.path("disk");
+        fs::create_dir(&to).unwrap();
+        let file = format!(
+            "project = 'shop'
+            [service.db]
+            cpu = 0.1
+            run = 'exec python3 app.py'
+            volumes = ['data']
+            backup = {{ to = {to:?}, continuous = 'sqlite' }}"
+        );
+        let dir = sandbox.project("db", &[("optimus.toml", &file), ("app.py", APP)]);
+        let notes = Notes(sandbox);
+        notes
+            .run(&format!("deploy {} --env prod", dir.display()))
+            .expect(0);
+        notes.back_up_after_marker(1);
+        notes
+    }
+
+    /// Waits until the follower has begun its chain of files with the given number, and takes a backup.
+    fn back_up_after_marker(&self, number: usize) {
+        wait_for("the marker", || {
+            (self.files(true).len() >= number).then_some(())
+        });
+        self.run("backup run db").expect(0);
+    }
+
+    fn run(&self, line: &str) -> CliOutput {
+        self.0.run(&line.split_whitespace().collect::<Vec<_>>())
+    }
+
+    fn sql(&self, query: &str) -> String {
+        sqlite_query(&self.0.path("host/volumes/shop/prod/data/notes.db"), query)
+    }
+
+    /// Returns the archive's markers or its other files, oldest first.
+    fn files(&self, are_markers: bool) -> Vec<PathBuf> {
+        let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+        let mut files: Vec<_> = list(self.0.path("disk/shop/prod/wal/db"))
+            .flat_map(|database| list(database.path()))
+            .map(|file| file.path())
+            .filter(|path| path.extension().is_some_and(|extension| extension == "age"))
+            .filter(|path| is_mark(path.to_str().unwrap()) == are_markers)
+            .collect();
+        files.sort();
+        files
+    }
+
+    /// Inserts a row, and returns the file in which it is archived.
+    fn archive_row(&self) -> PathBuf {
+        let previous = self.files(false).pop();
+        self.sql("insert into notes values ('archived')");
+        wait_for("the row to be archived", || {
+            self.files(false)
+                .pop()
+                .filter(|file| Some(file) != previous.as_ref())
+        })
+    }
+
+    fn is_up_to_date(&self) -> bool {
+        let overview = self.run("backup --json").expect(0).json();
+        overview["items"][0]["wal_destinations"][0]["up_to_date"] == true
+    }
+}
+
+#[test]
+fn check_reads_the_wal_that_restores_need() {
+    let notes = Notes::start();
+    let file = notes.archive_row();
+    notes.run("backup check db --read-data").expect(0);
+    let intact = fs::read(&file).unwrap();
+    let changed_at = |offset: usize| {
+        let mut bytes = intact.clone();
+        bytes[offset] = if bytes[offset] == b'A' { b'B' } else { b'A' };
+        bytes
+    };
+    // Keep the time of archiving, as a failing disk does.
+    let archived_at = file.metadata().unwrap().modified().unwrap();
+    let write = |content: &[u8]| {
+        fs::write(&file, content).unwrap();
+        fs::File::open(&file)
+            .unwrap()
+            .set_modified(archived_at)
+            .unwrap();
+    };
+    let in_content = changed_at(intact.len() - 20);
+    let in_recipient = changed_at(40);
+    for content in [
+        &in_recipient[..],
+        &intact[..intact.len() - 1],
+        &[],
+        &in_content,
+    ] {
+        write(content);
+        for check in ["backup check db --read-data", "backup check db"] {
+            let failed = notes.run(check).expect(1).stderr;
+            assert!(failed.contains("the archived WAL is corrupt"), "{failed}");
+        }
+        assert!(!notes.is_up_to_date());
+    }
+
+    notes.run("backup run db").expect(0);
+    notes.run("backup check db").expect(0);
+    let failed = notes.run("backup check db --read-data").expect(1).stderr;
+    assert!(failed.contains("older WAL is corrupt"), "{failed}");
+    let backups = notes.run("backup ls db --json").expect(0).json();
+    for old in &backups["items"].as_array().unwrap()[1..] {
+        let id = old["id"].as_str().unwrap();
+        notes
+            .run(&format!("backup rm --keep-copies db {id} --yes"))
+            .expect(0);
+    }
+    notes.run("backup check db --read-data").expect(0);
+}
+
+#[test]
+fn restore_refuses_a_time_at_which_changes_could_not_be_archived() {
+    let notes = Notes::start();
+    notes.archive_row();
+    let [mounted, unmounted] = ["disk", "unmounted"].map(|name| notes.0.path(name));
+    fs::rename(&mounted, &unmounted).unwrap();
+    fs::create_dir(&mounted).unwrap();
+    notes.sql("insert into notes values ('not archived')");
+    notes.run("stop db").expect(0);
+    let record = notes.0.path("host/backups/.unarchived/shop/prod/db");
+    wait_for("the follower to end", || record.exists().then_some(()));
+    fs::rename(&unmounted, &mounted).unwrap();
+
+    notes.run("stack restore shop/prod --at 0s --yes").expect(5);
+    let refused = notes.run("backup restore db --at 0s --yes");
+    assert_ne!(refused.code, 0, "{}", refused.all());
+    let (_, advice) = refused.stderr.split_once("pass --at ").unwrap();
+    let before_gap = advice.split_whitespace().next().unwrap();
+
+    // The gap leads to an automatic backup, or is reported until that is due.
+    wait_for_within(Duration::from_secs(90), "the gap to be noticed", || {
+        let listed = notes.run("backup ls db --json").expect(0).json();
+        let has_new_backup = listed["items"][0]["at"].as_str().unwrap() > before_gap;
+        let reason = notes.run("backup").expect(0).stdout;
+        (has_new_backup || reason.contains("the WAL has a gap")).then_some(())
+    });
+
+    // Once archiving has resumed, a new backup leads to the present again.
+    let markers = notes.files(true).len();
+    notes.run("restart db").expect(0);
+    notes.back_up_after_marker(markers + 1);
+    notes.archive_row();
+    notes.run("backup restore db --at 0s --yes").expect(0);
+    assert_eq!(notes.sql("select count(*) from notes"), "3");
+    notes
+        .run(&format!("backup restore db --at {before_gap} --yes"))
+        .expect(0);
+    assert_eq!(notes.sql("select count(*) from notes"), "1");
+}
+
+#[test]
+fn loss_of_the_newest_file_fails_checks_and_restores_until_it_returns() {
+    let notes = Notes::start();
+    let file = notes.archive_row();
+    notes.run("stop db").expect(0);
+    let aside = notes.0.path("aside");
+    fs::rename(&file, &aside).unwrap();
+    for command in ["backup check db", "backup restore db --at 0s --yes"] {
+        let failed = notes.run(command).expect(1).stderr;
+        assert!(failed.contains("is missing"), "{failed}");
+    }
+    fs::rename(&aside, &file).unwrap();
+    notes.run("backup restore db --at 0s --yes").expect(0);
+    assert_eq!(notes.sql("select count(*) from notes"), "1");
+    notes.run("backup check db").expect(0);
+}
+
+#[test]
+fn restore_to_the_present_includes_a_change_that_is_not_archived_yet() {
+    let notes = Notes::start();
+    notes.archive_row();
+    notes.sql("insert into notes values ('just written')");
+    // The follower polls ten times a second, and archives every seven seconds.
+    std::thread::sleep(Duration::from_secs(3));
+    notes.run("backup restore db --at 0s --yes").expect(0);
+    assert_eq!(notes.sql("select count(*) from notes"), "2");
+}
