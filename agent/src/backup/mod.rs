@@ -362,7 +362,7 @@ impl Backups {
                 subset,
                 expected,
                 wal,
-                read_wal_since,
+                ..
             } => {
                 let task = WorkerTask::Check {
                     subset: *subset,
@@ -381,14 +381,7 @@ impl Backups {
                 {
                     tracing::warn!(workload = %request.workload, why, "failed to collect the WAL for a check");
                 }
-                let check = self.check_with_wal(
-                    request,
-                    job,
-                    wal.as_ref(),
-                    *read_wal_since,
-                    &volumes,
-                    requester_handle,
-                );
+                let check = self.check_with_wal(request, job, &volumes, requester_handle);
                 return Box::pin(check).await;
             }
             BackupOperation::Forget {

@@ -1,31 +1,38 @@
 //! Extends the integrity check of a repository to the WAL that is stored beside it.
 
+use optimus_common::Name;
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, ReplayParams, RestoreParams,
-    WorkerJob,
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, FailureKind, ReplayParams,
+    RestoreParams, WorkerJob,
 };
-use optimus_common::{Name, Timestamp};
 
 use super::drill::{SHIPPING_DELAY, missing_segment, wal_gap};
 use super::{Backups, Requester, failed};
 
 impl Backups {
-    /// Runs the check `job`, and then looks for a gap in the destination's WAL between the snapshot and the time in `wal`.
-    /// It also reads the files that were archived after `verify_since`.
+    /// Runs the check `job`, and then verifies the destination's WAL as far as the request asks for.
     pub(super) async fn check_with_wal(
         &self,
         request: &BackupRequest,
         job: WorkerJob,
-        wal: Option<&(String, Timestamp)>,
-        mut verify_since: Option<Timestamp>,
         volumes: &[Name],
         requester: &Requester,
     ) -> BackupEvent {
         let repository = job.repository.clone();
         let checked = self.run_job(job, requester).await;
-        let (BackupEvent::Done(_), Some((snapshot, until))) = (&checked, wal) else {
+        let (
+            BackupEvent::Done(_),
+            BackupOperation::Check {
+                wal: Some((snapshot, until)),
+                read_wal_since,
+                newest_wal,
+                ..
+            },
+        ) = (&checked, &request.task)
+        else {
             return checked;
         };
+        let mut verify_since = *read_wal_since;
         let (replay, _spool) = match self.replay_from_destination(request, *until) {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
@@ -40,6 +47,7 @@ impl Backups {
                 dry_run: true,
                 replay: Some(ReplayParams {
                     verify_since: verify_since.take(),
+                    expected_end: newest_wal.clone(),
                     unarchived_at: self.interrupted_at(&request.workload),
                     ..replay.clone()
                 }),

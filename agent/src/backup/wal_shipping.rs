@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use optimus_common::backup::{
-    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, CollectWalParams,
+    ArchivedWal, BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, CollectWalParams,
     ContinuousTask, FailureKind, RepositoryConfig, UnarchivedChanges, WalBacklog, WalDestination,
     WalShippingParams, WorkerJob, WorkerTask,
 };
@@ -172,6 +172,10 @@ impl Backups {
                 unarchived,
                 unshipped,
                 handed_over,
+                newest_file: tokio::task::spawn_blocking(move || newest_file(&log))
+                    .await
+                    .ok()
+                    .flatten(),
             }),
         })
     }
@@ -473,6 +477,20 @@ fn last_archived_at(log: &Path) -> io::Result<Option<SystemTime>> {
         }
     }
     Ok(Some(newest))
+}
+
+fn newest_file(log: &Path) -> Option<ArchivedWal> {
+    let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    let files = list(log).flat_map(|system| list(&system.path()));
+    let archived = files.filter_map(|file| {
+        let path = file.path();
+        let path = path.strip_prefix(log).ok()?.to_str()?;
+        Some(ArchivedWal {
+            path: path.strip_suffix(ENCRYPTED_SUFFIX)?.to_owned(),
+            at: timestamp(file.metadata().ok()?.modified().ok()?),
+        })
+    });
+    archived.max_by_key(|file| file.at)
 }
 
 /// Returns since when the archive has had no gap in any database. `None` if it never had one, or gaps cannot be

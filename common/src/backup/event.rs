@@ -93,6 +93,17 @@ pub struct WalBacklog {
     /// The destinations of a handover whose WAL was found to have no gap up to the promotion.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub handed_over: BTreeSet<String>,
+    /// The newest file in the node's own archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_file: Option<ArchivedWal>,
+}
+
+/// A file in a WAL archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedWal {
+    /// The database's ID and the file's name, without its extension.
+    pub path: String,
+    pub at: Timestamp,
 }
 
 /// Database changes that exist only on the database's own disk.

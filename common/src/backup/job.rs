@@ -405,6 +405,9 @@ pub struct ReplayParams {
     /// Also read every file that was archived after this time, and fail if one is damaged.
     #[serde(default)]
     pub verify_since: Option<Timestamp>,
+    /// Report a gap if the archive ends before this file.
+    #[serde(default)]
+    pub expected_end: Option<super::ArchivedWal>,
     /// The last time at which a SQLite database was known to have changes that could not be archived.
     #[serde(default)]
     pub unarchived_at: Option<Timestamp>,
@@ -420,6 +423,7 @@ impl ReplayParams {
             continues_archiving: false,
             is_data_restored: false,
             verify_since: None,
+            expected_end: None,
             unarchived_at: None,
         }
     }

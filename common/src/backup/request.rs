@@ -204,6 +204,9 @@ pub enum BackupOperation {
         /// With `wal`: read the content of the files that were archived after this time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         read_wal_since: Option<Timestamp>,
+        /// With `wal`: the newest file that the database's node has shipped to the destination.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        newest_wal: Option<super::ArchivedWal>,
     },
     Forget {
         snapshots: Vec<String>,

@@ -109,6 +109,12 @@ impl Restic {
             }
         };
         let mut reached = reached.map_err(failed)?;
+        if let Some(end) = &replay.expected_end
+            && end.at > backup_time
+            && !archive.reaches(end)
+        {
+            reached.missing.get_or_insert_with(|| end.path.clone());
+        }
         if found == DatabaseKind::Sqlite {
             note_lost_files(&mut reached, &archive, &archived, backup_time, until);
             if let Some(unarchived_at) = replay.unarchived_at {

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-use optimus_common::backup::CORRUPT_WAL;
+use optimus_common::backup::{ArchivedWal, CORRUPT_WAL};
 use optimus_common::time::Timestamp;
-use optimus_common::wal::{ENCRYPTED_SUFFIX, is_mark};
+use optimus_common::wal::{ENCRYPTED_SUFFIX, complete_file_name, is_mark};
 
 use super::{FOREIGN_KEY, WalArchive, WalKey};
 use crate::storage::WalFile;
@@ -45,6 +45,15 @@ impl WalKey {
 }
 
 impl WalArchive {
+    /// Returns whether the archive has `file`, or another that makes it redundant or is at least as new.
+    pub(crate) fn reaches(&self, file: &ArchivedWal) -> bool {
+        let complete = complete_file_name(&file.path).unwrap_or(&file.path);
+        self.all().any(|other| {
+            (other.path.strip_suffix(ENCRYPTED_SUFFIX))
+                .is_some_and(|path| other.at >= file.at || path == file.path || path == complete)
+        })
+    }
+
     /// Reads the files that were archived after `since`, without storing them. Reports the newest damaged one.
     pub(crate) fn verify(
         &self,

@@ -13,7 +13,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::backup::{BackupEvent, BackupRequest, BackupTaskOutput, FailureKind};
+use optimus_common::backup::{
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, FailureKind,
+};
 use optimus_common::{DeploymentId, NodeId, RunId, WorkloadKey};
 use optimus_core::backups::{self, START_TIMEOUT};
 use optimus_core::state::{
@@ -303,11 +305,20 @@ async fn request_run(
     if run.task == BackupTask::Backup && is_removed && !run.cancelled {
         return Ok(Err(format!("{key} was removed before the backup ended")));
     }
-    let request = match request_for_run(&state, keys, key, run, node) {
+    let mut request = match request_for_run(&state, keys, key, run, node) {
         Ok(request) => request,
         Err(why) => return Ok(Err(why)),
     };
     let destination = request.to.clone();
+    if let BackupOperation::Check {
+        wal: Some(_),
+        newest_wal,
+        ..
+    } = &mut request.task
+        && let Some(to) = destination.as_deref().filter(|_| !run.cancelled)
+    {
+        *newest_wal = wal::newest_shipped_file(store, agents, keys, key, to).await;
+    }
     let last = wait_for_result(agents, node, request).await?;
     // The workload did not start on the restored data, so this request put the previous data back. The run fails either way.
     if let Some(why) = &run.undo {

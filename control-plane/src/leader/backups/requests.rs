@@ -170,6 +170,7 @@ pub fn request_for_run(
                 read_wal_since: row.zip(point.as_ref()).and_then(|(row, point)| {
                     backups::wal_to_read_since(row, point, part.filter(|_| reads_data))
                 }),
+                newest_wal: None,
                 subset: part
                     .filter(|_| reads_data)
                     .map(|(number, of)| DataSubset { number, total: of }),

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use optimus_common::backoff::Backoff;
 use optimus_common::backup::{
-    BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalBacklog, WalDestination,
+    ArchivedWal, BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalBacklog,
+    WalDestination,
 };
 use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
@@ -244,6 +245,26 @@ impl LeaderTask for WalTask {
 fn archive_config(store: &Store, key: &WorkloadKey) -> Option<WalArchiveConfig> {
     let state = store.state();
     wal_archive_config(&state, key, state.backups.get(key)?)
+}
+
+/// Asks the database's node for the newest WAL file that it has shipped to `to`. The destination alone cannot show that
+/// its newest files are lost.
+pub(super) async fn newest_shipped_file(
+    store: &Store,
+    agents: &dyn AgentCalls,
+    keys: &BackupKeys,
+    key: &WorkloadKey,
+    to: &str,
+) -> Option<ArchivedWal> {
+    let log = archive_config(store, key)
+        .filter(|log| log.destinations.iter().any(|(other, _)| other == to))?;
+    let id = RunId(store.env.new_id());
+    match request_shipping(&store.state(), agents, keys, key, log, id).await {
+        WalReport::Received { backlog, .. } if !backlog.unshipped.contains_key(to) => {
+            backlog.newest_file
+        }
+        _ => None,
+    }
 }
 
 async fn request_shipping(

@@ -195,18 +195,23 @@ fn check_reads_every_segment_since_the_backup() {
 #[test]
 fn check_of_a_stopped_database_finds_that_its_newest_wal_is_lost() {
     let shop = Shop::start();
-    let first_lost = shop.segment("primary", &shop.archive_row());
+    let name = shop.archive_row();
     shop.db.sql("insert into orders values ('last')");
     shop.run("stop db").expect(0);
-    shop.run("backup check db").expect(0);
-    for file in fs::read_dir(first_lost.parent().unwrap())
-        .unwrap()
-        .flatten()
-    {
-        if file.path() >= first_lost {
-            fs::remove_file(file.path()).unwrap();
+    let secondary = format!(" --destination {}", shop.disk("secondary").display());
+    for (disk, option) in [("secondary", secondary.as_str()), ("primary", "")] {
+        let check = || shop.run(&format!("backup check db{option}"));
+        check().expect(0);
+        let first_lost = shop.segment(disk, &name);
+        for file in fs::read_dir(first_lost.parent().unwrap())
+            .unwrap()
+            .flatten()
+        {
+            if file.path() >= first_lost {
+                fs::remove_file(file.path()).unwrap();
+            }
         }
+        let failed = check().expect(1).stderr;
+        assert!(failed.contains("is missing"), "{disk}: {failed}");
     }
-    let failed = shop.run("backup check db").expect(1).stderr;
-    assert!(failed.contains("is missing"), "{failed}");
 }
