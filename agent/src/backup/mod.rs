@@ -362,6 +362,7 @@ impl Backups {
                 subset,
                 expected,
                 wal,
+                volumes,
                 ..
             } => {
                 let task = WorkerTask::Check {
@@ -369,19 +370,17 @@ impl Backups {
                     expected: expected.clone(),
                 };
                 let job = WorkerJob { repository, task };
-                let spec = drill_target.and_then(|target| target.alloc.spec().ok());
-                let volumes = spec.map(|spec| spec.placement.volumes).unwrap_or_default();
                 // Nothing captures the last segment of a stopped PostgreSQL, which shows whether the archive has lost its
                 // newest files.
                 if wal.is_some()
                     && runs.is_empty()
                     && !job.repository.read_only
                     && request.to == request.wal_destination
-                    && let Err(why) = self.collect_unarchived(request, &volumes).await
+                    && let Err(why) = self.collect_unarchived(request, volumes).await
                 {
                     tracing::warn!(workload = %request.workload, why, "failed to collect the WAL for a check");
                 }
-                let check = self.check_with_wal(request, job, &volumes, requester_handle);
+                let check = self.check_with_wal(request, job, volumes, requester_handle);
                 return Box::pin(check).await;
             }
             BackupOperation::Forget {

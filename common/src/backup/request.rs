@@ -207,6 +207,9 @@ pub enum BackupOperation {
         /// With `wal`: the newest file that the database's node has shipped to the destination.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         newest_wal: Option<super::ArchivedWal>,
+        /// With `wal`: the database's volumes, if they are on this node.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        volumes: Vec<Name>,
     },
     Forget {
         snapshots: Vec<String>,

@@ -171,6 +171,11 @@ pub fn request_for_run(
                     backups::wal_to_read_since(row, point, part.filter(|_| reads_data))
                 }),
                 newest_wal: None,
+                volumes: row
+                    .and_then(|row| backups::wal_archive_config(state, key, row))
+                    .filter(|archive| archive.node == node)
+                    .map(|_| backups::volumes_of(state, key))
+                    .unwrap_or_default(),
                 subset: part
                     .filter(|_| reads_data)
                     .map(|(number, of)| DataSubset { number, total: of }),
