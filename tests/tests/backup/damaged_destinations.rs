@@ -341,3 +341,22 @@ fn corruption_that_a_read_without_a_run_finds_fails_backups() {
         shop.wait_for_copy();
     }
 }
+
+#[test]
+fn corruption_that_a_replication_finds_fails_backups() {
+    let shop = Shop::start();
+    flip_byte(&shop.content_pack("primary"));
+    // Only a destination that lacks the content makes the replication read it.
+    let file = shop.0.path("web/optimus.toml");
+    let policy = fs::read_to_string(&file).unwrap();
+    fs::create_dir(shop.0.path("third")).unwrap();
+    fs::write(&file, policy.replace("/secondary\"", "/third\"")).unwrap();
+    shop.run(&format!(
+        "deploy {} --env prod",
+        shop.0.path("web").display()
+    ))
+    .expect(0);
+    shop.wait_for_failed_copy();
+    let refused = shop.run("backup run web").expect(1).stderr;
+    assert!(refused.contains("may not restore"), "{refused}");
+}

@@ -768,7 +768,8 @@ impl Engine for Restic {
             {
                 return Err(storage_failed(failed));
             }
-            done.map_err(self.classify_error(&source_guard, FailureKind::Damaged))?;
+            done.map_err(self.classify_error(&source_guard, FailureKind::Damaged))
+                .map_err(|failure| reading::name_bad_data(failure, &source_guard))?;
             // The library silently skips blobs that are missing from the source index.
             let repository = target.open_repository(&target_guard)?;
             let trees = missing.iter().map(|snapshot| snapshot.tree).collect();

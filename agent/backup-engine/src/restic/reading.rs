@@ -105,8 +105,8 @@ impl Restic {
     }
 }
 
-/// Marks a restore that failed because of the repository. Its data is corrupt only if the storage delivered all of it.
-fn name_bad_data(mut failure: BackupFailure, guard: &StorageGuard) -> BackupFailure {
+/// Marks a read that failed because of the repository. Its data is corrupt only if the storage delivered all of it.
+pub(super) fn name_bad_data(mut failure: BackupFailure, guard: &StorageGuard) -> BackupFailure {
     let mut errors = failure.problems.iter().map(|problem| &problem.error);
     if failure.kind == FailureKind::Damaged
         || errors.any(|error| error.starts_with(restore::BAD_CONTENT))
