@@ -575,10 +575,22 @@ pub(super) async fn call_agent(
     point: &state::RecoveryPoint,
     operation: BackupOperation,
 ) -> Result<BackupTaskOutput, ApiError> {
-    let keys = BackupKeys(ctx.shared.deps.secrets.clone());
-    let id = RunId(ctx.store().env.new_id());
     let node =
         optimus_core::backups::node_for_repository(state, point).map_err(ApiError::conflict)?;
+    call_agent_on(ctx, state, key, point, node, operation).await
+}
+
+/// Like `call_agent`, on another node that can read the repository.
+pub(super) async fn call_agent_on(
+    ctx: &Ctx,
+    state: &State,
+    key: &WorkloadKey,
+    point: &state::RecoveryPoint,
+    node: optimus_common::NodeId,
+    operation: BackupOperation,
+) -> Result<BackupTaskOutput, ApiError> {
+    let keys = BackupKeys(ctx.shared.deps.secrets.clone());
+    let id = RunId(ctx.store().env.new_id());
     let location = RepositoryLocation {
         node,
         to: point.to.as_ref(),

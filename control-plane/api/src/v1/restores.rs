@@ -14,7 +14,7 @@ use optimus_core::backups::{
 use optimus_core::state::{self, BackupTask, CommandError, State};
 use optimus_core::view;
 
-use super::backups::{backup_row, call_agent, find_point, request_run_for};
+use super::backups::{backup_row, call_agent_on, find_point, request_run_for};
 use super::restore_as;
 use crate::auth::{Permission, Scope};
 use crate::json;
@@ -340,7 +340,25 @@ fn archive_is_missing(reason: &str) -> ApiError {
     )
 }
 
-/// Previews `point` on its node. If that fails or finds a gap in the WAL, a copy substitutes for an unnamed backup.
+/// Runs a preview on a node that sees the same WAL as the restore will.
+async fn preview_on_agent(
+    ctx: &Ctx,
+    state: &State,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+    point: &state::RecoveryPoint,
+    operation: BackupOperation,
+) -> Result<BackupTaskOutput, ApiError> {
+    let replays = matches!(operation, BackupOperation::Restore { until: Some(_), .. });
+    let node = match replays && request.on.is_none() {
+        true => optimus_core::backups::node_for_replay_preview(state, key, point),
+        false => optimus_core::backups::node_for_repository(state, point),
+    };
+    let node = node.map_err(ApiError::conflict)?;
+    call_agent_on(ctx, state, key, point, node, operation).await
+}
+
+/// Previews `point`. If that fails or finds a gap in the WAL, a copy substitutes for an unnamed backup.
 async fn read_backup_or_copy(
     ctx: &Ctx,
     state: &State,
@@ -355,7 +373,7 @@ async fn read_backup_or_copy(
         _ => false,
     };
     let row = backup_row(state, key)?;
-    let result = call_agent(ctx, state, key, point, operation(point)).await;
+    let result = preview_on_agent(ctx, state, key, request, point, operation(point)).await;
     let archives_there = optimus_core::backups::policy(state, key)
         .is_some_and(|(_, policy)| policy.continuous.is_some() && policy.to == point.to);
     if let Err(error) = &result
@@ -371,7 +389,7 @@ async fn read_backup_or_copy(
             if optimus_core::backups::check_restore(state, row, copy, request.at).is_err() {
                 continue;
             }
-            let other = call_agent(ctx, state, key, copy, operation(copy)).await;
+            let other = preview_on_agent(ctx, state, key, request, copy, operation(copy)).await;
             if is_complete(&other) {
                 return Ok((copy.clone(), other?));
             }

@@ -67,6 +67,26 @@ pub fn node_for_repository(state: &State, point: &RecoveryPoint) -> Result<NodeI
     node_for_destination(state, point.to.as_deref(), point.node)
 }
 
+/// Selects the node that previews a WAL replay on the database's node. That node does so itself if it can read the
+/// repository, because only it knows of the changes that have not been shipped or archived.
+pub fn node_for_replay_preview(
+    state: &State,
+    key: &WorkloadKey,
+    point: &RecoveryPoint,
+) -> Result<NodeId, String> {
+    let reader = node_for_repository(state, point)?;
+    let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.up);
+    let archive = (state.backups.get(key)).and_then(|row| wal_archive_config(state, key, row));
+    let database_node = archive.filter(|archive| {
+        let mut shipped_to = archive.destinations.iter().chain(&archive.handover);
+        !BackupDestination::is_local(point.to.as_deref())
+            && shipped_to.any(|(to, _)| Some(to) == point.to.as_ref())
+            && is_up(archive.node)
+            && is_up(reader)
+    });
+    Ok(database_node.map_or(reader, |archive| archive.node))
+}
+
 /// Selects a node to work on the repository to which `writer` backs up.
 pub(super) fn node_for_destination(
     state: &State,

@@ -50,7 +50,8 @@ pub use catalog::catalog_imports;
 pub use deletion::{Deletion, PRUNE_GRACE_PERIOD, deletion_warnings};
 use destinations::can_forget_now;
 pub use destinations::{
-    authorize_repository_access, is_local_only, node_for_repository, node_named, repository_host,
+    authorize_repository_access, is_local_only, node_for_replay_preview, node_for_repository,
+    node_named, repository_host,
 };
 pub use failures::open_failures;
 pub(crate) use failures::{destination_of, open_failure, open_run_numbers};
