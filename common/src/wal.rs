@@ -25,8 +25,10 @@
 //!   1777897800250-1777897830251.zst.age        the changes in an SQLite database between two times: a [`SqliteSegment`]
 //! ```
 
+use std::collections::BTreeMap;
 use std::fmt;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use crate::time::{Span, Timestamp};
@@ -135,6 +137,16 @@ pub fn is_mark(path: &str) -> bool {
     SqliteSegment::parse(name).is_some_and(SqliteSegment::is_mark)
 }
 
+/// Returns the end of each SQLite database's newest archived file, by its path. `positions` is the content of the
+/// [`POSITION_FILE`].
+pub fn archived_until(positions: &[u8]) -> BTreeMap<String, Timestamp> {
+    let (_boot_id, databases): (String, BTreeMap<String, (Timestamp, IgnoredAny)>) =
+        serde_json::from_slice(positions).unwrap_or_default();
+    (databases.into_iter())
+        .map(|(path, (until, _))| (path, until))
+        .collect()
+}
+
 /// The time range of a file of SQLite changes. It is also the file's name, such as `1777897800250-1777897830251`.
 ///
 /// Changes can be replayed as long as each segment starts at or before the end of another. A zero-length segment is a
@@ -171,14 +183,17 @@ impl SqliteSegment {
         self.from == self.until
     }
 
-    /// Returns the start of the latest gap-free run of segments, which may be given in any order. Every real gap ends
-    /// with a marker. Other missing segments were removed as too old.
-    pub fn contiguous_since(mut segments: Vec<SqliteSegment>) -> Option<Timestamp> {
+    /// Returns the start of the latest gap-free run of segments, which may be given in any order. Segments that ended by
+    /// `trimmed_until` may have been removed as too old, so only a marker shows a gap before that time.
+    pub fn contiguous_since(
+        mut segments: Vec<SqliteSegment>,
+        trimmed_until: Timestamp,
+    ) -> Option<Timestamp> {
         segments.sort_by_key(|segment| (segment.until, segment.from));
         let mut contiguous: Option<SqliteSegment> = None;
         for SqliteSegment { from, until } in segments {
             let since = contiguous
-                .filter(|range| from <= range.until || from != until)
+                .filter(|range| from <= range.until || (from != until && from <= trimmed_until))
                 .map_or(from, |range| range.from);
             contiguous = Some(SqliteSegment { from: since, until });
         }
@@ -254,8 +269,9 @@ mod tests {
         for other in ["000000010000000000000003", "00000002.history", "1-2", ""] {
             assert_eq!(SqliteSegment::parse(other), None, "{other}");
         }
-        let since =
-            |all: &[SqliteSegment]| SqliteSegment::contiguous_since(all.to_vec()).map(|at| at.0);
+        let since = |all: &[SqliteSegment]| {
+            SqliteSegment::contiguous_since(all.to_vec(), Timestamp(6)).map(|at| at.0)
+        };
         assert_eq!((since(&[]), since(&[segment(5, 5)])), (None, Some(5)));
         assert_eq!(
             since(&[segment(9, 12), segment(1, 4), segment(4, 9)]),
@@ -274,6 +290,11 @@ mod tests {
             since(&[segment(1, 1), segment(6, 9)]),
             Some(1),
             "a gap without a marker means that old segments were pruned"
+        );
+        assert_eq!(
+            since(&[segment(1, 1), segment(7, 9)]),
+            Some(7),
+            "a newer segment was lost"
         );
     }
 }

@@ -83,6 +83,10 @@ impl Backups {
         if let Err(error) = external_data::check(spec, &params.sources).await {
             return refused(error);
         }
+        // A loss of WAL counts from when it is noticed, so this backup closes only the gaps that are known by now.
+        if let Some(archive) = &params.wal {
+            super::wal_gaps::find(request, archive).await;
+        }
         let prepare = async {
             self.record_post_hook(key, post).await;
             let spool = self.prepare_sources(request, runs, pre, dump).await?;

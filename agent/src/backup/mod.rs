@@ -34,6 +34,7 @@ mod standby;
 mod tablespaces;
 pub mod wal;
 mod wal_check;
+mod wal_gaps;
 mod wal_shipping;
 mod worker;
 

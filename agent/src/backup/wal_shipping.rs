@@ -1,8 +1,8 @@
 //! Ships WAL archives from this node to the backup destinations, and checks that they hold all changes.
 //!
 //! A server requests this every 30 seconds and when the destinations change. From then on, one worker per destination
-//! ships new files as they appear, until no server has repeated the request for a while. No state is stored: the
-//! directories show what is present and what is missing.
+//! ships new files as they appear, until no server has repeated the request for a while. Shipping stores no state:
+//! the directories show what is present and what is missing.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use optimus_common::backup::{
-    ArchivedWal, BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, CollectWalParams,
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, CollectWalParams,
     ContinuousTask, FailureKind, RepositoryConfig, UnarchivedChanges, WalBacklog, WalDestination,
     WalShippingParams, WorkerJob, WorkerTask,
 };
 use optimus_common::env::Clock;
 use optimus_common::spec::backup::destination::BackupDestination;
-use optimus_common::wal::{ENCRYPTED_SUFFIX, RECIPIENT, SqliteSegment, complete_file_name};
+use optimus_common::wal::{RECIPIENT, complete_file_name};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_host::safe_tar::ConfinedDir;
 use parking_lot::Mutex;
@@ -27,12 +27,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::continuous::RESTART_DELAY;
 use super::repositories::Tunnels;
-use super::{Backups, Requester, archive_settings, failed, standby};
+use super::{Backups, Requester, archive_settings, failed, standby, wal_gaps};
 use crate::data_dir::wal_inbox;
 use crate::runtime::Runtime;
 
 /// Shipped files stay on this node for this long, so that a restore to a recent time needs no network.
-const LOCAL_RETENTION: Duration = Duration::from_secs(24 * 3600);
+pub(super) const LOCAL_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Interval at which older files are removed. The mtime of `TRIM_STAMP` records the last time.
 const TRIM_INTERVAL: Duration = Duration::from_secs(3600);
 const TRIM_STAMP: &str = ".cleared";
@@ -109,17 +109,14 @@ impl Backups {
             let log = log.clone();
             let volumes = volumes.clone();
             tokio::task::spawn_blocking(move || {
-                let archived_at = last_archived_at(&log)?;
-                Ok::<_, io::Error>((
-                    archived_at,
-                    archived_at.and_then(|archived_at| archiving_problem(&volumes, archived_at)),
-                    contiguous_since(&log, SystemTime::now()).max(created_at(&volumes)),
-                ))
+                last_archived_at(&log).map(|archived_at| {
+                    archived_at.map(|at| (archiving_problem(&volumes, at), created_at(&volumes)))
+                })
             })
         };
-        let (local_lag, continuous_since) = match status.await.map_err(io::Error::other).flatten() {
-            Ok((Some(_), local_lag, continuous_since)) => (local_lag, continuous_since),
-            Ok((None, ..)) => {
+        let (local_lag, created_at) = match status.await.map_err(io::Error::other).flatten() {
+            Ok(Some(status)) => status,
+            Ok(None) => {
                 let not_started = UnarchivedChanges {
                     since: Timestamp(0),
                     why: "WAL archiving starts with the next backup".into(),
@@ -138,6 +135,7 @@ impl Backups {
                 return failed(FailureKind::Storage, format!("{}: {error}", log.display()));
             }
         };
+        let continuous_since = wal_gaps::find(request, &log).await.max(created_at);
         let ship = |destination: &WalDestination| {
             Some((
                 destination.to.clone(),
@@ -172,7 +170,7 @@ impl Backups {
                 unarchived,
                 unshipped,
                 handed_over,
-                newest_file: tokio::task::spawn_blocking(move || newest_file(&log))
+                newest_file: tokio::task::spawn_blocking(move || wal_gaps::newest_file(&log))
                     .await
                     .ok()
                     .flatten(),
@@ -479,95 +477,6 @@ fn last_archived_at(log: &Path) -> io::Result<Option<SystemTime>> {
     Ok(Some(newest))
 }
 
-fn newest_file(log: &Path) -> Option<ArchivedWal> {
-    let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
-    let files = list(log).flat_map(|system| list(&system.path()));
-    let archived = files.filter_map(|file| {
-        let path = file.path();
-        let path = path.strip_prefix(log).ok()?.to_str()?;
-        Some(ArchivedWal {
-            path: path.strip_suffix(ENCRYPTED_SUFFIX)?.to_owned(),
-            at: timestamp(file.metadata().ok()?.modified().ok()?),
-        })
-    });
-    archived.max_by_key(|file| file.at)
-}
-
-/// Returns since when the archive has had no gap in any database. `None` if it never had one, or gaps cannot be
-/// detected.
-fn contiguous_since(log: &Path, now: SystemTime) -> Option<Timestamp> {
-    let segment = |file: &fs::DirEntry| {
-        SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?)
-    };
-    let since = |system: fs::DirEntry| {
-        let files: Vec<fs::DirEntry> = fs::read_dir(system.path())
-            .into_iter()
-            .flatten()
-            .flatten()
-            .collect();
-        SqliteSegment::contiguous_since(files.iter().filter_map(segment).collect())
-            .or_else(|| after_gap(&files, now))
-    };
-    fs::read_dir(log).ok()?.flatten().filter_map(since).max()
-}
-
-/// Returns when PostgreSQL archived the first segment after the last gap. Gaps between old segments are ignored,
-/// because shipped files are trimmed.
-fn after_gap(files: &[fs::DirEntry], now: SystemTime) -> Option<Timestamp> {
-    let modified_at = |file: &fs::DirEntry| file.metadata().ok()?.modified().ok();
-    let mut segments: Vec<SegmentFile<'_>> = files.iter().filter_map(SegmentFile::new).collect();
-    // A complete segment replaces its parts.
-    segments.sort_by(|a, b| (&a.name, a.is_part).cmp(&(&b.name, b.is_part)));
-    segments.dedup_by(|a, b| a.name == b.name);
-    let gaps = segments.windows(2).filter(|pair| {
-        let (before, next) = (&pair[0], &pair[1]);
-        // PostgreSQL archives the segments of a timeline in order, so it will not complete the earlier one.
-        let was_skipped = before.is_part && before.name.get(..8) == next.name.get(..8);
-        !next.is_part
-            && (was_skipped || !is_consecutive(&before.name, &next.name))
-            && modified_at(before.file).is_some_and(|at| was_skipped || at + LOCAL_RETENTION > now)
-    });
-    gaps.filter_map(|pair| modified_at(pair[1].file).map(timestamp))
-        .max()
-}
-
-/// An archived PostgreSQL segment, or a captured part of one.
-struct SegmentFile<'a> {
-    name: String,
-    is_part: bool,
-    file: &'a fs::DirEntry,
-}
-
-impl<'a> SegmentFile<'a> {
-    fn new(file: &'a fs::DirEntry) -> Option<Self> {
-        let file_name = file.file_name();
-        let stem = file_name.to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?;
-        let name = complete_file_name(stem).unwrap_or(stem);
-        (name.len() == 24).then(|| SegmentFile {
-            name: name.to_owned(),
-            is_part: name != stem,
-            file,
-        })
-    }
-}
-
-/// Whether no segment can be missing between two segment names. A new timeline may start at any position.
-fn is_consecutive(before: &str, next: &str) -> bool {
-    let hex_field = |name: &str, n: usize| {
-        name.get(n * 8..n * 8 + 8)
-            .and_then(|hex_field| u32::from_str_radix(hex_field, 16).ok())
-    };
-    let [(timeline, high, low), (next_timeline, next_high, next_low)] =
-        [before, next].map(|name| (hex_field(name, 0), hex_field(name, 1), hex_field(name, 2)));
-    // The range of the low number depends on the segment size.
-    let is_next = |number: Option<u32>, next: Option<u32>| {
-        number.and_then(|number| number.checked_add(1)) == next
-    };
-    timeline != next_timeline
-        || (high == next_high && is_next(low, next_low))
-        || (is_next(high, next_high) && next_low == Some(0))
-}
-
 /// Returns the changes that PostgreSQL has not archived, or never will. It last archived a file at `archived_at`.
 fn archiving_problem(volumes: &[PathBuf], archived_at: SystemTime) -> Option<UnarchivedChanges> {
     if let Some(setting) = why_archiving_is_off(volumes) {
@@ -712,54 +621,6 @@ mod tests {
         );
         touch(wal.join("000000010000000000000003"), 220);
         assert_eq!(archive_lag_since(&[volume], archived_at), Some(at(200)));
-        assert_eq!(contiguous_since(&log, at(1000)), None);
-        for (file, seconds) in [
-            ("0000000100000000000000FE", 300),
-            ("0000000100000000000000FF", 301),
-            ("000000010000000100000000", 302),
-        ] {
-            touch(log.join(format!("7/{file}.zst.age")), seconds);
-        }
-        let gap = Some(timestamp(at(300)));
-        assert_eq!(
-            contiguous_since(&log, at(1000)),
-            gap,
-            "the gap after the first segment must be detected"
-        );
-        touch(log.join("7/000000020000000100000005.zst.age"), 400);
-        touch(
-            log.join("7/000000020000000100000007.unfinished-1777897800250.zst.age"),
-            500,
-        );
-        assert_eq!(
-            contiguous_since(&log, at(1000)),
-            gap,
-            "a new timeline must not count as a gap"
-        );
-        for (system, segment) in [
-            (8, (1, 5)),
-            (8, (5, 9)),
-            (9, (2, 3)),
-            (9, (4, 4)),
-            (9, (4, 8)),
-        ] {
-            let at = |moment: u64| Timestamp(1_777_897_800_000 + moment);
-            let segment = SqliteSegment {
-                from: at(segment.0),
-                until: at(segment.1),
-            };
-            fs::create_dir_all(log.join(system.to_string())).unwrap();
-            fs::write(
-                log.join(format!("{system}/{segment}{ENCRYPTED_SUFFIX}")),
-                "",
-            )
-            .unwrap();
-        }
-        assert_eq!(
-            contiguous_since(&log, at(1000)),
-            Some(Timestamp(1_777_897_800_004)),
-            "the latest gap of any database must be reported"
-        );
     }
 
     #[test]
@@ -794,25 +655,5 @@ mod tests {
             None,
             "a FIFO must be ignored without blocking"
         );
-    }
-
-    #[test]
-    fn segment_that_was_only_captured_in_part_is_a_gap() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join("7")).unwrap();
-        for (added, has_gap) in [
-            ("000000010000000000000004.unfinished-1", false),
-            ("000000010000000000000005.unfinished-2", false),
-            ("000000020000000000000005", false),
-            ("000000010000000000000005", true),
-            ("000000010000000000000004", false),
-        ] {
-            fs::write(dir.path().join(format!("7/{added}{ENCRYPTED_SUFFIX}")), "").unwrap();
-            assert_eq!(
-                contiguous_since(dir.path(), SystemTime::now()).is_some(),
-                has_gap,
-                "{added}"
-            );
-        }
     }
 }

@@ -22,10 +22,18 @@ struct Notes(Sandbox);
 impl Notes {
     /// Starts a database whose archive in `disk` continues its newest backup.
     fn start() -> Self {
+        Self::with_storage_nodes(&[])
+    }
+
+    /// Like `start`, and also sends copies to these nodes.
+    fn with_storage_nodes(nodes: &[&str]) -> Self {
         let mut sandbox = Sandbox::new();
         sandbox.server();
-        let ports = format!("{}-{}", sandbox.workload_ports, sandbox.workload_ports + 9);
-        sandbox.another_agent("host", 1, &ports);
+        for (index, name) in ["host"].iter().chain(nodes).enumerate() {
+            let first = usize::from(sandbox.workload_ports) + index * 10;
+            sandbox.another_agent(name, index + 1, &format!("{first}-{}", first + 9));
+        }
+        let copies: Vec<_> = nodes.iter().map(|name| format!("node:{name}")).collect();
         let to = sandbox.path("disk");
         fs::create_dir(&to).unwrap();
         let file = format!(
@@ -34,7 +42,8 @@ impl Notes {
             cpu = 0.1
             run = 'exec python3 app.py'
             volumes = ['data']
-            backup = {{ to = {to:?}, continuous = 'sqlite' }}"
+            constraints = ['node.name = host']
+            backup = {{ to = {to:?}, copies_to = {copies:?}, continuous = 'sqlite' }}"
         );
         let dir = sandbox.project("db", &[("optimus.toml", &file), ("app.py", APP)]);
         let notes = Notes(sandbox);
@@ -89,6 +98,26 @@ impl Notes {
         let overview = self.run("backup --json").expect(0).json();
         overview["items"][0]["wal_destinations"][0]["up_to_date"] == true
     }
+
+    /// Stops the database with a row that it could not archive, because the disk was not mounted.
+    fn stop_during_an_outage(&self) {
+        let [mounted, unmounted] = ["disk", "unmounted"].map(|name| self.0.path(name));
+        fs::rename(&mounted, &unmounted).unwrap();
+        fs::create_dir(&mounted).unwrap();
+        self.sql("insert into notes values ('not archived')");
+        self.run("stop db").expect(0);
+        let record = self.0.path("host/backups/.unarchived/shop/prod/db");
+        wait_for("the follower to end", || record.exists().then_some(()));
+        fs::rename(&unmounted, &mounted).unwrap();
+    }
+}
+
+/// Waits until the overview reports a gap in the WAL. An automatic backup is not due within five minutes of a manual one.
+pub(crate) fn wait_for_reported_gap(sandbox: &Sandbox) {
+    wait_for_within(Duration::from_secs(90), "the gap to be reported", || {
+        let overview = sandbox.run(&["backup"]).expect(0).stdout;
+        overview.contains("the WAL has a gap").then_some(())
+    });
 }
 
 #[test]
@@ -145,14 +174,7 @@ fn check_reads_the_wal_that_restores_need() {
 fn restore_refuses_a_time_at_which_changes_could_not_be_archived() {
     let notes = Notes::start();
     notes.archive_row();
-    let [mounted, unmounted] = ["disk", "unmounted"].map(|name| notes.0.path(name));
-    fs::rename(&mounted, &unmounted).unwrap();
-    fs::create_dir(&mounted).unwrap();
-    notes.sql("insert into notes values ('not archived')");
-    notes.run("stop db").expect(0);
-    let record = notes.0.path("host/backups/.unarchived/shop/prod/db");
-    wait_for("the follower to end", || record.exists().then_some(()));
-    fs::rename(&unmounted, &mounted).unwrap();
+    notes.stop_during_an_outage();
 
     notes.run("stack restore shop/prod --at 0s --yes").expect(5);
     let refused = notes.run("backup restore db --at 0s --yes");
@@ -207,4 +229,38 @@ fn restore_to_the_present_includes_a_change_that_is_not_archived_yet() {
     std::thread::sleep(Duration::from_secs(3));
     notes.run("backup restore db --at 0s --yes").expect(0);
     assert_eq!(notes.sql("select count(*) from notes"), "2");
+}
+
+#[test]
+fn copy_on_a_storage_node_does_not_hide_an_outage_from_the_preview() {
+    let notes = Notes::with_storage_nodes(&["vault"]);
+    notes.archive_row();
+    wait_for("the replication", || {
+        let overview = notes.run("backup --json").expect(0).json();
+        let item = &overview["items"][0];
+        (item["copies"][0]["missing"] == 0 && item["wal_destinations"][1]["up_to_date"] == true)
+            .then_some(())
+    });
+    notes.stop_during_an_outage();
+    let refused = notes.run("stack restore shop/prod --at 0s --yes");
+    let refused = refused.expect(5).stderr;
+    assert!(refused.contains("nothing was changed"), "{refused}");
+    assert_eq!(notes.sql("select count(*) from notes"), "2");
+}
+
+#[test]
+fn lost_file_is_reported_without_a_check() {
+    let notes = Notes::start();
+    let file = notes.archive_row();
+    wait_for("the archive to be complete", || {
+        notes.is_up_to_date().then_some(())
+    });
+    fs::remove_file(file).unwrap();
+    wait_for_reported_gap(&notes.0);
+    notes.run("backup run db").expect(0);
+    wait_for("the new backup to close the gap", || {
+        notes.is_up_to_date().then_some(())
+    });
+    notes.run("backup restore db --at 0s --yes").expect(0);
+    assert_eq!(notes.sql("select count(*) from notes"), "1");
 }

@@ -462,9 +462,9 @@ fn read_progress(archive_dir: &Path) -> (String, BTreeMap<String, (Timestamp, Sa
 
 /// Returns the time up to which each database was archived in this directory, by its ID.
 pub(crate) fn archived_until(archive_dir: &Path) -> BTreeMap<u64, Timestamp> {
-    let (_, progress) = read_progress(archive_dir);
-    (progress.iter())
-        .map(|(name, (until, _))| (database_id(name), *until))
+    let text = fs::read(archive_dir.join(POSITION_FILE)).unwrap_or_default();
+    (optimus_common::wal::archived_until(&text).into_iter())
+        .map(|(name, until)| (database_id(&name), until))
         .collect()
 }
 
