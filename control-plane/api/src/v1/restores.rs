@@ -6,6 +6,7 @@ use axum::response::Response;
 use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
 use optimus_common::backup::{BackupOperation, BackupTaskOutput, NOT_MOUNTED, RESTORE_WILL_FAIL};
 use optimus_common::{Timestamp, WorkloadKey};
+use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_core::backups::drift::{self, DriftError};
 use optimus_core::backups::{
     AmbiguousRestore, Removals, alternatives, incomplete_load_before, last_sound_backup, rescan,
@@ -25,6 +26,7 @@ use crate::request::lookup::find_node;
 
 /// How far a client's clock may be ahead when it requests a restore to the present.
 const CLOCK_SKEW_MAX: optimus_common::Span = optimus_common::Span::secs(10);
+const NODE_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Selects the recovery point for a restore request. Unless the request names one, a copy at another destination
 /// substitutes for an unavailable or damaged original.
@@ -355,7 +357,17 @@ async fn preview_on_agent(
         false => optimus_core::backups::node_for_repository(state, point),
     };
     let node = node.map_err(ApiError::conflict)?;
-    call_agent_on(ctx, state, key, point, node, operation).await
+    // Another node would retry for minutes if the repository's node has just stopped.
+    let repository_is_down = async {
+        while alternatives::is_reachable(&ctx.store().state(), point) {
+            tokio::time::sleep(NODE_POLL_INTERVAL).await;
+        }
+    };
+    let is_direct = optimus_core::backups::node_for_repository(state, point) == Ok(node);
+    tokio::select! {
+        result = call_agent_on(ctx, state, key, point, node, operation) => result,
+        () = repository_is_down, if !is_direct => Err(AgentCallError::NotConnected.into()),
+    }
 }
 
 /// Previews `point`. If that fails or finds a gap in the WAL, a copy substitutes for an unnamed backup.
