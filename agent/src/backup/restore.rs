@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use optimus_common::backup::{
     BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, FailureKind, ReplayParams,
-    RepositoryConfig, RestoreParams, RestoreSummary, WAL_NOT_COLLECTED,
+    RepositoryConfig, RestoreParams, RestoreSummary, WAL_GAP, WAL_NOT_COLLECTED,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::{WorkloadSpec, database};
@@ -159,6 +159,14 @@ impl Backups {
         let must_be_exact = request.fetch_only || request.new_database_volume.is_some();
         if let Some(until) = until.filter(|_| must_be_exact) {
             restored = prefetch::refuse_inexact(restored, snapshot, until);
+        }
+        if let BackupEvent::Done(BackupTaskOutput::Restored(summary)) = &restored
+            && let Some((reached, time)) = summary.replay_end.as_ref().zip(request.must_reach)
+            && let Some(missing) = reached.gap_before(time)
+        {
+            let message =
+                format!("{WAL_GAP} {missing} on cannot be restored, because it is missing");
+            restored = failed(FailureKind::Incomplete, message);
         }
         if *in_place
             && !*dry_run

@@ -556,6 +556,7 @@ pub(super) mod tests {
             cancelled: false,
             fetch_only: false,
             new_database_volume: None,
+            must_reach: None,
             task: BackupOperation::Usage,
         }
     }

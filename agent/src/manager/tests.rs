@@ -678,6 +678,7 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         cancelled: true,
         fetch_only: false,
         new_database_volume: None,
+        must_reach: None,
         task,
     }
 }

@@ -264,11 +264,15 @@ impl WalReplayEnd {
         lacks_pending || has_new_gap || self.is_after_result(result)
     }
 
+    /// Returns the time of the last change that a restore replayed. `result` is its message.
+    pub fn last_change(result: &str) -> Option<Timestamp> {
+        let (_, rest) = result.split_once(LAST_CHANGE)?;
+        let at: jiff::Timestamp = rest.split([',', ';']).next()?.parse().ok()?;
+        u64::try_from(at.as_millisecond()).ok().map(Timestamp)
+    }
+
     fn is_after_result(&self, result: &str) -> bool {
-        let delivered = result.split_once(LAST_CHANGE).and_then(|(_, rest)| {
-            let at: jiff::Timestamp = rest.split([',', ';']).next()?.parse().ok()?;
-            u64::try_from(at.as_millisecond()).ok().map(Timestamp)
-        });
+        let delivered = Self::last_change(result);
         (delivered.is_some() || result.contains(NO_CHANGES)) && delivered < self.last
     }
 }

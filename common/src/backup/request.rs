@@ -25,7 +25,7 @@ pub const PARTLY_LOADED: &str = "the backup may be partly loaded";
 pub const RESTORE_WILL_FAIL: &str = "the restore will fail: ";
 /// The start of the error of a restore or a drill whose backup was taken before its database was created.
 pub const NO_DATABASE: &str = "the backup does not contain an initialized database";
-/// The start of the error of a check or a drill that has found a gap in the WAL.
+/// The start of the error of a check, a drill or a volume move that has found a gap in the WAL.
 pub const WAL_GAP: &str = "the changes from WAL segment";
 /// The start of the error for an archived file whose content has changed.
 pub const CORRUPT_WAL: &str = "the archived WAL is corrupt";
@@ -85,6 +85,9 @@ pub struct BackupRequest {
     /// [`RESTORE_AS_ATTRIBUTE`](crate::spec::database::RESTORE_AS_ATTRIBUTE) read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_database_volume: Option<Name>,
+    /// A restore fails, and changes nothing, if a gap in the WAL ends its replay before this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub must_reach: Option<Timestamp>,
     pub task: BackupOperation,
 }
 

@@ -12,6 +12,7 @@ mod engine;
 mod failover;
 mod freeze;
 mod lifecycle;
+mod lost_node;
 mod new_cluster;
 mod recreated_volumes;
 mod schedule;

@@ -10,7 +10,7 @@ use optimus_tests::harness::{CliOutput, Sandbox, wait_for, wait_for_within};
 use crate::lifecycle::sqlite_query;
 
 /// Keeps the database open, so that its WAL stays.
-const APP: &str = r#"
+pub(crate) const APP: &str = r#"
 import os, sqlite3, time
 db = sqlite3.connect(os.path.join(os.environ["OPTIMUS_VOLUME_DATA"], "notes.db"), isolation_level=None)
 db.executescript("pragma journal_mode=wal; create table if not exists notes (text)")

@@ -119,8 +119,8 @@ fn check_no_restore_between(
     {
         None => Ok(()),
         Some(at) => Err(io::Error::other(format!(
-            "an earlier state was restored at {at}, and there is no backup since then; choose a time before that restore, or create \
-             a backup first"
+            "an earlier state was restored at {at}, and no backup was taken between then and the requested time; choose a time \
+             before that restore, or after the next backup"
         ))),
     }
 }

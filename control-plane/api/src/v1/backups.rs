@@ -426,10 +426,9 @@ pub(crate) async fn drill_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
         json::parse(&bytes)?
     };
     request_run(&ctx, &bytes, &key, |state| {
+        let newest = newest_in(state, &key, copies_in.as_deref())?;
         Ok(BackupTask::Drill {
-            snapshot: newest_in(state, &key, copies_in.as_deref())?
-                .snapshot
-                .clone(),
+            snapshot: backup_row(state, &key)?.wal_base(newest).snapshot.clone(),
         })
     })
     .await

@@ -34,6 +34,12 @@ pub fn is_damaged(
     row: &BackupRow,
     point: &RecoveryPoint,
 ) -> bool {
+    last_read_found(row, point, &[UNREADABLE_BACKUP, CORRUPT_WAL])
+        || corruption::find(state, key, point).is_some()
+}
+
+/// Returns whether the last restore or restore test of a backup failed with one of these errors.
+pub(crate) fn last_read_found(row: &BackupRow, point: &RecoveryPoint, errors: &[&str]) -> bool {
     let last_read = row.runs.iter().rfind(|run| {
         matches!(
             run.task,
@@ -41,9 +47,7 @@ pub fn is_damaged(
         ) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
             && point_of(row, &run.task).is_some_and(|read| read.snapshot == point.snapshot)
     });
-    last_read.is_some_and(|run| {
-        run.message.contains(UNREADABLE_BACKUP) || run.message.contains(CORRUPT_WAL)
-    }) || corruption::find(state, key, point).is_some()
+    last_read.is_some_and(|run| errors.iter().any(|error| run.message.contains(error)))
 }
 
 /// Returns the ID of an undamaged copy if the backup is damaged, and otherwise the backup's own.

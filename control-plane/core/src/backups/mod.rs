@@ -79,7 +79,8 @@ pub(crate) use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
-    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config,
+    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, replay_limit, request_base_backup,
+    wal_archive_config,
 };
 pub use wal_status::{
     WalTarget, record_broken_wal, record_wal_verification, unknown_backlog, update_wal_status,
@@ -686,7 +687,7 @@ pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<Rec
         BackupTask::Check {
             secondary_destination,
             ..
-        } => row.newest_in(secondary_destination.as_deref()),
+        } => (row.newest_in(secondary_destination.as_deref())).map(|newest| row.wal_base(newest)),
         BackupTask::Copy { to } => snapshots_to_copy(row, to).first().and_then(by_id),
     }
 }

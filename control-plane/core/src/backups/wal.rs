@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use optimus_common::backoff::Backoff;
-use optimus_common::spec::BackupPolicy;
 use optimus_common::spec::backup::destination::BackupDestination;
+use optimus_common::spec::{BackupPolicy, ContinuousDatabase};
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{destinations, policy, zero_if_future};
-use crate::state::{BackupRow, BackupStep, BackupTask, Feature, RecoveryPoint, State, Trigger};
+use crate::state::{
+    BackupRow, BackupStep, BackupTask, Feature, RecoveryPoint, Rewind, State, Trigger,
+};
 
 /// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
 pub const DEFAULT_RPO: Span = Span::secs(15 * 60);
@@ -83,9 +85,25 @@ pub fn has_wal_gap(row: &BackupRow, begins: Timestamp) -> bool {
         .points
         .iter()
         .filter(|point| point.continuous)
-        .map(|point| point.at)
+        .map(|point| row.wal_base(point).at)
         .max();
     newest.is_some_and(|newest| newest < begins)
+}
+
+/// Returns the latest restore since `point` that the WAL cannot be replayed past. The archive of SQLite does not record
+/// a restore, so a replay to its `to` gives the most recent data: that which the workload had at its `at`.
+pub fn replay_limit(state: &State, key: &WorkloadKey, point: &RecoveryPoint) -> Option<Rewind> {
+    policy(state, key)
+        .filter(|(_, policy)| policy.continuous == Some(ContinuousDatabase::Sqlite))?;
+    let row = state.backups.get(key)?;
+    let is_later = |restore: &Rewind| point.continuous && restore.at >= point.reported_at;
+    let mut undone = (row.runs.iter())
+        .filter(|run| run.undo.is_some())
+        .map(|run| Rewind {
+            to: run.created_at,
+            at: run.created_at,
+        });
+    (row.rewinds.last().copied().filter(is_later)).or_else(|| undone.find(is_later))
 }
 
 /// Requests a new base backup after a WAL gap.
@@ -103,8 +121,11 @@ pub fn request_base_backup(
     let may_begin = last.is_none_or(|run| {
         // The automatic first backup may have run before the application created its database.
         let was_first = run.number == 1 && run.trigger == Trigger::Schedule;
+        let precedes_restore =
+            (row.rewinds.last()).is_some_and(|restore| run.created_at < restore.at);
         run.phase.is_final()
             && (was_first
+                || precedes_restore
                 || now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL)
     });
     (may_begin && has_wal_gap(row, begins)).then(|| base_backup_step(key, row))

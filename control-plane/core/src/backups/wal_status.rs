@@ -126,8 +126,8 @@ pub fn record_wal_verification(
     let Some(point) = point_of(row, task).cloned() else {
         return;
     };
-    // A restore may end before the newest WAL, and names its gaps differently.
-    let causes = match is_verification {
+    // A user's restore may end before the newest WAL, and names its gaps differently.
+    let causes = match is_verification || task.is_restore_for_move() {
         true => &[WAL_GAP, NO_WAL_KEY, CORRUPT_WAL][..],
         false => &[CORRUPT_WAL],
     };
@@ -168,6 +168,7 @@ fn status_if_broken(row: &BackupRow, to: Option<&str>) -> Option<WalStatus> {
     let newest = points
         .rev()
         .find(|point| point.continuous && point.to.as_deref() == to)?;
+    let newest = row.wal_base(newest);
     row.broken_wal
         .contains(&newest.snapshot)
         .then(|| WalStatus {

@@ -686,6 +686,17 @@ impl BackupRow {
             .rev()
             .find(|point| point.copy_destination() == copies_in)
     }
+    /// Returns the backup that the current WAL continues in the repository whose newest backup is `newest`. After a restore
+    /// to an earlier time, that is an older one.
+    pub fn wal_base<'a>(&'a self, newest: &'a Arc<RecoveryPoint>) -> &'a Arc<RecoveryPoint> {
+        let is_current = |point: &RecoveryPoint| !self.is_rewound(point, Timestamp(u64::MAX));
+        if !newest.continuous || is_current(newest) {
+            return newest;
+        }
+        (self.points.iter())
+            .rfind(|point| point.continuous && point.same_repository(newest) && is_current(point))
+            .unwrap_or(newest)
+    }
     /// Finds a point by a unique ID prefix of at least 6 characters.
     pub fn point_by_prefix(&self, id: &str) -> Option<&Arc<RecoveryPoint>> {
         let mut found = self

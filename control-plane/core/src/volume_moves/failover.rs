@@ -18,7 +18,7 @@ use super::plan::{
     DEFAULT_DEADLINE, MoveRequest, check_target, local_data_left, moving_together, plan_move,
     unread_repositories,
 };
-use super::recovery::{Outage, is_reachable, latest_backup};
+use super::recovery::{Outage, found_damage, is_reachable, latest_backup};
 use super::{CANCELLED, MoveDecision, users};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
@@ -29,7 +29,7 @@ use crate::{backups, scheduler};
 
 /// Maximum number of attempts during one outage of a node.
 const ATTEMPTS_MAX: u32 = 3;
-/// Delay after an attempt that failed.
+/// Delay after an attempt that failed, unless it found damage that the next one avoids.
 const RETRY_DELAY: Span = Span::secs(300);
 
 /// The reason why a failover is not possible, and the next step.
@@ -193,6 +193,7 @@ impl<'a> FailoverCandidate<'a> {
 
     fn retry_at(&self, now: Timestamp) -> Timestamp {
         self.failed_attempt()
+            .filter(|(row, _)| !found_damage(&row.result))
             .map_or(now, |(row, _)| zero_if_future(row.since, now) + RETRY_DELAY)
     }
 

@@ -29,6 +29,7 @@ use crate::state::{
 pub use drains::{blocks_drain, remaining_volumes};
 pub use failover::{FailoverCandidate, FailoverRefusal, begin_failover};
 pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, plan_move};
+pub use recovery::must_reach;
 pub(crate) use recovery::surviving_backup;
 pub use status::status;
 
@@ -169,7 +170,15 @@ impl MoveContext<'_> {
                     } else {
                         "restoring"
                     };
-                    return Err(format!("{what} the data failed: {}", run.message));
+                    let advice = match row.source == VolumeSource::Backup
+                        && recovery::found_damage(&run.message)
+                    {
+                        true => {
+                            "; another attempt uses an intact copy, or states the larger loss first"
+                        }
+                        false => "",
+                    };
+                    return Err(format!("{what} the data failed: {}{advice}", run.message));
                 }
                 _ => {
                     decision.commands.extend(self.end_stuck_runs(&run, new_id));
@@ -434,6 +443,21 @@ impl MoveContext<'_> {
             .find(|key| !is_ready(key))
     }
 
+    /// Returns how long before `lost_at` a gap in the WAL ended one of the move's restores. Zero if there was none.
+    fn loss_at_gap(self, lost_at: Timestamp) -> Span {
+        let owners = users(self.state, self.row.keys(self.key));
+        let rows = (owners.iter()).filter_map(|owner| self.state.backups.get(&owner.key));
+        let losses = rows.filter_map(|row| {
+            let run = (row.runs.iter()).rfind(|run| run.task.is_restore_for_move())?;
+            let point = crate::backups::point_of(row, &run.task)?;
+            let has_gap =
+                run.created_at >= lost_at && WalReplayEnd::has_gap_before(&run.message, lost_at);
+            has_gap
+                .then(|| lost_at.since(WalReplayEnd::last_change(&run.message).unwrap_or(point.at)))
+        });
+        losses.max().unwrap_or_default()
+    }
+
     /// Ends a move whose volumes are on the target. They stay there even if a service does not become ready, because it
     /// may have written to them.
     fn finish(self, now: Timestamp, decision: &mut MoveDecision) -> Option<VolumeMoveStep> {
@@ -441,11 +465,14 @@ impl MoveContext<'_> {
         let from = self.state.volume_node_name(self.row.from);
         let moved = match self.row.failover {
             None => format!("moved to {to}"),
-            Some(failover) => format!(
-                "failed over to {to} and lost up to {} of changes before {} (the old data stays on {from})",
-                failover.loss.human(),
-                failover.lost_at
-            ),
+            Some(failover) => {
+                let loss = failover.loss.max(self.loss_at_gap(failover.lost_at));
+                format!(
+                    "failed over to {to} and lost up to {} of changes before {} (the old data stays on {from})",
+                    loss.human(),
+                    failover.lost_at
+                )
+            }
         };
         let until = zero_if_future(self.row.since, now) + READY_TIMEOUT;
         let result = match self.unready_service() {

@@ -8,7 +8,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::units::Bytes;
 use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 
-use super::recovery::{Outage, VolumeBackup, is_reachable, latest_backup};
+use super::recovery::{Outage, VolumeBackup, is_reachable, latest_backup, replay_until};
 use super::{is_up, users};
 use crate::backups::rescan::{self, UnreadRepository};
 use crate::state::{
@@ -313,7 +313,13 @@ fn select_backups(
             ));
             continue;
         };
-        losses.push(match point.continuous {
+        let has_gap =
+            (state.backups.get(owner)).is_some_and(|row| row.broken_wal.contains(&point.snapshot));
+        losses.push(match replay_until(state, owner, &point, now).is_some() {
+            true if has_gap => format!(
+                "Volume {} will be restored from the backup of {} and its archived WAL, which has a gap. Changes after the gap will be lost.",
+                member.name, point.at
+            ),
             true => format!(
                 "Volume {} will be restored from the backup of {} and its archived WAL. Changes that were not archived will be lost.",
                 member.name, point.at
@@ -359,7 +365,7 @@ fn select_backups(
             volumes.iter().map(|name| format!("/{name}")).collect()
         };
         let snapshot = point.snapshot.clone();
-        let until = point.continuous.then_some(now);
+        let until = replay_until(state, owner, &point, now);
         (
             owner.clone(),
             BackupTask::Restore {

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_WAL, UNREADABLE_BACKUP, WAL_GAP};
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 
 use super::is_up;
-use crate::backups;
-use crate::state::{BackupRow, RecoveryPoint, State, VolumeKey};
+use crate::backups::{self, alternatives::last_read_found};
+use crate::state::{BackupRow, BackupRun, BackupTask, Feature, RecoveryPoint, State, VolumeKey};
 
 /// The loss of a node.
 #[derive(Debug, Clone, Copy)]
@@ -69,8 +70,10 @@ pub(super) fn latest_backup<'a>(
             });
         backups.max_by_key(|backup| {
             (
+                !last_read_found(row, &backup.point, &[CORRUPT_BACKUP, UNREADABLE_BACKUP]),
                 backup.complete_until,
                 backup.point.at,
+                !last_read_found(row, &backup.point, &[CORRUPT_WAL]),
                 backup.point.copy_of.is_none(),
             )
         })
@@ -123,8 +126,59 @@ fn complete_until(
     // The status of a directory describes the lost node's own.
     let is_other_directory =
         BackupDestination::is_local(point.to.as_deref()) && point.node != outage.node;
-    if !point.continuous || !is_archiving(state, owner) || is_other_directory {
+    let is_broken = row.broken_wal.contains(&point.snapshot);
+    if !point.continuous || !is_archiving(state, owner) || is_other_directory || is_broken {
         return backup_at;
     }
-    backups::wal_complete_until(row, point.to.as_deref(), outage.at).max(backup_at)
+    let archived_until = backups::wal_complete_until(row, point.to.as_deref(), outage.at);
+    backups::replay_limit(state, owner, point)
+        .map_or(archived_until, |restore| restore.at.min(archived_until))
+        .max(backup_at)
+}
+
+/// Returns the time to which a move replays the WAL of `point`. `None` restores the backup alone.
+pub(super) fn replay_until(
+    state: &State,
+    owner: &WorkloadKey,
+    point: &RecoveryPoint,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let row = state.backups.get(owner).filter(|_| point.continuous)?;
+    // Unlike a gap, a corrupt file fails the whole replay.
+    if last_read_found(row, point, &[CORRUPT_WAL]) {
+        return None;
+    }
+    Some(backups::replay_limit(state, owner, point).map_or(now, |restore| restore.to))
+}
+
+/// Returns the time that a move's restore must reach without a gap in the WAL, or it would lose more than was accepted.
+/// The failure marks that WAL as broken, so the next attempt uses another destination or announces the larger loss.
+pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option<Timestamp> {
+    let BackupTask::Restore {
+        until: Some(until), ..
+    } = run.task
+    else {
+        return None;
+    };
+    let mut moves = state.volume_moves.values();
+    let moving = moves.find(|row| row.run.as_ref().is_some_and(|(_, id)| *id == run.id))?;
+    let row = state.backups.get(owner)?;
+    let point = backups::point_of(row, &run.task)?;
+    let accepted = match moving.failover {
+        Some(failover) => failover.must_reach?,
+        None => {
+            let node = moving.from;
+            let at = (state.nodes.get(&node)).map_or(moving.started_at, |node| node.changed_at);
+            complete_until(state, owner, row, point, Outage { node, at })
+        }
+    };
+    let accepted = accepted.min(until);
+    (accepted > point.at && state.supports(Feature::RetentionTerms)).then_some(accepted)
+}
+
+/// Returns whether a restore failed for a reason that makes the next move choose differently.
+pub(super) fn found_damage(message: &str) -> bool {
+    [WAL_GAP, CORRUPT_WAL, CORRUPT_BACKUP]
+        .iter()
+        .any(|error| message.contains(error))
 }

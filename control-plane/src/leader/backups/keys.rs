@@ -338,6 +338,7 @@ impl BackupKeys {
             cancelled: false,
             fetch_only: false,
             new_database_volume: None,
+            must_reach: None,
             task,
         })
     }

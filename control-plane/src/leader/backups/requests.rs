@@ -145,13 +145,6 @@ pub fn request_for_run(
             let reads_data = run.trigger == Trigger::Request
                 || !matches!(to, Some(Ok(destination::BackupDestination::S3(_))));
             let points = row.into_iter().flat_map(|row| &row.points);
-            // No SQLite WAL leads past a restore. The automatic backup that follows it does.
-            let is_sqlite = backup_policy.is_some_and(|policy| {
-                policy.continuous == Some(optimus_common::spec::ContinuousDatabase::Sqlite)
-            });
-            let restored_at = row
-                .and_then(|row| row.rewinds.last())
-                .map(|rewind| rewind.at);
             BackupOperation::Check {
                 expected: points
                     .filter(|other| {
@@ -165,7 +158,8 @@ pub fn request_for_run(
                     .as_ref()
                     .filter(|point| point.continuous)
                     .filter(|point| row.is_some_and(|row| !row.is_rewound(point, run.created_at)))
-                    .filter(|point| !(is_sqlite && restored_at > Some(point.at)))
+                    // The automatic backup that follows such a restore leads to the present.
+                    .filter(|point| backups::replay_limit(state, key, point).is_none())
                     .map(|point| (point.snapshot.clone(), run.created_at)),
                 read_wal_since: row.zip(point.as_ref()).and_then(|(row, point)| {
                     backups::wal_to_read_since(row, point, part.filter(|_| reads_data))
@@ -250,9 +244,11 @@ pub fn request_for_run(
             let abandoned = point
                 .as_ref()
                 .filter(|point| row.is_some_and(|row| row.is_rewound(point, run.created_at)));
+            let limit = (point.as_ref()).and_then(|point| backups::replay_limit(state, key, point));
+            let latest = limit.map_or(run.created_at, |restore| restore.to);
             BackupOperation::Drill(DrillParams {
                 snapshot: snapshot.clone(),
-                until: until(Some(abandoned.map_or(run.created_at, |point| point.at))),
+                until: until(Some(abandoned.map_or(latest, |point| point.at))),
                 check,
                 timeout: drill.within,
             })
@@ -278,6 +274,7 @@ pub fn request_for_run(
         fetch_only: run.phase == BackupPhase::Fetching,
         new_database_volume: backups::new_database::volume_for_agent(state, run, node)
             .map_err(|error| error.to_string())?,
+        must_reach: optimus_core::volume_moves::must_reach(state, key, run),
         ..request
     })
 }

@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use optimus_tests::harness::{CliOutput, wait_for};
+use optimus_tests::harness::{CliOutput, wait_for, wait_for_within};
 
 use super::{Postgres, database_in};
 use crate::sqlite_archive::wait_for_reported_gap;
@@ -239,4 +240,33 @@ fn emptied_archive_is_reported_without_a_check() {
     });
     shop.db.restore(&["--at", "0s", "--yes"]);
     assert_eq!(shop.rows(), "2");
+}
+
+#[test]
+fn checks_follow_the_wal_of_a_restore_to_before_the_newest_backup() {
+    let shop = Shop::start();
+    let [_, needed, _] = [(); 3].map(|()| shop.archive_row());
+    let before = shop.db.recovery_target();
+    shop.archive_row();
+    shop.run("backup run db").expect(0);
+    shop.db.restore(&["--at", &before, "--yes"]);
+    shop.archive_row();
+    let commands = ["backup check db", "backup test-restore db"];
+    for command in commands {
+        shop.run(command).expect(0);
+    }
+    let newest_backup =
+        || shop.run("backup ls db --json").expect(0).json()["items"][0]["at"].clone();
+    let abandoned = newest_backup();
+    fs::remove_file(shop.segment("primary", &needed)).unwrap();
+    // The node may notice the gap first, and close it with a backup.
+    let checked = shop.run(commands[0]);
+    if newest_backup() == abandoned {
+        let failed = checked.expect(1).stderr;
+        assert!(failed.contains(&needed), "{failed}");
+    }
+    wait_for_within(Duration::from_secs(90), "the automatic backup", || {
+        (newest_backup() != abandoned).then_some(())
+    });
+    shop.run(commands[0]).expect(0);
 }
