@@ -30,7 +30,7 @@ use super::Backups;
 use crate::network::ServerLink;
 
 /// Maximum concurrent connections to the repositories hosted here. Another node uses three per backup run, and one per
-/// database that is being written to. Further connections are rejected, and their workers retry.
+/// database while it ships WAL. Further connections are rejected, and their workers retry.
 ///
 /// Each connection holds a QUIC stream, so the limit leaves streams for the node's other requests. The margin must
 /// exceed an eighth of the streams, because quinn makes closed streams available again in batches of that size.

@@ -249,6 +249,47 @@ fn copy_on_a_storage_node_does_not_hide_an_outage_from_the_preview() {
 }
 
 #[test]
+fn more_busy_databases_than_connections_to_storage_nodes_leave_room_for_backups() {
+    let notes = Notes::with_storage_nodes(&["first", "second"]);
+    let app = APP.replace(
+        "time.sleep(6000)",
+        "while True: db.execute('insert into notes values (1)'); time.sleep(1)",
+    );
+    // Each ships to two nodes, and a node may have twelve connections.
+    let projects: Vec<_> = (0..7).map(|number| format!("busy{number}")).collect();
+    for name in &projects {
+        let file = format!(
+            "project = '{name}'
+            [service.db]
+            cpu = '0.02..1'
+            memory = '16M..128M'
+            run = 'exec python3 app.py'
+            volumes = ['data']
+            constraints = ['node.name = host']
+            backup = {{ to = 'node:first', copies_to = ['node:second'], continuous = 'sqlite' }}"
+        );
+        let dir = notes
+            .0
+            .project(name, &[("optimus.toml", &file), ("app.py", &app)]);
+        notes
+            .run(&format!("deploy {} --env prod", dir.display()))
+            .expect(0);
+    }
+    wait_for("every destination to be up to date", || {
+        let overview = notes.run("backup --json").expect(0).json();
+        let mut items = overview["items"].as_array()?.iter();
+        let is_current = |item: &serde_json::Value| {
+            (0..2).all(|index| item["wal_destinations"][index]["up_to_date"] == true)
+        };
+        items.all(is_current).then_some(())
+    });
+    notes.run("backup run busy0/prod/db").expect(0);
+    notes
+        .run("backup restore busy0/prod/db --at 0s --yes")
+        .expect(0);
+}
+
+#[test]
 fn lost_file_is_reported_without_a_check() {
     let notes = Notes::start();
     let file = notes.archive_row();

@@ -36,6 +36,8 @@ pub struct NodeStorage {
     name: String,
     socket: PathBuf,
     connections: [Mutex<Option<UnixStream>>; CONNECTIONS],
+    /// Whether a further connection could not be opened. Only the first is then opened again.
+    is_limited: AtomicBool,
     throttle: Throttle,
     /// Set when all retries have failed. Until the node responds again, each request is tried only once.
     is_unreachable: AtomicBool,
@@ -48,6 +50,7 @@ impl NodeStorage {
             name: name.to_owned(),
             socket: socket.to_owned(),
             connections: Default::default(),
+            is_limited: AtomicBool::new(false),
             throttle: upload_throttle,
             is_unreachable: AtomicBool::new(false),
         }
@@ -99,14 +102,12 @@ impl NodeStorage {
     }
 
     fn request(&self, storage_request: &StorageRequest, content: &[Bytes]) -> io::Result<Bytes> {
-        let mut connection = match self
-            .connections
-            .iter()
-            .find_map(|connection| connection.try_lock())
-        {
-            Some(connection) => connection,
-            None => self.connections[0].lock(),
-        };
+        let may_open = !self.is_limited.load(Ordering::Relaxed);
+        let free = (self.connections.iter().enumerate()).find_map(|(index, connection)| {
+            let connection = connection.try_lock()?;
+            (index == 0 || may_open || connection.is_some()).then_some((index, connection))
+        });
+        let (index, mut connection) = free.unwrap_or_else(|| (0, self.connections[0].lock()));
         let mut delays = retry_delays();
         loop {
             let is_new = connection.is_none();
@@ -119,6 +120,12 @@ impl NodeStorage {
                 Err(connection_error) => connection_error,
             };
             *connection = None;
+            // Operations that each wait for a further connection would never free one for each other.
+            if is_new && index > 0 {
+                self.is_limited.store(true, Ordering::Relaxed);
+                drop(connection);
+                return self.request(storage_request, content);
+            }
             // A reused connection may have broken long ago, so its failure is always retried.
             let is_final = connection_error.kind() == io::ErrorKind::PermissionDenied
                 || (is_new && self.is_unreachable.load(Ordering::Relaxed));

@@ -30,7 +30,8 @@ const LIST_INTERVAL: Duration = Duration::from_secs(3600);
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of files removed from the destination per poll. New files wait during removals.
 const MAX_REMOVALS_PER_POLL: usize = 5;
-/// An idle connection is closed after this long, because it occupies a process on the other node.
+/// An idle connection is closed after this long. One to another node is closed after each poll, because nodes share few
+/// connections between all their databases, backups and restores.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay after a failure. The storage has already retried for a while by then.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -255,7 +256,7 @@ pub fn ship(
         let archive_mtime = last_modified(&request.wal_dir).ok();
         let now = clock.now();
         // An idle database needs the listings too, because the destination may have lost files.
-        // A probe of another node would keep its connection from ever being idle.
+        // A probe of another node would start a process there.
         let is_node = matches!(request.storage, RepositoryStorage::Node { .. });
         let has_work = now >= shipper.next_listing
             || (now >= shipper.next_probe && !is_node)
@@ -305,7 +306,7 @@ pub fn ship(
         if is_stopping {
             return;
         }
-        if has_work {
+        if has_work && !is_node {
             idle_deadline = clock.now() + IDLE_TIMEOUT;
         } else if clock.now() >= idle_deadline {
             shipper.storage = None;

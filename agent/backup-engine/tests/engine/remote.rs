@@ -394,6 +394,8 @@ struct RelayState {
     opened: AtomicUsize,
     /// If set, open connections are cut, and new ones get this reply: a status byte and the reason.
     rejection: Mutex<Option<Vec<u8>>>,
+    /// If set, only the first connection is accepted.
+    is_full: std::sync::atomic::AtomicBool,
 }
 
 /// Stands in for the agents and the server between two workers: a socket whose connections break after carrying a
@@ -421,10 +423,15 @@ fn start_relay(socket: &Path, directory: &Path, breaks_after: usize) -> Arc<Rela
             let directory = directory.clone();
             let relay = shared.clone();
             // Each connection lasts longer than the previous one, so that the largest file eventually gets through.
-            let byte_budget =
-                breaks_after.saturating_mul(relay.opened.fetch_add(1, Ordering::Relaxed) + 1);
+            let number = relay.opened.fetch_add(1, Ordering::Relaxed) + 1;
+            let byte_budget = breaks_after.saturating_mul(number);
             std::thread::spawn(move || {
-                let shut = relay.rejection.lock().clone();
+                let is_full = number > 1 && relay.is_full.load(Ordering::Relaxed);
+                let shut = relay
+                    .rejection
+                    .lock()
+                    .clone()
+                    .or(is_full.then(|| b"\0full".to_vec()));
                 stream.write_all(shut.as_deref().unwrap_or(&[1]))?;
                 if shut.is_some() {
                     return Ok(());
@@ -488,6 +495,26 @@ fn backup_to_another_node_survives_repeated_disconnects() {
         fixture
             .restic(&["check", "--read-data"])
             .contains("no errors were found")
+    );
+}
+
+#[test]
+fn backup_to_another_node_needs_only_one_connection() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    fs::write(fixture.data.join("large"), random_bytes(2, 60 << 20)).unwrap(); // several packs
+    let (repo_config, _, relay) = hosted_repository(&fixture, usize::MAX);
+    relay.is_full.store(true, Ordering::Relaxed);
+    let repository = open(&repo_config);
+    let created = repository.backup(&fixture.backup_params()).unwrap();
+    let out = fixture.dir.path().join("out");
+    repository
+        .restore(&restore_params(&created.snapshot, &out))
+        .unwrap();
+    assert_same_tree(&fixture.data, &out.join("data"));
+    assert!(
+        relay.opened.load(Ordering::Relaxed) > 1,
+        "a further connection must have been tried"
     );
 }
 
