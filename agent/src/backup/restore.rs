@@ -135,6 +135,7 @@ impl Backups {
             // The running database keeps its archive's key.
             continues_archiving: *in_place && !request.fetch_only,
             is_data_restored: fetched.is_some(),
+            expected_end: request.expected_wal.clone(),
             unarchived_at: self.last_unarchived_at(&request.workload),
             ..replay
         });

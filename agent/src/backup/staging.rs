@@ -557,6 +557,7 @@ pub(super) mod tests {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
+            expected_wal: None,
             task: BackupOperation::Usage,
         }
     }

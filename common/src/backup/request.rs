@@ -25,6 +25,8 @@ pub const PARTLY_LOADED: &str = "the backup may be partly loaded";
 pub const RESTORE_WILL_FAIL: &str = "the restore will fail: ";
 /// The start of the error of a restore or a drill whose backup was taken before its database was created.
 pub const NO_DATABASE: &str = "the backup does not contain an initialized database";
+/// The start of the error for a destination that has lost its repository.
+pub const NO_REPOSITORY: &str = "no repository found";
 /// The start of the error of a check, a drill or a volume move that has found a gap in the WAL.
 pub const WAL_GAP: &str = "the changes from WAL segment";
 /// The start of the error for an archived file whose content has changed.
@@ -88,6 +90,9 @@ pub struct BackupRequest {
     /// A restore fails, and changes nothing, if a gap in the WAL ends its replay before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub must_reach: Option<Timestamp>,
+    /// A file that the restore's destination has had. If its WAL ends earlier, that counts as a gap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_wal: Option<super::ArchivedWal>,
     pub task: BackupOperation,
 }
 

@@ -214,3 +214,52 @@ fn preview_uses_the_copy_as_soon_as_the_storage_node_is_down() {
         .all();
     assert!(preview.contains("this is a copy"), "{preview}");
 }
+
+#[test]
+fn failover_uses_the_copy_if_the_primary_has_lost_its_repository() {
+    let mut cluster = Cluster::start(", failover_after = '10s'");
+    cluster.archive_row();
+    cluster.lose_old_node();
+    fs::remove_dir_all(cluster.sandbox.path("vault/kept-backups/shop")).unwrap();
+    wait_for("the failover", || {
+        let events = cluster.run("events").all();
+        events.contains("failed over to new").then_some(())
+    });
+    assert_eq!(cluster.rows(), "1");
+}
+
+#[test]
+fn move_notices_that_the_newest_wal_is_lost() {
+    let mut cluster = Cluster::start("");
+    let [in_vault, _] = cluster.archive_row();
+    // One report names the file, and the next confirms that it was shipped. They are 30 seconds apart.
+    std::thread::sleep(std::time::Duration::from_secs(70));
+    cluster.lose_old_node();
+    fs::remove_file(in_vault).unwrap();
+    wait_for("the status of the lost node", || {
+        let overview = cluster.run("backup").expect(0).stdout;
+        overview.contains("not responding").then_some(())
+    });
+    let refused = cluster.run(MOVE).expect(1).stderr;
+    assert!(refused.contains("is missing"), "{refused}");
+    cluster.run(MOVE).expect(0);
+    assert_eq!(cluster.rows(), "1");
+}
+
+#[test]
+fn database_that_was_moved_while_stopped_gets_a_backup_when_it_starts() {
+    let mut cluster = Cluster::start("");
+    cluster.run("stop db").expect(0);
+    cluster.lose_old_node();
+    let backups = || {
+        let listed = cluster.run("backup ls db --json").expect(0).json();
+        listed["items"][0]["at"].clone()
+    };
+    let wait_for_backup_after = |command: &str| {
+        let previous = backups();
+        cluster.run(command).expect(0);
+        wait_for("a new backup", || (backups() != previous).then_some(()));
+    };
+    wait_for_backup_after(MOVE);
+    wait_for_backup_after("restart db");
+}

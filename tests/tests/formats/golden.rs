@@ -885,6 +885,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                 complete_until: Timestamp(7),
                 why: "the disk is full".into(),
                 silent_since: None,
+                shipped: None,
             });
             backup(BackupStep::WalStatus {
                 statuses: vec![optimus_core::state::WalStatus {

@@ -95,7 +95,10 @@ pub(crate) fn no_repository(storage: &dyn Storage) -> String {
         true => "check its address, and whether its objects were deleted",
         false => "check that its disk is mounted, or use a new directory if it was erased",
     };
-    format!("no repository found in {location}; {advice}")
+    format!(
+        "{} in {location}; {advice}",
+        optimus_common::backup::NO_REPOSITORY
+    )
 }
 
 /// Storage for one repository.

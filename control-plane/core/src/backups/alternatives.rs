@@ -6,7 +6,9 @@ use optimus_common::WorkloadKey;
 use optimus_common::backup::{CORRUPT_WAL, UNREADABLE_BACKUP};
 
 use super::{corruption, destination_of, node_for_repository, open_failures, point_of};
-use crate::state::{BackupPhase, BackupRow, BackupTask, PlannedRestore, RecoveryPoint, State};
+use crate::state::{
+    BackupPhase, BackupRow, BackupRun, BackupTask, PlannedRestore, RecoveryPoint, State,
+};
 
 /// Returns the same backup in the other destinations whose node is up.
 pub fn copies<'a>(
@@ -40,6 +42,15 @@ pub fn is_damaged(
 
 /// Returns whether the last restore or restore test of a backup failed with one of these errors.
 pub(crate) fn last_read_found(row: &BackupRow, point: &RecoveryPoint, errors: &[&str]) -> bool {
+    failed_read(row, point)
+        .is_some_and(|run| errors.iter().any(|error| run.message.contains(error)))
+}
+
+/// Returns the last restore or restore test of a backup, if it failed.
+pub(crate) fn failed_read<'a>(
+    row: &'a BackupRow,
+    point: &RecoveryPoint,
+) -> Option<&'a Arc<BackupRun>> {
     let last_read = row.runs.iter().rfind(|run| {
         matches!(
             run.task,
@@ -47,7 +58,7 @@ pub(crate) fn last_read_found(row: &BackupRow, point: &RecoveryPoint, errors: &[
         ) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
             && point_of(row, &run.task).is_some_and(|read| read.snapshot == point.snapshot)
     });
-    last_read.is_some_and(|run| errors.iter().any(|error| run.message.contains(error)))
+    last_read.filter(|run| run.phase == BackupPhase::Failed)
 }
 
 /// Returns the ID of an undamaged copy if the backup is damaged, and otherwise the backup's own.

@@ -83,9 +83,9 @@ pub use wal::{
     wal_archive_config,
 };
 pub use wal_status::{
-    WalTarget, record_broken_wal, record_wal_verification, unknown_backlog, update_wal_status,
-    wal_complete_until, wal_status_of_new_primary, wal_status_of_silent_node, wal_targets,
-    wal_to_read_since,
+    SHIPPING_DELAY, WalTarget, note_shipped_files, record_broken_wal, record_wal_verification,
+    unknown_backlog, update_wal_status, wal_complete_until, wal_status_of_new_primary,
+    wal_status_of_silent_node, wal_targets, wal_to_read_since,
 };
 
 /// A run fails after this long if its node is unreachable or its workload does not stop.

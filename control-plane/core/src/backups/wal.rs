@@ -121,11 +121,14 @@ pub fn request_base_backup(
     let may_begin = last.is_none_or(|run| {
         // The automatic first backup may have run before the application created its database.
         let was_first = run.number == 1 && run.trigger == Trigger::Schedule;
-        let precedes_restore =
-            (row.rewinds.last()).is_some_and(|restore| run.created_at < restore.at);
+        // So may the backup of a move, if the workload was stopped.
+        let is_first_since_restore = row.rewinds.last().is_some_and(|restore| {
+            let mut backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
+            backups.all(|run| run.trigger != Trigger::Schedule || run.created_at < restore.at)
+        });
         run.phase.is_final()
             && (was_first
-                || precedes_restore
+                || is_first_since_restore
                 || now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL)
     });
     (may_begin && has_wal_gap(row, begins)).then(|| base_backup_step(key, row))

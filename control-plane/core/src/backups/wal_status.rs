@@ -1,6 +1,10 @@
 //! Tracks the recovery point of each destination of a continuous backup.
 
-use optimus_common::backup::{CORRUPT_WAL, NO_WAL_KEY, UnarchivedChanges, WAL_GAP, WalBacklog};
+use std::collections::BTreeMap;
+
+use optimus_common::backup::{
+    ArchivedWal, CORRUPT_WAL, NO_WAL_KEY, UnarchivedChanges, WAL_GAP, WalBacklog,
+};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::wal::{base_backups, unbroken_since};
@@ -11,7 +15,7 @@ use crate::state::{
 };
 
 /// A change reaches a healthy destination within this time.
-const SHIPPING_DELAY: Span = Span::secs(10);
+pub const SHIPPING_DELAY: Span = Span::secs(10);
 
 /// The changes that a destination may lack when it is recorded as up to date and the node is marked down. They are those
 /// of the 30 seconds between checks, the shipping delay, and the 5 seconds until a silent node is down.
@@ -91,12 +95,14 @@ pub fn update_wal_status(
                         - SHIPPING_DELAY
                 }
             };
+            let silent = recorded
+                .and_then(|status| status.lag.as_ref())
+                .filter(|_| changes.why == NODE_SILENT);
             WalLag {
                 complete_until,
                 why: changes.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
-                silent_since: recorded
-                    .and_then(|status| status.lag.as_ref()?.silent_since)
-                    .filter(|_| changes.why == NODE_SILENT),
+                silent_since: silent.and_then(|lag| lag.silent_since),
+                shipped: silent.and_then(|lag| lag.shipped.clone()),
             }
         });
         WalStatus {
@@ -177,6 +183,7 @@ fn status_if_broken(row: &BackupRow, to: Option<&str>) -> Option<WalStatus> {
                 complete_until: newest.at,
                 why: BROKEN.into(),
                 silent_since: None,
+                shipped: None,
             }),
         })
 }
@@ -202,6 +209,7 @@ pub fn wal_status_of_new_primary(
         complete_until: wal_complete_until(row, to.as_deref(), changed_at),
         why: NEW_PRIMARY.into(),
         silent_since: None,
+        shipped: None,
     };
     WalStatus { to, lag: Some(lag) }
 }
@@ -249,6 +257,25 @@ pub fn wal_status_of_silent_node(
         }
     }
     Some(step)
+}
+
+/// Adds to the status of a silent node the newest file that each destination is known to have.
+pub fn note_shipped_files(
+    state: &State,
+    step: &mut BackupStep,
+    shipped: &BTreeMap<String, ArchivedWal>,
+) {
+    if let BackupStep::WalStatus { statuses } = step
+        && state.supports(Feature::RetentionTerms)
+    {
+        for status in statuses {
+            if let Some(lag) = status.lag.as_mut().filter(|lag| lag.why == NODE_SILENT)
+                && let Some(file) = status.to.as_ref().and_then(|to| shipped.get(to))
+            {
+                lag.shipped = Some(file.clone());
+            }
+        }
+    }
 }
 
 /// Returns the time up to which the destination `to` has the WAL of a database whose node was lost at `lost_at`. Zero if

@@ -2,6 +2,7 @@
 //! catches up, so a healthy database causes no writes.
 
 use optimus_common::Timestamp;
+use optimus_common::backup::ArchivedWal;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,4 +22,8 @@ pub struct WalLag {
     /// a service with a failover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_since: Option<Timestamp>,
+    /// The newest file that the destination had before the database's node went silent, if the leader knew it. The
+    /// destination alone cannot show that its newest files are lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shipped: Option<ArchivedWal>,
 }

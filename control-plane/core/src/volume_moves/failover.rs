@@ -18,18 +18,19 @@ use super::plan::{
     DEFAULT_DEADLINE, MoveRequest, check_target, local_data_left, moving_together, plan_move,
     unread_repositories,
 };
-use super::recovery::{Outage, found_damage, is_reachable, latest_backup};
-use super::{CANCELLED, MoveDecision, users};
+use super::recovery::{Outage, is_reachable, latest_backup};
+use super::{CANCELLED, MoveContext, MoveDecision, users};
+use crate::backups::alternatives::failed_read;
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    AllocatedResources, Command, Failover, Node, State, VolumeKey, VolumeMove, VolumeMoveStep,
-    Workload,
+    AllocatedResources, BackupPhase, Command, Failover, Node, State, VolumeKey, VolumeMove,
+    VolumeMoveStep, Workload,
 };
 use crate::{backups, scheduler};
 
 /// Maximum number of attempts during one outage of a node.
 const ATTEMPTS_MAX: u32 = 3;
-/// Delay after an attempt that failed, unless it found damage that the next one avoids.
+/// Delay after an attempt that failed, unless the next one has another destination to try.
 const RETRY_DELAY: Span = Span::secs(300);
 
 /// The reason why a failover is not possible, and the next step.
@@ -193,8 +194,35 @@ impl<'a> FailoverCandidate<'a> {
 
     fn retry_at(&self, now: Timestamp) -> Timestamp {
         self.failed_attempt()
-            .filter(|(row, _)| !found_damage(&row.result))
+            .filter(|(row, _)| !self.has_untried_destination(row))
             .map_or(now, |(row, _)| zero_if_future(row.since, now) + RETRY_DELAY)
+    }
+
+    /// Returns whether a restore failed an attempt, and the next attempt would use only backups that have not failed.
+    fn has_untried_destination(&self, attempt: &VolumeMove) -> bool {
+        let state = self.state;
+        let context = MoveContext {
+            state,
+            key: &self.volume,
+            row: attempt,
+        };
+        let outage = Outage {
+            node: self.node.id,
+            at: self.node.changed_at,
+        };
+        let is_untried = |volume: &VolumeKey| {
+            latest_backup(state, volume, outage, &|point| {
+                is_reachable(state, point, outage.node)
+            })
+            .is_some_and(|backup| {
+                (state.backups.get(backup.owner))
+                    .is_some_and(|row| failed_read(row, &backup.point).is_none())
+            })
+        };
+        context
+            .run()
+            .is_some_and(|run| run.phase == BackupPhase::Failed)
+            && self.group.iter().all(is_untried)
     }
 
     fn check_attempts(&self) -> Result<(), FailoverRefusal> {

@@ -29,8 +29,8 @@ use crate::state::{
 pub use drains::{blocks_drain, remaining_volumes};
 pub use failover::{FailoverCandidate, FailoverRefusal, begin_failover};
 pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, plan_move};
-pub use recovery::must_reach;
 pub(crate) use recovery::surviving_backup;
+pub use recovery::{expected_wal, must_reach};
 pub use status::status;
 
 /// A move fails when a node that it needs has been down for this long, so that its workloads do not stay stopped.
@@ -171,10 +171,10 @@ impl MoveContext<'_> {
                         "restoring"
                     };
                     let advice = match row.source == VolumeSource::Backup
-                        && recovery::found_damage(&run.message)
+                        && run.phase == BackupPhase::Failed
                     {
                         true => {
-                            "; another attempt uses an intact copy, or states the larger loss first"
+                            "; another attempt tries a copy if there is one, and first states how much it would lose"
                         }
                         false => "",
                     };

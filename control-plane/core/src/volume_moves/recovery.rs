@@ -1,14 +1,21 @@
 //! Finds the backup from which the volume of a lost node is restored, and estimates how recent its data is.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
-use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_WAL, UNREADABLE_BACKUP, WAL_GAP};
+use optimus_common::backup::{
+    ArchivedWal, CORRUPT_BACKUP, CORRUPT_WAL, NO_REPOSITORY, UNREADABLE_BACKUP,
+};
 use optimus_common::spec::backup::destination::BackupDestination;
-use optimus_common::{NodeId, Timestamp, WorkloadKey};
+use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::is_up;
-use crate::backups::{self, alternatives::last_read_found};
+use crate::backups;
+use crate::backups::alternatives::{failed_read, last_read_found};
 use crate::state::{BackupRow, BackupRun, BackupTask, Feature, RecoveryPoint, State, VolumeKey};
+
+/// Destinations whose recovery points differ by no more than this are equally good.
+const SAME_DATA_MARGIN: Span = Span::secs(60);
 
 /// The loss of a node.
 #[derive(Debug, Clone, Copy)]
@@ -68,21 +75,42 @@ pub(super) fn latest_backup<'a>(
                 complete_until: complete_until(state, owner, row, &point, outage),
                 point,
             });
-        backups.max_by_key(|backup| {
-            (
-                !last_read_found(row, &backup.point, &[CORRUPT_BACKUP, UNREADABLE_BACKUP]),
-                backup.complete_until,
-                backup.point.at,
-                !last_read_found(row, &backup.point, &[CORRUPT_WAL]),
-                backup.point.copy_of.is_none(),
-            )
-        })
+        select_destination(row, backups.collect())
     });
     // A WAL that is still being archived continues past any other backup.
     candidates.max_by_key(|backup| {
         (
             backup.point.continuous && is_archiving(state, backup.owner),
             backup.point.at,
+        )
+    })
+}
+
+/// Selects the backup with the most recent data. After a failed restore, it tries another destination that has about the
+/// same data, or any other if the backup is known to be unusable.
+fn select_destination<'a>(
+    row: &BackupRow,
+    mut backups: Vec<VolumeBackup<'a>>,
+) -> Option<VolumeBackup<'a>> {
+    let is_unusable = |backup: &VolumeBackup<'_>| {
+        last_read_found(
+            row,
+            &backup.point,
+            &[CORRUPT_BACKUP, UNREADABLE_BACKUP, NO_REPOSITORY],
+        )
+    };
+    if !backups.iter().all(is_unusable) {
+        backups.retain(|backup| !is_unusable(backup));
+    }
+    let latest = backups.iter().map(|backup| backup.complete_until).max()?;
+    backups.retain(|backup| backup.complete_until + SAME_DATA_MARGIN >= latest);
+    backups.into_iter().max_by_key(|backup| {
+        (
+            !last_read_found(row, &backup.point, &[CORRUPT_WAL]),
+            Reverse(failed_read(row, &backup.point).map(|run| run.number)),
+            backup.complete_until,
+            backup.point.at,
+            backup.point.copy_of.is_none(),
         )
     })
 }
@@ -176,9 +204,15 @@ pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option
     (accepted > point.at && state.supports(Feature::RetentionTerms)).then_some(accepted)
 }
 
-/// Returns whether a restore failed for a reason that makes the next move choose differently.
-pub(super) fn found_damage(message: &str) -> bool {
-    [WAL_GAP, CORRUPT_WAL, CORRUPT_BACKUP]
-        .iter()
-        .any(|error| message.contains(error))
+/// Returns the newest WAL file that the destination of a move's restore is known to have had.
+pub fn expected_wal(row: &BackupRow, task: &BackupTask) -> Option<ArchivedWal> {
+    let BackupTask::Restore {
+        until: Some(until), ..
+    } = task
+    else {
+        return None;
+    };
+    let point = backups::point_of(row, task).filter(|_| task.is_restore_for_move())?;
+    let status = row.wal.iter().find(|status| status.to == point.to)?;
+    (status.lag.as_ref()?.shipped.clone()).filter(|file| file.at <= *until)
 }

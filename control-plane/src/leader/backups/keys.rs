@@ -339,6 +339,7 @@ impl BackupKeys {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
+            expected_wal: None,
             task,
         })
     }

@@ -275,6 +275,7 @@ pub fn request_for_run(
         new_database_volume: backups::new_database::volume_for_agent(state, run, node)
             .map_err(|error| error.to_string())?,
         must_reach: optimus_core::volume_moves::must_reach(state, key, run),
+        expected_wal: row.and_then(|row| optimus_core::volume_moves::expected_wal(row, &run.task)),
         ..request
     })
 }

@@ -12,9 +12,9 @@ use optimus_common::backup::{
 };
 use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
-    WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy, request_base_backup,
-    unknown_backlog, update_wal_status, volumes_of, wal_archive_config, wal_status_of_silent_node,
-    wal_targets,
+    SHIPPING_DELAY, WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, note_shipped_files,
+    policy, request_base_backup, unknown_backlog, update_wal_status, volumes_of,
+    wal_archive_config, wal_status_of_silent_node, wal_targets,
 };
 use optimus_core::state::{BackupStep, Command, SecretScope, State};
 use tokio::task::{JoinError, JoinSet};
@@ -66,6 +66,27 @@ struct Tracker {
     reported_at: Option<Timestamp>,
     /// When shipping first failed, for failures in which the agent cannot report that time itself.
     failing_since: Option<Timestamp>,
+    /// Whether that node was up at the last request.
+    was_up: bool,
+    /// A reported file that may still be in transit, and the time of the report.
+    in_transit: Option<(ArchivedWal, Timestamp)>,
+    /// The newest file that each destination is known to have.
+    shipped: BTreeMap<String, ArchivedWal>,
+}
+
+impl Tracker {
+    /// Takes an earlier report's newest file as shipped to the destinations that are not behind now.
+    fn confirm_shipped(&mut self, log: &WalArchiveConfig, backlog: &WalBacklog, now: Timestamp) {
+        let arrived = (self.in_transit).take_if(|(_, at)| now.since(*at) >= SHIPPING_DELAY);
+        if let Some((file, _)) = arrived {
+            let destinations = log.destinations.iter().map(|(to, _)| to.clone());
+            let current = destinations.filter(|to| !backlog.unshipped.contains_key(to));
+            self.shipped.extend(current.map(|to| (to, file.clone())));
+        }
+        if self.in_transit.is_none() {
+            self.in_transit = backlog.newest_file.clone().map(|file| (file, now));
+        }
+    }
 }
 
 /// Runs one job for each WAL request in progress.
@@ -131,13 +152,21 @@ impl LeaderTask for WalTask {
             let is_running = may_be_running(&state, key, row);
             let tracker = self.trackers.entry(key.clone()).or_default();
             // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
+            // The status must be current before the volumes of a lost node are moved.
+            let is_up = state.nodes.get(&log.node).is_some_and(|node| node.up);
             let has_changed = tracker.targets != targets
+                || (tracker.was_up && !is_up)
                 || tracker.node != Some(log.node)
                 || (tracker.was_running && !is_running);
             if self.jobs.len() < MAX_CONCURRENT && (has_changed || now >= tracker.next_request) {
                 tracker.next_request = now + REQUEST_INTERVAL;
                 tracker.targets = targets.clone();
                 tracker.was_running = is_running;
+                tracker.was_up = is_up;
+                if tracker.node != Some(log.node) {
+                    tracker.in_transit = None;
+                    tracker.shipped.clear();
+                }
                 tracker.node = Some(log.node);
                 if has_changed {
                     tracker.rechecks = 0;
@@ -192,8 +221,9 @@ impl LeaderTask for WalTask {
                 mut backlog,
             } => {
                 // The primary may have changed again during the request.
-                if archive_config(store, &key).is_none_or(|log| log.node != node) {
-                    backlog.handed_over.clear();
+                match archive_config(store, &key).filter(|log| log.node == node) {
+                    Some(log) => tracker.confirm_shipped(&log, &backlog, now),
+                    None => backlog.handed_over.clear(),
                 }
                 tracker.reported_at = Some(now);
                 tracker.failing_since = None;
@@ -229,7 +259,11 @@ impl LeaderTask for WalTask {
         }
         let state = store.state();
         let step = if is_silent {
-            wal_status_of_silent_node(&state, &key, &targets, previous_report, now)
+            let mut step = wal_status_of_silent_node(&state, &key, &targets, previous_report, now);
+            if let Some(step) = &mut step {
+                note_shipped_files(&state, step, &tracker.shipped);
+            }
+            step
         } else {
             state
                 .backups
