@@ -110,6 +110,13 @@ impl Cluster {
         second
     }
 
+    fn wait_for_failover(&self) {
+        wait_for("the failover", || {
+            let events = self.run("events").all();
+            events.contains("failed over to new").then_some(())
+        });
+    }
+
     fn lose_old_node(&mut self) {
         self.sandbox.process(self.agents[0]).kill();
         wait_for("the node to be down", || {
@@ -171,10 +178,7 @@ fn failover_at_a_gap_continues_with_the_intact_copy() {
     std::thread::sleep(std::time::Duration::from_secs(60));
     fs::remove_file(first).unwrap();
     cluster.lose_old_node();
-    wait_for("the failover", || {
-        let events = cluster.run("events").all();
-        events.contains("failed over to new").then_some(())
-    });
+    cluster.wait_for_failover();
     assert_eq!(cluster.rows(), "2");
 }
 
@@ -221,10 +225,7 @@ fn failover_uses_the_copy_if_the_primary_has_lost_its_repository() {
     cluster.archive_row();
     cluster.lose_old_node();
     fs::remove_dir_all(cluster.sandbox.path("vault/kept-backups/shop")).unwrap();
-    wait_for("the failover", || {
-        let events = cluster.run("events").all();
-        events.contains("failed over to new").then_some(())
-    });
+    cluster.wait_for_failover();
     assert_eq!(cluster.rows(), "1");
 }
 
