@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::wal_shipping::{LOCAL_RETENTION, timestamp};
 
-/// The file in the archive directory that holds its [`Sightings`]. It is not part of the archive.
-const SIGHTINGS_FILE: &str = ".seen";
+/// The file in the archive directory that holds its [`ScanRecord`]. It is not part of the archive.
+const SCAN_RECORD_FILE: &str = ".seen";
 
 /// Returns since when the archive in `log` has had no gap. `None` if it never had one.
 pub(super) async fn find(request: &BackupRequest, log: &Path) -> Option<Timestamp> {
@@ -38,9 +38,9 @@ pub(super) async fn find(request: &BackupRequest, log: &Path) -> Option<Timestam
     tokio::task::spawn_blocking(find).await.ok().flatten()
 }
 
-/// What earlier scans have seen of PostgreSQL's files. Their names cannot show a loss at either end of the archive.
+/// The result of the previous scan of a PostgreSQL archive. File names alone cannot show a loss at either end of it.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Sightings {
+struct ScanRecord {
     newest: Option<ArchivedWal>,
     /// The last such file that has vanished, with the time up to which files may have vanished with it.
     lost: Option<ArchivedWal>,
@@ -54,8 +54,8 @@ fn last_loss(log: &Path, now: Timestamp, trimmed_until: Timestamp) -> Option<Tim
         name.and_then(SqliteSegment::parse).is_none()
     });
     let _guard = SCANNING.lock();
-    let path = log.join(SIGHTINGS_FILE);
-    let previous: Sightings =
+    let path = log.join(SCAN_RECORD_FILE);
+    let previous: ScanRecord =
         serde_json::from_slice(&fs::read(&path).unwrap_or_default()).unwrap_or_default();
     let is_missing = |file: &ArchivedWal| {
         let path = log.join(format!("{}{ENCRYPTED_SUFFIX}", file.path));
@@ -72,14 +72,14 @@ fn last_loss(log: &Path, now: Timestamp, trimmed_until: Timestamp) -> Option<Tim
     });
     let lost = previous.lost.clone().filter(is_missing).into_iter();
     let lost = lost.chain(vanished).max_by_key(|file| file.at);
-    let sightings = Sightings { newest, lost };
-    if sightings != previous {
-        let text = serde_json::to_vec(&sightings).unwrap_or_default();
+    let record = ScanRecord { newest, lost };
+    if record != previous {
+        let text = serde_json::to_vec(&record).unwrap_or_default();
         if let Err(error) = write_atomic(&path, &text, 0o600) {
             tracing::warn!(path = %path.display(), %error, "failed to record the newest WAL file");
         }
     }
-    sightings.lost.map(|file| file.at)
+    record.lost.map(|file| file.at)
 }
 
 pub(super) fn newest_file(log: &Path) -> Option<ArchivedWal> {

@@ -52,7 +52,7 @@ enum Reported {
 /// Shipping state for one destination.
 struct Shipper<'a> {
     request: &'a WalShippingParams,
-    /// Connection to the destination. It is opened on demand and closed after `IDLE_TIMEOUT`.
+    /// Connection to the destination. It is opened on demand and closed when idle: see `IDLE_TIMEOUT`.
     storage: Option<Arc<dyn Storage>>,
     /// Paths that are not uploaded, because the destination already has the files or does not need them.
     skipped_paths: BTreeSet<String>,

@@ -121,7 +121,7 @@ pub fn request_base_backup(
     let may_begin = last.is_none_or(|run| {
         // The automatic first backup may have run before the application created its database.
         let was_first = run.number == 1 && run.trigger == Trigger::Schedule;
-        // So may the backup of a move, if the workload was stopped.
+        // A restore or a move always leaves a gap in a SQLite archive, so its first automatic backup is not delayed.
         let is_first_since_restore = row.rewinds.last().is_some_and(|restore| {
             let mut backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
             backups.all(|run| run.trigger != Trigger::Schedule || run.created_at < restore.at)
