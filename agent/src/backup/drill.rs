@@ -85,7 +85,11 @@ impl Backups {
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
         let name = request.workload.workload.to_string();
-        Ok((ReplayParams::new(wal, Some(name), until), Some(spool)))
+        let replay = ReplayParams {
+            expected_end: request.expected_wal.clone(),
+            ..ReplayParams::new(wal, Some(name), until)
+        };
+        Ok((replay, Some(spool)))
     }
 
     pub(super) async fn drill(

@@ -28,6 +28,7 @@ mod rehearsal;
 mod remote;
 mod repositories;
 mod restore;
+mod restore_markers;
 mod settings;
 mod staging;
 mod standby;

@@ -1,6 +1,7 @@
 //! Restores volumes and host directories, and undoes such a restore.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use optimus_common::backup::{
     BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, FailureKind, ReplayParams,
@@ -15,7 +16,7 @@ use super::dump::Spool;
 use super::staging::Staging;
 use super::{
     Backups, Requester, blocking, database_volume, directories, failed, prefetch, rehearsal,
-    tablespaces, wal,
+    restore_markers, tablespaces,
 };
 
 impl Backups {
@@ -46,8 +47,10 @@ impl Backups {
             request,
             *in_place,
         );
+        // A move has no volumes to replace.
+        let is_move = *in_place && volumes.is_empty() && directories.is_empty();
         if let Some(done) = place.completed_result() {
-            if *in_place && let Some(until) = until {
+            if let Some(until) = until.as_ref().filter(|_| *in_place && !is_move) {
                 self.record_restore_in_wal(request, *until); // the previous agent may have died before this
             }
             return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
@@ -57,7 +60,6 @@ impl Backups {
         }
         let missing_archive =
             self.missing_archive(&request.workload, request.wal_destination.as_deref());
-        // A move has no volumes to replace.
         let replaces_database = *in_place && until.is_some() && !volumes.is_empty();
         // A secondary destination may be previewed on another node, so the primary's preview reports a missing archive.
         let previews_primary =
@@ -208,13 +210,18 @@ impl Backups {
         match restored {
             done @ BackupEvent::Done(_) if request.fetch_only => done,
             BackupEvent::Done(BackupTaskOutput::Restored(mut restored)) if !*dry_run => {
+                if let Some(until) = until.filter(|_| is_move) {
+                    self.record_in_wal(request, |wal| {
+                        restore_markers::mark_pending(wal, &place.dir(), request.number, until)
+                    });
+                }
                 match blocking(&place, Staging::commit).await {
                     Ok(place) => {
                         restored.location = place;
                         if let Some(reason) = collect_error {
                             restored.location += &format!("; {WAL_NOT_COLLECTED}: {reason}");
                         }
-                        if *in_place && let Some(until) = until {
+                        if let Some(until) = until.as_ref().filter(|_| *in_place && !is_move) {
                             self.record_restore_in_wal(request, *until);
                         }
                         BackupEvent::Done(BackupTaskOutput::Restored(restored))
@@ -243,12 +250,20 @@ impl Backups {
     }
 
     /// Marks the restore in the WAL archive: the database's later writes belong to a new timeline.
-    fn record_restore_in_wal(&self, order: &BackupRequest, until: Timestamp) {
-        let recorded = self
-            .wal_dir(&order.workload, order.wal_destination.as_deref())
-            .map(|wal| wal::mark_restored(&wal, order.number, until));
-        if let Ok(Err(error)) = recorded {
-            tracing::warn!(workload = %order.workload, %error, "failed to record the restore in the WAL archive; a later restore may choose the wrong timeline");
+    fn record_restore_in_wal(&self, request: &BackupRequest, until: Timestamp) {
+        self.record_in_wal(request, |wal| {
+            restore_markers::mark_restored(wal, request.number, until)
+        });
+    }
+
+    pub(super) fn record_in_wal(
+        &self,
+        request: &BackupRequest,
+        mark: impl FnOnce(&Path) -> io::Result<()>,
+    ) {
+        let wal = self.wal_dir(&request.workload, request.wal_destination.as_deref());
+        if let Ok(Err(error)) = wal.map(|wal| mark(&wal)) {
+            tracing::warn!(workload = %request.workload, %error, "failed to record a restore or its undo in the WAL archive; a later restore may choose the wrong timeline");
         }
     }
 
@@ -269,12 +284,7 @@ impl Backups {
             .for_restore(restore);
         match blocking(&place, Staging::undo).await {
             Ok(place) => {
-                let recorded = self
-                    .wal_dir(&order.workload, order.wal_destination.as_deref())
-                    .map(|wal| wal::mark_undone(&wal, order.number));
-                if let Ok(Err(error)) = recorded {
-                    tracing::warn!(workload = %order.workload, %error, "failed to record the undo in the WAL archive; a later restore may choose the wrong timeline");
-                }
+                self.record_in_wal(order, |wal| restore_markers::mark_undone(wal, order.number));
                 BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
                     location: place,
                     ..RestoreSummary::default()

@@ -16,8 +16,8 @@ use optimus_common::backup::{BackupRequest, NOT_MOUNTED};
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::spec::ContinuousDatabase;
 use optimus_common::wal::{
-    ENCRYPTED_SUFFIX, FILE_MAX, LINE_MAX, POSITION_FILE, RECIPIENT, RESTORED_PREFIX, UNDONE_PREFIX,
-    WAL_CHUNK_MAX, WalOffer, WalResponse, is_valid_name,
+    ENCRYPTED_SUFFIX, FILE_MAX, LINE_MAX, RECIPIENT, WAL_CHUNK_MAX, WalOffer, WalResponse,
+    is_valid_name,
 };
 use optimus_host::spawn::restart_on_panic;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -407,32 +407,6 @@ impl Drop for TempFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0); // the final name, if any, is a separate link
     }
-}
-
-/// Marks a restore to an earlier time: the database's later writes belong to a new timeline.
-/// The marker holds the target time, from which a new cluster learns which backups the restore abandoned.
-pub(super) fn mark_restored(
-    dir: &Path,
-    number: u64,
-    until: optimus_common::Timestamp,
-) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    let _ = fs::remove_file(dir.join(POSITION_FILE)); // progress in the replaced data; usually absent
-    let temp_path = dir.join(".restored");
-    fs::write(&temp_path, until.0.to_string())?;
-    File::open(&temp_path)?.sync_all()?;
-    fs::rename(temp_path, dir.join(format!("{RESTORED_PREFIX}{number}")))?;
-    File::open(dir)?.sync_all()
-}
-
-/// Marks such a restore as undone: nothing continues from the writes made after it.
-pub(super) fn mark_undone(dir: &Path, number: u64) -> io::Result<()> {
-    if !dir.join(format!("{RESTORED_PREFIX}{number}")).exists() {
-        return Ok(()); // the restore had no WAL archive
-    }
-    let _ = fs::remove_file(dir.join(POSITION_FILE)); // progress in the restored data; usually absent
-    File::create(dir.join(format!("{UNDONE_PREFIX}{number}")))?;
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ impl Backups {
             BackupOperation::Check {
                 wal: Some((snapshot, until)),
                 read_wal_since,
-                newest_wal,
                 ..
             },
         ) = (&checked, &request.task)
@@ -47,7 +46,6 @@ impl Backups {
                 dry_run: true,
                 replay: Some(ReplayParams {
                     verify_since: verify_since.take(),
-                    expected_end: newest_wal.clone(),
                     unarchived_at: self.interrupted_at(&request.workload),
                     ..replay.clone()
                 }),

@@ -49,7 +49,7 @@ struct ScanRecord {
 /// Compares the archive with the previous scan. Returns the time up to which it has lost files, unless they are back.
 fn last_loss(log: &Path, now: Timestamp, trimmed_until: Timestamp) -> Option<Timestamp> {
     static SCANNING: Mutex<()> = Mutex::new(());
-    let newest = newest_file(log).filter(|file| {
+    let newest = archived_files(log).pop().filter(|file| {
         let name = file.path.rsplit('/').next();
         name.and_then(SqliteSegment::parse).is_none()
     });
@@ -82,7 +82,8 @@ fn last_loss(log: &Path, now: Timestamp, trimmed_until: Timestamp) -> Option<Tim
     record.lost.map(|file| file.at)
 }
 
-pub(super) fn newest_file(log: &Path) -> Option<ArchivedWal> {
+/// Lists the archive, oldest first.
+pub(super) fn archived_files(log: &Path) -> Vec<ArchivedWal> {
     let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
     let files = list(log).flat_map(|system| list(&system.path()));
     let archived = files.filter_map(|file| {
@@ -93,7 +94,9 @@ pub(super) fn newest_file(log: &Path) -> Option<ArchivedWal> {
             at: timestamp(file.metadata().ok()?.modified().ok()?),
         })
     });
-    archived.max_by_key(|file| file.at)
+    let mut archived: Vec<ArchivedWal> = archived.collect();
+    archived.sort_by_key(|file| file.at);
+    archived
 }
 
 /// Returns since when the names of the files have had no gap in any database. `None` if they never had one, or gaps

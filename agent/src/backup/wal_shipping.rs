@@ -26,8 +26,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::continuous::RESTART_DELAY;
+use super::drill::SHIPPING_DELAY;
 use super::repositories::Tunnels;
-use super::{Backups, Requester, archive_settings, failed, standby, wal_gaps};
+use super::{Backups, Requester, archive_settings, failed, restore_markers, standby, wal_gaps};
 use crate::data_dir::wal_inbox;
 use crate::runtime::Runtime;
 
@@ -97,6 +98,9 @@ impl Backups {
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
         let volumes = self.volume_paths(&request.workload, volumes);
+        self.record_in_wal(request, |wal| {
+            restore_markers::resolve_pending(wal, &volumes)
+        });
         if !handover.is_empty()
             && let Err(failure) = self.start_archive(request, &log).await
         {
@@ -136,6 +140,7 @@ impl Backups {
             }
         };
         let continuous_since = wal_gaps::find(request, &log).await.max(created_at);
+        let shipped_until = timestamp(SystemTime::now() - SHIPPING_DELAY);
         let ship = |destination: &WalDestination| {
             Some((
                 destination.to.clone(),
@@ -163,6 +168,8 @@ impl Backups {
             .chain(unshipped.values())
             .min_by_key(|unsaved| unsaved.since)
             .cloned();
+        let files = tokio::task::spawn_blocking(move || wal_gaps::archived_files(&log));
+        let files = files.await.unwrap_or_default();
         BackupEvent::Done(BackupTaskOutput::WalStatus {
             unarchived: unsaved,
             continuous_since: continuous_since.max(self.interrupted_at(&request.workload)),
@@ -170,10 +177,8 @@ impl Backups {
                 unarchived,
                 unshipped,
                 handed_over,
-                newest_file: tokio::task::spawn_blocking(move || wal_gaps::newest_file(&log))
-                    .await
-                    .ok()
-                    .flatten(),
+                newest_file: files.last().cloned(),
+                shipped_file: files.into_iter().rfind(|file| file.at <= shipped_until),
             }),
         })
     }

@@ -742,7 +742,7 @@ async fn restore_completed_by_previous_agent_is_not_cancelled() {
     let request = cancelled_request(BackupOperation::Restore {
         snapshot: "1".into(),
         paths: vec![],
-        volumes: vec![],
+        volumes: vec!["data".parse().unwrap()],
         directories: vec![],
         in_place: true,
         dry_run: false,

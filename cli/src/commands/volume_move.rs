@@ -198,13 +198,14 @@ async fn follow(
                     Exit::Failed,
                     format!("another move of {name} has started"),
                 )
+                .because("this move had ended; `optimus events` has its result")
                 .hint(resume));
             }
             VolumeMovePhase::Succeeded => {
                 return print_result(
                     session,
                     &volume,
-                    &format!("volume {name} {}", current.message),
+                    &format!("volume {name} {}", with_local_times(&current.message)),
                 );
             }
             VolumeMovePhase::Failed => {

@@ -96,6 +96,9 @@ pub struct WalBacklog {
     /// The newest file in the node's own archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest_file: Option<ArchivedWal>,
+    /// The newest file there that is old enough to have reached every destination that is not behind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shipped_file: Option<ArchivedWal>,
 }
 
 /// A file in a WAL archive.

@@ -90,7 +90,7 @@ pub struct BackupRequest {
     /// A restore fails, and changes nothing, if a gap in the WAL ends its replay before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub must_reach: Option<Timestamp>,
-    /// A file that the restore's destination has had. If its WAL ends earlier, that counts as a gap.
+    /// A file that the destination has had. If a replay's WAL ends earlier, that counts as a gap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_wal: Option<super::ArchivedWal>,
     pub task: BackupOperation,
@@ -212,9 +212,6 @@ pub enum BackupOperation {
         /// With `wal`: read the content of the files that were archived after this time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         read_wal_since: Option<Timestamp>,
-        /// With `wal`: the newest file that the database's node has shipped to the destination.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        newest_wal: Option<super::ArchivedWal>,
         /// With `wal`: the database's volumes, if they are on this node.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         volumes: Vec<Name>,

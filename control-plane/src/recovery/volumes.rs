@@ -259,6 +259,7 @@ pub fn adoption(state: &State, found: &Volume, id: RunId, now: Timestamp) -> Vec
         phase: VolumeMovePhase::Stopping,
         restores: vec![],
         run: None,
+        earlier_runs: vec![],
         data_loss: None,
         started_at: now,
         since: now,

@@ -885,12 +885,12 @@ fn commands() -> Vec<(&'static str, Command)> {
                 complete_until: Timestamp(7),
                 why: "the disk is full".into(),
                 silent_since: None,
-                shipped: None,
             });
             backup(BackupStep::WalStatus {
                 statuses: vec![optimus_core::state::WalStatus {
                     to: Some("node:host-1".into()),
                     lag,
+                    shipped: None,
                 }],
             })
         }),
@@ -1673,6 +1673,7 @@ fn begin_volume_move(from: NodeId) -> Command {
         phase: optimus_api_types::v1::VolumeMovePhase::Stopping,
         restores: vec![(key(), restore_until())],
         run: None,
+        earlier_runs: vec![],
         data_loss: Some("later changes".into()),
         started_at: Timestamp(1),
         since: Timestamp(1),

@@ -112,7 +112,7 @@ impl Applier<'_> {
         row.rewinds.sort_by_key(|rewind| rewind.at);
         row.rewinds.dedup();
         row.rewinds
-            .drain(..row.rewinds.len().saturating_sub(backups::REWINDS_MAX));
+            .drain(..row.rewinds.len().saturating_sub(rewinds::REWINDS_MAX));
         row.newest = row.newest.max(last_number);
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use optimus_common::backup::{MAY_NOT_RESTORE, NO_DATABASE, UnarchivedChanges};
 use optimus_common::spec::backup::directory;
-use optimus_common::{Name, NodeId, RunId, Span};
+use optimus_common::{Name, NodeId, RunId};
 
 use super::*;
 use crate::backups::{
@@ -17,14 +17,12 @@ use crate::standby::is_primary_in_doubt;
 use crate::state::{
     BACKUP_MESSAGE_MAX, BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase,
     BackupRow, BackupRun, BackupStep, BackupTask, Damage, DeletedBackup, DrillRecord,
-    FORMER_KEYS_MAX, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, Rewind, SecretScope,
-    VerificationRecord, Volume, VolumeKey, WrappedDataKey,
+    FORMER_KEYS_MAX, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, SecretScope, VerificationRecord,
+    Volume, VolumeKey, WrappedDataKey,
 };
 
 /// Maximum number of queued runs per workload.
 const WAITING_MAX: usize = 10;
-/// Number of in-place restores remembered per workload.
-pub(super) const REWINDS_MAX: usize = 50;
 /// Maximum size of an encrypted repository key.
 const KEY_MAX: usize = 4096;
 
@@ -606,6 +604,8 @@ impl Applier<'_> {
                     deleted.removed_at = Some(self.at);
                 }
             }
+            // The workload gets this data only if its move succeeds.
+            task if task.is_restore_for_move() && self.state.supports(Feature::RetentionTerms) => {}
             // The data was rewound, whether or not the workload starts on it.
             BackupTask::Restore {
                 snapshot,
@@ -613,27 +613,13 @@ impl Applier<'_> {
                 until,
                 ..
             } if phase == BackupPhase::Succeeded || previous_phase == BackupPhase::Starting => {
-                let point = row.points.iter().find(|point| point.snapshot == *snapshot);
-                // A rehearsal does not change the history of the other cluster's backups.
-                let is_rehearsal = crate::backups::read_only_pause(self.state, key).is_some();
-                let point = point.filter(|_| !is_rehearsal);
-                let to = point.map(|point| until.filter(|_| point.continuous).unwrap_or(point.at));
-                // Recovery stops at the last commit, which may precede a backup that was reported after the request.
-                let skipped = row.points.iter().map(|later| later.at).filter(|later| {
-                    self.state.supports(Feature::FetchFirst)
-                        && point.is_some_and(|point| point.at < *later)
-                });
-                let before_skipped = skipped.min().map(|later| later - Span(1));
-                let to = to.map(|to| before_skipped.map_or(to, |limit| limit.min(to)));
                 // The workload may have written data since the start phase began.
                 let at = if previous_phase == BackupPhase::Starting {
                     since
                 } else {
                     self.at
                 };
-                row.rewinds.extend(to.map(|to| Rewind { to, at }));
-                let excess = row.rewinds.len().saturating_sub(REWINDS_MAX);
-                row.rewinds.drain(..excess);
+                self.record_rewind(key, row, snapshot, *until, at);
                 if phase == BackupPhase::Succeeded {
                     self.end_planned_restore(key, row, snapshot);
                     row.partial_at

@@ -49,6 +49,7 @@ mod quotas;
 mod release_commits;
 mod release_watch;
 mod reports;
+mod rewinds;
 mod rollbacks;
 mod secrets;
 mod security_policy;

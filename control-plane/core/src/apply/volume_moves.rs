@@ -38,7 +38,10 @@ impl Applier<'_> {
                     VolumeMovePhase::Copying
                 };
                 row.restores.retain(|(_, pending)| *pending != task);
-                row.run = Some((owner.clone(), id));
+                let previous = row.run.replace((owner.clone(), id));
+                if self.state.supports(Feature::RetentionTerms) {
+                    row.earlier_runs.extend(previous);
+                }
                 // If the run is rejected, the next decision does not find it and fails the move.
                 self.backup_step(
                     owner,
@@ -67,6 +70,7 @@ impl Applier<'_> {
                 for user in moved {
                     self.move_local_data_with(&user, row.from, row.to);
                 }
+                self.record_move_restores(&row);
                 self.record_lost_node(key, &row);
                 self.put_move(key, row, VolumeMovePhase::Starting)
             }
@@ -195,9 +199,16 @@ impl Applier<'_> {
         self.put_move(key, row, VolumeMovePhase::Stopping)
     }
 
-    /// Records which node a move from a backup has left, or forgets it when the volumes return there.
+    /// Records the lost node that a move has left, or forgets it when the volumes return there.
     fn record_lost_node(&mut self, key: &VolumeKey, row: &VolumeMove) {
-        let is_lost = row.source == VolumeSource::Backup && self.state.supports(Feature::Failover);
+        let is_lost = match row.source {
+            VolumeSource::Node => false,
+            VolumeSource::Backup => self.state.supports(Feature::Failover),
+            VolumeSource::Target => {
+                self.state.supports(Feature::RetentionTerms)
+                    && self.state.nodes.get(&row.from).is_none_or(|node| !node.up)
+            }
+        };
         for user in users(self.state, row.keys(key)) {
             let Some(backups) = self.state.backups.get(&user.key) else {
                 continue;

@@ -382,6 +382,7 @@ fn in_place_node(
         let (_, volume) = locate_volume(state, key, name);
         if let Some(other) = state
             .volume_holders(&volume)
+            .filter(|alloc| !state.is_abandoned(alloc))
             .filter(|alloc| !super::shared_volumes::is_stopped_by_restore(state, alloc, name))
             .find(|alloc| alloc.key != *key || (alloc.is_one_off() && alloc.node == node))
         {

@@ -83,9 +83,9 @@ pub use wal::{
     wal_archive_config,
 };
 pub use wal_status::{
-    SHIPPING_DELAY, WalTarget, note_shipped_files, record_broken_wal, record_wal_verification,
-    unknown_backlog, update_wal_status, wal_complete_until, wal_status_of_new_primary,
-    wal_status_of_silent_node, wal_targets, wal_to_read_since,
+    WalTarget, expected_wal, record_broken_wal, record_wal_verification, unknown_backlog,
+    update_wal_status, wal_complete_until, wal_status_of_new_primary, wal_status_of_silent_node,
+    wal_targets, wal_to_read_since,
 };
 
 /// A run fails after this long if its node is unreachable or its workload does not stop.
@@ -606,6 +606,7 @@ pub fn may_be_running(state: &State, key: &WorkloadKey, row: &BackupRow) -> bool
     state
         .allocs_of(key)
         .filter(|alloc| pairs::is_up(state, alloc.node) || !standby::has_had_pair(state, key))
+        .filter(|alloc| !state.is_abandoned(alloc))
         .any(|alloc| !alloc.has_ended() && (alloc.run || row.lost_node != Some(alloc.node)))
 }
 

@@ -157,6 +157,17 @@ pub(crate) fn incomplete_load(
 
 /// Describes what a run waits for, or what a restore is doing before it changes anything.
 pub(crate) fn restore_status(state: &State, key: &WorkloadKey, run: &BackupRun) -> Option<String> {
+    let wait_for_node = |node: NodeId| {
+        let node = state.nodes.get(&node).filter(|node| !node.up)?;
+        Some(format!("node {} is down", node.facts.name))
+    };
+    if let Some(status) = run
+        .node
+        .filter(|_| !run.phase.is_final())
+        .and_then(wait_for_node)
+    {
+        return Some(status);
+    }
     if run.phase == BackupPhase::Fetching {
         return Some("fetching and verifying the backup; nothing is stopped yet".to_owned());
     }
@@ -174,6 +185,9 @@ pub(crate) fn restore_status(state: &State, key: &WorkloadKey, run: &BackupRun) 
         });
     }
     let node = select_node(state, key, row, &run.task).ok()?;
+    if let Some(status) = wait_for_node(node) {
+        return Some(status);
+    }
     let needed = locked_repositories(state, key, row, &run.task, node);
     let (owner, _, ahead) = environment_runs(state, key).find(|(owner, row, other)| {
         let held = held_repositories(state, owner, row, other);

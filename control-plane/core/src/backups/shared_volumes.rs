@@ -46,9 +46,9 @@ pub(crate) fn other_users(
             environment: key.environment.clone(),
             name: name.clone(),
         };
-        let holders = state
-            .volume_holders(&volume)
-            .filter(|alloc| is_stopped_by_restore(state, alloc, name));
+        let holders = state.volume_holders(&volume).filter(|alloc| {
+            is_stopped_by_restore(state, alloc, name) && !state.is_abandoned(alloc)
+        });
         users.extend(holders.map(|alloc| alloc.key.clone()));
         let wanted = state.volume_workloads(&volume).filter(|workload| {
             let spec = state

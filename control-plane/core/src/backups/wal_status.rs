@@ -1,10 +1,9 @@
 //! Tracks the recovery point of each destination of a continuous backup.
 
-use std::collections::BTreeMap;
-
 use optimus_common::backup::{
-    ArchivedWal, CORRUPT_WAL, NO_WAL_KEY, UnarchivedChanges, WAL_GAP, WalBacklog,
+    ArchivedWal, BackupOperation, CORRUPT_WAL, NO_WAL_KEY, UnarchivedChanges, WAL_GAP, WalBacklog,
 };
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::wal::{base_backups, unbroken_since};
@@ -15,7 +14,7 @@ use crate::state::{
 };
 
 /// A change reaches a healthy destination within this time.
-pub const SHIPPING_DELAY: Span = Span::secs(10);
+const SHIPPING_DELAY: Span = Span::secs(10);
 
 /// The changes that a destination may lack when it is recorded as up to date and the node is marked down. They are those
 /// of the 30 seconds between checks, the shipping delay, and the 5 seconds until a silent node is down.
@@ -102,12 +101,14 @@ pub fn update_wal_status(
                 complete_until,
                 why: changes.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
                 silent_since: silent.and_then(|lag| lag.silent_since),
-                shipped: silent.and_then(|lag| lag.shipped.clone()),
             }
         });
+        let has_arrived = unshipped.is_none() && !BackupDestination::is_local(to);
+        let arrived = backlog.shipped_file.as_ref().filter(|_| has_arrived);
         WalStatus {
             to: target.to.clone(),
             lag,
+            shipped: arrived.or(last_shipped_file(row, to)).cloned(),
         }
     };
     let statuses: Vec<WalStatus> = targets
@@ -183,8 +184,8 @@ fn status_if_broken(row: &BackupRow, to: Option<&str>) -> Option<WalStatus> {
                 complete_until: newest.at,
                 why: BROKEN.into(),
                 silent_since: None,
-                shipped: None,
             }),
+            shipped: last_shipped_file(row, to).cloned(),
         })
 }
 
@@ -209,9 +210,12 @@ pub fn wal_status_of_new_primary(
         complete_until: wal_complete_until(row, to.as_deref(), changed_at),
         why: NEW_PRIMARY.into(),
         silent_since: None,
-        shipped: None,
     };
-    WalStatus { to, lag: Some(lag) }
+    WalStatus {
+        shipped: last_shipped_file(row, to.as_deref()).cloned(),
+        to,
+        lag: Some(lag),
+    }
 }
 
 /// Returns the backlog to assume without a report: no change since the previous report has arrived anywhere.
@@ -228,8 +232,8 @@ pub fn unknown_backlog(previous_report: Option<Timestamp>, why: &str) -> WalBack
 
 /// Like [`update_wal_status`], for an agent that did not respond.
 ///
-/// A leader that was elected because it shared the lost node has no previous report, and so no recovery point. A
-/// failover can still rely on the recorded status: an exclusive replica runs only while some leader checks its WAL.
+/// A leader that was elected because it shared the lost node has no previous report, and so knows only the last
+/// shipped file. A failover can also rely on the recorded status: an exclusive replica runs only while some leader checks its WAL.
 pub fn wal_status_of_silent_node(
     state: &State,
     key: &WorkloadKey,
@@ -243,7 +247,6 @@ pub fn wal_status_of_silent_node(
     let has_failover =
         policy(state, key).is_some_and(|(_, policy)| policy.failover_after.is_some());
     if let BackupStep::WalStatus { statuses } = &mut step
-        && has_failover
         && previous_report.is_none()
     {
         for status in statuses {
@@ -252,30 +255,36 @@ pub fn wal_status_of_silent_node(
                 .iter()
                 .any(|old| old.to == status.to && old.lag.is_none());
             if let Some(lag) = status.lag.as_mut().filter(|_| was_current) {
-                lag.silent_since = Some(now);
+                lag.silent_since = has_failover.then_some(now);
+                lag.complete_until =
+                    (status.shipped.as_ref()).map_or(Timestamp(0), |file| file.at.min(now));
             }
         }
     }
     Some(step)
 }
 
-/// Adds to the status of a silent node the newest file that each destination is known to have.
-pub fn note_shipped_files(
+/// Returns the newest WAL file that is recorded as shipped to `to`.
+fn last_shipped_file<'a>(row: &'a BackupRow, to: Option<&str>) -> Option<&'a ArchivedWal> {
+    let status = row.wal.iter().find(|status| status.to.as_deref() == to)?;
+    status.shipped.as_ref()
+}
+
+/// Returns the WAL file that an operation's replay must find in the destination `to`.
+pub fn expected_wal(
     state: &State,
-    step: &mut BackupStep,
-    shipped: &BTreeMap<String, ArchivedWal>,
-) {
-    if let BackupStep::WalStatus { statuses } = step
-        && state.supports(Feature::RetentionTerms)
-    {
-        for status in statuses {
-            if let Some(lag) = status.lag.as_mut().filter(|lag| lag.why == NODE_SILENT)
-                && let Some(file) = status.to.as_ref().and_then(|to| shipped.get(to))
-            {
-                lag.shipped = Some(file.clone());
-            }
-        }
-    }
+    key: &WorkloadKey,
+    to: Option<&String>,
+    operation: &BackupOperation,
+) -> Option<ArchivedWal> {
+    let until = match operation {
+        BackupOperation::Restore { until, .. } => (*until)?,
+        BackupOperation::Drill(drill) => drill.until?,
+        BackupOperation::Check { wal, .. } => wal.as_ref()?.1,
+        _ => return None,
+    };
+    let file = last_shipped_file(state.backups.get(key)?, to.map(String::as_str))?;
+    (file.at <= until).then(|| file.clone())
 }
 
 /// Returns the time up to which the destination `to` has the WAL of a database whose node was lost at `lost_at`. Zero if

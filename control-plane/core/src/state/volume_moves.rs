@@ -30,6 +30,9 @@ pub struct VolumeMove {
     /// The backup run that the move queued last.
     #[serde(default)]
     pub run: Option<(WorkloadKey, RunId)>,
+    /// The runs before that one, which have all succeeded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_runs: Vec<(WorkloadKey, RunId)>,
     /// Describes the data that the move leaves behind, unless it copies from the old node.
     #[serde(default)]
     pub data_loss: Option<String>,
@@ -67,6 +70,11 @@ impl VolumeMove {
             self.phase,
             VolumeMovePhase::Stopping | VolumeMovePhase::Copying | VolumeMovePhase::Restoring
         )
+    }
+
+    /// Returns the backup runs that the move has queued.
+    pub fn runs(&self) -> impl Iterator<Item = &(WorkloadKey, RunId)> {
+        self.earlier_runs.iter().chain(&self.run)
     }
 
     /// Returns the keys of the volumes. `key` is any volume of the same environment.

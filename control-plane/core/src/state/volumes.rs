@@ -81,6 +81,19 @@ impl State {
             .filter(uses)
     }
 
+    /// Returns whether an allocation is to stop on a node that is down and that its volumes have left. It has only
+    /// their old files, and that node may never confirm the stop.
+    pub fn is_abandoned(&self, alloc: &Alloc) -> bool {
+        let is_down = self.nodes.get(&alloc.node).is_none_or(|node| !node.up);
+        let has_left = |spec: &WorkloadSpec| {
+            let is_elsewhere =
+                |key| (self.volumes.get(&key)).is_some_and(|volume| volume.node != alloc.node);
+            !spec.placement.volumes.is_empty()
+                && VolumeKey::all_of(&alloc.key, spec).all(is_elsewhere)
+        };
+        !alloc.run && is_down && self.spec_of(alloc).is_some_and(|spec| has_left(&spec))
+    }
+
     /// Returns the workloads whose current release uses a volume.
     pub fn volume_workloads<'s>(
         &'s self,

@@ -1,5 +1,5 @@
-//! The stored status of a database's WAL at each backup destination. It changes only when a destination falls behind or
-//! catches up, so a healthy database causes no writes.
+//! The stored status of a database's WAL at each backup destination. It changes when a destination falls behind, catches
+//! up or has received new files, so an idle database causes no writes.
 
 use optimus_common::Timestamp;
 use optimus_common::backup::ArchivedWal;
@@ -11,6 +11,9 @@ pub struct WalStatus {
     pub to: Option<String>,
     /// `None` while changes arrive as they are made.
     pub lag: Option<WalLag>,
+    /// The newest file that is known to have arrived. The destination alone cannot show that its newest files are lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shipped: Option<ArchivedWal>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,8 +25,4 @@ pub struct WalLag {
     /// a service with a failover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_since: Option<Timestamp>,
-    /// The newest file that the destination had before the database's node went silent, if the leader knew it. The
-    /// destination alone cannot show that its newest files are lost.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shipped: Option<ArchivedWal>,
 }

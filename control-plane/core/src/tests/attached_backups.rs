@@ -111,6 +111,7 @@ fn volume_move_does_not_back_up_an_unrestored_database() {
         phase: VolumeMovePhase::Starting,
         restores: vec![],
         run: None,
+        earlier_runs: vec![],
         data_loss: None,
         started_at: world.now,
         since: world.now,

@@ -11,11 +11,13 @@ use crate::volume_moves;
 pub fn volume(state: &State, row: &Volume) -> api::Volume {
     let Volume { key, node } = row;
     let host = state.nodes.get(node);
-    let holders: Vec<String> = state
-        .volume_holders(key)
-        .take(NAMES_SHOWN)
-        .map(|alloc| alloc.subject())
-        .collect();
+    let mut holders: Vec<String> = vec![];
+    // A replica on a lost node has the same name as its replacement.
+    for name in (state.volume_holders(key).take(NAMES_SHOWN)).map(|alloc| alloc.subject()) {
+        if !holders.contains(&name) {
+            holders.push(name);
+        }
+    }
     let workloads: Vec<_> = state
         .volume_workloads(key)
         .take(NAMES_SHOWN)
@@ -62,6 +64,7 @@ fn volume_move(state: &State, key: &VolumeKey, row: &VolumeMove) -> api::VolumeM
         phase,
         restores: _,
         run: _,
+        earlier_runs: _,
         data_loss,
         started_at,
         since: _,

@@ -29,8 +29,8 @@ use crate::state::{
 pub use drains::{blocks_drain, remaining_volumes};
 pub use failover::{FailoverCandidate, FailoverRefusal, begin_failover};
 pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, plan_move};
+pub use recovery::must_reach;
 pub(crate) use recovery::surviving_backup;
-pub use recovery::{expected_wal, must_reach};
 pub use status::status;
 
 /// A move fails when a node that it needs has been down for this long, so that its workloads do not stay stopped.
@@ -155,6 +155,9 @@ impl MoveContext<'_> {
                 };
                 (row.transfer_key(key), Some(task))
             } else {
+                if row.source == VolumeSource::Target {
+                    decision.commands.extend(self.end_stuck_runs(None, new_id));
+                }
                 self.next_restore()
             }
         } else {
@@ -181,7 +184,11 @@ impl MoveContext<'_> {
                     return Err(format!("{what} the data failed: {}{advice}", run.message));
                 }
                 _ => {
-                    decision.commands.extend(self.end_stuck_runs(&run, new_id));
+                    if run.phase == BackupPhase::Waiting {
+                        decision
+                            .commands
+                            .extend(self.end_stuck_runs(Some(&run), new_id));
+                    }
                     return Ok(None);
                 }
             }
@@ -346,25 +353,29 @@ impl MoveContext<'_> {
         })
     }
 
-    /// Ends the backup runs that wait for the lost node, and would keep `own` from its turn until they time out.
-    fn end_stuck_runs(self, own: &BackupRun, new_id: &mut dyn FnMut() -> Uuid) -> Vec<Command> {
+    /// Ends the backup runs that wait for the lost node, and would keep `own` or later runs waiting until they time out.
+    fn end_stuck_runs(
+        self,
+        own: Option<&BackupRun>,
+        new_id: &mut dyn FnMut() -> Uuid,
+    ) -> Vec<Command> {
         let MoveContext { state, key, row } = self;
         let mut commands = vec![];
-        if own.phase != BackupPhase::Waiting
-            || row.source != VolumeSource::Backup
-            || is_up(state, row.from)
-        {
+        if row.source == VolumeSource::Node || is_up(state, row.from) {
             return commands;
         }
+        let users = users(state, row.keys(key));
         for (owner, backups) in state
             .backups
             .iter()
             .filter(|(of, _)| of.project == key.project && of.environment == key.environment)
         {
-            let has_own = backups.live().any(|run| run.id == own.id);
-            let is_ahead = |run: &BackupRun| {
-                has_own && run.phase == BackupPhase::Waiting && run.number < own.number
+            let queue_end = match own {
+                Some(own) => (backups.live().any(|run| run.id == own.id)).then_some(own.number),
+                None => (users.iter().any(|user| user.key == *owner)).then_some(u64::MAX),
             };
+            let is_ahead =
+                |run: &BackupRun| run.phase == BackupPhase::Waiting && Some(run.number) < queue_end;
             for run in backups
                 .live()
                 .filter(|run| run.node == Some(row.from) || is_ahead(run))
@@ -443,38 +454,11 @@ impl MoveContext<'_> {
             .find(|key| !is_ready(key))
     }
 
-    /// Returns how long before `lost_at` a gap in the WAL ended one of the move's restores. Zero if there was none.
-    fn loss_at_gap(self, lost_at: Timestamp) -> Span {
-        let owners = users(self.state, self.row.keys(self.key));
-        let rows = (owners.iter()).filter_map(|owner| self.state.backups.get(&owner.key));
-        let losses = rows.filter_map(|row| {
-            let run = (row.runs.iter()).rfind(|run| run.task.is_restore_for_move())?;
-            let point = crate::backups::point_of(row, &run.task)?;
-            let has_gap =
-                run.created_at >= lost_at && WalReplayEnd::has_gap_before(&run.message, lost_at);
-            has_gap
-                .then(|| lost_at.since(WalReplayEnd::last_change(&run.message).unwrap_or(point.at)))
-        });
-        losses.max().unwrap_or_default()
-    }
-
     /// Ends a move whose volumes are on the target. They stay there even if a service does not become ready, because it
     /// may have written to them.
     fn finish(self, now: Timestamp, decision: &mut MoveDecision) -> Option<VolumeMoveStep> {
-        let to = self.state.volume_node_name(self.row.to);
-        let from = self.state.volume_node_name(self.row.from);
-        let moved = match self.row.failover {
-            None => format!("moved to {to}"),
-            Some(failover) => {
-                let loss = failover.loss.max(self.loss_at_gap(failover.lost_at));
-                format!(
-                    "failed over to {to} and lost up to {} of changes before {} (the old data stays on {from})",
-                    loss.human(),
-                    failover.lost_at
-                )
-            }
-        };
         let until = zero_if_future(self.row.since, now) + READY_TIMEOUT;
+        let moved = status::describe_result(self.state, self.key, self.row);
         let result = match self.unready_service() {
             None => moved,
             Some(key) if now >= until => format!(

@@ -110,6 +110,7 @@ pub fn plan_move(
         phase: VolumeMovePhase::Stopping,
         restores,
         run: None,
+        earlier_runs: vec![],
         data_loss,
         started_at: now,
         since: now,

@@ -3,9 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use optimus_common::backup::{
-    ArchivedWal, CORRUPT_BACKUP, CORRUPT_WAL, NO_REPOSITORY, UNREADABLE_BACKUP,
-};
+use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_WAL, NO_REPOSITORY, UNREADABLE_BACKUP};
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
@@ -202,17 +200,4 @@ pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option
     };
     let accepted = accepted.min(until);
     (accepted > point.at && state.supports(Feature::RetentionTerms)).then_some(accepted)
-}
-
-/// Returns the newest WAL file that the destination of a move's restore is known to have had.
-pub fn expected_wal(row: &BackupRow, task: &BackupTask) -> Option<ArchivedWal> {
-    let BackupTask::Restore {
-        until: Some(until), ..
-    } = task
-    else {
-        return None;
-    };
-    let point = backups::point_of(row, task).filter(|_| task.is_restore_for_move())?;
-    let status = row.wal.iter().find(|status| status.to == point.to)?;
-    (status.lag.as_ref()?.shipped.clone()).filter(|file| file.at <= *until)
 }

@@ -1,8 +1,13 @@
-//! Describes the progress of a move.
+//! Describes the progress and the result of a move.
 
-use optimus_common::model::volumes::VolumeMovePhase;
+use std::collections::BTreeSet;
 
-use super::{MoveContext, is_up};
+use optimus_common::backup::WalReplayEnd;
+use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
+use optimus_common::{Timestamp, WorkloadKey};
+
+use super::{MoveContext, is_up, users};
+use crate::backups::point_of;
 use crate::state::{BackupPhase, State, VolumeKey, VolumeMove};
 
 /// Returns what a move is doing or waiting for, or its result if it has ended.
@@ -40,4 +45,65 @@ pub fn status(state: &State, key: &VolumeKey, row: &VolumeMove) -> String {
         VolumeMovePhase::Copying => format!("copying the data from {from} to {to}"),
         VolumeMovePhase::Restoring => format!("restoring the data on {to}"),
     }
+}
+
+/// The data that a move has restored from one workload's backups.
+struct RestoredData {
+    owner: WorkloadKey,
+    /// The time of the last replayed change, or else of the backup.
+    last_change: Timestamp,
+    has_gap: bool,
+}
+
+fn restored_data(state: &State, key: &VolumeKey, row: &VolumeMove) -> Vec<RestoredData> {
+    // Before cluster version 8, a move records only its last run.
+    let users = users(state, row.keys(key));
+    let owners: BTreeSet<&WorkloadKey> = (row.runs().map(|(owner, _)| owner))
+        .chain(users.iter().map(|user| &user.key))
+        .filter(|_| row.source == VolumeSource::Backup)
+        .collect();
+    let restored = |owner: &WorkloadKey| {
+        let backups = state.backups.get(owner)?;
+        let run = backups.runs.iter().rfind(|run| {
+            let is_recorded = row.runs().any(|(_, id)| *id == run.id);
+            is_recorded || (run.task.is_restore_for_move() && run.created_at >= row.started_at)
+        })?;
+        let backup_at = point_of(backups, &run.task)?.at;
+        Some(RestoredData {
+            owner: owner.clone(),
+            last_change: WalReplayEnd::last_change(&run.message).unwrap_or(backup_at),
+            has_gap: WalReplayEnd::has_gap_before(&run.message, row.started_at),
+        })
+    };
+    owners.into_iter().filter_map(restored).collect()
+}
+
+/// Describes a move whose volumes are on the target, and how recent their data is.
+pub(super) fn describe_result(state: &State, key: &VolumeKey, row: &VolumeMove) -> String {
+    let to = state.volume_node_name(row.to);
+    let restored = restored_data(state, key, row);
+    let mut result = match row.failover {
+        None => format!("moved to {to}"),
+        Some(failover) => {
+            let loss = (restored.iter().filter(|data| data.has_gap))
+                .map(|data| failover.lost_at.since(data.last_change))
+                .fold(failover.loss, Ord::max);
+            format!(
+                "failed over to {to} and lost up to {} of changes before {} (the old data stays on {})",
+                loss.human(),
+                failover.lost_at,
+                state.volume_node_name(row.from)
+            )
+        }
+    };
+    for data in restored {
+        result += &format!(
+            "; the data of {} is from {}",
+            data.owner.workload, data.last_change
+        );
+        if data.has_gap {
+            result += " because a gap in its WAL lost all later changes";
+        }
+    }
+    result
 }

@@ -339,7 +339,7 @@ impl BackupKeys {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
-            expected_wal: None,
+            expected_wal: optimus_core::backups::expected_wal(state, key, to, &task),
             task,
         })
     }

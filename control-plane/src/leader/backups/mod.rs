@@ -310,14 +310,11 @@ async fn request_run(
         Err(why) => return Ok(Err(why)),
     };
     let destination = request.to.clone();
-    if let BackupOperation::Check {
-        wal: Some(_),
-        newest_wal,
-        ..
-    } = &mut request.task
+    if matches!(request.task, BackupOperation::Check { wal: Some(_), .. })
         && let Some(to) = destination.as_deref().filter(|_| !run.cancelled)
+        && let Some(file) = wal::newest_shipped_file(store, agents, keys, key, to).await
     {
-        *newest_wal = wal::newest_shipped_file(store, agents, keys, key, to).await;
+        request.expected_wal = Some(file);
     }
     let last = wait_for_result(agents, node, request).await?;
     // The workload did not start on the restored data, so this request put the previous data back. The run fails either way.

@@ -164,7 +164,6 @@ pub fn request_for_run(
                 read_wal_since: row.zip(point.as_ref()).and_then(|(row, point)| {
                     backups::wal_to_read_since(row, point, part.filter(|_| reads_data))
                 }),
-                newest_wal: None,
                 volumes: row
                     .and_then(|row| backups::wal_archive_config(state, key, row))
                     .filter(|archive| archive.node == node)
@@ -275,7 +274,6 @@ pub fn request_for_run(
         new_database_volume: backups::new_database::volume_for_agent(state, run, node)
             .map_err(|error| error.to_string())?,
         must_reach: optimus_core::volume_moves::must_reach(state, key, run),
-        expected_wal: row.and_then(|row| optimus_core::volume_moves::expected_wal(row, &run.task)),
         ..request
     })
 }

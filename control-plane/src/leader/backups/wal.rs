@@ -1,5 +1,5 @@
 //! Asks agents to ship the WAL of their databases: periodically, and as soon as the destinations change. The state is
-//! updated only when a destination falls behind or catches up.
+//! updated only when a report changes the status of a destination.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use optimus_common::backup::{
 };
 use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
-    SHIPPING_DELAY, WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, note_shipped_files,
-    policy, request_base_backup, unknown_backlog, update_wal_status, volumes_of,
-    wal_archive_config, wal_status_of_silent_node, wal_targets,
+    WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy, request_base_backup,
+    unknown_backlog, update_wal_status, volumes_of, wal_archive_config, wal_status_of_silent_node,
+    wal_targets,
 };
-use optimus_core::state::{BackupStep, Command, SecretScope, State};
+use optimus_core::state::{BackupStep, Command, Feature, SecretScope, State};
 use tokio::task::{JoinError, JoinSet};
 
 use super::keys::{BackupKeys, RepositoryLocation};
@@ -68,25 +68,6 @@ struct Tracker {
     failing_since: Option<Timestamp>,
     /// Whether that node was up at the last request.
     was_up: bool,
-    /// A reported file that may still be in transit, and the time of the report.
-    in_transit: Option<(ArchivedWal, Timestamp)>,
-    /// The newest file that each destination is known to have.
-    shipped: BTreeMap<String, ArchivedWal>,
-}
-
-impl Tracker {
-    /// Takes an earlier report's newest file as shipped to the destinations that are not behind now.
-    fn confirm_shipped(&mut self, log: &WalArchiveConfig, backlog: &WalBacklog, now: Timestamp) {
-        let arrived = (self.in_transit).take_if(|(_, at)| now.since(*at) >= SHIPPING_DELAY);
-        if let Some((file, _)) = arrived {
-            let destinations = log.destinations.iter().map(|(to, _)| to.clone());
-            let current = destinations.filter(|to| !backlog.unshipped.contains_key(to));
-            self.shipped.extend(current.map(|to| (to, file.clone())));
-        }
-        if self.in_transit.is_none() {
-            self.in_transit = backlog.newest_file.clone().map(|file| (file, now));
-        }
-    }
 }
 
 /// Runs one job for each WAL request in progress.
@@ -163,10 +144,6 @@ impl LeaderTask for WalTask {
                 tracker.targets = targets.clone();
                 tracker.was_running = is_running;
                 tracker.was_up = is_up;
-                if tracker.node != Some(log.node) {
-                    tracker.in_transit = None;
-                    tracker.shipped.clear();
-                }
                 tracker.node = Some(log.node);
                 if has_changed {
                     tracker.rechecks = 0;
@@ -221,9 +198,13 @@ impl LeaderTask for WalTask {
                 mut backlog,
             } => {
                 // The primary may have changed again during the request.
-                match archive_config(store, &key).filter(|log| log.node == node) {
-                    Some(log) => tracker.confirm_shipped(&log, &backlog, now),
-                    None => backlog.handed_over.clear(),
+                let log = archive_config(store, &key).filter(|log| log.node == node);
+                if log.is_none() {
+                    backlog.handed_over.clear();
+                }
+                let ships = log.is_some_and(|log| !log.destinations.is_empty());
+                if !ships || !store.state().supports(Feature::RetentionTerms) {
+                    backlog.shipped_file = None;
                 }
                 tracker.reported_at = Some(now);
                 tracker.failing_since = None;
@@ -259,11 +240,7 @@ impl LeaderTask for WalTask {
         }
         let state = store.state();
         let step = if is_silent {
-            let mut step = wal_status_of_silent_node(&state, &key, &targets, previous_report, now);
-            if let Some(step) = &mut step {
-                note_shipped_files(&state, step, &tracker.shipped);
-            }
-            step
+            wal_status_of_silent_node(&state, &key, &targets, previous_report, now)
         } else {
             state
                 .backups

@@ -1,0 +1,205 @@
+//! A SQLite database is moved from its backups after its node is lost, and those backups are not in order.
+
+mod cluster;
+mod journey;
+
+use std::fs;
+
+use optimus_tests::harness::wait_for;
+
+use self::cluster::{Cluster, archived_until};
+
+const MOVE: &str = "volume move shop/prod/data --to new --from-backup --yes";
+
+#[test]
+fn move_at_a_gap_changes_nothing_and_then_uses_the_intact_copy() {
+    let mut cluster = Cluster::start("");
+    let [in_vault, _] = cluster.archive_rows_and_wait();
+    cluster.lose_host();
+    fs::remove_file(in_vault).unwrap();
+    let refused = cluster.run(MOVE).expect(1).stderr;
+    assert!(
+        refused.contains("is missing") && refused.contains("it stays on old"),
+        "{refused}"
+    );
+    cluster.run(MOVE).expect(0);
+    assert_eq!(cluster.rows(), "3");
+}
+
+#[test]
+fn move_announces_a_gap_in_every_destination_before_it_loses_data() {
+    let mut cluster = Cluster::start("");
+    let lost = cluster.archive_rows_and_wait();
+    cluster.lose_host();
+    for file in lost {
+        fs::remove_file(file).unwrap();
+        cluster.run(MOVE).expect(1);
+    }
+    let moved = cluster.run(MOVE).expect(0).stderr;
+    assert!(moved.contains("which has a gap"), "{moved}");
+    let result = moved.lines().last().unwrap();
+    assert!(
+        result.contains("the data of db is from") && result.contains("a gap in its WAL"),
+        "{moved}"
+    );
+    assert_eq!(cluster.rows(), "1");
+}
+
+#[test]
+fn move_passes_over_a_corrupt_file_by_way_of_the_copy() {
+    let mut cluster = Cluster::start("");
+    let [in_vault, _] = cluster.archive_row();
+    cluster.lose_host();
+    fs::write(in_vault, "corrupt").unwrap();
+    cluster.run(MOVE).expect(1);
+    cluster.run(MOVE).expect(0);
+    assert_eq!(cluster.rows(), "1");
+}
+
+#[test]
+fn failover_at_a_gap_continues_with_the_intact_copy() {
+    let mut cluster = Cluster::start(", rpo = '1m', failover_after = '10s'");
+    let [first, _] = cluster.archive_row();
+    cluster.archive_row();
+    // The backup alone must no longer meet the RPO.
+    std::thread::sleep(std::time::Duration::from_secs(60));
+    fs::remove_file(first).unwrap();
+    cluster.lose_host();
+    cluster.wait_for_failover();
+    assert_eq!(cluster.rows(), "2");
+}
+
+#[test]
+fn move_after_a_restore_without_a_new_backup_returns_the_restored_data() {
+    let mut cluster = Cluster::start("");
+    let [file, _] = cluster.archive_row();
+    let at = archived_until(&file);
+    cluster.archive_row();
+    // A stopped database writes no marker, and so gets no automatic backup.
+    cluster.run("stop db").expect(0);
+    cluster
+        .run(&format!("backup restore db --at {at} --yes"))
+        .expect(0);
+    cluster.run("backup test-restore db").expect(0);
+    let marker = cluster.sandbox.path("vault/kept-backups/shop/prod/wal/db");
+    wait_for("the record of the restore to be shipped", || {
+        let mut files = fs::read_dir(&marker).unwrap().flatten();
+        files
+            .any(|file| file.file_name().to_string_lossy().starts_with("restored-"))
+            .then_some(())
+    });
+    cluster.lose_host();
+    cluster.run(MOVE).expect(0);
+    assert_eq!(cluster.rows(), "1");
+}
+
+#[test]
+fn preview_uses_the_copy_as_soon_as_the_storage_node_is_down() {
+    let mut cluster = Cluster::start("");
+    cluster.archive_row();
+    cluster.sandbox.process(cluster.agents[1]).kill();
+    let preview = cluster
+        .run("backup restore db --at 0s --dry-run")
+        .expect(0)
+        .all();
+    assert!(preview.contains("this is a copy"), "{preview}");
+}
+
+#[test]
+fn failover_uses_the_copy_if_the_primary_has_lost_its_repository() {
+    let mut cluster = Cluster::start(", failover_after = '10s'");
+    cluster.archive_row();
+    cluster.lose_host();
+    fs::remove_dir_all(cluster.sandbox.path("vault/kept-backups/shop")).unwrap();
+    cluster.wait_for_failover();
+    assert_eq!(cluster.rows(), "1");
+}
+
+/// Loses the database's node together with the leader, and then the newest WAL file in the primary destination.
+fn lose_newest_wal() -> Cluster {
+    let mut cluster = Cluster::start("");
+    let [in_vault, _] = cluster.archive_row();
+    // A file counts as shipped after 10 seconds, and reports are 30 seconds apart.
+    std::thread::sleep(std::time::Duration::from_secs(42));
+    cluster.sandbox.process(cluster.agents[0]).kill();
+    cluster.restart_server(2);
+    fs::remove_file(in_vault).unwrap();
+    wait_for("the status of the lost node", || {
+        let overview = cluster.run("backup").expect(0).stdout;
+        overview.contains("not responding").then_some(())
+    });
+    cluster
+}
+
+#[test]
+fn move_notices_that_the_newest_wal_is_lost_even_with_a_new_leader() {
+    let cluster = lose_newest_wal();
+    let refused = cluster.run(MOVE).expect(1).stderr;
+    assert!(refused.contains("is missing"), "{refused}");
+    cluster.run(MOVE).expect(0);
+    assert_eq!(cluster.rows(), "1");
+}
+
+#[test]
+fn preview_and_check_notice_that_the_newest_wal_of_a_lost_node_is_lost() {
+    let cluster = lose_newest_wal();
+    let preview = cluster
+        .run("backup restore db --at 0s --to-new-volume --node new --dry-run")
+        .all();
+    assert!(preview.contains("this is a copy"), "{preview}");
+    let checked = cluster.run("backup check db").expect(1).stderr;
+    assert!(checked.contains("is missing"), "{checked}");
+}
+
+#[test]
+fn failed_move_does_not_limit_the_next_one_after_the_node_has_returned() {
+    let mut cluster = Cluster::with_files();
+    cluster.archive_row();
+    let lost = cluster.lose_host();
+    cluster.fail_move_after_first_restore("new");
+    assert_eq!(cluster.rows(), "1");
+    cluster.bring_back(lost);
+    cluster.archive_row();
+    cluster.lose_host();
+    let moved = cluster.run(MOVE).expect(0).stderr;
+    assert_eq!(cluster.rows(), "2", "{moved}");
+}
+
+#[test]
+fn restore_after_an_adoption_does_not_wait_for_the_lost_node() {
+    let mut cluster = Cluster::start("");
+    let at = archived_until(&cluster.archive_row()[0]);
+    cluster
+        .sandbox
+        .process(cluster.agents[0])
+        .signal(libc::SIGSTOP);
+    cluster.run("backup run db --no-wait").expect(0);
+    cluster.lose_host();
+    let status = cluster.run("backup --json").expect(0).stdout;
+    assert!(status.contains("node old is down"), "{status}");
+    cluster
+        .run("volume move shop/prod/data --to new --adopt --yes")
+        .expect(0);
+    cluster
+        .run(&format!("backup restore db --at {at} --yes --timeout 60s"))
+        .expect(0);
+    assert_eq!(cluster.rows(), "1");
+}
+
+#[test]
+fn database_that_was_moved_while_stopped_gets_a_backup_when_it_starts() {
+    let mut cluster = Cluster::start("");
+    cluster.run("stop db").expect(0);
+    cluster.lose_host();
+    let backups = || {
+        let listed = cluster.run("backup ls db --json").expect(0).json();
+        listed["items"][0]["at"].clone()
+    };
+    let wait_for_backup_after = |command: &str| {
+        let previous = backups();
+        cluster.run(command).expect(0);
+        wait_for("a new backup", || (backups() != previous).then_some(()));
+    };
+    wait_for_backup_after(MOVE);
+    wait_for_backup_after("restart db");
+}
