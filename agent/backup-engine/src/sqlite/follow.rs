@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use optimus_common::backup::{UnarchivedChanges, WalWatchParams};
+use optimus_common::backup::{BackupSource, UnarchivedChanges, WalWatchParams};
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::wal::{ENCRYPTED_SUFFIX, POSITION_FILE, SqliteSegment};
 use rustix::fs::OFlags;
@@ -454,7 +454,7 @@ fn archive_end(archive_dir: &Path, name: &str) -> Timestamp {
     files.filter_map(until).max().unwrap_or_default()
 }
 
-/// Returns the boot ID and the progress of each database, as the last follower saved them.
+/// Returns the origin and the progress of each database, as the last follower saved them.
 fn read_progress(archive_dir: &Path) -> (String, BTreeMap<String, (Timestamp, SavedProgress)>) {
     let text = fs::read(archive_dir.join(POSITION_FILE)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
@@ -475,8 +475,8 @@ struct Follower<'a> {
     unlogged: BTreeMap<String, (MtimeNanos, Option<Timestamp>)>,
     /// Progress saved by the previous follower.
     saved: BTreeMap<String, (Timestamp, SavedProgress)>,
-    /// The kernel's boot ID.
-    boot: String,
+    /// The kernel's boot ID and the inodes of the volumes, separated by spaces.
+    origin: String,
     /// Error of the last search for databases.
     problem: Option<String>,
     /// Whether this follower has seen the archive's recipient.
@@ -596,7 +596,7 @@ impl Follower<'_> {
         // Without the progress file, the next follower would start a new chain. It is rewritten only if it differs, so
         // that the shipper does not look for new files.
         let path = self.request.wal_dir.join(POSITION_FILE);
-        if let Ok(text) = serde_json::to_vec(&(&self.boot, &progress))
+        if let Ok(text) = serde_json::to_vec(&(&self.origin, &progress))
             && !progress.is_empty()
             && !fs::read(&path).is_ok_and(|current| current == text)
         {
@@ -653,7 +653,16 @@ pub fn follow(
     report: &mut dyn FnMut(Option<&UnarchivedChanges>),
 ) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let (previous_boot, mut progress) = read_progress(&request.wal_dir);
+    let inode = |volume: &BackupSource| Some(fs::metadata(&volume.path).ok()?.ino().to_string());
+    let volumes: Vec<String> = request.volumes.iter().filter_map(inode).collect();
+    let (origin, mut progress) = read_progress(&request.wal_dir);
+    let (previous_boot, previous_volumes) = origin.split_once(' ').unwrap_or((&origin, ""));
+    // A volume that was copied back to this node has been archived elsewhere meanwhile. A file that continued from the
+    // old position would replace those of that period.
+    let is_known = |inode: &str| volumes.iter().any(|current| current == inode);
+    if !previous_volumes.is_empty() && !previous_volumes.split(' ').any(is_known) {
+        progress.clear();
+    }
     // A power failure can remove already archived changes from a database. After a reboot, the chain of an open
     // database must therefore not continue.
     progress.retain(|_, (_, progress)| {
@@ -664,7 +673,7 @@ pub fn follow(
         databases: BTreeMap::new(),
         unlogged: BTreeMap::new(),
         saved: progress,
-        boot,
+        origin: format!("{boot} {}", volumes.join(" ")),
         problem: None,
         had_archive: false,
     };
@@ -1172,7 +1181,7 @@ mod tests {
             databases: BTreeMap::from([(NAME.to_owned(), followed)]),
             unlogged: BTreeMap::new(),
             saved: BTreeMap::new(),
-            boot: String::new(),
+            origin: String::new(),
             problem: None,
         };
         follower.poll();
