@@ -7,9 +7,9 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::{BackupPolicy, ContinuousDatabase};
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
-use super::{destinations, policy, zero_if_future};
+use super::{destinations, point_of, policy, zero_if_future};
 use crate::state::{
-    BackupRow, BackupStep, BackupTask, Feature, RecoveryPoint, Rewind, State, Trigger,
+    BackupPhase, BackupRow, BackupStep, BackupTask, Feature, RecoveryPoint, Rewind, State, Trigger,
 };
 
 /// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
@@ -132,6 +132,20 @@ pub fn request_base_backup(
                 || now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL)
     });
     (may_begin && has_wal_gap(row, begins)).then(|| base_backup_step(key, row))
+}
+
+/// Requests a backup if a failed move has found the WAL damaged, and the database's node reports again. Until then,
+/// that WAL does not count for a failover.
+pub fn request_backup_after_failed_move(key: &WorkloadKey, row: &BackupRow) -> Option<BackupStep> {
+    let later_runs = row.runs.iter().rev();
+    let mut since_backup = later_runs.take_while(|run| run.task != BackupTask::Backup);
+    let has_found_damage = since_backup.any(|run| {
+        run.task.is_restore_for_move()
+            && run.phase == BackupPhase::Failed
+            && point_of(row, &run.task)
+                .is_some_and(|point| row.broken_wal.contains(&point.snapshot))
+    });
+    (has_found_damage && row.live().next().is_none()).then(|| base_backup_step(key, row))
 }
 
 /// Returns the earliest time of a backup in the primary destination whose WAL can reach the present.

@@ -12,9 +12,9 @@ use optimus_common::backup::{
 };
 use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
-    WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy, request_base_backup,
-    unknown_backlog, update_wal_status, volumes_of, wal_archive_config, wal_status_of_silent_node,
-    wal_targets,
+    WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy,
+    request_backup_after_failed_move, request_base_backup, unknown_backlog, update_wal_status,
+    volumes_of, wal_archive_config, wal_status_of_silent_node, wal_targets,
 };
 use optimus_core::state::{BackupStep, Command, Feature, SecretScope, State};
 use tokio::task::{JoinError, JoinSet};
@@ -344,11 +344,13 @@ async fn handle_gap(
     wal_start: Option<Timestamp>,
 ) -> Option<UnarchivedChanges> {
     let state = store.state();
-    let wal_start = wal_start?;
     let row = state.backups.get(key)?;
-    if let Some(step) = request_base_backup(key, row, wal_start, store.env.clock.now()) {
+    let now = store.env.clock.now();
+    let after_gap = wal_start.and_then(|start| request_base_backup(key, row, start, now));
+    if let Some(step) = after_gap.or_else(|| request_backup_after_failed_move(key, row)) {
         propose(store, key, step).await;
     }
+    let wal_start = wal_start?;
     has_wal_gap(row, wal_start).then(|| UnarchivedChanges {
         since: wal_start,
         why: "the WAL has a gap, and no backup has been created since".into(),
