@@ -85,10 +85,12 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
         WorkerTask::CheckHandover { workload, volume } => engine
             .check_handover(workload, volume)
             .map(|()| BackupTaskOutput::Shipped { files: 0 }),
-        WorkerTask::CollectWal(_) | WorkerTask::Inspect { .. } => Err(BackupFailure::new(
-            FailureKind::Refused,
-            "the task does not run on an open repository",
-        )),
+        WorkerTask::CollectWal(_) | WorkerTask::ForkWal { .. } | WorkerTask::Inspect { .. } => {
+            Err(BackupFailure::new(
+                FailureKind::Refused,
+                "the task does not run on an open repository",
+            ))
+        }
     }
 }
 

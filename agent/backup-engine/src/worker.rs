@@ -174,6 +174,21 @@ fn with_progress(job: &WorkerJob) -> Result<BackupTaskOutput, BackupFailure> {
                     ),
                 )
             }),
+        WorkerTask::ForkWal {
+            volumes,
+            wal_dir,
+            remote_name,
+        } => wal::fork::prepare(
+            volumes,
+            wal_dir,
+            &job.repository.storage,
+            remote_name.as_deref(),
+        )
+        .map(|()| BackupTaskOutput::Shipped { files: 0 })
+        .map_err(|error| {
+            let message = format!("failed to start a new WAL timeline: {error}");
+            BackupFailure::new(FailureKind::Storage, message)
+        }),
         WorkerTask::Inspect {
             inspection,
             scratch,

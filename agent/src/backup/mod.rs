@@ -5,6 +5,7 @@
 //! repeating one returns its progress. Restored data never replaces existing data file by file. It is written to a
 //! staging directory, verified, and then swapped in atomically.
 
+mod adoption;
 mod archive_settings;
 mod continuous;
 mod create;
@@ -301,7 +302,14 @@ impl Backups {
         requester_handle: &Requester,
     ) -> BackupEvent {
         let mut tunnels = Tunnels::new();
-        let repository = match self.repository(request, &mut tunnels) {
+        let repository = self.repository(request, &mut tunnels);
+        // An adoption is the last resort if the backups are gone, so it needs no repository.
+        if let BackupOperation::Adopt { volumes } = &request.task {
+            return self
+                .adopt(request, volumes, repository, requester_handle)
+                .await;
+        }
+        let repository = match repository {
             Ok(repository) => repository,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
@@ -353,7 +361,9 @@ impl Backups {
                     .inspect(request, *inspection, repository, requester_handle)
                     .await;
             }
-            BackupOperation::Fetch { .. } | BackupOperation::ShipWal { .. } => {
+            BackupOperation::Adopt { .. }
+            | BackupOperation::Fetch { .. }
+            | BackupOperation::ShipWal { .. } => {
                 return failed(FailureKind::Refused, "this operation cannot be queued");
             }
             BackupOperation::List { snapshot, path } => WorkerTask::List {

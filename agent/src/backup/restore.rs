@@ -212,7 +212,9 @@ impl Backups {
             BackupEvent::Done(BackupTaskOutput::Restored(mut restored)) if !*dry_run => {
                 if let Some(until) = until.filter(|_| is_move) {
                     self.record_in_wal(request, |wal| {
-                        restore_markers::mark_pending(wal, &place.dir(), request.number, until)
+                        let staged = std::fs::read_dir(place.dir())?.map(|entry| Ok(entry?.path()));
+                        let staged = staged.collect::<io::Result<Vec<_>>>()?;
+                        restore_markers::mark_pending(wal, &staged, request.number, until)
                     });
                 }
                 match blocking(&place, Staging::commit).await {

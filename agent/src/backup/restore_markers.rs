@@ -20,15 +20,15 @@ pub(super) fn mark_restored(dir: &Path, number: u64, until: Timestamp) -> io::Re
     write_marker(dir, &format!("{RESTORED_PREFIX}{number}"), until)
 }
 
-/// Prepares the marker of a move's restore, whose volumes are still in the directory `staged`.
+/// Prepares the marker of a move that has restored or adopted `volumes`. They may still be renamed.
 pub(super) fn mark_pending(
     dir: &Path,
-    staged: &Path,
+    volumes: &[PathBuf],
     number: u64,
     until: Timestamp,
 ) -> io::Result<()> {
-    for volume in fs::read_dir(staged)? {
-        let inode = volume?.metadata()?.ino();
+    for volume in volumes {
+        let inode = fs::symlink_metadata(volume)?.ino();
         let name = format!("{PENDING_PREFIX}{inode}-{RESTORED_PREFIX}{number}");
         write_marker(dir, &name, until)?;
     }

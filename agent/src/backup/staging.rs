@@ -34,6 +34,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the result of a restore alongside is kept for repeated requests.
 const RESULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
+/// Takes the lock files of volumes. A run that has just finished may still hold them.
+pub(super) fn acquire_locks(locks: &[PathBuf]) -> io::Result<Vec<fs::File>> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        match optimus_runner::acquire_locks(locks) {
+            Err(error)
+                if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline =>
+            {
+                std::thread::sleep(POLL_INTERVAL)
+            }
+            result => return result,
+        }
+    }
+}
+
 /// The staging directory of one restore. Its name has a dot, so it cannot collide with a volume.
 #[derive(Clone)]
 pub(super) struct Staging {
@@ -336,17 +351,7 @@ impl Staging {
         };
         let lock = |name: &OsString| self.volumes.join(name).with_extension("lock");
         let locks: Vec<PathBuf> = names(dir)?.iter().filter(is_volume).map(lock).collect();
-        let deadline = Instant::now() + LOCK_TIMEOUT;
-        loop {
-            match optimus_runner::acquire_locks(&locks) {
-                Err(error)
-                    if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline =>
-                {
-                    std::thread::sleep(POLL_INTERVAL)
-                }
-                result => return result,
-            }
-        }
+        acquire_locks(&locks)
     }
 
     /// Swaps each entry of `from` with its target. The directory is renamed to `to` before the first swap. On an error,

@@ -213,7 +213,7 @@ impl Backups {
         }
     }
 
-    fn volume_paths(&self, key: &WorkloadKey, volumes: &[Name]) -> Vec<PathBuf> {
+    pub(super) fn volume_paths(&self, key: &WorkloadKey, volumes: &[Name]) -> Vec<PathBuf> {
         volumes
             .iter()
             .map(|name| self.volumes(key, None).join(name.as_str()))

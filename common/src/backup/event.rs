@@ -238,6 +238,9 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
+/// The result of an adoption that found no data.
+pub const NOTHING_TO_ADOPT: &str = "the node has no files to adopt";
+
 const LAST_CHANGE: &str = "the last included change is from ";
 const GAP: &str = "; later changes are lost because WAL segment ";
 const NO_CHANGES: &str = "no changes were archived since the backup";

@@ -175,6 +175,13 @@ pub enum WorkerTask {
     /// Collects WAL files that have not been handed to the agent.
     #[serde(rename = "take")]
     CollectWal(CollectWalParams),
+    /// Makes the PostgreSQL databases in `volumes` start a timeline that is not in the archive.
+    ForkWal {
+        volumes: Vec<PathBuf>,
+        wal_dir: PathBuf,
+        /// See [`ReplayParams::remote_name`].
+        remote_name: Option<String>,
+    },
     Inspect {
         inspection: super::Inspection,
         /// A directory for temporary files.

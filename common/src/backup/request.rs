@@ -193,6 +193,11 @@ pub enum BackupOperation {
         #[serde(default)]
         into: Option<Name>,
     },
+    /// Gives the database in volumes that a move adopts a history of its own. The WAL archive may continue these files
+    /// with the changes of another node.
+    Adopt {
+        volumes: Vec<Name>,
+    },
     /// Reverts an in-place restore. The workload must be stopped.
     Undo {
         restore: RunId,

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use optimus_tests::harness::*;
 
-fn sql(sandbox: &Sandbox, query: &str) -> String {
+pub(crate) fn sql(sandbox: &Sandbox, query: &str) -> String {
     // The replica on a lost node stays listed in its last known state.
     let replica = wait_for("the current replica to be ready", || {
         sandbox
@@ -36,7 +36,7 @@ fn sql(sandbox: &Sandbox, query: &str) -> String {
 }
 
 /// Inserts a row, and waits until its WAL is in the repository on `vault`.
-fn insert_and_archive(sandbox: &Sandbox, row: u32) {
+pub(crate) fn insert_and_archive(sandbox: &Sandbox, row: u32) {
     sql(sandbox, &format!("insert into orders values ({row})"));
     let segment = sql(sandbox, "select pg_walfile_name(pg_switch_wal())");
     let archive = sandbox.path("vault/kept-backups/shop/prod/wal/db");
@@ -48,7 +48,12 @@ fn insert_and_archive(sandbox: &Sandbox, row: u32) {
     });
 }
 
-fn start_agent(sandbox: &mut Sandbox, name: &str, position: u16, nodes_up: usize) -> usize {
+pub(crate) fn start_agent(
+    sandbox: &mut Sandbox,
+    name: &str,
+    position: u16,
+    nodes_up: usize,
+) -> usize {
     // PostgreSQL runs as its own user, which must be able to reach the volume.
     fs::create_dir_all(sandbox.path(name)).unwrap();
     for dir in [sandbox.dir.path().to_owned(), sandbox.path(name)] {
@@ -58,7 +63,7 @@ fn start_agent(sandbox: &mut Sandbox, name: &str, position: u16, nodes_up: usize
     sandbox.another_agent(name, nodes_up, &format!("{first_port}-{}", first_port + 29))
 }
 
-fn wait_for_backups(sandbox: &Sandbox, count: usize) {
+pub(crate) fn wait_for_backups(sandbox: &Sandbox, count: usize) {
     wait_for("an automatic backup", || {
         let backups = sandbox.run(&["backup", "ls", "db", "--json"]).json();
         (backups["items"].as_array()?.len() >= count).then_some(())

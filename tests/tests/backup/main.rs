@@ -1,6 +1,7 @@
 //! End-to-end tests of backup and restore with the real binary. They need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
+mod adoption;
 #[path = "../../../agent/backup-engine/tests/engine/bucket.rs"]
 mod bucket;
 mod concurrent_changes;

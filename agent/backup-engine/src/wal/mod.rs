@@ -7,6 +7,7 @@
 pub mod collect;
 pub mod extent;
 pub mod follow;
+pub(crate) mod fork;
 pub(crate) mod handover;
 mod history;
 mod instance;
@@ -16,6 +17,7 @@ pub(crate) mod preview;
 pub mod push;
 pub mod records;
 pub mod recovery;
+mod recovery_files;
 mod recovery_settings;
 mod stop_point;
 pub(crate) mod verify;

@@ -315,7 +315,7 @@ fn is_undone(file: &ArchivedFile, undone: &[(Timestamp, Timestamp)]) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Segment {
     number: u64,
-    timeline: u32,
+    pub(super) timeline: u32,
 }
 
 impl Segment {

@@ -7,11 +7,9 @@
 //! Every recovery starts a new timeline, even if it replays nothing. New segments then have their own names and never
 //! collide with those of the abandoned history.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write as _};
-use std::os::unix::fs::{
-    DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, lchown,
-};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use optimus_common::backup::WalReplayEnd;
@@ -22,7 +20,8 @@ use super::extent::BackupExtent;
 use super::instance::is_scratch_dir;
 use super::plan::{BaseBackup, ReplayPlan, Segment};
 use super::records::{PAGE_SIZE, SegmentHeader, page_position};
-use super::recovery_settings::{self, NO_HOT_STANDBY, RECOVERY_SETTINGS, RESTORE_DIR, SETTINGS};
+use super::recovery_files::RecoveryFiles;
+use super::recovery_settings::{self, NO_HOT_STANDBY, RESTORE_DIR};
 use super::stop_point::Scan;
 use super::{ArchivedFile, WalArchive, WalKey};
 use crate::source::SourceRoot;
@@ -95,7 +94,7 @@ pub(super) fn find_data_dirs(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf
 }
 
 /// Returns the segment that the server was writing at backup time, and the segment size.
-fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
+pub(super) fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
     let dir = data.join("pg_wal");
     if !fs::symlink_metadata(&dir)?.is_dir() {
         return Err(io::Error::other(
@@ -183,106 +182,43 @@ pub fn prepare(
         read_file(&root, &Path::new("pg_wal").join(name)).ok()
     })?;
 
-    let meta = fs::metadata(&data)?;
-    // Only root can change the owner.
-    let is_root = rustix::process::geteuid().is_root();
-    let chown = |path: &Path| {
-        if is_root {
-            lchown(path, Some(meta.uid()), Some(meta.gid()))
-        } else {
-            Ok(())
-        }
-    };
-    let remove = |path: PathBuf| match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    };
+    let recovery = RecoveryFiles::open(&data)?;
     // The lock file names the process that was backed up. If that still runs, the restored server would not start.
-    remove(data.join(LOCK))?;
-    let create = |name: &str| {
-        OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(data.join(name))
-    };
-    let dir = data.join(RESTORE_DIR);
-    match optimus_host::tree::remove(&dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => DirBuilder::new().mode(0o700).create(&dir)?,
-    }
-    chown(&dir)?;
+    recovery.remove(LOCK)?;
+    recovery.reset()?;
+    let create = |name: &str| recovery.create(&format!("{RESTORE_DIR}/{name}"));
     let mut scan = Scan::new(from, until, plan.timeline_start);
     scan_backup(&mut scan, &data, base)?;
     let mut segments = 0;
     for (name, text) in &plan.histories {
-        let path = format!("{RESTORE_DIR}/{name}");
-        create(&path)?.write_all(text)?;
-        chown(&data.join(path))?;
+        create(name)?.write_all(text)?;
     }
     for file in plan.complete {
-        let path = format!("{RESTORE_DIR}/{}", file.name);
-        let mut copy = BufWriter::new(create(&path)?);
+        let mut copy = BufWriter::new(create(&file.name)?);
         scan.read_segment(&file.name, &mut archive.open(key, file)?, &mut copy)?;
         copy.flush()?;
-        chown(&data.join(path))?;
         segments += 1;
         if scan.is_done() {
             break;
         }
     }
     if let Some((name, parts)) = plan.incomplete.filter(|_| !scan.is_done()) {
-        let path = format!("{RESTORE_DIR}/{name}");
-        let mut file = create(&path)?;
+        let mut file = create(&name)?;
         assemble_segment(archive, key, &parts, plan.incomplete_lsn, size, &file)?;
         if let Some(length) = plan.incomplete_length {
             file.set_len(length)?;
             file.set_len(size.into())?;
         }
         scan.read_segment(&name, &mut file, &mut io::sink())?;
-        chown(&data.join(path))?;
         segments += 1;
     }
     let stop = scan.finish(plan.missing);
-    // Mark archived segments as done. The server would otherwise archive them again, the last one in a shorter version.
-    let status = data.join("pg_wal/archive_status");
-    for dir in [data.join("pg_wal"), status.clone()] {
-        if fs::symlink_metadata(&dir).is_ok_and(|meta| meta.is_symlink()) {
-            // This process writes as root, and the workload controls the data.
-            return Err(io::Error::other(format!("{} is a symlink", dir.display())));
-        }
-    }
-    for name in files
-        .iter()
-        .map(|file| &file.name)
-        .filter(|name| data.join("pg_wal").join(name).exists())
-    {
-        remove(status.join(format!("{name}.ready")))?;
-        let done = status.join(format!("{name}.done"));
-        remove(done.clone())?;
-        OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&done)?;
-        chown(&done)?;
-    }
+    recovery.mark_archived(&files)?;
     let mut settings = recovery_settings::render(plan.timeline, stop.position);
     if stop.has_changed_limits {
         settings.push_str(NO_HOT_STANDBY);
     }
-    create(RECOVERY_SETTINGS)?.write_all(settings.as_bytes())?;
-    chown(&data.join(RECOVERY_SETTINGS))?;
-    create(NEW_TABLESPACES)?.write_all(&stop.tablespaces)?;
-    chown(&data.join(NEW_TABLESPACES))?;
-    recovery_settings::include(&data)?;
-    chown(&data.join(SETTINGS))?;
-    if !data.join(RECOVERY_SIGNAL).exists() {
-        create(RECOVERY_SIGNAL)?;
-        chown(&data.join(RECOVERY_SIGNAL))?;
-    }
-    rustix::fs::syncfs(File::open(&data)?)?;
+    recovery.request_recovery(&settings, &stop.tablespaces)?;
     Ok(WalReplayEnd {
         files: segments,
         ..stop.reached
@@ -297,6 +233,7 @@ mod tests {
     use optimus_common::wal::ENCRYPTED_SUFFIX;
 
     use super::*;
+    use crate::wal::recovery_settings::SETTINGS;
     use crate::wal::seal;
 
     const SIZE: u32 = 16 << 20;

@@ -99,7 +99,10 @@ pub(crate) async fn get_volume(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn set_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = volume_key(&ctx)?;
     let (bytes, VolumeRequest { node }) = read_body(&mut ctx).await?;
-    let node = find_node(&*ctx.read(Freshness::default()).await?, &node)?.id;
+    let current = ctx.read(Freshness::default()).await?;
+    let node = find_node(&current, &node)?.id;
+    optimus_core::volume_moves::check_outdated_files(&current, &key, node)
+        .map_err(|refused| ApiError::conflict(refused.detail).hint(refused.hint))?;
     let command = Command::SetVolume {
         volume: state::Volume {
             key: key.clone(),

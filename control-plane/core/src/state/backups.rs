@@ -397,6 +397,20 @@ impl BackupTask {
         )
     }
 
+    /// Returns whether a move takes the files on its target instead of restoring any. The age of those files is unknown,
+    /// so the task is a restore to time zero, which removes all backups from their history. Its backup only names the
+    /// destination.
+    pub fn is_adoption(&self) -> bool {
+        let is_to_zero = matches!(
+            self,
+            BackupTask::Restore {
+                until: Some(Timestamp(0)),
+                ..
+            }
+        );
+        is_to_zero && self.is_restore_for_move()
+    }
+
     pub fn kind(&self) -> model::BackupTask {
         match self {
             BackupTask::Backup

@@ -13,8 +13,8 @@ use super::{BackupTask, Placement, VolumeKey};
 ///      └────────────┴────────────┴──► Failed
 /// ```
 ///
-/// A move from a backup skips `Copying`, and one that adopts the target's files also skips `Restoring`. The volumes
-/// belong to `from` until `Starting`.
+/// A move from a backup skips `Copying`, and one that adopts the target's files also skips `Restoring` unless
+/// they have a WAL archive. The volumes belong to `from` until `Starting`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VolumeMove {
     pub id: RunId,

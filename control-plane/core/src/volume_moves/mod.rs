@@ -5,6 +5,7 @@
 //! Only then are the volumes assigned to the target. Whether the move succeeds or fails, the lock ends and the
 //! reconciler starts the replicas wherever the volumes are. The files on the old node are never changed.
 
+mod adoption;
 mod drains;
 mod failover;
 mod plan;
@@ -26,6 +27,7 @@ use crate::state::{
     VolumeMove, VolumeMoveStep, Workload,
 };
 
+pub use adoption::check_outdated_files;
 pub use drains::{blocks_drain, remaining_volumes};
 pub use failover::{FailoverCandidate, FailoverRefusal, begin_failover};
 pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, plan_move};
@@ -170,6 +172,8 @@ impl MoveContext<'_> {
                 BackupPhase::Failed | BackupPhase::Cancelled => {
                     let what = if row.phase == VolumeMovePhase::Copying {
                         "copying"
+                    } else if row.source == VolumeSource::Target {
+                        "adopting"
                     } else {
                         "restoring"
                     };

@@ -9,7 +9,7 @@ use optimus_common::units::Bytes;
 use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 
 use super::recovery::{Outage, VolumeBackup, is_reachable, latest_backup, replay_until};
-use super::{is_up, users};
+use super::{adoption, is_up, users};
 use crate::backups::rescan::{self, UnreadRepository};
 use crate::state::{
     AllocatedResources, BackupTask, Node, RecoveryPoint, State, VolumeKey, VolumeMove,
@@ -34,7 +34,7 @@ pub struct MoveRefusal {
     pub hint: &'static str,
 }
 
-fn refuse<T>(detail: String, hint: &'static str) -> Result<T, MoveRefusal> {
+pub(super) fn refuse<T>(detail: String, hint: &'static str) -> Result<T, MoveRefusal> {
     Err(MoveRefusal { detail, hint })
 }
 
@@ -84,7 +84,7 @@ pub fn plan_move(
         VolumeSource::Target => {
             let name = &target.facts.name;
             (
-                vec![],
+                adoption::plan(state, &group, to)?,
                 Some(format!(
                     "No data will be copied. The files on {name} will be used, and a volume that has none will be empty."
                 )),

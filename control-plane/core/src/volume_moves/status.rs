@@ -43,6 +43,9 @@ pub fn status(state: &State, key: &VolumeKey, row: &VolumeMove) -> String {
             "waiting for the backup repository".into()
         }
         VolumeMovePhase::Copying => format!("copying the data from {from} to {to}"),
+        VolumeMovePhase::Restoring if row.source == VolumeSource::Target => {
+            format!("adopting the files on {to}")
+        }
         VolumeMovePhase::Restoring => format!("restoring the data on {to}"),
     }
 }

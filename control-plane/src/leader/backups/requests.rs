@@ -81,6 +81,9 @@ pub fn request_for_run(
                     .is_some_and(|row| backups::has_partial_data(state, key, row, run.since)),
             }
         }
+        task if task.is_adoption() => BackupOperation::Adopt {
+            volumes: backups::volumes_of(state, key),
+        },
         // A move restores only volumes, whatever else the backup or the current policy has.
         BackupTask::Restore {
             snapshot,
@@ -398,6 +401,7 @@ pub(super) fn outcome(
                 ..with_message(summary)
             }
         }
+        BackupTaskOutput::Restored(done) if run.task.is_adoption() => with_message(done.location),
         BackupTaskOutput::Restored(done) => {
             let warning = done
                 .replay_end

@@ -193,12 +193,24 @@ impl Cluster {
         });
     }
 
-    /// Waits until the database runs on its node, and the archive has recorded that start.
-    pub fn wait_for_archiving(&self, since: Timestamp) {
+    /// Waits until the archive has recorded a start of the database, and makes the backup that continues it.
+    pub fn back_up_after_start(&self, since: Timestamp) {
         wait_for("the database to archive again", || {
             let file = self.files("vault").pop()?;
             (archived_until(&file) >= since).then_some(())
         });
+        self.back_up();
+    }
+
+    /// Moves the volumes, and backs the database up on its new node.
+    pub fn move_to(&mut self, node: &'static str, flag: &str) {
+        let started_at = now();
+        self.run(&format!(
+            "volume move shop/prod/data --to {node} --yes {flag}"
+        ))
+        .expect(0);
+        self.host = node;
+        self.back_up_after_start(started_at);
     }
 
     /// Runs a move from the backups that restores the database, and then fails at the other service's volume.

@@ -10,6 +10,8 @@ enum Action {
     BackUp,
     RestartServer,
     Move,
+    /// Adopts the files that the last move left behind, or else moves.
+    MoveBack,
     LoseHostAndMove,
     /// The move restores the database and then fails, and the node returns.
     LoseHostAndFailToMove,
@@ -17,52 +19,67 @@ enum Action {
     UndoRow,
 }
 
-const ACTIONS: [Action; 6] = [
+const ACTIONS: [Action; 7] = [
     Action::BackUp,
     Action::RestartServer,
     Action::Move,
+    Action::MoveBack,
     Action::LoseHostAndMove,
     Action::LoseHostAndFailToMove,
     Action::UndoRow,
 ];
 
-/// Performs an action. `rows` has the time at which each of the current rows was archived.
-fn perform(cluster: &mut Cluster, action: Action, rows: &mut Vec<Timestamp>) {
-    let started_at = now();
+/// The times at which the rows were archived.
+#[derive(Default)]
+struct Rows {
+    current: Vec<Timestamp>,
+    /// The rows in the files that the last move left on the other node, if they are still there.
+    left_behind: Option<Vec<Timestamp>>,
+}
+
+fn perform(cluster: &mut Cluster, action: Action, rows: &mut Rows) {
     let other = if cluster.host == "old" { "new" } else { "old" };
-    let move_volume = format!("volume move shop/prod/data --to {other} --yes");
     match action {
-        Action::BackUp => return cluster.back_up(),
-        Action::RestartServer => return cluster.restart_server(3),
+        Action::BackUp => cluster.back_up(),
+        Action::RestartServer => cluster.restart_server(3),
+        Action::Move | Action::MoveBack => {
+            let adopted = rows.left_behind.replace(rows.current.clone());
+            match adopted.filter(|_| matches!(action, Action::MoveBack)) {
+                Some(adopted) => {
+                    cluster.move_to(other, "--adopt");
+                    rows.current = adopted;
+                }
+                None => cluster.move_to(other, ""),
+            }
+        }
+        Action::LoseHostAndMove => {
+            let started_at = now();
+            let lost = cluster.lose_host();
+            let command = format!("volume move shop/prod/data --to {other} --from-backup --yes");
+            cluster.run(&command).expect(0);
+            cluster.host = other;
+            rows.left_behind = Some(rows.current.clone());
+            cluster.bring_back(lost);
+            cluster.back_up_after_start(started_at);
+        }
         Action::LoseHostAndFailToMove => {
             let lost = cluster.lose_host();
             cluster.fail_move_after_first_restore(other);
-            return cluster.bring_back(lost);
-        }
-        Action::Move => {
-            cluster.run(&move_volume).expect(0);
-            cluster.host = other;
-        }
-        Action::LoseHostAndMove => {
-            let lost = cluster.lose_host();
-            cluster
-                .run(&format!("{move_volume} --from-backup"))
-                .expect(0);
-            cluster.host = other;
+            rows.left_behind = None;
             cluster.bring_back(lost);
         }
         Action::UndoRow => {
-            rows.pop();
-            let at = rows.last().unwrap();
+            let started_at = now();
+            rows.current.pop();
+            let at = rows.current.last().unwrap();
             cluster.run("stop files").expect(0);
             cluster
                 .run(&format!("backup restore db --at {at} --yes"))
                 .expect(0);
             cluster.run("restart files").expect(0);
+            cluster.back_up_after_start(started_at);
         }
     }
-    cluster.wait_for_archiving(started_at);
-    cluster.back_up();
 }
 
 #[test]
@@ -70,7 +87,8 @@ fn journey_across_lost_nodes_keeps_every_archived_row() {
     let seed = number_from_env("JOURNEY_FIRST_SEED", 1);
     let mut rng = TestRng(seed);
     let mut cluster = Cluster::with_files();
-    let mut rows = vec![archived_until(&cluster.archive_row()[0])];
+    let mut rows = Rows::default();
+    rows.current.push(archived_until(&cluster.archive_row()[0]));
     let mut remaining = vec![];
     for step in 0..number_from_env("JOURNEY_REAL_STEPS", ACTIONS.len() as u64) {
         if remaining.is_empty() {
@@ -78,9 +96,9 @@ fn journey_across_lost_nodes_keeps_every_archived_row() {
         }
         let action = remaining.swap_remove(rng.below(remaining.len() as u64) as usize);
         println!("seed {seed}, step {step}: {action:?}");
-        rows.push(archived_until(&cluster.archive_row()[0]));
+        rows.current.push(archived_until(&cluster.archive_row()[0]));
         perform(&mut cluster, action, &mut rows);
         let stored = cluster.sql(cluster.host, "select count(*) from notes");
-        assert_eq!(stored, rows.len().to_string());
+        assert_eq!(stored, rows.current.len().to_string());
     }
 }

@@ -203,3 +203,38 @@ fn database_that_was_moved_while_stopped_gets_a_backup_when_it_starts() {
     wait_for_backup_after(MOVE);
     wait_for_backup_after("restart db");
 }
+
+#[test]
+fn database_that_returns_to_a_node_does_not_continue_its_old_file() {
+    for flag in ["", "--adopt"] {
+        let mut cluster = Cluster::start("");
+        cluster.archive_row();
+        cluster.move_to("new", "");
+        let stay = archived_until(&cluster.archive_row()[0]);
+        cluster.move_to("old", flag);
+        cluster.archive_row();
+        // A file that spans the stay on the other node would replace the files of that time.
+        for file in cluster.files("vault") {
+            let name = file.file_name().unwrap().to_str().unwrap();
+            let from = optimus_common::Timestamp(name[..13].parse().unwrap());
+            assert!(
+                from > stay || archived_until(&file) <= stay,
+                "{flag} {name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn gap_that_a_move_found_is_followed_by_a_backup_when_the_node_returns() {
+    let mut cluster = Cluster::start("");
+    let [in_vault, _] = cluster.archive_row();
+    let lost = cluster.lose_host();
+    fs::write(in_vault, "corrupt").unwrap();
+    cluster.run(MOVE).expect(1);
+    cluster.bring_back(lost);
+    wait_for("the primary destination to be up to date", || {
+        let item = &cluster.run("backup --json").expect(0).json()["items"][0];
+        (item["wal_destinations"][0]["up_to_date"] == true).then_some(())
+    });
+}

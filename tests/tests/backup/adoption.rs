@@ -1,0 +1,120 @@
+//! A PostgreSQL database returns to the files that a move left on its first node.
+
+use std::fs;
+
+use optimus_tests::harness::{CliOutput, Sandbox, repo_root, wait_for};
+
+use crate::failover::{insert_and_archive, sql, start_agent, wait_for_backups};
+
+const ROWS: &str = "select string_agg(id::text, ' ' order by id) from orders";
+
+struct Shop {
+    sandbox: Sandbox,
+    old_agent: usize,
+}
+
+impl Shop {
+    /// Starts the database on `old`, with the row 1.
+    fn start() -> Self {
+        let mut sandbox = Sandbox::new();
+        sandbox.server();
+        let old_agent = start_agent(&mut sandbox, "old", 0, 1);
+        start_agent(&mut sandbox, "vault", 1, 2);
+        start_agent(&mut sandbox, "new", 2, 3);
+        let read = |name| fs::read_to_string(repo_root().join("examples/postgres").join(name));
+        let [project, start, env, ready, check] =
+            ["optimus.toml", "start", "env", "ready", "check"].map(|name| read(name).unwrap());
+        // The backup policy is the last table of the file.
+        let project = format!("project = 'shop'\nexclusive = true\n{project}to = 'node:vault'\n");
+        let files = [
+            ("optimus.toml", project.as_str()),
+            ("start", &start),
+            ("env", &env),
+            ("ready", &ready),
+            ("check", &check),
+        ];
+        let dir = sandbox.project("db", &files);
+        let shop = Shop { sandbox, old_agent };
+        shop.run("volume create shop/prod/data --node old")
+            .expect(0);
+        shop.run(&format!("deploy {} --env prod", dir.display()))
+            .expect(0);
+        wait_for_backups(&shop.sandbox, 1);
+        sql(&shop.sandbox, "create table orders (id int primary key)");
+        insert_and_archive(&shop.sandbox, 1);
+        shop
+    }
+
+    fn run(&self, line: &str) -> CliOutput {
+        (self.sandbox).run(&line.split_whitespace().collect::<Vec<_>>())
+    }
+
+    /// Moves the volume, and waits for the backup that follows.
+    fn move_volume(&self, arguments: &str) {
+        let listed = self.run("backup ls db --json").expect(0).json();
+        self.run(&format!("volume move shop/prod/data --yes {arguments}"))
+            .expect(0);
+        wait_for_backups(&self.sandbox, listed["items"].as_array().unwrap().len() + 1);
+    }
+
+    fn lose_old_node(&mut self) {
+        self.sandbox.process(self.old_agent).kill();
+        wait_for("the node to be down", || {
+            let volume = self.run("volume inspect shop/prod/data --json");
+            (volume.expect(0).json()["node_up"] == false).then_some(())
+        });
+    }
+
+    /// Writes on `new`, returns to the files on `old` and writes there. Both histories must then be restorable.
+    fn fork_and_recover(mut self) {
+        for row in 10..13 {
+            insert_and_archive(&self.sandbox, row);
+        }
+        let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
+        let before_adoption = sql(&self.sandbox, now);
+        self.move_volume("--to old --adopt");
+        insert_and_archive(&self.sandbox, 2);
+        assert_eq!(sql(&self.sandbox, ROWS), "1 2");
+        self.run("backup test-restore db").expect(0);
+
+        self.lose_old_node();
+        self.move_volume("--to new --from-backup");
+        assert_eq!(sql(&self.sandbox, ROWS), "1 2");
+        self.run(&format!("backup restore db --at {before_adoption} --yes"))
+            .expect(0);
+        assert_eq!(sql(&self.sandbox, ROWS), "1 10 11 12");
+    }
+}
+
+#[test]
+fn files_from_before_a_copy_get_their_own_history() {
+    let shop = Shop::start();
+    shop.move_volume("--to new");
+    shop.fork_and_recover();
+}
+
+#[test]
+fn files_of_a_node_that_was_lost_get_their_own_history() {
+    let mut shop = Shop::start();
+    shop.lose_old_node();
+    shop.move_volume("--to new --from-backup");
+    shop.old_agent = start_agent(&mut shop.sandbox, "old", 0, 3);
+    shop.fork_and_recover();
+}
+
+#[test]
+fn new_volume_does_not_take_the_outdated_files_of_a_database() {
+    let shop = Shop::start();
+    shop.move_volume("--to new");
+    shop.run("rm db --yes").expect(0);
+    wait_for("the volume to be free", || {
+        (shop.run("volume rm shop/prod/data --yes").code == 0).then_some(())
+    });
+    let refused = shop
+        .run("volume create shop/prod/data --node old")
+        .expect(5)
+        .stderr;
+    assert!(refused.contains("--adopt"), "{refused}");
+    shop.run("volume create shop/prod/data --node new")
+        .expect(0);
+}
