@@ -79,17 +79,17 @@ impl Backups {
         request: &BackupRequest,
         until: Timestamp,
     ) -> Result<(ReplayParams, Option<Spool>), String> {
+        let params = |wal, remote_name| ReplayParams {
+            expected_end: request.expected_wal.clone(),
+            ..ReplayParams::new(wal, remote_name, until)
+        };
         if BackupDestination::is_local(request.to.as_deref()) {
             let wal = self.wal_dir(&request.workload, request.to.as_deref())?;
-            return Ok((ReplayParams::new(wal, None, until), None));
+            return Ok((params(wal, None), None));
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
         let name = request.workload.workload.to_string();
-        let replay = ReplayParams {
-            expected_end: request.expected_wal.clone(),
-            ..ReplayParams::new(wal, Some(name), until)
-        };
-        Ok((replay, Some(spool)))
+        Ok((params(wal, Some(name)), Some(spool)))
     }
 
     pub(super) async fn drill(

@@ -54,6 +54,7 @@ mod impact;
 mod local_data;
 mod log_alerts;
 mod maintenance;
+mod move_recovery;
 mod new_databases;
 mod node_faults;
 mod outdated_files;
