@@ -103,6 +103,34 @@ fn files_of_a_node_that_was_lost_get_their_own_history() {
 }
 
 #[test]
+fn backup_of_data_that_has_not_started_yet_does_not_replay_the_abandoned_changes() {
+    for was_lost in [false, true] {
+        let mut shop = Shop::start();
+        if was_lost {
+            shop.lose_old_node();
+            shop.move_volume("--to new --from-backup");
+            shop.old_agent = start_agent(&mut shop.sandbox, "old", 0, 3);
+        } else {
+            shop.move_volume("--to new");
+        }
+        insert_and_archive(&shop.sandbox, 10);
+        shop.run("stop db").expect(0);
+        shop.move_volume("--to old --adopt");
+        shop.run("backup restore db --at 0s --yes").expect(0);
+        shop.run("backup run db").expect(0);
+        shop.lose_old_node();
+        shop.move_volume("--to new --from-backup");
+        shop.run("restart db").expect(0);
+        assert_eq!(sql(&shop.sandbox, ROWS), "1");
+
+        // The backup from before that start leads to the later changes.
+        insert_and_archive(&shop.sandbox, 2);
+        shop.run("backup restore db --at 0s --yes").expect(0);
+        assert_eq!(sql(&shop.sandbox, ROWS), "1 2");
+    }
+}
+
+#[test]
 fn new_volume_does_not_take_the_outdated_files_of_a_database() {
     let shop = Shop::start();
     shop.move_volume("--to new");

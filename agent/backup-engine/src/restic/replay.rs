@@ -69,6 +69,11 @@ impl Restic {
                 .verify(&key, since, backup_time)
                 .map_err(|error| BackupFailure::new(FailureKind::Incomplete, error.to_string()))?;
         }
+        let awaits_recovery = match found {
+            DatabaseKind::Postgres(_, data) => (recovery::PREPARED_FILES.iter())
+                .all(|name| restore::find_node(repository, data, name).is_ok()),
+            DatabaseKind::Sqlite => false,
+        };
         let reached = match (found, request.dry_run) {
             (DatabaseKind::Postgres(system, data), true) => {
                 let wal_files = match restore::find_node(repository, data, "pg_wal")?.subtree {
@@ -89,6 +94,9 @@ impl Restic {
                 base_backup(repository, &wal_files, backup_time, extent.is_some()).and_then(
                     |(base, segment)| {
                         let plan = ReplayPlan::new(&archive, &key, &files, base, until, backed_up)?;
+                        if awaits_recovery && !plan.has_timeline_after(&files, backup_time) {
+                            return Ok(WalReplayEnd::default());
+                        }
                         let last_segment = || {
                             let mut content = Vec::new();
                             repository
@@ -100,9 +108,14 @@ impl Restic {
                     },
                 )
             }
-            (DatabaseKind::Postgres(..), false) => {
-                recovery::prepare(&request.target, &archive, &key, backup_time, until)
-            }
+            (DatabaseKind::Postgres(..), false) => recovery::prepare(
+                &request.target,
+                &archive,
+                &key,
+                backup_time,
+                until,
+                awaits_recovery,
+            ),
             (DatabaseKind::Sqlite, true) => sqlite::recovery::preview(&archive, backup_time, until),
             (DatabaseKind::Sqlite, false) => {
                 sqlite::recovery::prepare(&request.target, &archive, &key, backup_time, until)

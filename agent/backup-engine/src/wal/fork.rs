@@ -47,7 +47,7 @@ pub(crate) fn prepare(
     Ok(())
 }
 
-fn fork(data: &Path, archived: &[ArchivedFile]) -> io::Result<()> {
+pub(super) fn fork(data: &Path, archived: &[ArchivedFile]) -> io::Result<()> {
     let own = newest_segment(data)?.0.timeline;
     let timeline_of = |file: &ArchivedFile| u32::from_str_radix(file.name.get(..8)?, 16).ok();
     let last = archived.iter().filter_map(timeline_of).fold(own, u32::max);

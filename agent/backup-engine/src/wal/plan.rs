@@ -71,6 +71,12 @@ pub(crate) struct ReplayPlan<'a> {
 }
 
 impl<'a> ReplayPlan<'a> {
+    /// Returns whether the replay ends on a timeline that began after `time`.
+    pub fn has_timeline_after(&self, files: &[ArchivedFile], time: Timestamp) -> bool {
+        let name = history_name(self.timeline);
+        files.iter().any(|file| file.name == name && file.at > time)
+    }
+
     /// Plans a replay up to `until` from the archived `files` of one database. `backed_up` reads a file from the
     /// backup's `pg_wal`.
     pub fn new(

@@ -28,6 +28,9 @@ use crate::source::SourceRoot;
 
 /// Exists until the server has started its new timeline.
 pub(super) const RECOVERY_SIGNAL: &str = "recovery.signal";
+/// A data directory that has both of these files has a prepared recovery.
+pub(crate) const PREPARED_FILES: [&str; 2] =
+    [RECOVERY_SIGNAL, recovery_settings::RECOVERY_SETTINGS];
 /// Lists the paths of the tablespaces that a prepared recovery will create, each followed by a zero byte.
 pub const NEW_TABLESPACES: &str = "optimus_wal/tablespaces";
 const LOCK: &str = "postmaster.pid";
@@ -149,6 +152,9 @@ fn scan_backup(scan: &mut Scan, data: &Path, base: BaseBackup) -> io::Result<()>
 /// Prepares the data restored below `target` to recover up to `until` on its next start. `from` is the time of the
 /// backup. A repeated call plans the recovery anew.
 ///
+/// With `awaits_recovery`, the backup is of data that was restored or adopted and had not started since. Its timeline in
+/// the archive leads to abandoned changes, so it keeps its own recovery unless the archive has the timeline that followed.
+///
 /// # Errors
 /// Fails if there is no data directory or the archive cannot be read.
 pub fn prepare(
@@ -157,6 +163,7 @@ pub fn prepare(
     key: &WalKey,
     from: Timestamp,
     until: Timestamp,
+    awaits_recovery: bool,
 ) -> io::Result<WalReplayEnd> {
     let data = match <[PathBuf; 1]>::try_from(find_data_dirs(target, 0)?) {
         Ok([data]) => data,
@@ -185,6 +192,9 @@ pub fn prepare(
     let recovery = RecoveryFiles::open(&data)?;
     // The lock file names the process that was backed up. If that still runs, the restored server would not start.
     recovery.remove(LOCK)?;
+    if awaits_recovery && !plan.has_timeline_after(&files, from) {
+        return super::fork::fork(&data, &files).map(|()| WalReplayEnd::default());
+    }
     recovery.reset()?;
     let create = |name: &str| recovery.create(&format!("{RESTORE_DIR}/{name}"));
     let mut scan = Scan::new(from, until, plan.timeline_start);
@@ -301,6 +311,7 @@ mod tests {
             &key,
             Timestamp(0),
             Timestamp(1_777_897_800_000),
+            false,
         );
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "{at}");
         assert_eq!(
@@ -354,6 +365,7 @@ mod tests {
                 &key,
                 Timestamp(0),
                 until,
+                false,
             );
             assert_eq!(prepared.is_ok(), succeeds, "{:?}", prepared.err());
         }
@@ -389,6 +401,7 @@ mod tests {
             &key,
             Timestamp(0),
             Timestamp(u64::MAX),
+            false,
         )
         .unwrap();
         assert_eq!(
