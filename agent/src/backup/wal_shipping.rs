@@ -1,7 +1,7 @@
 //! Ships WAL archives from this node to the backup destinations, and checks that they hold all changes.
 //!
 //! A server requests this every 30 seconds and when the destinations change. From then on, one worker per destination
-//! ships new files as they appear, until no server has repeated the request for a while. Shipping stores no state:
+//! ships new files as they appear, until no server has repeated the request for a while. Shipping stores no progress:
 //! the directories show what is present and what is missing.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use optimus_common::backup::{
 };
 use optimus_common::env::Clock;
 use optimus_common::spec::backup::destination::BackupDestination;
-use optimus_common::wal::{RECIPIENT, complete_file_name};
+use optimus_common::wal::{CONFIRMED_FILE, RECIPIENT, complete_file_name};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_host::safe_tar::ConfinedDir;
 use parking_lot::Mutex;
@@ -140,6 +140,11 @@ impl Backups {
             }
         };
         let continuous_since = wal_gaps::find(request, &log).await.max(created_at);
+        let confirm = fs::File::create(log.join(CONFIRMED_FILE))
+            .and_then(|file| file.set_modified(SystemTime::now()));
+        if let Err(error) = confirm {
+            tracing::warn!(workload = %request.workload, %error, "failed to record the request to ship the WAL");
+        }
         let shipped_until = timestamp(SystemTime::now() - SHIPPING_DELAY);
         let ship = |destination: &WalDestination| {
             Some((

@@ -11,6 +11,7 @@ mod node;
 pub(crate) mod read_only;
 mod s3;
 pub mod ship;
+pub(crate) mod stale_writers;
 pub mod throttle;
 pub mod wal_files;
 mod wire;

@@ -13,10 +13,12 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, SystemTime};
 
 use optimus_common::backup::{RepositoryStorage, UnarchivedChanges, WalShippingParams};
-use optimus_common::wal::ENCRYPTED_SUFFIX;
+use optimus_common::time::Timestamp;
+use optimus_common::wal::{CONFIRMED_FILE, ENCRYPTED_SUFFIX};
 
+use super::stale_writers::unconfirmed_files;
 use super::wal_files::{
-    ARCHIVE_INTERVAL, CONFLICT, list, list_except, redundant_files, unneeded_files,
+    ARCHIVE_INTERVAL, CONFLICT, list, list_except, modified_at, redundant_files, unneeded_files,
 };
 use super::{Kind, Storage, WalFile, open_throttled};
 use crate::clock::{Clock, wall_time};
@@ -64,6 +66,8 @@ struct Shipper<'a> {
     next_listing: Duration,
     /// Clock time of the next check that the repository exists.
     next_probe: Duration,
+    /// While files wait for a server's confirmation: the time of the last one.
+    held_since: Option<Timestamp>,
 }
 
 impl<'a> Shipper<'a> {
@@ -76,6 +80,7 @@ impl<'a> Shipper<'a> {
             listing: None,
             next_listing: Duration::ZERO,
             next_probe: Duration::ZERO,
+            held_since: None,
         }
     }
 
@@ -156,7 +161,12 @@ impl<'a> Shipper<'a> {
                 .collect();
             self.next_listing = now + LIST_INTERVAL;
         }
-        for file in checksums_first(list_except(archive_dir, &self.skipped_paths)?) {
+        let confirmed = confirmed_at(archive_dir);
+        let mut new_files = list_except(archive_dir, &self.skipped_paths)?;
+        let held = confirmed.map_or_else(BTreeSet::new, |at| unconfirmed_files(&new_files, at));
+        new_files.retain(|file| !held.contains(&file.path));
+        self.held_since = confirmed.filter(|_| !held.is_empty());
+        for file in checksums_first(new_files) {
             let content = match fs::read(archive_dir.join(&file.path)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // trimmed: no backup needs it
                 content => content?,
@@ -202,6 +212,10 @@ fn checksums_first(mut files: Vec<WalFile>) -> Vec<WalFile> {
         (at, file.path.clone())
     });
     files
+}
+
+fn confirmed_at(archive_dir: &Path) -> Option<Timestamp> {
+    modified_at(&fs::metadata(archive_dir.join(CONFIRMED_FILE)).ok()?).ok()
 }
 
 /// Returns when a file was last added to the archive.
@@ -260,6 +274,7 @@ pub fn ship(
         let is_node = matches!(request.storage, RepositoryStorage::Node { .. });
         let has_work = now >= shipper.next_listing
             || (now >= shipper.next_probe && !is_node)
+            || (shipper.held_since).is_some_and(|at| confirmed_at(&request.wal_dir) != Some(at))
             || archive_mtime.is_none_or(|at| {
                 shipped_mtime != archive_mtime || at + MTIME_GRANULARITY > SystemTime::now()
             });

@@ -16,6 +16,7 @@ use optimus_common::wal::{
 };
 
 use super::local::link_into_place;
+use super::stale_writers::stale_files;
 use super::{Storage, WalFile};
 use crate::clock::wall_time;
 
@@ -28,7 +29,7 @@ const READ_GRACE: Span = Span::secs(3600);
 /// A temporary file that has not changed for this long is abandoned.
 const TEMP_FILE_TTL: Span = Span::secs(3600);
 
-fn modified_at(meta: &fs::Metadata) -> io::Result<Timestamp> {
+pub(super) fn modified_at(meta: &fs::Metadata) -> io::Result<Timestamp> {
     let modified = meta
         .modified()?
         .duration_since(UNIX_EPOCH)
@@ -147,7 +148,7 @@ fn permanent_files(files: &[WalFile]) -> BTreeSet<String> {
 }
 
 /// Parses the database ID and time range from the path of an SQLite change file.
-fn parse_sqlite_path(path: &str) -> Option<(&str, SqliteSegment)> {
+pub(super) fn parse_sqlite_path(path: &str) -> Option<(&str, SqliteSegment)> {
     let (system, name) = path.split_once('/')?;
     Some((
         system,
@@ -160,7 +161,8 @@ fn parse_sqlite_path(path: &str) -> Option<(&str, SqliteSegment)> {
 /// restore may be reading them.
 pub(super) fn redundant_files(files: &[WalFile]) -> BTreeSet<String> {
     let mut ranges = Vec::new();
-    for file in files {
+    let stale = stale_files(files.iter());
+    for file in files.iter().filter(|file| !stale.contains(&file.path)) {
         if let Some((system, SqliteSegment { from, until })) =
             parse_sqlite_path(&file.path).filter(|(_, segment)| !segment.is_mark())
         {

@@ -162,7 +162,7 @@ impl WalArchive {
     /// # Errors
     /// Fails if the listing would be incomplete.
     pub fn read(dir: &Path, remote_source: Option<(Arc<dyn Storage>, String)>) -> io::Result<Self> {
-        let local_files = wal_files::list(dir)?;
+        let mut local_files = wal_files::list(dir)?;
         let list_remote = |(storage, name): (Arc<dyn Storage>, String)| {
             let mut files: BTreeMap<String, WalFile> = storage
                 .list_wal(&name)?
@@ -179,7 +179,16 @@ impl WalArchive {
                 duplicates,
             })
         };
-        let remote_source = remote_source.map(list_remote).transpose()?;
+        let mut remote_source = remote_source.map(list_remote).transpose()?;
+        let remote_files = remote_source
+            .iter()
+            .flat_map(|remote| remote.files.values());
+        let stale =
+            crate::storage::stale_writers::stale_files(local_files.iter().chain(remote_files));
+        local_files.retain(|file| !stale.contains(&file.path));
+        if let Some(remote) = &mut remote_source {
+            remote.files.retain(|path, _| !stale.contains(path));
+        }
         Ok(WalArchive {
             dir: dir.to_owned(),
             local: local_files,

@@ -238,3 +238,25 @@ fn gap_that_a_move_found_is_followed_by_a_backup_when_the_node_returns() {
         (item["wal_destinations"][0]["up_to_date"] == true).then_some(())
     });
 }
+
+#[test]
+fn changes_that_the_old_node_ships_after_a_move_are_not_restored() {
+    let mut cluster = Cluster::start("");
+    let [in_vault, _] = cluster.archive_row();
+    cluster.lose_host();
+    let started_at = cluster::now();
+    cluster.run(MOVE).expect(0);
+    cluster.host = "new";
+    cluster.back_up_after_start(started_at);
+    cluster.archive_row();
+    // A node that is only cut off continues its chain. Its file here repeats the changes of the first row.
+    let name = format!(
+        "{}-{}.zst.age",
+        archived_until(&in_vault).0,
+        cluster::now().0
+    );
+    fs::copy(&in_vault, in_vault.with_file_name(name)).unwrap();
+    cluster.run("backup restore db --at 0s --yes").expect(0);
+    assert_eq!(cluster.rows(), "2");
+    assert_eq!(cluster.sql("new", "pragma integrity_check"), "ok");
+}
