@@ -130,6 +130,8 @@ export async function start(optimus, examples, prepare = () => {}) {
       if (server.exitCode !== null) throw new Error(`optimus dev ended:\n${said}`);
       return cli("status").status === 0;
     });
+    // A plan that is made before the agent has connected is not repeated.
+    await until("the node", () => JSON.parse(cli("nodes", "--json").stdout).items.some((node) => node.phase === "up"));
     for (const example of examples) {
       const { status, stderr } = cli("deploy", example);
       if (status !== 0) throw new Error(stderr);
