@@ -14,7 +14,7 @@ use super::wal_files::parse_sqlite_path;
 /// How long after a restore a chain counts as stale. Earlier releases continued such a chain if its files were adopted.
 const STALE_MAX: Span = Span::secs(7 * 24 * 3600);
 
-/// Returns the paths of the files that continue an old chain past the start of a restored database's chain.
+/// Returns the paths of the files that continue an old chain past a restore. The restored database starts a new one.
 pub(crate) fn stale_files<'a>(files: impl Iterator<Item = &'a WalFile>) -> BTreeSet<String> {
     let mut restores = vec![];
     let mut systems = BTreeMap::<&str, Vec<_>>::new();
@@ -28,10 +28,7 @@ pub(crate) fn stale_files<'a>(files: impl Iterator<Item = &'a WalFile>) -> BTree
     let mut stale = BTreeSet::new();
     for mut segments in systems.into_values() {
         segments.sort_by_key(|(segment, _)| segment.until);
-        let marks = segments.iter().filter(|(segment, _)| segment.is_mark());
-        let marks: Vec<Timestamp> = marks.map(|(mark, _)| mark.until).collect();
-        let start_after = |restore: &Timestamp| marks.iter().copied().find(|mark| mark >= restore);
-        for start in restores.iter().filter_map(start_after) {
+        for &start in &restores {
             // Each file begins exactly where an earlier one of its chain ends.
             let mut ends = BTreeSet::new();
             for (segment, file) in &segments {
@@ -92,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn chain_is_stale_only_if_it_passes_the_start_of_a_restored_one() {
+    fn chain_is_stale_only_if_it_passes_a_restore() {
         let marker = WalFile {
             at: at(10),
             path: "restored-3".into(),
@@ -103,7 +100,11 @@ mod tests {
         let both = files(&[old, restored].concat());
         assert_eq!(stale_files(both.iter().chain([&marker])), paths(&old[2..]));
         assert_eq!(stale_files(both.iter()), paths(&[]));
-        assert_eq!(stale_files(files(&old).iter().chain([&marker])), paths(&[]));
+        // The restored database has not started yet.
+        assert_eq!(
+            stale_files(files(&old).iter().chain([&marker])),
+            paths(&old[2..])
+        );
     }
 
     #[test]

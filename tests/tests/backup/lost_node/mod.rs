@@ -260,3 +260,24 @@ fn changes_that_the_old_node_ships_after_a_move_are_not_restored() {
     assert_eq!(cluster.rows(), "2");
     assert_eq!(cluster.sql("new", "pragma integrity_check"), "ok");
 }
+
+#[test]
+fn changes_that_the_old_node_ships_are_not_added_to_a_stopped_database() {
+    let mut cluster = Cluster::start("");
+    let [first, _] = cluster.archive_row();
+    cluster.archive_row();
+    let [late, _] = cluster.archive_row();
+    cluster.lose_host();
+    // The old node ships its third row only after the move.
+    let aside = cluster.sandbox.path("late");
+    fs::rename(&late, &aside).unwrap();
+    fs::remove_file(cluster.files("new").pop().unwrap()).unwrap();
+    cluster.run("stop db --no-wait").expect(0);
+    cluster.run(MOVE).expect(0);
+    cluster.run("backup run db").expect(0);
+    let from = &late.file_name().unwrap().to_str().unwrap()[..13];
+    let name = format!("{from}-{}.zst.age", cluster::now().0);
+    fs::rename(aside, first.with_file_name(name)).unwrap();
+    cluster.run("backup restore db --at 0s --yes").expect(0);
+    assert_eq!(cluster.rows(), "2");
+}
