@@ -333,10 +333,12 @@ async fn receive_file(
 ) -> io::Result<WalResponse> {
     // Gives concurrent writes distinct temporary names. A previous agent's leftovers are overwritten.
     static WRITES: AtomicU64 = AtomicU64::new(0);
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)?;
+    // The archive itself is not created, because its disk may have just been unmounted.
+    if let Err(error) = fs::DirBuilder::new().mode(0o700).create(dir)
+        && error.kind() != io::ErrorKind::AlreadyExists
+    {
+        return Err(error);
+    }
     let temp_file = TempFile(dir.join(format!(
         ".{}.{}",
         offer.name,

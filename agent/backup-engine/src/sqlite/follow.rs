@@ -393,7 +393,7 @@ impl Database {
             let mut sealed = Vec::new();
             seal(recipient, &mut content, &mut sealed)?;
             let path = format!("{}/{segment}{ENCRYPTED_SUFFIX}", database_id(&self.name));
-            wal_files::put(
+            wal_files::append(
                 archive_dir,
                 &WalFile {
                     at: segment.until,

@@ -88,6 +88,12 @@ pub(super) fn list_except(dir: &Path, skipped: &BTreeSet<String>) -> io::Result<
 /// # Errors
 /// Fails if the file cannot be written or exists with different content.
 pub fn put(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    append(dir, file, content)
+}
+
+/// Like [`put`], but fails if the archive is gone. Creating it in an empty mount point would hide that its disk is missing.
+pub(crate) fn append(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
     // Gives concurrent writes distinct temporary names. Names that start with a dot are not WAL files.
     static WRITES: AtomicU64 = AtomicU64::new(0);
     let path = dir.join(&file.path);
@@ -98,10 +104,12 @@ pub fn put(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
         std::process::id(),
         WRITES.fetch_add(1, Ordering::Relaxed)
     ));
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(parent_dir)?;
+    if parent_dir != dir
+        && let Err(error) = DirBuilder::new().mode(0o700).create(parent_dir)
+        && error.kind() != io::ErrorKind::AlreadyExists
+    {
+        return Err(error);
+    }
     let write = || {
         let mut temp_file = OpenOptions::new()
             .write(true)
@@ -315,6 +323,19 @@ mod tests {
 
     use super::*;
     use crate::storage::local::LocalStorage;
+
+    #[test]
+    fn new_change_does_not_recreate_an_archive_that_is_gone() {
+        let disk = tempfile::tempdir().unwrap();
+        let archive = disk.path().join("wal");
+        let file = WalFile {
+            at: Timestamp(1),
+            path: "7/00000002.history.zst.age".into(),
+            size: 0,
+        };
+        assert!(append(&archive, &file, b"x").is_err());
+        assert!(!archive.exists());
+    }
 
     #[test]
     fn redundant_files_are_removed_after_the_grace_period() {

@@ -290,7 +290,7 @@ fn archive_file(
         .collect();
     let file = |path: String| WalFile { at, path, size: 0 };
     // Write the checksum first, so that every archived file can be compared.
-    wal_files::put(
+    wal_files::append(
         &request.wal_dir,
         &file(format!("{system}/{name}.sha256")),
         format!("{checksum}  {name}\n").as_bytes(),
@@ -304,7 +304,7 @@ fn archive_file(
     }
     let mut sealed = Vec::new();
     seal(recipient, &mut &content[..], &mut sealed)?;
-    match wal_files::put(
+    match wal_files::append(
         &request.wal_dir,
         &file(format!("{system}/{name}{ENCRYPTED_SUFFIX}")),
         &sealed,

@@ -156,7 +156,7 @@ impl SegmentCapture {
         let mut sealed = Vec::new();
         file.seek(SeekFrom::Start(start_offset))?;
         seal(&self.recipient, &mut file.take(length), &mut sealed)?;
-        wal_files::put(
+        wal_files::append(
             archive_dir,
             &WalFile {
                 at: self.last_part_at,
