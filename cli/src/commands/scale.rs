@@ -85,7 +85,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             &message,
             response.request_id.as_deref(),
         )
-        .await
+        .await?;
+    // A down node does not keep a running service from being scaled.
+    if replicas == Some(0) && args.wait.limit().is_some() {
+        super::stop::check_stopped(&session, &key).await?;
+    }
+    Ok(())
 }
 
 /// Parses `128M` or `64M..128M` into a request and a limit. A single value is used for both.

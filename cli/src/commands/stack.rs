@@ -325,9 +325,7 @@ fn check_reachable(workloads: &[StackWorkload]) -> Result<(), Failure> {
         return Ok(());
     }
     let names = join(lost().map(|workload| &workload.name));
-    Err(Failure::new(Exit::Conflict, format!("{names} may still be running"))
-        .because(format!("these nodes are down: {}", escape_control(&join(nodes))))
-        .hint("the replicas will stop when their nodes return; remove a node that will not return with `optimus nodes rm`"))
+    Err(super::stop::may_still_run(names, nodes))
 }
 
 async fn only_environment(session: &Session, project: &Name) -> Result<Name, Failure> {

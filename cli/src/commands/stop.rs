@@ -1,12 +1,17 @@
 //! `optimus stop`: stops all replicas of a workload.
 
-use optimus_api_types::v1::ActionResponse;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use optimus_api_types::v1::{ActionResponse, Allocation, Workload};
+use optimus_common::WorkloadKey;
 
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
+use crate::commands::stack::join;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::change_report;
-use crate::ui::error::Failure;
+use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
@@ -51,6 +56,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         session
             .wait_until_gone(&path, limit, &format!("optimus ps {key}"))
             .await?;
+        check_stopped(&session, &key).await?;
     }
     terminal.note(&if args.wait.no_wait {
         format!("stopping {key}")
@@ -58,4 +64,42 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         format!("stopped {key}")
     });
     Ok(())
+}
+
+/// Fails if a replica has not ended, because its node is down. An exclusive one stops by itself.
+pub(super) async fn check_stopped(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
+    let path = target::path(key);
+    let headline = format!("cannot check the replicas of {key}");
+    let query = [("all", "true".to_owned())];
+    let replicas = session
+        .client
+        .list::<Allocation>(&format!("{path}/allocations"), &query, &headline)
+        .await?
+        .items;
+    let lost =
+        || (replicas.iter()).filter(|replica| !replica.current && !replica.phase.is_terminal());
+    let nodes: BTreeSet<&String> = lost()
+        .filter_map(|replica| replica.node_name.as_ref())
+        .collect();
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    let workload = session.client.get::<Workload>(&path, &[], &headline).await;
+    let is_exclusive = workload.is_ok_and(|response| {
+        let value = response.value;
+        // The runs of a job have no lease, and an earlier release may not have been exclusive.
+        value.spec.placement.exclusive
+            && lost().all(|replica| replica.run.is_none() && replica.release == value.release)
+    });
+    match is_exclusive {
+        true => Ok(()),
+        false => Err(may_still_run(key, nodes)),
+    }
+}
+
+/// Returns the failure for workloads that have replicas on the down `nodes`.
+pub(super) fn may_still_run(names: impl Display, nodes: BTreeSet<&String>) -> Failure {
+    Failure::new(Exit::Conflict, format!("{names} may still be running"))
+        .because(format!("these nodes are down: {}", escape_control(&join(nodes))))
+        .hint("the replicas will stop when their nodes return; remove a node that will not return with `optimus nodes rm`")
 }
