@@ -7,6 +7,8 @@ use optimus_tests::harness::{CliOutput, Sandbox, repo_root, wait_for};
 use crate::failover::{insert_and_archive, sql, start_agent, wait_for_backups};
 
 const ROWS: &str = "select string_agg(id::text, ' ' order by id) from orders";
+const NOW: &str =
+    "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
 
 struct Shop {
     sandbox: Sandbox,
@@ -70,8 +72,7 @@ impl Shop {
         for row in 10..13 {
             insert_and_archive(&self.sandbox, row);
         }
-        let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
-        let before_adoption = sql(&self.sandbox, now);
+        let before_adoption = sql(&self.sandbox, NOW);
         self.move_volume("--to old --adopt");
         insert_and_archive(&self.sandbox, 2);
         assert_eq!(sql(&self.sandbox, ROWS), "1 2");
@@ -128,6 +129,33 @@ fn backup_of_data_that_has_not_started_yet_does_not_replay_the_abandoned_changes
         shop.run("backup restore db --at 0s --yes").expect(0);
         assert_eq!(sql(&shop.sandbox, ROWS), "1 2");
     }
+}
+
+#[test]
+fn restore_of_a_stopped_database_outlasts_another_restore_and_the_loss_of_its_node() {
+    let mut shop = Shop::start();
+    let before = sql(&shop.sandbox, NOW);
+    insert_and_archive(&shop.sandbox, 2);
+    let abandoned = sql(&shop.sandbox, NOW);
+    shop.run("stop db").expect(0);
+    for at in [&before, "0s"] {
+        shop.run(&format!("backup restore db --at {at} --yes"))
+            .expect(0);
+    }
+    let archive = shop.sandbox.path("vault/kept-backups/shop/prod/wal/db");
+    wait_for("the records of both restores to be shipped", || {
+        let files = fs::read_dir(&archive).unwrap().flatten();
+        let markers =
+            files.filter(|file| file.file_name().to_string_lossy().starts_with("restored-"));
+        (markers.count() == 2).then_some(())
+    });
+    shop.lose_old_node();
+    shop.move_volume("--to new --from-backup");
+    shop.run("restart db").expect(0);
+    assert_eq!(sql(&shop.sandbox, ROWS), "1");
+    shop.run(&format!("backup restore db --at {abandoned} --yes"))
+        .expect(0);
+    assert_eq!(sql(&shop.sandbox, ROWS), "1 2");
 }
 
 #[test]

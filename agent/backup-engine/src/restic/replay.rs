@@ -69,6 +69,12 @@ impl Restic {
                 .verify(&key, since, backup_time)
                 .map_err(|error| BackupFailure::new(FailureKind::Incomplete, error.to_string()))?;
         }
+        let until = match found {
+            DatabaseKind::Postgres(system, _) => {
+                (archive.replay_target(system, backup_time, until)).map_err(failed)?
+            }
+            DatabaseKind::Sqlite => until,
+        };
         let awaits_recovery = match found {
             DatabaseKind::Postgres(_, data) => (recovery::PREPARED_FILES.iter())
                 .all(|name| restore::find_node(repository, data, name).is_ok()),

@@ -20,6 +20,7 @@ pub mod recovery;
 mod recovery_files;
 mod recovery_settings;
 mod stop_point;
+mod unstarted;
 pub(crate) mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
