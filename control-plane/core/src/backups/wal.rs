@@ -9,14 +9,17 @@ use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{destinations, point_of, policy, zero_if_future};
 use crate::state::{
-    BackupPhase, BackupRow, BackupStep, BackupTask, Feature, RecoveryPoint, Rewind, State, Trigger,
+    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature, RecoveryPoint, Rewind,
+    State, Trigger,
 };
 
 /// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
 pub const DEFAULT_RPO: Span = Span::secs(15 * 60);
-/// Minimum interval between automatic base backups, after repeated WAL gaps or failures.
+/// Interval between automatic base backups, after repeated WAL gaps or failures.
 const MIN_BASE_BACKUP_INTERVAL: Span = Span::secs(5 * 60);
-/// Delay after a new primary's first backup has failed. It doubles with each attempt.
+/// The automatic backups of this period lengthen the delay after a gap.
+const REPEATED_GAP_PERIOD: Span = Span::secs(3600);
+/// Delay after a backup that has failed, or was followed by another gap. It doubles with each attempt.
 const RETRY_DELAY: Backoff = Backoff::new(
     Span::secs(10).as_duration(),
     MIN_BASE_BACKUP_INTERVAL.as_duration(),
@@ -106,31 +109,28 @@ pub fn replay_limit(state: &State, key: &WorkloadKey, point: &RecoveryPoint) -> 
     (row.rewinds.last().copied().filter(is_later)).or_else(|| undone.find(is_later))
 }
 
-/// Requests a new base backup after a WAL gap.
+/// Requests a new base backup after a WAL gap. New changes are unprotected until then, so only repeated gaps delay it.
 pub fn request_base_backup(
     key: &WorkloadKey,
     row: &BackupRow,
     begins: Timestamp,
     now: Timestamp,
 ) -> Option<BackupStep> {
-    let last = row
-        .runs
-        .iter()
-        .rev()
-        .find(|run| run.task == BackupTask::Backup);
-    let may_begin = last.is_none_or(|run| {
-        // The automatic first backup may have run before the application created its database.
-        let was_first = run.number == 1 && run.trigger == Trigger::Schedule;
-        // A restore or a move always leaves a gap in a SQLite archive, so its first automatic backup is not delayed.
-        let is_first_since_restore = row.rewinds.last().is_some_and(|restore| {
-            let mut backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
-            backups.all(|run| run.trigger != Trigger::Schedule || run.created_at < restore.at)
-        });
-        run.phase.is_final()
-            && (was_first
-                || is_first_since_restore
-                || now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL)
+    let backups = || row.runs.iter().filter(|run| run.task == BackupTask::Backup);
+    let age = |run: &BackupRun| now.since(zero_if_future(run.created_at, now));
+    // The first backup may precede the database, and a restore or a move always leaves a gap in a SQLite archive.
+    let restored_at = row.rewinds.last().map(|restore| restore.at);
+    let mut recent = backups().filter(|run| {
+        run.trigger == Trigger::Schedule
+            && run.number > 1
+            && Some(run.created_at) >= restored_at
+            && age(run) < REPEATED_GAP_PERIOD
     });
+    let is_due = recent.next_back().is_none_or(|last| {
+        let retries = u32::try_from(recent.count()).unwrap_or(u32::MAX);
+        age(last) >= Span::from(RETRY_DELAY.delay(retries))
+    });
+    let may_begin = is_due && backups().all(|run| run.phase.is_final());
     (may_begin && has_wal_gap(row, begins)).then(|| base_backup_step(key, row))
 }
 

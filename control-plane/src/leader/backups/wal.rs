@@ -10,7 +10,7 @@ use optimus_common::backup::{
     ArchivedWal, BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalBacklog,
     WalDestination,
 };
-use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
+use optimus_common::{AllocId, NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
     WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy,
     request_backup_after_failed_move, request_base_backup, unknown_backlog, update_wal_status,
@@ -30,6 +30,8 @@ use crate::store::Store;
 const REQUEST_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before a destination that is behind is checked again.
 const RECHECK_DELAY: Backoff = Backoff::new(Duration::from_secs(1), REQUEST_INTERVAL);
+/// The checks are also repeated for this long after a replica has started, because its start may leave a gap.
+const STARTUP_PERIOD: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between passes, however often the state changes.
 const PASS_PAUSE: Duration = Duration::from_millis(500);
@@ -68,6 +70,10 @@ struct Tracker {
     failing_since: Option<Timestamp>,
     /// Whether that node was up at the last request.
     was_up: bool,
+    /// The replicas that were ready at the last request, each with its number of restarts.
+    ready: Vec<(AllocId, u32)>,
+    /// The end of the [`STARTUP_PERIOD`].
+    starting_until: Duration,
 }
 
 /// Runs one job for each WAL request in progress.
@@ -135,7 +141,14 @@ impl LeaderTask for WalTask {
             // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
             // The status must be current before the volumes of a lost node are moved.
             let is_up = state.nodes.get(&log.node).is_some_and(|node| node.up);
-            let has_changed = tracker.targets != targets
+            let ready: Vec<(AllocId, u32)> = (state.allocs_of(key))
+                .filter(|alloc| is_up && alloc.is_ready())
+                .filter_map(|alloc| Some((alloc.id, alloc.status.as_ref()?.restarts)))
+                .collect();
+            let has_started = tracker.node.is_some()
+                && ready.iter().any(|replica| !tracker.ready.contains(replica));
+            let has_changed = has_started
+                || tracker.targets != targets
                 || (tracker.was_up && !is_up)
                 || tracker.node != Some(log.node)
                 || (tracker.was_running && !is_running);
@@ -145,6 +158,10 @@ impl LeaderTask for WalTask {
                 tracker.was_running = is_running;
                 tracker.was_up = is_up;
                 tracker.node = Some(log.node);
+                tracker.ready = ready;
+                if has_started {
+                    tracker.starting_until = now + STARTUP_PERIOD;
+                }
                 if has_changed {
                     tracker.rechecks = 0;
                 }
@@ -231,7 +248,8 @@ impl LeaderTask for WalTask {
         let awaits_handover = archive_config(store, &key)
             .is_some_and(|log| log.handover.len() > backlog.handed_over.len());
         let is_behind = backlog.unarchived.is_some() || !backlog.unshipped.is_empty();
-        if !is_silent && !is_behind && !awaits_handover {
+        let is_starting = store.env.clock.monotonic() < tracker.starting_until;
+        if !is_silent && !is_behind && !awaits_handover && !is_starting {
             tracker.rechecks = 0;
         } else {
             let delay = RECHECK_DELAY.delay(tracker.rechecks);
