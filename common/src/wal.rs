@@ -50,7 +50,8 @@ pub const RECIPIENT: &str = "recipient";
 pub const ENCRYPTED_SUFFIX: &str = ".zst.age";
 /// The prefix of a restore marker, followed by the restore's number.
 pub const RESTORED_PREFIX: &str = "restored-";
-/// The modification time of this file is when a server last asked the node to ship the archive. It is not shipped.
+/// This file names the node that has the database. Its modification time is when a server last confirmed that. It is not
+/// shipped.
 pub const CONFIRMED_FILE: &str = ".confirmed";
 /// The prefix of the marker for a reverted restore.
 pub const UNDONE_PREFIX: &str = "undone-";

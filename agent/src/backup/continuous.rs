@@ -2,16 +2,18 @@
 //! of its last.
 
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use optimus_common::backup::{
-    BackupLimits, BackupSource, ContinuousTask, UnarchivedChanges, WORKER_SUBCOMMAND,
-    WalWatchParams,
+    BackupLimits, BackupRequest, BackupSource, ContinuousTask, UnarchivedChanges,
+    WORKER_SUBCOMMAND, WalWatchParams,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::{BackupPolicy, ContinuousDatabase, WorkloadSpec};
+use optimus_common::wal::RECIPIENT;
 use optimus_common::{Name, WorkloadKey};
 use optimus_host::spawn::restart_on_panic;
 use parking_lot::Mutex;
@@ -20,6 +22,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Backups;
+use super::wal_shipping::find_database;
 use crate::data_dir::wal_inbox;
 use crate::runtime::Runtime;
 
@@ -115,40 +118,90 @@ impl Backups {
         stop: &CancellationToken,
         unsaved: &Mutex<Option<UnarchivedChanges>>,
     ) -> Result<(), String> {
-        let log = self.writable_wal_dir(key, policy.to.as_deref())?;
-        self.end_interruption(key, &log)
-            .map_err(|error| format!("{}: {error}", log.display()))?;
+        let params = self.watch_params(key, volumes, policy.to.as_deref())?;
         // The worker reports only changes of its status.
         *unsaved.lock() = None;
-        let may_unmount = policy.to.as_ref().is_some_and(|to| to.starts_with('/'));
-        let volumes_dir = self.volumes(key, None);
-        let volumes = volumes
-            .iter()
-            .map(|name| BackupSource {
-                name: name.to_string(),
-                path: volumes_dir.join(name.as_str()),
-            })
-            .collect();
         let request = match policy.continuous {
             Some(ContinuousDatabase::Postgres) => ContinuousTask::Postgres(WalWatchParams {
-                wal_dir: log,
-                volumes,
                 inbox: Some(wal_inbox(&self.data_dir, key)),
                 has_remote_key: !BackupDestination::is_local(policy.to.as_deref()),
-                may_unmount,
+                ..params
             }),
-            _ => ContinuousTask::Sqlite(WalWatchParams {
-                wal_dir: log,
-                volumes,
-                inbox: None,
-                has_remote_key: false,
-                may_unmount,
-            }),
+            _ => ContinuousTask::Sqlite(params),
         };
         let followed = self
             .run_follow_worker(&request, BackupLimits::default(), stop, unsaved)
             .await;
         followed.map_err(|error| format!("the backup worker failed: {error}"))
+    }
+
+    /// Prepares the archive for a follower of SQLite databases, and returns its parameters.
+    fn watch_params(
+        &self,
+        key: &WorkloadKey,
+        volumes: &[Name],
+        to: Option<&str>,
+    ) -> Result<WalWatchParams, String> {
+        let log = self.writable_wal_dir(key, to)?;
+        self.end_interruption(key, &log)
+            .map_err(|error| format!("{}: {error}", log.display()))?;
+        let volumes_dir = self.volumes(key, None);
+        let source = |name: &Name| BackupSource {
+            name: name.to_string(),
+            path: volumes_dir.join(name.as_str()),
+        };
+        Ok(WalWatchParams {
+            wal_dir: log,
+            volumes: volumes.iter().map(source).collect(),
+            inbox: None,
+            has_remote_key: false,
+            may_unmount: to.is_some_and(|to| to.starts_with('/')),
+            writer: self.writer.clone(),
+        })
+    }
+
+    /// Records the position of a stopped workload's SQLite databases before a backup, so that the changes after its
+    /// next start continue that backup. If this fails, the start leaves a gap, and another backup follows.
+    pub(super) async fn follow_stopped(
+        &self,
+        request: &BackupRequest,
+        volumes: &[Name],
+        log: &Path,
+    ) {
+        let key = &request.workload;
+        let paths = self.volume_paths(key, volumes);
+        let is_postgres = move || paths.iter().any(|volume| find_database(volume).is_some());
+        if !log.join(RECIPIENT).exists()
+            || tokio::task::spawn_blocking(is_postgres)
+                .await
+                .unwrap_or(true)
+        {
+            return;
+        }
+        let exclusive = Arc::clone(
+            &self
+                .followers
+                .lock()
+                .entry(key.clone())
+                .or_default()
+                .exclusive,
+        );
+        let Ok(_guard) = exclusive.try_lock() else {
+            return; // a replica's follower is running
+        };
+        let Ok(params) = self.watch_params(key, volumes, request.wal_destination.as_deref()) else {
+            return; // the backup reports a missing archive
+        };
+        self.confirm_archive(log);
+        let stop = CancellationToken::new();
+        stop.cancel();
+        let task = ContinuousTask::Sqlite(params);
+        if let Err(error) = self
+            .run_follow_worker(&task, BackupLimits::default(), &stop, &Mutex::default())
+            .await
+        {
+            tracing::warn!(workload = %key, %error, "failed to record the position of a stopped database");
+        }
     }
 
     /// Runs a long-lived worker until `stop` is cancelled. Its reports of changes at risk are stored in `unsaved`.

@@ -85,6 +85,9 @@ impl Backups {
         }
         // A loss of WAL counts from when it is noticed, so this backup closes only the gaps that are known by now.
         if let Some(archive) = &params.wal {
+            if runs.is_empty() {
+                self.follow_stopped(request, volumes, archive).await;
+            }
             super::wal_gaps::find(request, archive).await;
         }
         let prepare = async {

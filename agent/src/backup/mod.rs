@@ -85,6 +85,8 @@ pub struct Backups {
     /// Holds the repositories hosted for other nodes.
     hosted_dir: PathBuf,
     data_dir: PathBuf,
+    /// Identifies this node in a WAL archive that other nodes can reach too.
+    writer: String,
     directories: AllowedDirectories,
     instance_role: Option<InstanceRole>,
     cgroups: Option<CgroupRoot>,
@@ -201,6 +203,7 @@ impl Backups {
             local_backups_dir: own_dir,
             hosted_dir: data_dir.join("kept-backups"),
             data_dir: data_dir.to_owned(),
+            writer: cgroup_owner.to_owned(),
             directories,
             instance_role,
             cgroups,

@@ -140,11 +140,7 @@ impl Backups {
             }
         };
         let continuous_since = wal_gaps::find(request, &log).await.max(created_at);
-        let confirm = fs::File::create(log.join(CONFIRMED_FILE))
-            .and_then(|file| file.set_modified(SystemTime::now()));
-        if let Err(error) = confirm {
-            tracing::warn!(workload = %request.workload, %error, "failed to record the request to ship the WAL");
-        }
+        self.confirm_archive(&log);
         let shipped_until = timestamp(SystemTime::now() - SHIPPING_DELAY);
         let ship = |destination: &WalDestination| {
             Some((
@@ -186,6 +182,20 @@ impl Backups {
                 shipped_file: files.into_iter().rfind(|file| file.at <= shipped_until),
             }),
         })
+    }
+
+    /// Records that a server has just treated this node as the one that has the archive's database.
+    pub(super) fn confirm_archive(&self, log: &Path) {
+        let path = log.join(CONFIRMED_FILE);
+        let confirm = || {
+            if !fs::read_to_string(&path).is_ok_and(|owner| owner == self.writer) {
+                fs::write(&path, &self.writer)?;
+            }
+            fs::File::open(&path)?.set_modified(SystemTime::now())
+        };
+        if let Err(error) = confirm() {
+            tracing::warn!(path = %path.display(), %error, "failed to record that this node has the database");
+        }
     }
 
     /// Removes old local files. Call it only when all destinations have them.

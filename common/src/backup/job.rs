@@ -253,6 +253,9 @@ pub struct WalWatchParams {
     /// Whether the archive is in a policy's directory, whose disk may be unmounted.
     #[serde(default)]
     pub may_unmount: bool,
+    /// Identifies this node in the archive's [`crate::wal::CONFIRMED_FILE`].
+    #[serde(default)]
+    pub writer: String,
 }
 
 /// Parameters for shipping a WAL archive to a repository's location.

@@ -34,6 +34,11 @@ impl Notes {
             sandbox.another_agent(name, index + 1, &format!("{first}-{}", first + 9));
         }
         let copies: Vec<_> = nodes.iter().map(|name| format!("node:{name}")).collect();
+        let settings = format!("backup.copies_to = {copies:?}\nconstraints = ['node.name = host']");
+        Self::deploy(sandbox, &settings)
+    }
+
+    fn deploy(sandbox: Sandbox, settings: &str) -> Self {
         let to = sandbox.path("disk");
         fs::create_dir(&to).unwrap();
         let file = format!(
@@ -42,8 +47,9 @@ impl Notes {
             cpu = 0.1
             run = 'exec python3 app.py'
             volumes = ['data']
-            constraints = ['node.name = host']
-            backup = {{ to = {to:?}, copies_to = {copies:?}, continuous = 'sqlite' }}"
+            backup.to = {to:?}
+            backup.continuous = 'sqlite'
+            {settings}"
         );
         let dir = sandbox.project("db", &[("optimus.toml", &file), ("app.py", APP)]);
         let notes = Notes(sandbox);
@@ -112,11 +118,19 @@ impl Notes {
     }
 }
 
-/// Waits until the overview reports a gap in the WAL. An automatic backup is not due within five minutes of a manual one.
-pub(crate) fn wait_for_reported_gap(sandbox: &Sandbox) {
-    wait_for_within(Duration::from_secs(90), "the gap to be reported", || {
-        let overview = sandbox.run(&["backup"]).expect(0).stdout;
-        overview.contains("the WAL has a gap").then_some(())
+/// Causes a gap in the WAL with `damage`, and waits for the automatic backup that closes it.
+pub(crate) fn wait_for_backup_after(sandbox: &Sandbox, damage: impl FnOnce()) {
+    let newest = || {
+        sandbox
+            .run(&["backup", "ls", "db", "--json"])
+            .expect(0)
+            .json()["items"][0]["at"]
+            .clone()
+    };
+    let previous = newest();
+    damage();
+    wait_for_within(Duration::from_secs(90), "a backup after the gap", || {
+        (newest() != previous).then_some(())
     });
 }
 
@@ -290,18 +304,57 @@ fn more_busy_databases_than_connections_to_storage_nodes_leave_room_for_backups(
 }
 
 #[test]
-fn lost_file_is_reported_without_a_check() {
+fn lost_file_is_followed_by_a_backup_without_a_check() {
     let notes = Notes::start();
     let file = notes.archive_row();
     wait_for("the archive to be complete", || {
         notes.is_up_to_date().then_some(())
     });
-    fs::remove_file(file).unwrap();
-    wait_for_reported_gap(&notes.0);
-    notes.run("backup run db").expect(0);
+    wait_for_backup_after(&notes.0, || fs::remove_file(file).unwrap());
     wait_for("the new backup to close the gap", || {
         notes.is_up_to_date().then_some(())
     });
     notes.run("backup restore db --at 0s --yes").expect(0);
     assert_eq!(notes.sql("select count(*) from notes"), "1");
+}
+
+#[test]
+fn node_that_is_cut_off_stops_writing_to_a_shared_directory() {
+    let mut sandbox = Sandbox::new();
+    sandbox.server();
+    let agents = [0, 1].map(|index| {
+        let first = usize::from(sandbox.workload_ports) + index * 10;
+        sandbox.another_agent(
+            ["old", "host"][index],
+            index + 1,
+            &format!("{first}-{}", first + 9),
+        )
+    });
+    sandbox
+        .run(&["volume", "create", "shop/prod/data", "--node", "old"])
+        .expect(0);
+    let mut notes = Notes::deploy(sandbox, "");
+    // The replica and its follower keep running.
+    notes.0.process(agents[0]).signal(libc::SIGSTOP);
+    wait_for("the node to be down", || {
+        let volume = notes.run("volume inspect shop/prod/data --json");
+        (volume.expect(0).json()["node_up"] == false).then_some(())
+    });
+    wait_for_backup_after(&notes.0, || {
+        notes
+            .run("volume move shop/prod/data --to host --from-backup --yes")
+            .expect(0);
+    });
+    let on_old = notes.0.path("old/volumes/shop/prod/data/notes.db");
+    let earlier = notes.files(false);
+    sqlite_query(&on_old, "insert into notes values ('stale')");
+    // Each follower archives at least once between two rows.
+    let archived = [(); 3].map(|()| notes.archive_row());
+    assert_eq!(notes.files(false), [&earlier[..], &archived].concat());
+    notes.0.process(agents[0]).signal(libc::SIGCONT);
+    notes.run("backup restore db --at 0s --yes").expect(0);
+    assert_eq!(
+        notes.sql("select count(*), min(text), max(text) from notes"),
+        "3|archived|archived"
+    );
 }

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::clock::{Clock, wall_time as now};
 use crate::source::SourceRoot;
+use crate::storage::stale_writers::{is_taken_over, last_restore};
 use crate::storage::wal_files::ARCHIVE_INTERVAL;
 use crate::storage::{WalFile, wal_files};
 use crate::wal::{recipient, seal};
@@ -78,6 +79,7 @@ struct Cursor {
 /// Persisted progress of one database, from which the next follower resumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum SavedProgress {
+    /// The database file had this modification time, and its WAL was absent or empty.
     Closed(MtimeNanos),
     Open(Cursor),
 }
@@ -87,6 +89,8 @@ struct OpenDatabase {
     index: File,
     wal: File,
     cursor: Cursor,
+    /// The modification time of the database before its WAL was first read. Unknown if an earlier follower began it.
+    first_mtime: Option<MtimeNanos>,
     /// Since when the WAL has been inconsistent with its index.
     inconsistent_since: Option<Instant>,
 }
@@ -111,7 +115,7 @@ enum PollOutcome {
 
 impl OpenDatabase {
     /// Starts following at the current end of the WAL. Returns `None` if a write is in progress.
-    fn at_end(index: File, wal_file: File) -> io::Result<Option<Self>> {
+    fn at_end(index: File, wal_file: File, mtime: MtimeNanos) -> io::Result<Option<Self>> {
         let Some(wal_index) = WalIndex::read(&index)? else {
             return Ok(None);
         };
@@ -124,6 +128,7 @@ impl OpenDatabase {
                 transactions: wal_index.transactions,
                 restarted: false,
             },
+            first_mtime: Some(mtime),
             inconsistent_since: None,
         }))
     }
@@ -175,6 +180,16 @@ impl OpenDatabase {
         *restarted = false;
         self.inconsistent_since = None;
         Ok(PollOutcome::CaughtUp)
+    }
+
+    /// A WAL has no salts until its first write, so only the unchanged database file identifies that position.
+    fn progress(&self) -> SavedProgress {
+        match self.first_mtime {
+            Some(mtime) if self.cursor.position.salts == Salts::default() => {
+                SavedProgress::Closed(mtime)
+            }
+            _ => SavedProgress::Open(self.cursor.clone()),
+        }
     }
 
     fn note_inconsistency(&mut self) -> PollOutcome {
@@ -235,7 +250,7 @@ impl Database {
             Some((archived_up_to, SavedProgress::Closed(written))) => {
                 (archived_up_to, State::Closed(written))
             }
-            // The very first WAL has no salts, so it cannot be distinguished from the first WAL of another session.
+            // Earlier releases saved a position without salts, which may be that of another session.
             Some((archived_up_to, SavedProgress::Open(saved_cursor)))
                 if saved_cursor.position.salts != Salts::default() =>
             {
@@ -246,6 +261,7 @@ impl Database {
                             index,
                             wal: log,
                             cursor: saved_cursor,
+                            first_mtime: None,
                             inconsistent_since: None,
                         }),
                     ),
@@ -296,6 +312,7 @@ impl Database {
                         index,
                         wal: log,
                         cursor: initial_cursor,
+                        first_mtime: Some(before),
                         inconsistent_since: None,
                     });
                 }
@@ -353,8 +370,9 @@ impl Database {
 
     /// Starts following from the current position, unless a write is in progress.
     fn begin(&mut self) -> io::Result<()> {
+        let mtime = mtime_nanos(&self.root, &self.path)?;
         let state = match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
-            (Some(index), Some(log)) => OpenDatabase::at_end(index, log)?.map(State::Open),
+            (Some(index), Some(log)) => OpenDatabase::at_end(index, log, mtime)?.map(State::Open),
             (Some(_), None) => None,
             (None, _) => Some(State::Closed(mtime_nanos(&self.root, &self.path)?)),
         };
@@ -431,10 +449,7 @@ impl Database {
         self.saved = match &self.state {
             State::New => None,
             State::Closed(written) => Some((self.archived_until, SavedProgress::Closed(*written))),
-            State::Open(open) => Some((
-                self.archived_until,
-                SavedProgress::Open(open.cursor.clone()),
-            )),
+            State::Open(open) => Some((self.archived_until, open.progress())),
         };
         Ok(())
     }
@@ -523,7 +538,10 @@ impl Follower<'_> {
                     }
                     Some(true) => {
                         let saved_progress = self.saved.remove(&name);
-                        let newest = archive_end(&self.request.wal_dir, &name);
+                        let mut newest = archive_end(&request.wal_dir, &name);
+                        if saved_progress.is_none() {
+                            newest = newest.max(last_restore(&request.wal_dir));
+                        }
                         self.databases.insert(
                             name.clone(),
                             Database::new(name, root.clone(), path, saved_progress, newest)?,
@@ -565,6 +583,12 @@ impl Follower<'_> {
     fn archive(&mut self) -> bool {
         // Everything read so far is older than this time.
         let at = now();
+        if is_taken_over(&self.request.wal_dir, &self.request.writer) {
+            for database in self.databases.values_mut() {
+                database.problem = Some("the WAL archive is assigned to another node".to_owned());
+            }
+            return false;
+        }
         let recipient = recipient(&self.request.wal_dir);
         let is_unmounted =
             self.request.may_unmount && self.had_archive && matches!(recipient, Ok(None));
@@ -971,6 +995,7 @@ mod tests {
         let request = WalWatchParams {
             has_remote_key: false,
             may_unmount: false,
+            writer: String::new(),
             wal_dir: log.clone(),
             volumes: vec![BackupSource {
                 name: "data".into(),
@@ -1053,6 +1078,34 @@ mod tests {
             restored == fixture.content() && reached.missing.is_none(),
             "{reached:?}"
         );
+        connection.close();
+    }
+
+    #[test]
+    fn chain_continues_in_a_session_that_has_not_written_yet() {
+        let (mut fixture, connection) = Fixture::new();
+        let base = fixture.back_up("base");
+        connection.close();
+        fixture.step();
+        let mut connection = connect(fixture.dir.path());
+        connection.run("select count(*) from t");
+        fixture.step();
+        fixture.followed = follow(fixture.dir.path(), fixture.followed.saved.take());
+        fixture.step();
+        let unwritten = fixture.followed.saved.take();
+        connection.run("insert into t (b) values ('between two followers')");
+        fixture.followed = follow(fixture.dir.path(), unwritten.clone());
+        let until = fixture.step();
+        assert_eq!(fixture.marks(), 1, "the chain must be unbroken");
+        assert!(fixture.restored(&base, until).1 == fixture.content());
+
+        // That position says nothing about a later session.
+        connection.close();
+        let mut connection = connect(fixture.dir.path());
+        connection.run("select count(*) from t");
+        fixture.followed = follow(fixture.dir.path(), unwritten);
+        fixture.step();
+        assert_eq!(fixture.marks(), 2);
         connection.close();
     }
 
@@ -1171,6 +1224,7 @@ mod tests {
         let request = WalWatchParams {
             has_remote_key: false,
             may_unmount: false,
+            writer: String::new(),
             wal_dir: log,
             volumes: vec![],
             inbox: None,

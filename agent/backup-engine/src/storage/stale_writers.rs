@@ -4,22 +4,44 @@
 //! the destination. PostgreSQL's timelines keep the two apart. The files of SQLite are named only by their times.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
 
-use optimus_common::time::{Span, Timestamp};
-use optimus_common::wal::RESTORED_PREFIX;
+use optimus_common::time::Timestamp;
+use optimus_common::wal::{CONFIRMED_FILE, RESTORED_PREFIX};
 
 use super::WalFile;
-use super::wal_files::parse_sqlite_path;
+use super::wal_files::{modified_at, parse_sqlite_path};
 
-/// How long after a restore a chain counts as stale. Earlier releases continued such a chain if its files were adopted.
-const STALE_MAX: Span = Span::secs(7 * 24 * 3600);
+/// Returns whether a server has assigned the archive to another node than `writer`. Nodes may share its directory.
+pub(crate) fn is_taken_over(archive_dir: &Path, writer: &str) -> bool {
+    fs::read_to_string(archive_dir.join(CONFIRMED_FILE))
+        .is_ok_and(|owner| !owner.is_empty() && owner != writer)
+}
+
+/// Returns the time of the newest restore marker, even a pending one. A new chain must begin after it, whatever the clock
+/// says, or it would count as stale.
+pub(crate) fn last_restore(archive_dir: &Path) -> Timestamp {
+    let entries = fs::read_dir(archive_dir).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| {
+            entry
+                .file_name()
+                .to_string_lossy()
+                .contains(RESTORED_PREFIX)
+        })
+        .filter_map(|entry| modified_at(&entry.metadata().ok()?).ok())
+        .max()
+        .unwrap_or_default()
+}
 
 /// Returns the paths of the files that continue an old chain past a restore. The restored database starts a new one.
 pub(crate) fn stale_files<'a>(files: impl Iterator<Item = &'a WalFile>) -> BTreeSet<String> {
     let mut restores = vec![];
     let mut systems = BTreeMap::<&str, Vec<_>>::new();
     for file in files {
-        if file.path.starts_with(RESTORED_PREFIX) {
+        // The markers of release 0.3 are empty. That release continued an old chain if its files were adopted.
+        if file.path.starts_with(RESTORED_PREFIX) && file.size > 0 {
             restores.push(file.at);
         } else if let Some((system, segment)) = parse_sqlite_path(&file.path) {
             systems.entry(system).or_default().push((segment, file));
@@ -32,9 +54,8 @@ pub(crate) fn stale_files<'a>(files: impl Iterator<Item = &'a WalFile>) -> BTree
             // Each file begins exactly where an earlier one of its chain ends.
             let mut ends = BTreeSet::new();
             for (segment, file) in &segments {
-                let is_during = start < segment.until && segment.until < start + STALE_MAX;
                 let is_old_chain = segment.from < start || ends.contains(&segment.from);
-                if is_during && is_old_chain && !segment.is_mark() {
+                if start < segment.until && is_old_chain && !segment.is_mark() {
                     ends.insert(segment.until);
                     stale.insert(file.path.clone());
                 }
@@ -93,13 +114,28 @@ mod tests {
         let marker = WalFile {
             at: at(10),
             path: "restored-3".into(),
-            size: 0,
+            size: 13,
         };
-        let old = [(0, 0), (0, 7), (7, 20), (7, 27), (27, 41)];
+        let old = [
+            (0, 0),
+            (0, 7),
+            (7, 20),
+            (7, 27),
+            (27, 41),
+            (41, 30 * 24 * 3600),
+        ];
         let restored = [(12, 12), (12, 25), (25, 40), (50, 50), (50, 55)];
-        let both = files(&[old, restored].concat());
+        let both = files(&[&old[..], &restored].concat());
         assert_eq!(stale_files(both.iter().chain([&marker])), paths(&old[2..]));
         assert_eq!(stale_files(both.iter()), paths(&[]));
+        let of_earlier_release = WalFile {
+            size: 0,
+            ..marker.clone()
+        };
+        assert_eq!(
+            stale_files(both.iter().chain([&of_earlier_release])),
+            paths(&[])
+        );
         // The restored database has not started yet.
         assert_eq!(
             stale_files(files(&old).iter().chain([&marker])),

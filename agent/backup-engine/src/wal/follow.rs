@@ -407,6 +407,7 @@ mod tests {
             &WalWatchParams {
                 has_remote_key: false,
                 may_unmount: false,
+                writer: String::new(),
                 wal_dir: archive_dir,
                 volumes,
                 inbox: None,
@@ -436,6 +437,7 @@ mod tests {
             stop.store(now > ARCHIVE_INTERVAL * 2, Ordering::Relaxed);
         });
         let request = WalWatchParams {
+            writer: String::new(),
             has_remote_key: false,
             may_unmount: true,
             wal_dir: archive_dir.clone(),
@@ -517,6 +519,7 @@ mod tests {
         let request = WalWatchParams {
             has_remote_key: false,
             may_unmount: false,
+            writer: String::new(),
             wal_dir: archive_dir.clone(),
             volumes,
             inbox: None,

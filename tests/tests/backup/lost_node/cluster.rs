@@ -1,6 +1,7 @@
 //! Three nodes, and a SQLite database whose WAL is shipped to two of them.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -110,6 +111,19 @@ impl Cluster {
         sqlite_query(&self.sandbox.path(&path), query)
     }
 
+    /// Waits until the application has the database open. Another client that closes it would remove its WAL.
+    pub fn wait_until_open(&self) {
+        let index = (self.sandbox).path(&format!(
+            "{}/volumes/shop/prod/data/notes.db-shm",
+            self.host
+        ));
+        wait_for("the application to open the database", || {
+            let inode = format!(":{} ", fs::metadata(&index).ok()?.ino());
+            let locks = fs::read_to_string("/proc/locks").unwrap();
+            locks.contains(&inode).then_some(())
+        });
+    }
+
     pub fn rows(&self) -> String {
         self.sql("new", "select count(*) from notes")
     }
@@ -131,12 +145,15 @@ impl Cluster {
 
     /// Inserts a row that is too large to be repeated in the next file. Returns that file in `vault` and in `new`.
     pub fn archive_row(&self) -> [PathBuf; 2] {
+        self.wait_until_open();
         let previous = self.files("vault").pop();
         self.sql(self.host, "insert into notes values (randomblob(1500000))");
         wait_for("the row to reach both destinations", || {
             let (first, second) = (self.files("vault").pop()?, self.files("new").pop()?);
-            (Some(&first) != previous.as_ref() && first.file_name() == second.file_name())
-                .then_some([first, second])
+            (Some(&first) != previous.as_ref()
+                && !is_mark(first.to_str().unwrap())
+                && first.file_name() == second.file_name())
+            .then_some([first, second])
         })
     }
 
@@ -145,6 +162,22 @@ impl Cluster {
         let [_, second, _] = [(); 3].map(|()| self.archive_row());
         std::thread::sleep(std::time::Duration::from_secs(35));
         second
+    }
+
+    /// Counts the chains that the database has begun. Each but the first follows a gap.
+    pub fn chains(&self) -> usize {
+        let files = self.files("vault");
+        files
+            .iter()
+            .filter(|file| is_mark(file.to_str().unwrap()))
+            .count()
+    }
+
+    /// Restarts the agent of the node that has the database.
+    pub fn restart_agent(&mut self) {
+        let index = self.host_index();
+        self.sandbox.process(self.agents[index]).kill();
+        self.bring_back(index);
     }
 
     pub fn wait_for_failover(&self) {

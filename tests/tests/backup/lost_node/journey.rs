@@ -9,6 +9,7 @@ use super::cluster::{Cluster, archived_until, now};
 enum Action {
     BackUp,
     RestartServer,
+    RestartAgent,
     Move,
     /// Adopts the files that the last move left behind, or else moves.
     MoveBack,
@@ -19,8 +20,9 @@ enum Action {
     UndoRow,
 }
 
-const ACTIONS: [Action; 7] = [
+const ACTIONS: [Action; 8] = [
     Action::BackUp,
+    Action::RestartAgent,
     Action::RestartServer,
     Action::Move,
     Action::MoveBack,
@@ -42,6 +44,7 @@ fn perform(cluster: &mut Cluster, action: Action, rows: &mut Rows) {
     match action {
         Action::BackUp => cluster.back_up(),
         Action::RestartServer => cluster.restart_server(3),
+        Action::RestartAgent => cluster.restart_agent(),
         Action::Move | Action::MoveBack => {
             let adopted = rows.left_behind.replace(rows.current.clone());
             match adopted.filter(|_| matches!(action, Action::MoveBack)) {
@@ -98,6 +101,7 @@ fn journey_across_lost_nodes_keeps_every_archived_row() {
         println!("seed {seed}, step {step}: {action:?}");
         rows.current.push(archived_until(&cluster.archive_row()[0]));
         perform(&mut cluster, action, &mut rows);
+        cluster.wait_until_open();
         let stored = cluster.sql(cluster.host, "select count(*) from notes");
         assert_eq!(stored, rows.current.len().to_string());
     }

@@ -10,6 +10,7 @@ use optimus_tests::harness::wait_for;
 use self::cluster::{Cluster, archived_until};
 
 const MOVE: &str = "volume move shop/prod/data --to new --from-backup --yes";
+const CONFLICT: i32 = 5;
 
 #[test]
 fn move_at_a_gap_changes_nothing_and_then_uses_the_intact_copy() {
@@ -187,21 +188,95 @@ fn restore_after_an_adoption_does_not_wait_for_the_lost_node() {
 }
 
 #[test]
-fn database_that_was_moved_while_stopped_gets_a_backup_when_it_starts() {
+fn database_that_was_moved_while_stopped_continues_the_backup_of_its_move() {
     let mut cluster = Cluster::start("");
     cluster.run("stop db").expect(0);
-    cluster.lose_host();
-    let backups = || {
+    let lost = cluster.lose_host();
+    let newest_backup = |cluster: &Cluster| {
         let listed = cluster.run("backup ls db --json").expect(0).json();
         listed["items"][0]["at"].clone()
     };
-    let wait_for_backup_after = |command: &str| {
-        let previous = backups();
-        cluster.run(command).expect(0);
-        wait_for("a new backup", || (backups() != previous).then_some(()));
+    let previous = newest_backup(&cluster);
+    cluster.run(MOVE).expect(0);
+    cluster.host = "new";
+    wait_for("a new backup", || {
+        (newest_backup(&cluster) != previous).then_some(())
+    });
+    cluster.run("restart db").expect(0);
+    cluster.bring_back(lost);
+    cluster.archive_row();
+    cluster.lose_host();
+    cluster
+        .run("volume move shop/prod/data --to old --from-backup --yes")
+        .expect(0);
+    assert_eq!(cluster.sql("old", "select count(*) from notes"), "1");
+}
+
+#[test]
+fn backup_of_a_stopped_database_leads_past_its_start_and_a_restart_of_the_agent() {
+    let mut cluster = Cluster::start("");
+    let at = archived_until(&cluster.archive_row()[0]);
+    cluster.archive_row();
+    cluster.run("stop db").expect(0);
+    cluster
+        .run(&format!("backup restore db --at {at} --yes"))
+        .expect(0);
+    cluster.back_up();
+    let chains = cluster.chains();
+    // The application has written nothing when its agent restarts.
+    cluster.run("restart db").expect(0);
+    cluster.wait_until_open();
+    cluster.restart_agent();
+    cluster.archive_row();
+    assert_eq!(cluster.chains(), chains, "the archive has a gap");
+    cluster.lose_host();
+    cluster.run(MOVE).expect(0);
+    assert_eq!(cluster.rows(), "2");
+}
+
+#[test]
+fn status_shows_that_a_restored_database_is_unprotected_until_its_next_backup() {
+    let hook = "while test -e $OPTIMUS_VOLUME_DATA/../hold; do sleep 0.1; done";
+    let mut cluster = Cluster::start(&format!(", pre = '{hook}'"));
+    let at = archived_until(&cluster.archive_row()[0]);
+    cluster.archive_row();
+    let hold = cluster.sandbox.path("old/volumes/shop/prod/hold");
+    fs::write(&hold, "").unwrap();
+    cluster
+        .run(&format!("backup restore db --at {at} --yes"))
+        .expect(0);
+    let has_gap = || {
+        cluster
+            .run("backup")
+            .expect(0)
+            .stdout
+            .contains("the WAL has a gap")
     };
-    wait_for_backup_after(MOVE);
-    wait_for_backup_after("restart db");
+    wait_for("the gap to be reported", || has_gap().then_some(()));
+    fs::remove_file(hold).unwrap();
+    wait_for("the automatic backup", || (!has_gap()).then_some(()));
+    cluster.archive_row();
+    cluster.lose_host();
+    cluster.run(MOVE).expect(0);
+    assert_eq!(cluster.rows(), "2");
+}
+
+#[test]
+fn stop_fails_while_a_replica_may_be_running_on_a_lost_node() {
+    let mut cluster = Cluster::with_files();
+    let lost = cluster.lose_host();
+    for command in ["scale files 0", "stop files"] {
+        let failed = cluster.run(command).expect(CONFLICT).stderr;
+        assert!(
+            failed.contains("may still be running") && failed.contains("down: old"),
+            "{failed}"
+        );
+    }
+    // An exclusive replica stops without its agent.
+    cluster.run("stop db").expect(0);
+    cluster.run("restart db --no-wait").expect(0);
+    cluster.bring_back(lost);
+    cluster.run("stop files").expect(0);
 }
 
 #[test]
