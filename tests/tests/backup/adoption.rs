@@ -159,6 +159,19 @@ fn restore_of_a_stopped_database_outlasts_another_restore_and_the_loss_of_its_no
 }
 
 #[test]
+fn preview_warns_that_the_last_changes_of_a_lost_node_may_be_missing() {
+    let mut shop = Shop::start();
+    let at = sql(&shop.sandbox, NOW);
+    let warns = |shop: &Shop, options: &str| {
+        let preview = shop.run(&format!("backup restore db --at {at} --dry-run {options}"));
+        preview.expect(0).all().contains("may lack the newest WAL")
+    };
+    assert!(!warns(&shop, ""));
+    shop.lose_old_node();
+    assert!(warns(&shop, "--to-new-volume --node new"));
+}
+
+#[test]
 fn new_volume_does_not_take_the_outdated_files_of_a_database() {
     let shop = Shop::start();
     shop.move_volume("--to new");

@@ -259,6 +259,18 @@ fn describe_rewind(row: &BackupRow, point: &RecoveryPoint, at: Timestamp) -> Opt
     ))
 }
 
+/// Returns whether the node that had the database at `at` may have been lost with changes from before that time.
+fn was_node_lost(state: &State, key: &WorkloadKey, at: Timestamp) -> bool {
+    let node = volume_node(state, key).and_then(|node| state.nodes.get(&node));
+    // A move from a backup replays as far as it can.
+    let mut restores = state
+        .backups
+        .get(key)
+        .into_iter()
+        .flat_map(|row| &row.rewinds);
+    node.is_none_or(|node| !node.up) || restores.any(|restore| restore.to > at)
+}
+
 /// Describes what the data will lack after a restore of `point` to `at`. `reached` is the preview of the WAL replay.
 pub fn restore_losses(
     state: &State,
@@ -296,9 +308,10 @@ pub fn restore_losses(
     if reached.next.is_none() {
         losses.extend(super::drift::archiving_warning(state, key, point, at));
         // Only PostgreSQL's primary destination is known to have all changes, because a restore collects the rest.
-        let may_lack_changes = policy(state, key).is_some_and(|(_, policy)| {
-            policy.to != point.to || policy.continuous == Some(ContinuousDatabase::Sqlite)
-        });
+        let may_lack_changes = was_node_lost(state, key, at)
+            || policy(state, key).is_some_and(|(_, policy)| {
+                policy.to != point.to || policy.continuous == Some(ContinuousDatabase::Sqlite)
+            });
         let end = reached.last.unwrap_or(point.at);
         if may_lack_changes && reached.pending.is_none() && reached.missing.is_none() && end < at {
             losses.push(format!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use optimus_tests::harness::{CliOutput, wait_for, wait_for_within};
 
 use super::{Postgres, database_in};
-use crate::sqlite_archive::wait_for_backup_after;
+use crate::sqlite_archive::wait_for_reported_gap;
 
 struct Shop {
     db: Postgres,
@@ -219,18 +219,22 @@ fn check_of_a_stopped_database_finds_that_its_newest_wal_is_lost() {
 }
 
 #[test]
-fn emptied_archive_is_followed_by_a_backup_without_a_check() {
+fn emptied_archive_is_reported_without_a_check() {
     let shop = Shop::start();
     let name = shop.archive_row();
     // A check makes the node look at its archive now, instead of within 30 seconds.
     let secondary = shop.disk("secondary");
     let check = format!("backup check db --destination {}", secondary.display());
     shop.run(&check).expect(0);
-    wait_for_backup_after(&shop.db.sandbox, || {
-        let segment = shop.segment("primary", &name);
-        fs::rename(segment.parent().unwrap(), shop.disk("aside")).unwrap();
-        shop.archive_row();
-    });
+    fs::rename(
+        shop.segment("primary", &name).parent().unwrap(),
+        shop.disk("aside"),
+    )
+    .unwrap();
+    shop.archive_row();
+    wait_for_reported_gap(&shop.db.sandbox);
+
+    shop.run("backup run db").expect(0);
     wait_for("the new backup to close the gap", || {
         (shop.db.wal_status(0)["up_to_date"] == true).then_some(())
     });
