@@ -18,7 +18,7 @@ use optimus_common::backup::{
 };
 use optimus_common::env::Clock;
 use optimus_common::spec::backup::destination::BackupDestination;
-use optimus_common::wal::{CONFIRMED_FILE, RECIPIENT, complete_file_name};
+use optimus_common::wal::{CONFIRMED_FILE, RECIPIENT, SqliteSegment, complete_file_name};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_host::safe_tar::ConfinedDir;
 use parking_lot::Mutex;
@@ -178,6 +178,10 @@ impl Backups {
                 unarchived,
                 unshipped,
                 handed_over,
+                chain_start: files.iter().rev().find_map(|file| {
+                    let segment = SqliteSegment::parse(file.path.rsplit('/').next()?)?;
+                    segment.is_mark().then_some(segment.until)
+                }),
                 newest_file: files.last().cloned(),
                 shipped_file: files.into_iter().rfind(|file| file.at <= shipped_until),
             }),

@@ -99,6 +99,9 @@ pub struct WalBacklog {
     /// The newest file there that is old enough to have reached every destination that is not behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shipped_file: Option<ArchivedWal>,
+    /// When a SQLite database last began a new chain of files, which no earlier backup leads to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain_start: Option<Timestamp>,
 }
 
 /// A file in a WAL archive.

@@ -1,7 +1,8 @@
 //! The WAL archive of a SQLite database is damaged, or unavailable for a while.
 
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use optimus_common::wal::is_mark;
@@ -16,6 +17,8 @@ db = sqlite3.connect(os.path.join(os.environ["OPTIMUS_VOLUME_DATA"], "notes.db")
 db.executescript("pragma journal_mode=wal; create table if not exists notes (text)")
 time.sleep(6000)
 "#;
+
+const DATABASE: &str = "host/volumes/shop/prod/data/notes.db";
 
 struct Notes(Sandbox);
 
@@ -73,7 +76,7 @@ impl Notes {
     }
 
     fn sql(&self, query: &str) -> String {
-        sqlite_query(&self.0.path("host/volumes/shop/prod/data/notes.db"), query)
+        sqlite_query(&self.0.path(DATABASE), query)
     }
 
     /// Returns the archive's markers or its other files, oldest first.
@@ -91,6 +94,7 @@ impl Notes {
 
     /// Inserts a row, and returns the file in which it is archived.
     fn archive_row(&self) -> PathBuf {
+        wait_until_open(&self.0.path(DATABASE));
         let previous = self.files(false).pop();
         self.sql("insert into notes values ('archived')");
         wait_for("the row to be archived", || {
@@ -118,8 +122,25 @@ impl Notes {
     }
 }
 
-/// Causes a gap in the WAL with `damage`, and waits for the automatic backup that closes it.
-pub(crate) fn wait_for_backup_after(sandbox: &Sandbox, damage: impl FnOnce()) {
+/// Waits until the overview reports a gap in the WAL. An automatic backup is not due within five minutes of a manual one.
+pub(crate) fn wait_for_reported_gap(sandbox: &Sandbox) {
+    wait_for_within(Duration::from_secs(90), "the gap to be reported", || {
+        let overview = sandbox.run(&["backup"]).expect(0).stdout;
+        overview.contains("the WAL has a gap").then_some(())
+    });
+}
+
+/// Waits until an application has the database open. Another client that closes it would remove its WAL.
+pub(crate) fn wait_until_open(database: &Path) {
+    wait_for("the application to open the database", || {
+        let index = fs::metadata(database.with_extension("db-shm")).ok()?;
+        let locks = fs::read_to_string("/proc/locks").unwrap();
+        locks.contains(&format!(":{} ", index.ino())).then_some(())
+    });
+}
+
+/// Waits for the automatic backup that follows `action`.
+fn wait_for_backup_after(sandbox: &Sandbox, action: impl FnOnce()) {
     let newest = || {
         sandbox
             .run(&["backup", "ls", "db", "--json"])
@@ -128,7 +149,7 @@ pub(crate) fn wait_for_backup_after(sandbox: &Sandbox, damage: impl FnOnce()) {
             .clone()
     };
     let previous = newest();
-    damage();
+    action();
     wait_for_within(Duration::from_secs(90), "a backup after the gap", || {
         (newest() != previous).then_some(())
     });
@@ -188,6 +209,7 @@ fn check_reads_the_wal_that_restores_need() {
 fn restore_refuses_a_time_at_which_changes_could_not_be_archived() {
     let notes = Notes::start();
     notes.archive_row();
+    let markers = notes.files(true).len();
     notes.stop_during_an_outage();
 
     notes.run("stack restore shop/prod --at 0s --yes").expect(5);
@@ -205,7 +227,6 @@ fn restore_refuses_a_time_at_which_changes_could_not_be_archived() {
     });
 
     // Once archiving has resumed, a new backup leads to the present again.
-    let markers = notes.files(true).len();
     notes.run("restart db").expect(0);
     notes.back_up_after_marker(markers + 1);
     notes.archive_row();
@@ -304,18 +325,37 @@ fn more_busy_databases_than_connections_to_storage_nodes_leave_room_for_backups(
 }
 
 #[test]
-fn lost_file_is_followed_by_a_backup_without_a_check() {
+fn lost_file_is_reported_without_a_check() {
     let notes = Notes::start();
     let file = notes.archive_row();
     wait_for("the archive to be complete", || {
         notes.is_up_to_date().then_some(())
     });
-    wait_for_backup_after(&notes.0, || fs::remove_file(file).unwrap());
+    fs::remove_file(file).unwrap();
+    wait_for_reported_gap(&notes.0);
+    notes.run("backup run db").expect(0);
     wait_for("the new backup to close the gap", || {
         notes.is_up_to_date().then_some(())
     });
     notes.run("backup restore db --at 0s --yes").expect(0);
     assert_eq!(notes.sql("select count(*) from notes"), "1");
+}
+
+#[test]
+fn each_of_two_gaps_in_a_row_is_closed_by_a_backup() {
+    let notes = Notes::start();
+    for _ in 0..2 {
+        wait_for_backup_after(&notes.0, || {
+            notes.run("stop db").expect(0);
+            // The second client finds no WAL, so at least its row cannot be archived.
+            notes.sql("insert into notes values ('offline')");
+            notes.sql("insert into notes values ('offline')");
+            notes.run("restart db").expect(0);
+        });
+    }
+    notes.archive_row();
+    notes.run("backup restore db --at 0s --yes").expect(0);
+    assert_eq!(notes.sql("select count(*) from notes"), "5");
 }
 
 #[test]

@@ -80,7 +80,7 @@ pub(crate) use shared_volumes::{other_users, replaces_volumes};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
     DEFAULT_RPO, WalArchiveConfig, has_wal_gap, replay_limit, request_backup_after_failed_move,
-    request_base_backup, wal_archive_config,
+    request_backup_for_chain, request_base_backup, wal_archive_config,
 };
 pub use wal_status::{
     WalTarget, expected_wal, record_broken_wal, record_wal_verification, unknown_backlog,

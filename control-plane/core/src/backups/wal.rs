@@ -15,11 +15,11 @@ use crate::state::{
 
 /// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
 pub const DEFAULT_RPO: Span = Span::secs(15 * 60);
-/// Interval between automatic base backups, after repeated WAL gaps or failures.
+/// Minimum interval between automatic base backups, after repeated WAL gaps or failures.
 const MIN_BASE_BACKUP_INTERVAL: Span = Span::secs(5 * 60);
-/// The automatic backups of this period lengthen the delay after a gap.
+/// The automatic backups of this period lengthen the delay after a new SQLite chain.
 const REPEATED_GAP_PERIOD: Span = Span::secs(3600);
-/// Delay after a backup that has failed, or was followed by another gap. It doubles with each attempt.
+/// Delay after a backup that has failed, or was followed by a new SQLite chain. It doubles with each attempt.
 const RETRY_DELAY: Backoff = Backoff::new(
     Span::secs(10).as_duration(),
     MIN_BASE_BACKUP_INTERVAL.as_duration(),
@@ -109,8 +109,37 @@ pub fn replay_limit(state: &State, key: &WorkloadKey, point: &RecoveryPoint) -> 
     (row.rewinds.last().copied().filter(is_later)).or_else(|| undone.find(is_later))
 }
 
-/// Requests a new base backup after a WAL gap. New changes are unprotected until then, so only repeated gaps delay it.
+/// Requests a new base backup after a WAL gap.
 pub fn request_base_backup(
+    key: &WorkloadKey,
+    row: &BackupRow,
+    begins: Timestamp,
+    now: Timestamp,
+) -> Option<BackupStep> {
+    let last = row
+        .runs
+        .iter()
+        .rev()
+        .find(|run| run.task == BackupTask::Backup);
+    let may_begin = last.is_none_or(|run| {
+        // The automatic first backup may have run before the application created its database.
+        let was_first = run.number == 1 && run.trigger == Trigger::Schedule;
+        // A restore or a move always leaves a gap in a SQLite archive, so its first automatic backup is not delayed.
+        let is_first_since_restore = row.rewinds.last().is_some_and(|restore| {
+            let mut backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
+            backups.all(|run| run.trigger != Trigger::Schedule || run.created_at < restore.at)
+        });
+        run.phase.is_final()
+            && (was_first
+                || is_first_since_restore
+                || now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL)
+    });
+    (may_begin && has_wal_gap(row, begins)).then(|| base_backup_step(key, row))
+}
+
+/// Requests the backup that a new SQLite chain needs. Such gaps occur in normal use, and leave every later change
+/// unprotected, so only their repetition delays the backup.
+pub fn request_backup_for_chain(
     key: &WorkloadKey,
     row: &BackupRow,
     begins: Timestamp,
@@ -118,11 +147,9 @@ pub fn request_base_backup(
 ) -> Option<BackupStep> {
     let backups = || row.runs.iter().filter(|run| run.task == BackupTask::Backup);
     let age = |run: &BackupRun| now.since(zero_if_future(run.created_at, now));
-    // The first backup may precede the database, and a restore or a move always leaves a gap in a SQLite archive.
     let restored_at = row.rewinds.last().map(|restore| restore.at);
     let mut recent = backups().filter(|run| {
         run.trigger == Trigger::Schedule
-            && run.number > 1
             && Some(run.created_at) >= restored_at
             && age(run) < REPEATED_GAP_PERIOD
     });

@@ -11,7 +11,7 @@ use optimus_common::spec::{
 use super::*;
 use crate::backups::{
     self, authorize_repository_access, has_wal_gap, node_for_repository, replication_status,
-    request_base_backup, wal_archive_config,
+    request_backup_for_chain, request_base_backup, wal_archive_config,
 };
 
 const DAY: Span = Span::secs(86_400);
@@ -629,9 +629,10 @@ fn wal_gap_triggers_base_backup() {
     let backup_at = world.row().points[0].at;
     let gap = world.now + Span::secs(60);
     assert_eq!(step(&world, backup_at), None);
-    assert!(
-        step(&world, gap).is_some(),
-        "a user's backup must not delay it"
+    assert_eq!(
+        step(&world, gap),
+        None,
+        "no base backup must be requested right after a backup"
     );
     world.now = world.now + Span::secs(600);
     let request = step(&world, gap).unwrap();
@@ -1091,17 +1092,17 @@ fn gap_after_the_first_backup_is_closed_at_once() {
 }
 
 #[test]
-fn repeated_gaps_are_closed_after_longer_and_longer_delays() {
+fn repeated_new_chains_get_a_backup_after_longer_and_longer_delays() {
     let mut world = continuous_world();
     world.run(3);
-    for delay in [0, 10, 20, 40, 80, 160, 300, 300] {
+    for delay in [10, 20, 40, 80, 160, 300, 300] {
         world.settle_backups(|_| false);
         let row = world.row();
         let last = row.runs.iter().rfind(|run| run.task == BackupTask::Backup);
         let due = last.unwrap().created_at + Span::secs(delay);
         let gap = world.now + Span::secs(1);
-        let step = |now| request_base_backup(&key("db"), &row, gap, now);
-        assert!(delay == 0 || step(due - Span(1)).is_none(), "{delay}");
+        let step = |now| request_backup_for_chain(&key("db"), &row, gap, now);
+        assert!(step(due - Span(1)).is_none(), "{delay}");
         let step = step(due).unwrap();
         world.now = world.now.max(due);
         world.apply(Command::Backup {

@@ -13,8 +13,9 @@ use optimus_common::backup::{
 use optimus_common::{AllocId, NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
     WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy,
-    request_backup_after_failed_move, request_base_backup, unknown_backlog, update_wal_status,
-    volumes_of, wal_archive_config, wal_status_of_silent_node, wal_targets,
+    request_backup_after_failed_move, request_backup_for_chain, request_base_backup,
+    unknown_backlog, update_wal_status, volumes_of, wal_archive_config, wal_status_of_silent_node,
+    wal_targets,
 };
 use optimus_core::state::{BackupStep, Command, Feature, SecretScope, State};
 use tokio::task::{JoinError, JoinSet};
@@ -225,7 +226,7 @@ impl LeaderTask for WalTask {
                 }
                 tracker.reported_at = Some(now);
                 tracker.failing_since = None;
-                let gap = handle_gap(store, &key, wal_start).await;
+                let gap = handle_gap(store, &key, wal_start, backlog.chain_start).await;
                 backlog.unarchived = backlog.unarchived.or_else(|| gap.clone());
                 check_rpo(store, &key, unsaved.or(gap)).await;
                 backlog
@@ -360,11 +361,14 @@ async fn handle_gap(
     store: &Store,
     key: &WorkloadKey,
     wal_start: Option<Timestamp>,
+    chain_start: Option<Timestamp>,
 ) -> Option<UnarchivedChanges> {
     let state = store.state();
     let row = state.backups.get(key)?;
     let now = store.env.clock.now();
-    let after_gap = wal_start.and_then(|start| request_base_backup(key, row, start, now));
+    let after_gap = wal_start
+        .and_then(|start| request_base_backup(key, row, start, now))
+        .or_else(|| request_backup_for_chain(key, row, chain_start?, now));
     if let Some(step) = after_gap.or_else(|| request_backup_after_failed_move(key, row)) {
         propose(store, key, step).await;
     }

@@ -1,7 +1,6 @@
 //! Three nodes, and a SQLite database whose WAL is shipped to two of them.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -10,7 +9,7 @@ use optimus_common::wal::is_mark;
 use optimus_tests::harness::{CliOutput, Sandbox, wait_for};
 
 use crate::lifecycle::sqlite_query;
-use crate::sqlite_archive::APP;
+use crate::sqlite_archive::{APP, wait_until_open};
 
 const NODES: [&str; 3] = ["old", "vault", "new"];
 
@@ -106,22 +105,17 @@ impl Cluster {
         });
     }
 
-    pub fn sql(&self, node: &str, query: &str) -> String {
-        let path = format!("{node}/volumes/shop/prod/data/notes.db");
-        sqlite_query(&self.sandbox.path(&path), query)
+    fn database(&self, node: &str) -> PathBuf {
+        self.sandbox
+            .path(&format!("{node}/volumes/shop/prod/data/notes.db"))
     }
 
-    /// Waits until the application has the database open. Another client that closes it would remove its WAL.
+    pub fn sql(&self, node: &str, query: &str) -> String {
+        sqlite_query(&self.database(node), query)
+    }
+
     pub fn wait_until_open(&self) {
-        let index = (self.sandbox).path(&format!(
-            "{}/volumes/shop/prod/data/notes.db-shm",
-            self.host
-        ));
-        wait_for("the application to open the database", || {
-            let inode = format!(":{} ", fs::metadata(&index).ok()?.ino());
-            let locks = fs::read_to_string("/proc/locks").unwrap();
-            locks.contains(&inode).then_some(())
-        });
+        wait_until_open(&self.database(self.host));
     }
 
     pub fn rows(&self) -> String {
