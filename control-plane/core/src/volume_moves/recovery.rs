@@ -129,8 +129,7 @@ fn newest_per_repository(
         .iter()
         .filter(|point| has_volume(point) && !row.is_rewound(point, Timestamp(u64::MAX)));
     for point in points {
-        let is_beside = |other: &RecoveryPoint| other.to == point.to && other.node == point.node;
-        match newest.iter_mut().find(|other| is_beside(other)) {
+        match newest.iter_mut().find(|other| other.same_repository(point)) {
             Some(other) if other.at <= point.at => *other = point.clone(),
             Some(_) => {}
             None => newest.push(point.clone()),
