@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use optimus_common::backup::{
-    BackupLimits, BackupRequest, BackupSource, ContinuousTask, UnarchivedChanges,
+    BackupLimits, BackupOperation, BackupRequest, BackupSource, ContinuousTask, UnarchivedChanges,
     WORKER_SUBCOMMAND, WalWatchParams,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
@@ -157,51 +157,51 @@ impl Backups {
             has_remote_key: false,
             may_unmount: to.is_some_and(|to| to.starts_with('/')),
             writer: self.writer.clone(),
+            skips_restored: false,
         })
     }
 
-    /// Records the position of a stopped workload's SQLite databases before a backup, so that the changes after its
-    /// next start continue that backup. If this fails, the start leaves a gap, and another backup follows.
+    /// Archives the changes of a stopped workload's SQLite databases, and records their position, so that the next start
+    /// continues the chain. One-off commands and other workloads can write to them. Returns the changes at risk.
     pub(super) async fn follow_stopped(
         &self,
         request: &BackupRequest,
         volumes: &[Name],
         log: &Path,
-    ) {
+    ) -> Option<UnarchivedChanges> {
         let key = &request.workload;
+        // A replica's follower or a restore may hold it.
+        let _guard = self.follower_lock(key).try_lock_owned().ok()?;
         let paths = self.volume_paths(key, volumes);
         let is_postgres = move || paths.iter().any(|volume| find_database(volume).is_some());
-        if !log.join(RECIPIENT).exists()
-            || tokio::task::spawn_blocking(is_postgres)
-                .await
-                .unwrap_or(true)
-        {
-            return;
+        if !log.join(RECIPIENT).exists() || tokio::task::spawn_blocking(is_postgres).await.ok()? {
+            return None;
         }
-        let exclusive = Arc::clone(
+        let params = self.watch_params(key, volumes, request.wal_destination.as_deref());
+        let task = ContinuousTask::Sqlite(WalWatchParams {
+            skips_restored: !matches!(request.task, BackupOperation::Backup { .. }),
+            ..params.ok()? // the caller reports a missing archive
+        });
+        self.confirm_archive(log);
+        let stop = CancellationToken::new();
+        stop.cancel();
+        let unsaved = Mutex::default();
+        let followed = self.run_follow_worker(&task, BackupLimits::default(), &stop, &unsaved);
+        if let Err(error) = followed.await {
+            tracing::warn!(workload = %key, %error, "failed to archive the changes of a stopped database");
+        }
+        unsaved.into_inner()
+    }
+
+    fn follower_lock(&self, key: &WorkloadKey) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(
             &self
                 .followers
                 .lock()
                 .entry(key.clone())
                 .or_default()
                 .exclusive,
-        );
-        let Ok(_guard) = exclusive.try_lock() else {
-            return; // a replica's follower is running
-        };
-        let Ok(params) = self.watch_params(key, volumes, request.wal_destination.as_deref()) else {
-            return; // the backup reports a missing archive
-        };
-        self.confirm_archive(log);
-        let stop = CancellationToken::new();
-        stop.cancel();
-        let task = ContinuousTask::Sqlite(params);
-        if let Err(error) = self
-            .run_follow_worker(&task, BackupLimits::default(), &stop, &Mutex::default())
-            .await
-        {
-            tracing::warn!(workload = %key, %error, "failed to record the position of a stopped database");
-        }
+        )
     }
 
     /// Runs a long-lived worker until `stop` is cancelled. Its reports of changes at risk are stored in `unsaved`.
@@ -276,11 +276,7 @@ impl Backups {
 
     /// Waits until the follower has archived its last changes and stopped. No follower starts while the guard is held.
     pub(super) async fn wait_for_follower(&self, key: &WorkloadKey) -> Option<OwnedMutexGuard<()>> {
-        let exclusive = self
-            .followers
-            .lock()
-            .get(key)
-            .map(|databases| Arc::clone(&databases.exclusive))?;
+        let exclusive = self.follower_lock(key);
         tokio::time::timeout(2 * STOP_TIMEOUT, exclusive.lock_owned())
             .await
             .ok()

@@ -86,7 +86,7 @@ impl Backups {
         // A loss of WAL counts from when it is noticed, so this backup closes only the gaps that are known by now.
         if let Some(archive) = &params.wal {
             if runs.is_empty() {
-                self.follow_stopped(request, volumes, archive).await;
+                self.follow_stopped(request, volumes, archive).await; // the next status reports a failure
             }
             super::wal_gaps::find(request, archive).await;
         }

@@ -53,6 +53,11 @@ impl Backups {
         }
     }
 
+    /// Forgets an interruption that says nothing about the database's history, because the database is on another node.
+    pub(super) fn forget_interruption(&self, key: &WorkloadKey) {
+        let _ = fs::remove_file(self.interruption_record(key)); // usually absent
+    }
+
     /// Returns when an interruption was last recorded, unless archiving has resumed.
     pub(super) fn interrupted_at(&self, key: &WorkloadKey) -> Option<Timestamp> {
         let record = fs::metadata(self.interruption_record(key)).ok()?;

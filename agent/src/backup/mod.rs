@@ -15,6 +15,7 @@ mod drill;
 mod dump;
 mod external_data;
 mod fetch;
+mod former_host;
 mod freeze;
 mod handover;
 mod inspect;
@@ -304,6 +305,7 @@ impl Backups {
         ctx: &BackupContext,
         requester_handle: &Requester,
     ) -> BackupEvent {
+        self.discard_stale_wal(request).await;
         let mut tunnels = Tunnels::new();
         let repository = self.repository(request, &mut tunnels);
         // An adoption is the last resort if the backups are gone, so it needs no repository.

@@ -562,6 +562,7 @@ pub(super) mod tests {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
+            has_moved_away: false,
             expected_wal: None,
             task: BackupOperation::Usage,
         }

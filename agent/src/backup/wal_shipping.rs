@@ -85,7 +85,7 @@ impl Backups {
         runtime: &Runtime,
     ) -> BackupEvent {
         let BackupOperation::ShipWal {
-            volumes,
+            volumes: names,
             destinations,
             handover,
         } = &request.task
@@ -97,7 +97,7 @@ impl Backups {
             Ok(log) => log,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let volumes = self.volume_paths(&request.workload, volumes);
+        let volumes = self.volume_paths(&request.workload, names);
         self.record_in_wal(request, |wal| {
             restore_markers::resolve_pending(wal, &volumes)
         });
@@ -109,6 +109,11 @@ impl Backups {
         if let Err(reason) = self.collect_inbox(request, &log, &volumes).await {
             return failed(FailureKind::Storage, reason);
         }
+        // An interruption is reported until a backup or a start ends it.
+        let stopped_lag = match self.interrupted_at(&request.workload) {
+            None => self.follow_stopped(request, names, &log).await,
+            Some(_) => None,
+        };
         let status = {
             let log = log.clone();
             let volumes = volumes.clone();
@@ -163,7 +168,9 @@ impl Backups {
         {
             self.trim_shipped(request, &log).await;
         }
-        let unarchived = local_lag.or_else(|| self.follower_problem(&request.workload));
+        let unarchived = local_lag
+            .or(stopped_lag)
+            .or_else(|| self.follower_problem(&request.workload));
         let unsaved = unarchived
             .iter()
             .chain(unshipped.values())

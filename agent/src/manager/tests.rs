@@ -679,6 +679,7 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         fetch_only: false,
         new_database_volume: None,
         must_reach: None,
+        has_moved_away: false,
         expected_wal: None,
         task,
     }

@@ -256,6 +256,9 @@ pub struct WalWatchParams {
     /// Identifies this node in the archive's [`crate::wal::CONFIRMED_FILE`].
     #[serde(default)]
     pub writer: String,
+    /// Whether to ignore the SQLite databases that have not changed since a restore. A new chain would need a backup.
+    #[serde(default)]
+    pub skips_restored: bool,
 }
 
 /// Parameters for shipping a WAL archive to a repository's location.

@@ -93,6 +93,9 @@ pub struct BackupRequest {
     /// A file that the destination has had. If a replay's WAL ends earlier, that counts as a gap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_wal: Option<super::ArchivedWal>,
+    /// Set if the workload's SQLite databases are on another node, so that a WAL archive of this node is from an earlier stay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_moved_away: bool,
     pub task: BackupOperation,
 }
 

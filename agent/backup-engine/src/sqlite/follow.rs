@@ -235,6 +235,13 @@ fn mtime_nanos(root: &SourceRoot, path: &Path) -> io::Result<MtimeNanos> {
     Ok(nanoseconds(meta.mtime(), meta.mtime_nsec()))
 }
 
+fn is_written_after(root: &SourceRoot, database: &Path, time: Timestamp) -> bool {
+    ["", WAL_SUFFIX].iter().any(|suffix| {
+        mtime_nanos(root, &with_suffix(database, suffix))
+            .is_ok_and(|mtime| u64::try_from(mtime / 1_000_000).is_ok_and(|millis| millis > time.0))
+    })
+}
+
 impl Database {
     /// `saved_progress` is the previous follower's progress and the time up to which it had archived. `newest` is the
     /// end of the archive.
@@ -540,7 +547,13 @@ impl Follower<'_> {
                         let saved_progress = self.saved.remove(&name);
                         let mut newest = archive_end(&request.wal_dir, &name);
                         if saved_progress.is_none() {
-                            newest = newest.max(last_restore(&request.wal_dir));
+                            let restored_at = last_restore(&request.wal_dir);
+                            if request.skips_restored
+                                && !is_written_after(&root, &path, restored_at)
+                            {
+                                continue;
+                            }
+                            newest = newest.max(restored_at);
                         }
                         self.databases.insert(
                             name.clone(),
@@ -996,6 +1009,7 @@ mod tests {
             has_remote_key: false,
             may_unmount: false,
             writer: String::new(),
+            skips_restored: false,
             wal_dir: log.clone(),
             volumes: vec![BackupSource {
                 name: "data".into(),
@@ -1225,6 +1239,7 @@ mod tests {
             has_remote_key: false,
             may_unmount: false,
             writer: String::new(),
+            skips_restored: false,
             wal_dir: log,
             volumes: vec![],
             inbox: None,

@@ -408,6 +408,7 @@ mod tests {
                 has_remote_key: false,
                 may_unmount: false,
                 writer: String::new(),
+                skips_restored: false,
                 wal_dir: archive_dir,
                 volumes,
                 inbox: None,
@@ -438,6 +439,7 @@ mod tests {
         });
         let request = WalWatchParams {
             writer: String::new(),
+            skips_restored: false,
             has_remote_key: false,
             may_unmount: true,
             wal_dir: archive_dir.clone(),
@@ -520,6 +522,7 @@ mod tests {
             has_remote_key: false,
             may_unmount: false,
             writer: String::new(),
+            skips_restored: false,
             wal_dir: archive_dir.clone(),
             volumes,
             inbox: None,

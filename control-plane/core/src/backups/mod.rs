@@ -79,8 +79,9 @@ pub(crate) use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
-    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, replay_limit, request_backup_after_failed_move,
-    request_backup_for_chain, request_base_backup, wal_archive_config,
+    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, is_sqlite_elsewhere, replay_limit,
+    request_backup_after_failed_move, request_backup_for_chain, request_base_backup,
+    wal_archive_config,
 };
 pub use wal_status::{
     WalTarget, expected_wal, record_broken_wal, record_wal_verification, unknown_backlog,

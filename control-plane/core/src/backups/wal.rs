@@ -81,6 +81,13 @@ pub fn wal_archive_config(
     })
 }
 
+/// Returns whether the workload archives SQLite databases on another node than `node`.
+pub fn is_sqlite_elsewhere(state: &State, key: &WorkloadKey, node: NodeId) -> bool {
+    policy(state, key)
+        .is_some_and(|(_, policy)| policy.continuous == Some(ContinuousDatabase::Sqlite))
+        && destinations::volume_node(state, key).is_some_and(|host| host != node)
+}
+
 /// Returns whether the WAL has a gap before `begins` and no base backup has been made since, so that no backup can be
 /// replayed to the present.
 pub fn has_wal_gap(row: &BackupRow, begins: Timestamp) -> bool {

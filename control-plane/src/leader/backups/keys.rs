@@ -339,6 +339,7 @@ impl BackupKeys {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
+            has_moved_away: backups::is_sqlite_elsewhere(state, key, node),
             expected_wal: optimus_core::backups::expected_wal(state, key, to, &task),
             task,
         })

@@ -31,8 +31,8 @@ use crate::store::Store;
 const REQUEST_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before a destination that is behind is checked again.
 const RECHECK_DELAY: Backoff = Backoff::new(Duration::from_secs(1), REQUEST_INTERVAL);
-/// The checks are also repeated for this long after a replica has started, because its start may leave a gap.
-const STARTUP_PERIOD: Duration = Duration::from_secs(5);
+/// The checks are also repeated for this long after a replica or a command has started or ended, which may leave a gap.
+const SETTLING_PERIOD: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between passes, however often the state changes.
 const PASS_PAUSE: Duration = Duration::from_millis(500);
@@ -71,10 +71,10 @@ struct Tracker {
     failing_since: Option<Timestamp>,
     /// Whether that node was up at the last request.
     was_up: bool,
-    /// The replicas that were ready at the last request, each with its number of restarts.
-    ready: Vec<(AllocId, u32)>,
-    /// The end of the [`STARTUP_PERIOD`].
-    starting_until: Duration,
+    /// The replicas and one-off commands at the last request: their restarts, and whether they were ready.
+    replicas: Vec<(AllocId, u32, bool)>,
+    /// The end of the [`SETTLING_PERIOD`].
+    settles_at: Duration,
 }
 
 /// Runs one job for each WAL request in progress.
@@ -142,13 +142,15 @@ impl LeaderTask for WalTask {
             // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
             // The status must be current before the volumes of a lost node are moved.
             let is_up = state.nodes.get(&log.node).is_some_and(|node| node.up);
-            let ready: Vec<(AllocId, u32)> = (state.allocs_of(key))
-                .filter(|alloc| is_up && alloc.is_ready())
-                .filter_map(|alloc| Some((alloc.id, alloc.status.as_ref()?.restarts)))
+            let replicas: Vec<(AllocId, u32, bool)> = (state.all_allocs_of(key))
+                .filter(|alloc| is_up && !alloc.has_ended())
+                .map(|alloc| {
+                    let restarts = alloc.status.as_ref().map_or(0, |status| status.restarts);
+                    (alloc.id, restarts, alloc.is_ready())
+                })
                 .collect();
-            let has_started = tracker.node.is_some()
-                && ready.iter().any(|replica| !tracker.ready.contains(replica));
-            let has_changed = has_started
+            let has_new_replicas = tracker.node.is_some() && tracker.replicas != replicas;
+            let has_changed = has_new_replicas
                 || tracker.targets != targets
                 || (tracker.was_up && !is_up)
                 || tracker.node != Some(log.node)
@@ -159,9 +161,9 @@ impl LeaderTask for WalTask {
                 tracker.was_running = is_running;
                 tracker.was_up = is_up;
                 tracker.node = Some(log.node);
-                tracker.ready = ready;
-                if has_started {
-                    tracker.starting_until = now + STARTUP_PERIOD;
+                tracker.replicas = replicas;
+                if has_new_replicas {
+                    tracker.settles_at = now + SETTLING_PERIOD;
                 }
                 if has_changed {
                     tracker.rechecks = 0;
@@ -249,8 +251,8 @@ impl LeaderTask for WalTask {
         let awaits_handover = archive_config(store, &key)
             .is_some_and(|log| log.handover.len() > backlog.handed_over.len());
         let is_behind = backlog.unarchived.is_some() || !backlog.unshipped.is_empty();
-        let is_starting = store.env.clock.monotonic() < tracker.starting_until;
-        if !is_silent && !is_behind && !awaits_handover && !is_starting {
+        let is_settling = store.env.clock.monotonic() < tracker.settles_at;
+        if !is_silent && !is_behind && !awaits_handover && !is_settling {
             tracker.rechecks = 0;
         } else {
             let delay = RECHECK_DELAY.delay(tracker.rechecks);

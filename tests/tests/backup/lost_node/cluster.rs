@@ -151,6 +151,21 @@ impl Cluster {
         })
     }
 
+    /// Inserts a row into the stopped database, and waits until the backup that follows the gap has it.
+    pub fn insert_row_by_command(&self) {
+        let started_at = now();
+        let insert = "sqlite3 $OPTIMUS_VOLUME_DATA/notes.db 'insert into notes values (1)'";
+        (self.sandbox)
+            .run(&["run", "db", "--", "sh", "-c", insert])
+            .expect(0);
+        wait_for("a backup after the command", || {
+            let listed = self.run("backup ls db --json").expect(0).json();
+            let newest: Timestamp =
+                serde_json::from_value(listed["items"][0]["at"].clone()).unwrap();
+            (newest > started_at).then_some(())
+        });
+    }
+
     /// Archives three rows, and lets their age exceed the 45 seconds that a move always expects to lose.
     pub fn archive_rows_and_wait(&self) -> [PathBuf; 2] {
         let [_, second, _] = [(); 3].map(|()| self.archive_row());

@@ -10,6 +10,8 @@ enum Action {
     BackUp,
     RestartServer,
     RestartAgent,
+    /// A one-off command adds a row while the database is stopped.
+    WriteWhileStopped,
     Move,
     /// Adopts the files that the last move left behind, or else moves.
     MoveBack,
@@ -20,7 +22,8 @@ enum Action {
     UndoRow,
 }
 
-const ACTIONS: [Action; 8] = [
+const ACTIONS: [Action; 9] = [
+    Action::WriteWhileStopped,
     Action::BackUp,
     Action::RestartAgent,
     Action::RestartServer,
@@ -44,6 +47,12 @@ fn perform(cluster: &mut Cluster, action: Action, rows: &mut Rows) {
     match action {
         Action::BackUp => cluster.back_up(),
         Action::RestartServer => cluster.restart_server(3),
+        Action::WriteWhileStopped => {
+            cluster.run("stop db").expect(0);
+            cluster.insert_row_by_command();
+            rows.current.push(now());
+            cluster.run("restart db").expect(0);
+        }
         Action::RestartAgent => cluster.restart_agent(),
         Action::Move | Action::MoveBack => {
             let adopted = rows.left_behind.replace(rows.current.clone());

@@ -280,6 +280,80 @@ fn stop_fails_while_a_replica_may_be_running_on_a_lost_node() {
 }
 
 #[test]
+fn removal_warns_of_a_replica_on_a_lost_node() {
+    let mut cluster = Cluster::with_files();
+    cluster.lose_host();
+    let removed = cluster.run("rm files --yes").expect(0).stderr;
+    assert!(removed.contains("may keep running"), "{removed}");
+}
+
+#[test]
+fn change_by_a_one_off_command_to_a_stopped_database_survives_its_node() {
+    for is_restored in [false, true] {
+        let mut cluster = Cluster::start("");
+        let at = archived_until(&cluster.archive_row()[0]);
+        cluster.run("stop db").expect(0);
+        if is_restored {
+            cluster
+                .run(&format!("backup restore db --at {at} --yes"))
+                .expect(0);
+        }
+        cluster.insert_row_by_command();
+        cluster.lose_host();
+        cluster.run(MOVE).expect(0);
+        assert_eq!(cluster.rows(), "2");
+    }
+}
+
+#[test]
+fn move_back_ignores_what_a_stale_replica_has_archived_on_that_node() {
+    let mut cluster = Cluster::start("");
+    let [first, _] = cluster.archive_row();
+    let lost = cluster.lose_host();
+    let started_at = cluster::now();
+    cluster.run(MOVE).expect(0);
+    cluster.host = "new";
+    cluster.back_up_after_start(started_at);
+    cluster.archive_row();
+    // A replica on the cut-off node has begun a chain, whose file here repeats the changes of the first row.
+    let archive = cluster.sandbox.path("old/backups/shop/prod/wal/db");
+    let database = archive.join(first.parent().unwrap().file_name().unwrap());
+    let start = cluster::now().0;
+    for end in [start, start + 1] {
+        fs::copy(&first, database.join(format!("{start}-{end}.zst.age"))).unwrap();
+    }
+    let position = format!(
+        r#"["", {{"data/notes.db": [{}, {{"Closed": 0}}]}}]"#,
+        start + 2
+    );
+    fs::write(archive.join(".followed"), position).unwrap();
+    cluster.bring_back(lost);
+    cluster.lose_host();
+    let moved = cluster.run("volume move shop/prod/data --to old --from-backup --yes");
+    let moved = moved.expect(0).stderr;
+    assert!(!moved.contains("gap"), "{moved}");
+    assert_eq!(cluster.sql("old", "select count(*) from notes"), "2");
+}
+
+#[test]
+fn gap_after_a_move_does_not_lead_to_a_backup_from_before_it() {
+    let mut cluster = Cluster::start("");
+    let lost = cluster.lose_host();
+    let started_at = cluster::now();
+    cluster.run(MOVE).expect(0);
+    cluster.host = "new";
+    cluster.back_up_after_start(started_at);
+    cluster.bring_back(lost);
+    let [in_vault, _] = cluster.archive_rows_and_wait();
+    cluster.lose_host();
+    fs::remove_file(in_vault).unwrap();
+    let command = "volume move shop/prod/data --to old --from-backup --yes";
+    cluster.run(command).expect(1);
+    cluster.run(command).expect(0);
+    assert_eq!(cluster.sql("old", "select count(*) from notes"), "1");
+}
+
+#[test]
 fn database_that_returns_to_a_node_does_not_continue_its_old_file() {
     for flag in ["", "--adopt"] {
         let mut cluster = Cluster::start("");
