@@ -14,7 +14,7 @@ use optimus_common::backup::{
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::{BackupPolicy, ContinuousDatabase, WorkloadSpec};
 use optimus_common::wal::RECIPIENT;
-use optimus_common::{Name, WorkloadKey};
+use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_host::spawn::restart_on_panic;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -157,18 +157,19 @@ impl Backups {
             has_remote_key: false,
             may_unmount: to.is_some_and(|to| to.starts_with('/')),
             writer: self.writer.clone(),
-            skips_restored: false,
+            is_status_check: false,
         })
     }
 
     /// Archives the changes of a stopped workload's SQLite databases, and records their position, so that the next start
-    /// continues the chain. One-off commands and other workloads can write to them. Returns the changes at risk.
+    /// continues the chain. One-off commands and other workloads can write to them. Returns the time of the newest write
+    /// that could not be archived.
     pub(super) async fn follow_stopped(
         &self,
         request: &BackupRequest,
         volumes: &[Name],
         log: &Path,
-    ) -> Option<UnarchivedChanges> {
+    ) -> Option<Timestamp> {
         let key = &request.workload;
         // A replica's follower or a restore may hold it.
         let _guard = self.follower_lock(key).try_lock_owned().ok()?;
@@ -179,7 +180,7 @@ impl Backups {
         }
         let params = self.watch_params(key, volumes, request.wal_destination.as_deref());
         let task = ContinuousTask::Sqlite(WalWatchParams {
-            skips_restored: !matches!(request.task, BackupOperation::Backup { .. }),
+            is_status_check: !matches!(request.task, BackupOperation::Backup { .. }),
             ..params.ok()? // the caller reports a missing archive
         });
         self.confirm_archive(log);
@@ -190,7 +191,7 @@ impl Backups {
         if let Err(error) = followed.await {
             tracing::warn!(workload = %key, %error, "failed to archive the changes of a stopped database");
         }
-        unsaved.into_inner()
+        unsaved.into_inner().map(|changes| changes.since)
     }
 
     fn follower_lock(&self, key: &WorkloadKey) -> Arc<tokio::sync::Mutex<()>> {

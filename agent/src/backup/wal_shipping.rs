@@ -110,7 +110,7 @@ impl Backups {
             return failed(FailureKind::Storage, reason);
         }
         // An interruption is reported until a backup or a start ends it.
-        let stopped_lag = match self.interrupted_at(&request.workload) {
+        let missed_write = match self.interrupted_at(&request.workload) {
             None => self.follow_stopped(request, names, &log).await,
             Some(_) => None,
         };
@@ -144,7 +144,10 @@ impl Backups {
                 return failed(FailureKind::Storage, format!("{}: {error}", log.display()));
             }
         };
-        let continuous_since = wal_gaps::find(request, &log).await.max(created_at);
+        let continuous_since = wal_gaps::find(request, &log)
+            .await
+            .max(created_at)
+            .max(missed_write);
         self.confirm_archive(&log);
         let shipped_until = timestamp(SystemTime::now() - SHIPPING_DELAY);
         let ship = |destination: &WalDestination| {
@@ -168,9 +171,7 @@ impl Backups {
         {
             self.trim_shipped(request, &log).await;
         }
-        let unarchived = local_lag
-            .or(stopped_lag)
-            .or_else(|| self.follower_problem(&request.workload));
+        let unarchived = local_lag.or_else(|| self.follower_problem(&request.workload));
         let unsaved = unarchived
             .iter()
             .chain(unshipped.values())
@@ -185,10 +186,14 @@ impl Backups {
                 unarchived,
                 unshipped,
                 handed_over,
-                chain_start: files.iter().rev().find_map(|file| {
-                    let segment = SqliteSegment::parse(file.path.rsplit('/').next()?)?;
-                    segment.is_mark().then_some(segment.until)
-                }),
+                chain_start: files
+                    .iter()
+                    .rev()
+                    .find_map(|file| {
+                        let segment = SqliteSegment::parse(file.path.rsplit('/').next()?)?;
+                        segment.is_mark().then_some(segment.until)
+                    })
+                    .max(missed_write),
                 newest_file: files.last().cloned(),
                 shipped_file: files.into_iter().rfind(|file| file.at <= shipped_until),
             }),

@@ -99,7 +99,7 @@ pub struct WalBacklog {
     /// The newest file there that is old enough to have reached every destination that is not behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shipped_file: Option<ArchivedWal>,
-    /// When a SQLite database last began a new chain of files, which no earlier backup leads to.
+    /// When a SQLite database last began a new chain of files, or was changed without one. No earlier backup leads past it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain_start: Option<Timestamp>,
 }

@@ -256,9 +256,10 @@ pub struct WalWatchParams {
     /// Identifies this node in the archive's [`crate::wal::CONFIRMED_FILE`].
     #[serde(default)]
     pub writer: String,
-    /// Whether to ignore the SQLite databases that have not changed since a restore. A new chain would need a backup.
+    /// Set for a single look at stopped SQLite databases. It ignores those that have not changed since a restore, and
+    /// reports the time of the newest write that it cannot archive.
     #[serde(default)]
-    pub skips_restored: bool,
+    pub is_status_check: bool,
 }
 
 /// Parameters for shipping a WAL archive to a repository's location.

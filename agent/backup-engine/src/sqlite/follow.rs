@@ -235,11 +235,14 @@ fn mtime_nanos(root: &SourceRoot, path: &Path) -> io::Result<MtimeNanos> {
     Ok(nanoseconds(meta.mtime(), meta.mtime_nsec()))
 }
 
-fn is_written_after(root: &SourceRoot, database: &Path, time: Timestamp) -> bool {
-    ["", WAL_SUFFIX].iter().any(|suffix| {
-        mtime_nanos(root, &with_suffix(database, suffix))
-            .is_ok_and(|mtime| u64::try_from(mtime / 1_000_000).is_ok_and(|millis| millis > time.0))
-    })
+/// Returns when a database or its WAL was last modified.
+fn last_write(root: &SourceRoot, database: &Path) -> Timestamp {
+    let mtime = |suffix| mtime_nanos(root, &with_suffix(database, suffix)).unwrap_or(0);
+    to_timestamp(mtime("").max(mtime(WAL_SUFFIX)))
+}
+
+fn to_timestamp(mtime: MtimeNanos) -> Timestamp {
+    Timestamp(u64::try_from(mtime / 1_000_000).unwrap_or(0))
 }
 
 impl Database {
@@ -548,9 +551,7 @@ impl Follower<'_> {
                         let mut newest = archive_end(&request.wal_dir, &name);
                         if saved_progress.is_none() {
                             let restored_at = last_restore(&request.wal_dir);
-                            if request.skips_restored
-                                && !is_written_after(&root, &path, restored_at)
-                            {
+                            if request.is_status_check && last_write(&root, &path) <= restored_at {
                                 continue;
                             }
                             newest = newest.max(restored_at);
@@ -644,6 +645,22 @@ impl Follower<'_> {
         self.databases
             .values()
             .all(|database| database.problem.is_none())
+    }
+
+    /// Returns the newest write that only a backup can save.
+    fn last_unarchived_write(&self) -> Option<UnarchivedChanges> {
+        let failed = (self.databases.values())
+            .filter(|database| database.poll_problem.is_some() || database.problem.is_some())
+            .map(|database| (last_write(&database.root, &database.path), &database.name));
+        let unlogged =
+            (self.unlogged.iter()).map(|(name, (mtime, _))| (to_timestamp(*mtime), name));
+        // No backup would ever be later than a date in the future.
+        let (since, name) = failed
+            .chain(unlogged)
+            .filter(|(at, _)| *at <= now())
+            .max()?;
+        let why = format!("the changes of {name} cannot be archived");
+        Some(UnarchivedChanges { since, why })
     }
 
     /// Returns the oldest condition that puts changes at risk.
@@ -749,7 +766,10 @@ pub fn follow(
                     RETRY_DELAY
                 };
         }
-        let unsaved = follower.unsaved();
+        let unsaved = match request.is_status_check {
+            true => follower.last_unarchived_write(),
+            false => follower.unsaved(),
+        };
         if unsaved.is_some() != reported {
             report(unsaved.as_ref());
             reported = unsaved.is_some();
@@ -1009,7 +1029,7 @@ mod tests {
             has_remote_key: false,
             may_unmount: false,
             writer: String::new(),
-            skips_restored: false,
+            is_status_check: false,
             wal_dir: log.clone(),
             volumes: vec![BackupSource {
                 name: "data".into(),
@@ -1239,7 +1259,7 @@ mod tests {
             has_remote_key: false,
             may_unmount: false,
             writer: String::new(),
-            skips_restored: false,
+            is_status_check: false,
             wal_dir: log,
             volumes: vec![],
             inbox: None,

@@ -408,7 +408,7 @@ mod tests {
                 has_remote_key: false,
                 may_unmount: false,
                 writer: String::new(),
-                skips_restored: false,
+                is_status_check: false,
                 wal_dir: archive_dir,
                 volumes,
                 inbox: None,
@@ -439,7 +439,7 @@ mod tests {
         });
         let request = WalWatchParams {
             writer: String::new(),
-            skips_restored: false,
+            is_status_check: false,
             has_remote_key: false,
             may_unmount: true,
             wal_dir: archive_dir.clone(),
@@ -522,7 +522,7 @@ mod tests {
             has_remote_key: false,
             may_unmount: false,
             writer: String::new(),
-            skips_restored: false,
+            is_status_check: false,
             wal_dir: archive_dir.clone(),
             volumes,
             inbox: None,

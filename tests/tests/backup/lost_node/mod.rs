@@ -306,6 +306,18 @@ fn change_by_a_one_off_command_to_a_stopped_database_survives_its_node() {
 }
 
 #[test]
+fn change_to_a_stopped_database_without_a_wal_survives_its_node() {
+    let mut cluster = Cluster::start("");
+    cluster.run("stop db").expect(0);
+    cluster.sql("old", "pragma journal_mode = delete");
+    cluster.back_up();
+    cluster.insert_row_by_command();
+    cluster.lose_host();
+    cluster.run(MOVE).expect(0);
+    assert_eq!(cluster.rows(), "1");
+}
+
+#[test]
 fn move_back_ignores_what_a_stale_replica_has_archived_on_that_node() {
     let mut cluster = Cluster::start("");
     let [first, _] = cluster.archive_row();
