@@ -22,7 +22,8 @@ use tokio::sync::OwnedMutexGuard;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Backups;
-use super::wal_shipping::find_database;
+use super::wal_gaps::archived_files;
+use super::wal_shipping::last_wal_write;
 use crate::data_dir::wal_inbox;
 use crate::runtime::Runtime;
 
@@ -161,9 +162,9 @@ impl Backups {
         })
     }
 
-    /// Archives the changes of a stopped workload's SQLite databases, and records their position, so that the next start
-    /// continues the chain. One-off commands and other workloads can write to them. Returns the time of the newest write
-    /// that could not be archived.
+    /// Archives the changes of a stopped workload's databases, which one-off commands and other workloads can write to.
+    /// It also records SQLite's position, so that the next start continues the chain. Returns the time of the newest
+    /// write that could not be archived.
     pub(super) async fn follow_stopped(
         &self,
         request: &BackupRequest,
@@ -173,14 +174,27 @@ impl Backups {
         let key = &request.workload;
         // A replica's follower or a restore may hold it.
         let _guard = self.follower_lock(key).try_lock_owned().ok()?;
-        let paths = self.volume_paths(key, volumes);
-        let is_postgres = move || paths.iter().any(|volume| find_database(volume).is_some());
-        if !log.join(RECIPIENT).exists() || tokio::task::spawn_blocking(is_postgres).await.ok()? {
+        if !log.join(RECIPIENT).exists() {
             return None;
+        }
+        let is_status_check = !matches!(request.task, BackupOperation::Backup { .. });
+        let paths = self.volume_paths(key, volumes);
+        let archive = log.to_owned();
+        let postgres = tokio::task::spawn_blocking(move || {
+            let archived_at = archived_files(&archive).pop().map(|file| file.at);
+            last_wal_write(&paths).map(|written_at| (written_at, archived_at))
+        });
+        if let Some((written_at, archived_at)) = postgres.await.ok()? {
+            if !is_status_check || Some(written_at) <= archived_at {
+                return None;
+            }
+            let why = self.collect_unarchived(request, volumes).await.err()?;
+            tracing::warn!(workload = %key, why, "failed to archive the changes of a stopped database");
+            return Some(written_at);
         }
         let params = self.watch_params(key, volumes, request.wal_destination.as_deref());
         let task = ContinuousTask::Sqlite(WalWatchParams {
-            is_status_check: !matches!(request.task, BackupOperation::Backup { .. }),
+            is_status_check,
             ..params.ok()? // the caller reports a missing archive
         });
         self.confirm_archive(log);

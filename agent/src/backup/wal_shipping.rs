@@ -569,6 +569,15 @@ fn segments_written_since(volumes: &[PathBuf], archived_at: SystemTime) -> usize
         .count()
 }
 
+/// Returns when PostgreSQL last wrote to its WAL. `None` if the volumes have no such database.
+pub(super) fn last_wal_write(volumes: &[PathBuf]) -> Option<Timestamp> {
+    let (volume, data) = volumes.iter().find_map(|volume| find_database(volume))?;
+    let files = volume.list(&data.join("pg_wal")).into_iter().flatten();
+    let segments = files.filter(|(name, _)| name.len() == 24);
+    let newest = segments.filter_map(|(_, meta)| meta.modified().ok()).max();
+    Some(newest.map(timestamp).unwrap_or_default())
+}
+
 /// Returns the system identifier of the database in a volume.
 fn system_identifier(volume: &Path) -> Option<u64> {
     let (volume, data) = find_database(volume)?;

@@ -235,14 +235,15 @@ fn mtime_nanos(root: &SourceRoot, path: &Path) -> io::Result<MtimeNanos> {
     Ok(nanoseconds(meta.mtime(), meta.mtime_nsec()))
 }
 
-/// Returns when a database or its WAL was last modified.
-fn last_write(root: &SourceRoot, database: &Path) -> Timestamp {
-    let mtime = |suffix| mtime_nanos(root, &with_suffix(database, suffix)).unwrap_or(0);
-    to_timestamp(mtime("").max(mtime(WAL_SUFFIX)))
-}
-
-fn to_timestamp(mtime: MtimeNanos) -> Timestamp {
-    Timestamp(u64::try_from(mtime / 1_000_000).unwrap_or(0))
+/// Returns when a database or its WAL was last written, or arrived at its path. A copy or a rename may keep the
+/// modification time.
+fn last_change(root: &SourceRoot, database: &Path) -> Timestamp {
+    let ctime = |path: &Path| {
+        let meta = root.open(path, OFlags::PATH).ok()?.metadata().ok()?;
+        Some(nanoseconds(meta.ctime(), meta.ctime_nsec()))
+    };
+    let changed = ctime(database).max(ctime(&with_suffix(database, WAL_SUFFIX)));
+    Timestamp(u64::try_from(changed.unwrap_or(0) / 1_000_000).unwrap_or(0))
 }
 
 impl Database {
@@ -525,8 +526,16 @@ impl Follower<'_> {
             let found = find_databases(&root, &mut poll_if_due)?;
             for path in found {
                 let name = format!("{}/{}", volume.name, path.display());
-                match is_wal_mode(&root, &path)? {
+                // A restore removes the saved progress.
+                let is_restored = request.is_status_check
+                    && !request.wal_dir.join(POSITION_FILE).exists()
+                    && last_change(&root, &path) <= last_restore(&request.wal_dir);
+                match is_wal_mode(&root, &path)?.filter(|_| !is_restored) {
                     None => {}
+                    Some(false) if request.is_status_check => {
+                        self.unlogged
+                            .insert(name, (0, Some(last_change(&root, &path))));
+                    }
                     Some(false) => {
                         self.databases.remove(&name);
                         let mtime = mtime_nanos(&root, &path)?;
@@ -550,11 +559,7 @@ impl Follower<'_> {
                         let saved_progress = self.saved.remove(&name);
                         let mut newest = archive_end(&request.wal_dir, &name);
                         if saved_progress.is_none() {
-                            let restored_at = last_restore(&request.wal_dir);
-                            if request.is_status_check && last_write(&root, &path) <= restored_at {
-                                continue;
-                            }
-                            newest = newest.max(restored_at);
+                            newest = newest.max(last_restore(&request.wal_dir));
                         }
                         self.databases.insert(
                             name.clone(),
@@ -651,9 +656,9 @@ impl Follower<'_> {
     fn last_unarchived_write(&self) -> Option<UnarchivedChanges> {
         let failed = (self.databases.values())
             .filter(|database| database.poll_problem.is_some() || database.problem.is_some())
-            .map(|database| (last_write(&database.root, &database.path), &database.name));
+            .map(|database| (last_change(&database.root, &database.path), &database.name));
         let unlogged =
-            (self.unlogged.iter()).map(|(name, (mtime, _))| (to_timestamp(*mtime), name));
+            (self.unlogged.iter()).filter_map(|(name, (_, changed))| Some(((*changed)?, name)));
         // No backup would ever be later than a date in the future.
         let (since, name) = failed
             .chain(unlogged)

@@ -151,12 +151,16 @@ impl Cluster {
         })
     }
 
-    /// Inserts a row into the stopped database, and waits until the backup that follows the gap has it.
     pub fn insert_row_by_command(&self) {
+        self.change_by_command("sqlite3 notes.db 'insert into notes values (1)'");
+    }
+
+    /// Runs a script in the stopped database's volume, and waits for the backup that follows the gap.
+    pub fn change_by_command(&self, script: &str) {
         let started_at = now();
-        let insert = "sqlite3 $OPTIMUS_VOLUME_DATA/notes.db 'insert into notes values (1)'";
+        let script = format!("cd $OPTIMUS_VOLUME_DATA && {script}");
         (self.sandbox)
-            .run(&["run", "db", "--", "sh", "-c", insert])
+            .run(&["run", "db", "--", "sh", "-c", &script])
             .expect(0);
         wait_for("a backup after the command", || {
             let listed = self.run("backup ls db --json").expect(0).json();

@@ -318,6 +318,25 @@ fn change_to_a_stopped_database_without_a_wal_survives_its_node() {
 }
 
 #[test]
+fn database_that_arrives_in_a_stopped_service_with_an_old_date_is_backed_up() {
+    let mut cluster = Cluster::start("");
+    let at = archived_until(&cluster.archive_row()[0]);
+    cluster.run("stop db").expect(0);
+    cluster
+        .run(&format!("backup restore db --at {at} --yes"))
+        .expect(0);
+    cluster.change_by_command("cp notes.db copy && touch -d yesterday copy && mv copy imported.db");
+    cluster.lose_host();
+    cluster.run(MOVE).expect(0);
+    assert!(
+        cluster
+            .sandbox
+            .path("new/volumes/shop/prod/data/imported.db")
+            .exists()
+    );
+}
+
+#[test]
 fn move_back_ignores_what_a_stale_replica_has_archived_on_that_node() {
     let mut cluster = Cluster::start("");
     let [first, _] = cluster.archive_row();
