@@ -285,13 +285,24 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until no replica of the workload is running.
+    /// Lists all replicas of the workload, including those that have ended.
+    pub async fn all_replicas(&self, path: &str) -> Result<Vec<Allocation>, Failure> {
+        let query = [("all", "true".to_owned())];
+        let path = format!("{path}/allocations");
+        let page = self
+            .client
+            .list(&path, &query, "cannot list replicas")
+            .await?;
+        Ok(page.items)
+    }
+
+    /// Waits until no replica of the workload is running on a node that is up, and returns all replicas.
     pub async fn wait_until_gone(
         &self,
         path: &str,
         limit: Duration,
         resume: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<Allocation>, Failure> {
         let pending = |replicas: &[Allocation]| {
             // Ignore replicas on unreachable nodes: waiting for them would never end.
             let running = || {
@@ -331,7 +342,7 @@ impl Session {
             (ready != wanted as usize || leaving > 0)
                 .then(|| format!("{ready} of {wanted} ready, {leaving} still stopping{blocker}"))
         };
-        self.wait_for(path, limit, resume, pending).await
+        self.wait_for(path, limit, resume, pending).await.map(drop)
     }
 
     /// Polls the replicas until `pending` returns `None`. Ctrl-C stops the wait, not the operation.
@@ -341,24 +352,15 @@ impl Session {
         limit: Duration,
         resume: &str,
         pending: impl Fn(&[Allocation]) -> Option<String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<Allocation>, Failure> {
         let started = tokio::time::Instant::now();
         let mut notice = WaitNotice::start();
         let interrupt = tokio::signal::ctrl_c();
         tokio::pin!(interrupt);
         loop {
-            let query = [("all", "true".to_owned())];
-            let replicas = self
-                .client
-                .list::<Allocation>(
-                    &format!("{path}/allocations"),
-                    &query,
-                    "cannot list replicas",
-                )
-                .await?
-                .items;
+            let replicas = self.all_replicas(path).await?;
             let Some(remaining) = pending(&replicas) else {
-                return Ok(());
+                return Ok(replicas);
             };
             if started.elapsed() >= limit {
                 let failure = Failure::new(

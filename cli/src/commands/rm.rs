@@ -7,7 +7,7 @@ use crate::commands::scale::resolve_workload_for;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::change_report;
 use crate::ui::confirm::confirm_required;
-use crate::ui::error::{Exit, Failure};
+use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str =
@@ -48,7 +48,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     confirm_required(&terminal, args.yes, &warning).map_err(|failure| {
         Failure::new(failure.exit, format!("cancelled; {key} was not removed"))
     })?;
-    let unreachable = super::stop::check_stopped(&session, &key).await;
+    let replicas = session
+        .all_replicas(&target::path(&key))
+        .await
+        .unwrap_or_default();
+    let stopped = super::stop::check_stopped(&session, &key, &replicas).await;
     let response = session
         .client
         .delete::<ActionResponse>(&target::path(&key), &format!("cannot remove {key}"))
@@ -57,7 +61,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.json_document(&response.value)?;
     }
     terminal.note(&format!("removed {key}; its replicas are stopping"));
-    if unreachable.is_err_and(|failure| failure.exit == Exit::Conflict) {
+    if stopped.is_err() {
         change_report::warn(
             &terminal,
             "the replicas on nodes that are down may keep running until those nodes return",

@@ -88,7 +88,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         .await?;
     // A down node does not keep a running service from being scaled.
     if replicas == Some(0) && args.wait.limit().is_some() {
-        super::stop::check_stopped(&session, &key).await?;
+        let listed = session.all_replicas(&target::path(&key)).await?;
+        super::stop::check_stopped(&session, &key, &listed).await?;
     }
     Ok(())
 }

@@ -53,10 +53,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.note(&format!("nothing to do: {key} was already stopped"));
     }
     if let Some(limit) = args.wait.limit() {
-        session
+        let replicas = session
             .wait_until_gone(&path, limit, &format!("optimus ps {key}"))
             .await?;
-        check_stopped(&session, &key).await?;
+        check_stopped(&session, &key, &replicas).await?;
     }
     terminal.note(&if args.wait.no_wait {
         format!("stopping {key}")
@@ -67,15 +67,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Fails if a replica has not ended, because its node is down. An exclusive one stops by itself.
-pub(super) async fn check_stopped(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
-    let path = target::path(key);
-    let headline = format!("cannot check the replicas of {key}");
-    let query = [("all", "true".to_owned())];
-    let replicas = session
-        .client
-        .list::<Allocation>(&format!("{path}/allocations"), &query, &headline)
-        .await?
-        .items;
+pub(super) async fn check_stopped(
+    session: &Session,
+    key: &WorkloadKey,
+    replicas: &[Allocation],
+) -> Result<(), Failure> {
     let lost =
         || (replicas.iter()).filter(|replica| !replica.current && !replica.phase.is_terminal());
     let nodes: BTreeSet<&String> = lost()
@@ -84,7 +80,11 @@ pub(super) async fn check_stopped(session: &Session, key: &WorkloadKey) -> Resul
     if nodes.is_empty() {
         return Ok(());
     }
-    let workload = session.client.get::<Workload>(&path, &[], &headline).await;
+    let headline = format!("cannot read {key}");
+    let workload = session
+        .client
+        .get::<Workload>(&target::path(key), &[], &headline)
+        .await;
     let is_exclusive = workload.is_ok_and(|response| {
         let value = response.value;
         // The runs of a job have no lease, and an earlier release may not have been exclusive.
