@@ -175,32 +175,37 @@ fn preview_warns_that_the_last_changes_of_a_lost_node_may_be_missing() {
 fn change_to_a_stopped_database_in_single_user_mode_survives_its_node() {
     let mut shop = Shop::start();
     shop.run("stop db").expect(0);
-    let script = ". ./env && echo 'insert into orders values (2)' | postgres --single postgres";
-    (shop.sandbox)
-        .run(&["run", "db", "--", "sh", "-c", script])
-        .expect(0);
-    let list = |dir| fs::read_dir(dir).into_iter().flatten().flatten();
-    let modified = |file: fs::DirEntry| file.metadata().ok()?.modified().ok();
-    let segments = list(shop.sandbox.path("old/volumes/shop/prod/data/pg_wal"));
-    let written_at = segments
-        .filter(|file| file.path().is_file())
-        .filter_map(modified)
-        .max()
-        .unwrap();
-    wait_for("the change to be shipped", || {
-        let archive = list(shop.sandbox.path("vault/kept-backups/shop/prod/wal/db"));
-        let files = archive.flat_map(|database| list(database.path()));
-        let encrypted = files.filter(|file| {
-            file.path()
-                .extension()
-                .is_some_and(|extension| extension == "age")
+    // The last capture of the replica's follower may still include the first row.
+    for row in [2, 3] {
+        let script = format!(
+            ". ./env && echo 'insert into orders values ({row})' | postgres --single postgres"
+        );
+        (shop.sandbox)
+            .run(&["run", "db", "--", "sh", "-c", &script])
+            .expect(0);
+        let list = |dir| fs::read_dir(dir).into_iter().flatten().flatten();
+        let modified = |file: fs::DirEntry| file.metadata().ok()?.modified().ok();
+        let segments = list(shop.sandbox.path("old/volumes/shop/prod/data/pg_wal"));
+        let written_at = segments
+            .filter(|file| file.path().is_file())
+            .filter_map(modified)
+            .max()
+            .unwrap();
+        wait_for("the change to be shipped", || {
+            let archive = list(shop.sandbox.path("vault/kept-backups/shop/prod/wal/db"));
+            let files = archive.flat_map(|database| list(database.path()));
+            let encrypted = files.filter(|file| {
+                file.path()
+                    .extension()
+                    .is_some_and(|extension| extension == "age")
+            });
+            encrypted.filter_map(modified).find(|at| *at >= written_at)
         });
-        encrypted.filter_map(modified).find(|at| *at >= written_at)
-    });
+    }
     shop.lose_old_node();
     shop.move_volume("--to new --from-backup");
     shop.run("restart db").expect(0);
-    assert_eq!(sql(&shop.sandbox, ROWS), "1 2");
+    assert_eq!(sql(&shop.sandbox, ROWS), "1 2 3");
 }
 
 #[test]
