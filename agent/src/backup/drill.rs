@@ -150,18 +150,25 @@ impl Backups {
             );
         }
         let volumes = spec.map(|spec| spec.placement.volumes).unwrap_or_default();
-        if let Some(segment) = missing_segment(&restored)
-            && !self.awaits_archiving(request, &volumes, &segment).await
-        {
-            // The segment may have been on its way to the destination.
+        // The segment may have been on its way to the destination. A later one can change the name of the gap.
+        for _ in 0..2 {
+            let Some(segment) = missing_segment(&restored) else {
+                break;
+            };
+            if self.awaits_archiving(request, &volumes, &segment).await {
+                break;
+            }
             tokio::time::sleep(SHIPPING_DELAY).await;
-            let replay = restore.replay.map(|replay| ReplayParams {
+            let replay = restore.replay.clone().map(|replay| ReplayParams {
                 is_data_restored: true,
                 ..replay
             });
-            let restore = RestoreParams { replay, ..restore };
+            let restore = RestoreParams {
+                replay,
+                ..restore.clone()
+            };
             restored = match self
-                .run_restore_job(repository, restore, Some(restored), requester)
+                .run_restore_job(repository.clone(), restore, Some(restored), requester)
                 .await
             {
                 BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,

@@ -37,7 +37,8 @@ impl Backups {
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
         let mut previous = None;
-        for delay in [std::time::Duration::ZERO, SHIPPING_DELAY] {
+        // A file that arrives meanwhile can change the name by which a gap is reported, so a change is checked once more.
+        for delay in [std::time::Duration::ZERO, SHIPPING_DELAY, SHIPPING_DELAY] {
             tokio::time::sleep(delay).await;
             let preview = RestoreParams {
                 snapshot: snapshot.clone(),

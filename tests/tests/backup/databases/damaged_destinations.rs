@@ -219,6 +219,32 @@ fn check_of_a_stopped_database_finds_that_its_newest_wal_is_lost() {
 }
 
 #[test]
+fn check_finds_a_gap_although_later_wal_arrives_meanwhile() {
+    let shop = Shop::start();
+    let lost = shop.segment("secondary", &shop.archive_row());
+    shop.archive_row();
+    let check = format!(
+        "backup check db --destination {}",
+        shop.disk("secondary").display()
+    );
+    shop.run(&check).expect(0);
+    for file in fs::read_dir(lost.parent().unwrap()).unwrap().flatten() {
+        if file.path() >= lost {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // The check waits ten seconds for a missing file.
+            std::thread::sleep(Duration::from_secs(5));
+            shop.archive_row();
+        });
+        let failed = shop.run(&check).expect(1).stderr;
+        assert!(failed.contains("is missing"), "{failed}");
+    });
+}
+
+#[test]
 fn emptied_archive_is_reported_without_a_check() {
     let shop = Shop::start();
     let name = shop.archive_row();
