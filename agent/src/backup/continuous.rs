@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use optimus_common::backup::{
     BackupLimits, BackupOperation, BackupRequest, BackupSource, ContinuousTask, UnarchivedChanges,
@@ -23,7 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Backups;
 use super::wal_gaps::archived_files;
-use super::wal_shipping::last_wal_write;
+use super::wal_shipping::{last_wal_write, timestamp};
 use crate::data_dir::wal_inbox;
 use crate::runtime::Runtime;
 
@@ -200,7 +200,11 @@ impl Backups {
         self.confirm_archive(log);
         let stop = CancellationToken::new();
         stop.cancel();
-        let unsaved = Mutex::default();
+        // This stands unless the worker lives to report.
+        let unsaved = Mutex::new(Some(UnarchivedChanges {
+            since: timestamp(SystemTime::now()),
+            why: "the backup worker did not report".into(),
+        }));
         let followed = self.run_follow_worker(&task, BackupLimits::default(), &stop, &unsaved);
         if let Err(error) = followed.await {
             tracing::warn!(workload = %key, %error, "failed to archive the changes of a stopped database");

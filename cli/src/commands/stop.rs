@@ -66,7 +66,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     Ok(())
 }
 
-/// Fails if a replica has not ended, because its node is down. An exclusive one stops by itself.
+/// Fails if a replica has not ended, because its node is down. An exclusive one stops when its lease expires.
 pub(super) async fn check_stopped(
     session: &Session,
     key: &WorkloadKey,

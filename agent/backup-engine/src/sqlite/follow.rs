@@ -654,6 +654,11 @@ impl Follower<'_> {
 
     /// Returns the newest write that only a backup can save.
     fn last_unarchived_write(&self) -> Option<UnarchivedChanges> {
+        // A database that the search has missed may have changed at any time. A volume may not have a directory yet.
+        let has_data = (self.request.volumes.iter()).any(|volume| volume.path.exists());
+        if let Some(why) = self.problem.clone().filter(|_| has_data) {
+            return Some(UnarchivedChanges { since: now(), why });
+        }
         let failed = (self.databases.values())
             .filter(|database| database.poll_problem.is_some() || database.problem.is_some())
             .map(|database| (last_change(&database.root, &database.path), &database.name));
@@ -775,7 +780,7 @@ pub fn follow(
             true => follower.last_unarchived_write(),
             false => follower.unsaved(),
         };
-        if unsaved.is_some() != reported {
+        if unsaved.is_some() != reported || request.is_status_check {
             report(unsaved.as_ref());
             reported = unsaved.is_some();
         }
@@ -1146,6 +1151,38 @@ mod tests {
         fixture.step();
         assert_eq!(fixture.marks(), 2);
         connection.close();
+    }
+
+    #[test]
+    fn status_check_always_reports_and_does_not_hide_a_failed_search() {
+        let (fixture, connection) = Fixture::new();
+        connection.close();
+        let data = fixture.dir.path().join("data");
+        let request = WalWatchParams {
+            has_remote_key: false,
+            may_unmount: false,
+            writer: String::new(),
+            is_status_check: true,
+            wal_dir: fixture.log.clone(),
+            volumes: vec![BackupSource {
+                name: "data".into(),
+                path: data.clone(),
+            }],
+            inbox: None,
+        };
+        let reports = || {
+            let mut at_risk = vec![];
+            let (stop, clock) = (AtomicBool::new(true), FakeClock::new(|_| {}));
+            super::follow(&request, &stop, &clock, &mut |unsaved| {
+                at_risk.push(unsaved.is_some())
+            });
+            at_risk
+        };
+        assert_eq!(reports(), [false]);
+        for number in 0..DATABASES_MAX {
+            fs::hard_link(data.join("shop.db"), data.join(format!("{number}.db"))).unwrap();
+        }
+        assert_eq!(reports(), [true]);
     }
 
     #[test]
