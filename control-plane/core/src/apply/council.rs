@@ -425,7 +425,7 @@ impl Applier<'_> {
             release: number,
             from: None,
             from_copies: workload.replicas,
-            trigger: "rollback",
+            trigger: DeploymentTrigger::Rollback,
         };
         self.start_deployment(&mut workload, params);
         self.put_workload(workload);

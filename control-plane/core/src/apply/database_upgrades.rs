@@ -173,7 +173,7 @@ impl Applier<'_> {
             release: number,
             from: None,
             from_copies: workload.replicas,
-            trigger: "restart",
+            trigger: DeploymentTrigger::Restart,
         };
         self.start_deployment(&mut workload, params);
         self.put_workload(workload);

@@ -96,7 +96,10 @@ impl Applier<'_> {
             .filter_map(|row| self.running_deployment(row))
             .filter(|row| row.phase.is_forward())
             .filter(|row| {
-                matches!(row.trigger.as_str(), "deploy" | "retry") || row.paused.is_some()
+                matches!(
+                    row.trigger,
+                    DeploymentTrigger::Deploy | DeploymentTrigger::Retry
+                ) || row.paused.is_some()
             })
             .find(|row| uses_secret(row))
             .map(|row| row.key.workload.clone())

@@ -302,7 +302,11 @@ impl Applier<'_> {
         kept: Option<Kept>,
     ) -> ApplyResult {
         let retry = kept.is_none();
-        let trigger = if retry { "retry" } else { "rollback" };
+        let trigger = if retry {
+            DeploymentTrigger::Retry
+        } else {
+            DeploymentTrigger::Rollback
+        };
         let key = workload.key.clone();
         let Some(mut row) = self.state.release(&key, release).cloned() else {
             return ApplyResult::Refused(CommandError::NoSuchRelease { key, release });
@@ -347,7 +351,7 @@ impl Applier<'_> {
             let has_edits =
                 pending.is_some_and(|held| held.number == release && held.overrides.is_some());
             let trigger = if has_edits && !retry {
-                "deploy"
+                DeploymentTrigger::Deploy
             } else {
                 trigger
             };

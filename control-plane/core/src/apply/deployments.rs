@@ -19,7 +19,7 @@ pub(super) struct DeploymentParams {
     pub from: Option<u64>,
     /// The replica count before the deployment.
     pub from_copies: u32,
-    pub trigger: &'static str,
+    pub trigger: DeploymentTrigger,
 }
 
 impl Applier<'_> {
@@ -69,13 +69,15 @@ impl Applier<'_> {
             .deployment
             .and_then(|id| self.state.deployments.get(&id));
         let resumed = newest.filter(|d| {
-            trigger == "retry"
+            trigger == DeploymentTrigger::Retry
                 && d.phase == DeploymentPhase::Failed
                 && workload.release == release
                 && !d.keeps_old()
         });
         let strategy = match (&row, trigger) {
-            (Some(row), "deploy" | "retry") if resumed.is_none() => {
+            (Some(row), DeploymentTrigger::Deploy | DeploymentTrigger::Retry)
+                if resumed.is_none() =>
+            {
                 strategy_of(old.as_deref(), &row.spec, row.force_restart)
             }
             _ => Strategy::Rolling,
@@ -90,13 +92,13 @@ impl Applier<'_> {
             .as_ref()
             .is_some_and(|row| needs_release_command(workload, row, trigger))
             && !has_replicas();
-        let scale = trigger == "scale" && !awaits_release_command;
+        let scale = trigger == DeploymentTrigger::Scale && !awaits_release_command;
         let mut deployment = Deployment {
             id,
             key: workload.key.clone(),
             release,
             from_release,
-            trigger: trigger.into(),
+            trigger,
             phase: if scale {
                 DeploymentPhase::Placing
             } else {
@@ -156,7 +158,7 @@ impl Applier<'_> {
             Some(Reason::Superseded { by: release }),
         );
         self.record_replacement(workload, release);
-        if trigger == "rollback" {
+        if trigger == DeploymentTrigger::Rollback {
             self.record_departure(&workload.key, workload.release, release, Departure::Manual);
         }
         self.set_resumes_on_deploy(&workload.key, false);
@@ -172,7 +174,7 @@ impl Applier<'_> {
         workload.revision = self.index;
         workload.deployment = Some(id);
         let detail = EventDetail::DeploymentStarted {
-            trigger: trigger.to_owned(),
+            trigger: trigger.to_string(),
             release,
         };
         self.event(
@@ -186,14 +188,19 @@ impl Applier<'_> {
 
     /// Returns the pause of the running deployment, if `release` would otherwise finish delivering its changes. Only a
     /// deploy or a rollback replaces those; a restart, a rotation or an edit builds on them.
-    fn inherited_pause(&self, workload: &Workload, release: u64, trigger: &str) -> Option<Pause> {
+    fn inherited_pause(
+        &self,
+        workload: &Workload,
+        release: u64,
+        trigger: DeploymentTrigger,
+    ) -> Option<Pause> {
         let running = self.running_deployment(workload)?;
         let pause = running.paused.clone()?;
         let next = self.state.release(&workload.key, release)?;
         let paused = self.state.release(&workload.key, running.release)?;
         let is_edit = next.force_restart || next.spec == paused.spec || next.cause() != Cause::File;
         let inherits = self.state.supports(Feature::Verdicts)
-            && trigger != "rollback"
+            && trigger != DeploymentTrigger::Rollback
             && is_edit
             && has_same_code(paused, next);
         inherits.then_some(Pause {
@@ -584,7 +591,7 @@ impl Applier<'_> {
         if is_new
             && (deployment.prepared || has_failed_command)
             && deployment.phase.is_forward()
-            && deployment.trigger != "scale"
+            && deployment.trigger != DeploymentTrigger::Scale
             && !self.state.tests_restored_data(deployment)
             && is_fault_of_release(&reason)
         {

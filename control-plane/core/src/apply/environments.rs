@@ -379,14 +379,14 @@ impl Applier<'_> {
             .state
             .replicas_for(&held.key, &release.spec, release.overrides.as_deref())
             .unwrap_or(workload.replicas);
-        let kind = match held.trigger.as_str() {
-            "deploy" => super::side_effects::ChangeKind::of(&release),
+        let kind = match held.trigger {
+            DeploymentTrigger::Deploy => super::side_effects::ChangeKind::of(&release),
             _ => super::side_effects::ChangeKind::Deploy,
         };
-        let trigger = if held.trigger == "retry" {
-            "retry"
+        let trigger = if held.trigger == DeploymentTrigger::Retry {
+            DeploymentTrigger::Retry
         } else {
-            "deploy"
+            DeploymentTrigger::Deploy
         };
         self.start_change(
             &mut workload,

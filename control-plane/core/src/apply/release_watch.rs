@@ -184,11 +184,11 @@ impl Applier<'_> {
                 release: workload.release,
                 from: Some(previous),
                 from_copies: workload.replicas,
-                trigger: "restart",
+                trigger: DeploymentTrigger::Restart,
             };
             let row = self.new_deployment(&workload, params, DeploymentPhase::Succeeded);
             self.state.insert_deployment(Deployment {
-                trigger: "deploy".into(),
+                trigger: DeploymentTrigger::Deploy,
                 prepared: true,
                 ..row
             });

@@ -120,7 +120,7 @@ impl Applier<'_> {
         let current = self.state.release(key, workload.release)?;
         let next = self.state.release(key, held.release)?;
         let is_overtaken = self.state.supports(Feature::Verdicts)
-            && held.trigger == "deploy"
+            && held.trigger == DeploymentTrigger::Deploy
             && ChangeKind::of(next) == ChangeKind::Deploy
             && next.spec != current.spec
             && next.number < current.number

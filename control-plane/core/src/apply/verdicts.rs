@@ -82,7 +82,7 @@ impl Applier<'_> {
         {
             self.reject_replaced(key, replaced, "its replicas failed their readiness check");
         }
-        let is_rollback = deployment.trigger == "rollback";
+        let is_rollback = deployment.trigger == DeploymentTrigger::Rollback;
         if !is_rollback && stable.is_some_and(|stable| stable.spec == release.spec) {
             self.record_rotated_secrets(key, number);
         }

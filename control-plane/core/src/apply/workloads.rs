@@ -382,7 +382,7 @@ impl Applier<'_> {
                     release,
                     from: None,
                     from_copies,
-                    trigger: "deploy",
+                    trigger: DeploymentTrigger::Deploy,
                 },
             );
             return true;
@@ -406,7 +406,7 @@ impl Applier<'_> {
                 release: number,
                 from,
                 from_copies,
-                trigger: "deploy",
+                trigger: DeploymentTrigger::Deploy,
             },
             kind,
         );
@@ -441,7 +441,7 @@ impl Applier<'_> {
                     release,
                     from: None,
                     from_copies,
-                    trigger: "deploy",
+                    trigger: DeploymentTrigger::Deploy,
                 },
             );
             return self.done();
@@ -483,10 +483,12 @@ impl Applier<'_> {
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);
         let trigger = match self.is_release_unproven(&workload) {
-            true => "deploy",
-            false if force_restart && owes_release_command(self.state, &workload) => "deploy",
-            false if force_restart => "restart",
-            false => "secrets",
+            true => DeploymentTrigger::Deploy,
+            false if force_restart && owes_release_command(self.state, &workload) => {
+                DeploymentTrigger::Deploy
+            }
+            false if force_restart => DeploymentTrigger::Restart,
+            false => DeploymentTrigger::Secrets,
         };
         if self.state.are_equivalent(&key, current.number, number) {
             self.copy_record(&key, current.number, number);
@@ -513,7 +515,11 @@ impl Applier<'_> {
             .deployment
             .and_then(|id| self.state.deployments.get(&id));
         let is_rollout = |d: &&Arc<Deployment>| {
-            d.from_release.is_some() && matches!(d.trigger.as_str(), "deploy" | "retry")
+            d.from_release.is_some()
+                && matches!(
+                    d.trigger,
+                    DeploymentTrigger::Deploy | DeploymentTrigger::Retry
+                )
         };
         let newest = newest
             .filter(|d| d.release == workload.release && d.phase != DeploymentPhase::Succeeded)
@@ -592,9 +598,9 @@ impl Applier<'_> {
             let release = workload.release;
             let from_copies = workload.replicas;
             let trigger = if self.is_release_unproven(&workload) {
-                "deploy"
+                DeploymentTrigger::Deploy
             } else {
-                "scale"
+                DeploymentTrigger::Scale
             };
             self.start_deployment(
                 &mut workload,
@@ -689,9 +695,9 @@ impl Applier<'_> {
         let from = workload.stable;
         let from_copies = workload.replicas;
         let trigger = if self.is_release_unproven(&workload) {
-            "deploy"
+            DeploymentTrigger::Deploy
         } else {
-            "resize"
+            DeploymentTrigger::Resize
         };
         workload.replicas = copies.unwrap_or(workload.replicas);
         self.start_deployment(

@@ -7,7 +7,9 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::dependencies::{has_dependency_outage, may_use};
 use crate::request_failures::RequestFailures;
-use crate::state::{Deployment, Release, ReleaseRecord, RunPhase, State, Workload};
+use crate::state::{
+    Deployment, DeploymentTrigger, Release, ReleaseRecord, RunPhase, State, Workload,
+};
 
 /// The request counts of this time after a deployment may still include responses of the previous release.
 pub(crate) const COUNTS_SETTLE: Span = Span::secs(30);
@@ -291,7 +293,7 @@ fn changes<'s>(
     let rows = state.deployments_of(key).map(|row| &**row);
     rows.filter(move |row| match row.from_release.or(row.replaces) {
         Some(from) => !state.are_equivalent(key, from, row.release),
-        None => row.trigger == "deploy",
+        None => row.trigger == DeploymentTrigger::Deploy,
     })
 }
 
@@ -422,7 +424,7 @@ impl Inquiry<'_> {
                 baseline_of(state, &other.key, other.release)?,
             ),
         };
-        if change.trigger == "rollback" || change.created_at > since {
+        if change.trigger == DeploymentTrigger::Rollback || change.created_at > since {
             return None;
         }
         let has_changed_since = changes(state, self.key)
@@ -468,7 +470,7 @@ impl Inquiry<'_> {
                 row.phase,
                 DeploymentPhase::Succeeded | DeploymentPhase::Superseded
             ) && row.ended_at > Some(good_at)
-                && row.trigger != "rollback"
+                && row.trigger != DeploymentTrigger::Rollback
         })?;
         let is_replaced = !self
             .state
@@ -491,7 +493,7 @@ impl Inquiry<'_> {
             let record = record_of(self.state, self.key, change.release);
             !self.record.is_proven() && record.ran_at.is_some() && record.left.is_none()
         };
-        change.trigger != "rollback"
+        change.trigger != DeploymentTrigger::Rollback
             && (self
                 .state
                 .are_equivalent(self.key, change.release, self.release)

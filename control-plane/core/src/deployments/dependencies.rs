@@ -11,7 +11,7 @@ use super::migrations::{Unmigrated, unmigrated};
 use super::unit::has_same_code;
 use super::{RESTARTS_MAX, serving_replicas};
 use crate::scheduler::{self, daemon_nodes};
-use crate::state::{Deployment, Feature, JobRun, Release, RunPhase, State};
+use crate::state::{Deployment, DeploymentTrigger, Feature, JobRun, Release, RunPhase, State};
 
 /// Returns the workloads in `after`, and the databases that `env` refers to.
 fn dependencies<'a>(
@@ -42,9 +42,10 @@ fn is_irrelevant(state: &State, release: &Release, dependency: &WorkloadKey) -> 
     let Some(stable) = stable.filter(|_| state.supports(Feature::Verdicts)) else {
         return false;
     };
-    let is_rollback = ours.trigger == "rollback";
-    let is_edit =
-        release.force_restart || ours.trigger == "secrets" || release.cause() != Cause::File;
+    let is_rollback = ours.trigger == DeploymentTrigger::Rollback;
+    let is_edit = release.force_restart
+        || ours.trigger == DeploymentTrigger::Secrets
+        || release.cause() != Cause::File;
     let Some(theirs) = newest(dependency).filter(|_| state.workload(dependency).is_some()) else {
         // Nothing would end the wait for a workload that was removed.
         let needs_database = (release.spec.bindings.databases).contains_key(&dependency.workload);
@@ -67,7 +68,9 @@ fn is_stopped_one_shot(state: &State, key: &WorkloadKey) -> bool {
 }
 
 fn roll_back_together(a: &Deployment, b: &Deployment) -> bool {
-    a.trigger == "rollback" && b.trigger == "rollback" && a.created_at == b.created_at
+    a.trigger == DeploymentTrigger::Rollback
+        && b.trigger == DeploymentTrigger::Rollback
+        && a.created_at == b.created_at
 }
 
 /// Reports a workload that lists the release's in `after` and must return first. The wait ends after half the deadline,
@@ -79,7 +82,8 @@ pub(super) fn returning_dependent(
 ) -> Option<Reason> {
     let key = &release.key;
     let ours = state.deployments_of(key).next_back().filter(|row| {
-        row.trigger == "rollback" && now.since(row.created_at).0 < row.deadline.0 / 2
+        row.trigger == DeploymentTrigger::Rollback
+            && now.since(row.created_at).0 < row.deadline.0 / 2
     })?;
     let dependent = state
         .workloads_in(&key.project, &key.environment)
@@ -124,7 +128,7 @@ fn is_restarting_with(state: &State, dependency: &WorkloadKey, release: &Release
         .deployments_of(dependency)
         .next_back()
         .is_some_and(|row| {
-            row.trigger == "restart"
+            row.trigger == DeploymentTrigger::Restart
                 && row.created_at == release.created_at
                 && !row.phase.is_final()
         })

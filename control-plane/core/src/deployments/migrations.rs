@@ -10,7 +10,7 @@ use optimus_common::{Name, Span, WorkloadKey};
 
 use super::RELEASE_STEP_MARGIN;
 use super::unit::{has_same_code, unit_of};
-use crate::state::{Deployment, Release, RunPhase, State};
+use crate::state::{Deployment, DeploymentTrigger, Release, RunPhase, State};
 
 /// A migration that holds a release back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,9 @@ pub(super) enum Unmigrated {
 /// Returns the release of a deployment that a deploy requested, unlike an edit, a restart or a rollback.
 fn deployed_release<'a>(state: &'a State, row: &Deployment) -> Option<&'a Release> {
     let release: &Release = state.release(&row.key, row.release)?;
-    (row.trigger == "deploy" && !release.force_restart && release.cause() == Cause::File)
+    (row.trigger == DeploymentTrigger::Deploy
+        && !release.force_restart
+        && release.cause() == Cause::File)
         .then_some(release)
 }
 
@@ -42,7 +44,7 @@ fn unfinished_origin<'a>(state: &'a State, release: &'a Release) -> Option<&'a R
         .stable
         .and_then(|stable| state.release(key, stable))
         .is_some_and(|stable| stable.number >= origin.number && has_same_code(stable, origin));
-    (!is_live && current.trigger != "rollback").then_some(origin)
+    (!is_live && current.trigger != DeploymentTrigger::Rollback).then_some(origin)
 }
 
 /// Returns the dependency's migrating release that was deployed with `release`, or was still unfinished at that time.
@@ -110,7 +112,7 @@ pub fn missing_in<'a>(state: &State, release: &'a Release, to: &Name) -> Vec<&'a
 /// Returns the jobs in `after` that were deployed with `release` and have not succeeded, if it has never gone live.
 pub(crate) fn unfinished_jobs<'a>(state: &State, release: &'a Release) -> Vec<&'a Name> {
     let mut attempts = (state.deployments_of(&release.key))
-        .filter(|row| row.release == release.number && row.trigger != "rollback")
+        .filter(|row| row.release == release.number && row.trigger != DeploymentTrigger::Rollback)
         .peekable();
     if attempts.peek().is_none()
         || attempts.any(|row| row.prepared || row.phase == DeploymentPhase::Succeeded)
@@ -153,7 +155,7 @@ pub(super) fn unmigrated(
             has_same_code(other, wanted) && other.spec.update.release == wanted.spec.update.release
         });
         row.release >= wanted.number
-            && row.trigger != "rollback"
+            && row.trigger != DeploymentTrigger::Rollback
             && (has_migration || deployed_release(state, row).is_some())
     });
     let mut status = Unmigrated::Abandoned;

@@ -9,7 +9,9 @@ use optimus_common::{Bytes, DeploymentId, NodeId, Reason, Span, Timestamp, Workl
 use super::dependencies::{failed_dependency, returning_dependent, unready_dependency};
 use super::fetch_timeout;
 use crate::scheduler;
-use crate::state::{AllocatedResources, Deployment, Feature, Release, State, Workload};
+use crate::state::{
+    AllocatedResources, Deployment, DeploymentTrigger, Feature, Release, State, Workload,
+};
 
 /// Time without progress after which a deployment that can never fit fails. It allows for a node that is just joining.
 pub(crate) const NEVER_FITS_GRACE: Span = Span::secs(3);
@@ -244,6 +246,6 @@ pub(crate) fn never_fits(
     };
     let is_placing = deployment.phase <= DeploymentPhase::Placing
         && deployment.paused.is_none()
-        && deployment.trigger != "scale";
+        && deployment.trigger != DeploymentTrigger::Scale;
     is_placing && !scheduler::could_ever_fit(state, key, spec, replicas, now)
 }

@@ -4,7 +4,7 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Probe;
 use optimus_common::{Reason, Span, Timestamp};
 
-use crate::state::{Alloc, Deployment, State, is_node_reachable};
+use crate::state::{Alloc, Deployment, DeploymentTrigger, State, is_node_reachable};
 
 /// Minimum time after its start for which a program may lack the path of its health check.
 const PATIENCE_MIN: Span = Span::secs(15);
@@ -61,7 +61,9 @@ pub(super) fn wrong_path_fails_at(state: &State, deployment: &Deployment) -> Opt
     // Some servers respond with 404 while they load the application, so an unchanged check gets its usual time.
     let usual = state
         .deployments_of(key)
-        .rfind(|row| row.phase == DeploymentPhase::Succeeded && row.trigger != "scale")
+        .rfind(|row| {
+            row.phase == DeploymentPhase::Succeeded && row.trigger != DeploymentTrigger::Scale
+        })
         .filter(|_| previous.spec.health.readiness.as_ref() == probe)
         .and_then(|row| Some(row.ended_at?.since(row.created_at)))
         .unwrap_or_default();

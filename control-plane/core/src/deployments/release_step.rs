@@ -10,7 +10,7 @@ use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::{Reason, Span, Timestamp};
 
 use crate::future_timestamps::wait_ends_at;
-use crate::state::{Alloc, Deployment, Feature, Release, State, Workload};
+use crate::state::{Alloc, Deployment, DeploymentTrigger, Feature, Release, State, Workload};
 
 /// Time allowed, in addition to the command's timeout, for a node to start the command and report its result.
 pub const RELEASE_STEP_MARGIN: Span = Span::secs(60);
@@ -32,9 +32,16 @@ pub(crate) enum ReleaseCommandGate {
 
 /// Returns whether a deployment with this trigger runs the release command. A restart or scaling starts only a release
 /// that is already prepared, and a rollback must not run migrations again.
-pub(crate) fn needs_release_command(workload: &Workload, release: &Release, trigger: &str) -> bool {
+pub(crate) fn needs_release_command(
+    workload: &Workload,
+    release: &Release,
+    trigger: DeploymentTrigger,
+) -> bool {
     release.spec.update.release.is_some()
-        && (matches!(trigger, "deploy" | "retry") || workload.stable.is_none())
+        && (matches!(
+            trigger,
+            DeploymentTrigger::Deploy | DeploymentTrigger::Retry
+        ) || workload.stable.is_none())
 }
 
 /// Returns whether a rollback has started the current release although its release command never succeeded.
@@ -46,7 +53,7 @@ pub(crate) fn owes_release_command(state: &State, workload: &Workload) -> bool {
     };
     let attempts = || rows().filter(|row| row.release_step.is_some());
     state.supports(Feature::Verdicts)
-        && rows().any(|row| row.trigger == "rollback")
+        && rows().any(|row| row.trigger == DeploymentTrigger::Rollback)
         && attempts().next().is_some()
         && attempts().all(|row| !row.prepared && row.phase != DeploymentPhase::Succeeded)
 }
@@ -63,7 +70,7 @@ pub(crate) fn awaits_release_command(
     let unproven = !newest.prepared && newest.phase != DeploymentPhase::Succeeded;
     unproven
         && workload.release == newest.release
-        && release.is_some_and(|r| needs_release_command(workload, r, &newest.trigger))
+        && release.is_some_and(|r| needs_release_command(workload, r, newest.trigger))
 }
 
 pub(crate) fn release_command_gate(

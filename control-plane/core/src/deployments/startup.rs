@@ -12,7 +12,7 @@ use super::LeaderObservations;
 use super::readiness::wrong_path_fails_at;
 use super::watch::CRASH_LOOP_CRASHES;
 use crate::future_timestamps::wait_ends_at;
-use crate::state::{Alloc, Deployment, State, is_node_reachable};
+use crate::state::{Alloc, Deployment, DeploymentTrigger, State, is_node_reachable};
 
 /// The required uptime without a readiness check, with only an open port, and with a health check.
 const UPTIME_UNCHECKED: Span = Span::secs(10);
@@ -115,7 +115,7 @@ fn shortened_end(
     speedup: u32,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    let only_scales = deployment.trigger == "scale"
+    let only_scales = deployment.trigger == DeploymentTrigger::Scale
         && state.workload(&deployment.key)?.stable == Some(deployment.release);
     if only_scales || !deployment.phase.is_forward() {
         return None;

@@ -7,7 +7,7 @@ use optimus_common::WorkloadKey;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
 
-use crate::state::{Deployment, Feature, Release, RunPhase, State, Workload};
+use crate::state::{Deployment, DeploymentTrigger, Feature, Release, RunPhase, State, Workload};
 
 /// Why a workload of a deploy does not return with the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -185,7 +185,7 @@ pub(crate) fn is_in(state: &State, key: &WorkloadKey, release: u64, units: &BTre
 /// Returns whether a deployment brings a newer deploy to its workload, unlike a restart, an edit or a rollback.
 pub(crate) fn delivers_unit(state: &State, deployment: &Deployment) -> bool {
     let unit = |number: u64| unit_of(state, state.release(&deployment.key, number)?);
-    deployment.trigger != "rollback"
+    deployment.trigger != DeploymentTrigger::Rollback
         && deployment.from_release.is_some_and(|from| {
             !state.are_equivalent(&deployment.key, from, deployment.release)
                 && unit(from) < unit(deployment.release)
@@ -340,7 +340,7 @@ fn left_units<'a>(state: &'a State, workload: &'a Workload) -> impl Iterator<Ite
         .filter(move |row| current.is_some() || workload.deployment == Some(row.id))
         .filter_map(|row| match row.phase {
             DeploymentPhase::RollingBack | DeploymentPhase::RolledBack => Some(row.release),
-            _ if row.trigger == "rollback" => row.replaces.or(row.from_release),
+            _ if row.trigger == DeploymentTrigger::Rollback => row.replaces.or(row.from_release),
             _ => None,
         })
         .filter_map(unit)

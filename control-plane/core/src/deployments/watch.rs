@@ -16,7 +16,7 @@ use optimus_common::{Reason, Timestamp};
 use super::dependencies::has_dependency_outage;
 use super::preflight::secret_missing;
 pub use crate::state::WATCH_PERIOD;
-use crate::state::{Alloc, Deployment, Feature, State, Watch, Workload};
+use crate::state::{Alloc, Deployment, DeploymentTrigger, Feature, State, Watch, Workload};
 
 /// Number of crashes after which a replica counts as crash-looping.
 pub const CRASH_LOOP_CRASHES: u32 = 3;
@@ -53,7 +53,7 @@ pub(crate) fn watched_deployment<'a>(
 pub(super) fn allows_rollback(state: &State, deployment: &Deployment) -> bool {
     let release = |number| state.release(&deployment.key, number);
     let releases = release(deployment.release).zip(deployment.from_release.and_then(release));
-    deployment.trigger != "rollback"
+    deployment.trigger != DeploymentTrigger::Rollback
         && releases.is_some_and(|(release, previous)| {
             release.spec.update.auto_rollback
                 && release.spec.kind != Kind::Job

@@ -9,7 +9,7 @@ use super::readiness::why_never_started;
 use super::{Health, WorkloadFacts, codes, symptom};
 use crate::deployments::preflight;
 use crate::deployments::unit_report::{not_returned_with, returned_with, rolled_back_with};
-use crate::state::{Deployment, Release, State, Verdict, Workload};
+use crate::state::{Deployment, DeploymentTrigger, Release, State, Verdict, Workload};
 
 /// A failed deployment that left the previous release running becomes a notice after this time.
 const FAILURE_RECENT: Span = Span::secs(1800);
@@ -88,8 +88,10 @@ pub(crate) fn last_change<'s>(state: &'s State, row: &'s Workload) -> Option<&'s
         return Some(started);
     }
     let keeps_program = |deployment: &Deployment| {
-        matches!(deployment.trigger.as_str(), "scale" | "restart")
-            && deployment.phase != DeploymentPhase::Failed
+        matches!(
+            deployment.trigger,
+            DeploymentTrigger::Scale | DeploymentTrigger::Restart
+        ) && deployment.phase != DeploymentPhase::Failed
             && state.are_equivalent(&row.key, deployment.release, row.release)
     };
     if !keeps_program(last) {
@@ -117,7 +119,7 @@ pub(crate) fn needs_alert(state: &State, deployment: &Deployment) -> bool {
         Some(Reason::BuildFailed { .. }) => !rolled_back_with(state, deployment).is_empty(),
         Some(Reason::Aborted { .. }) => is_rejected,
         // A failed scale has the alert of its missing replicas, but the watch period can also roll back in its row.
-        _ => deployment.trigger != "scale" || is_rejected,
+        _ => deployment.trigger != DeploymentTrigger::Scale || is_rejected,
     }
 }
 

@@ -8,7 +8,7 @@ use crate::deployments::blame::{self, Blame, COUNTS_SETTLE};
 use crate::ingress::has_route;
 use crate::observation::Observation;
 use crate::request_failures::RequestFailures;
-use crate::state::{State, Workload};
+use crate::state::{DeploymentTrigger, State, Workload};
 
 /// Fewer 4xx responses, or those soon after another response, may come from one mistaken client.
 const REJECTED_MIN: u64 = 10;
@@ -73,7 +73,7 @@ impl Failure {
         let is_cleared = match blame {
             // The user has tried a rollback of the workload itself.
             Blame::Release { .. } => blame::last_change(state, &row.key, row.release)
-                .is_some_and(|change| change.trigger == "rollback"),
+                .is_some_and(|change| change.trigger == DeploymentTrigger::Rollback),
             Blame::Dependency { .. } => false,
             Blame::Suspected { .. } => is_proven,
             Blame::Earlier { .. } | Blame::NoBaseline => true,

@@ -13,7 +13,7 @@ use super::edit::get;
 use super::toml::{assignments, inline, lines};
 use super::{build_warnings, values};
 use crate::deployments::unit;
-use crate::state::{Deployment, Release, State, VolumeKey, Workload};
+use crate::state::{Deployment, DeploymentTrigger, Release, State, VolumeKey, Workload};
 
 /// Maximum number of changed fields in a report.
 const CHANGES_MAX: usize = 200;
@@ -336,7 +336,7 @@ fn removed_dependencies(state: &State, release: &Release) -> Vec<String> {
 fn skipped_jobs(state: &State, workload: &Workload, release: &Release) -> Vec<String> {
     let newest = state.newest_deployment(workload);
     (crate::deployments::migrations::unfinished_jobs(state, release).iter())
-        .filter(|_| newest.is_some_and(|row| row.trigger == "rollback"))
+        .filter(|_| newest.is_some_and(|row| row.trigger == DeploymentTrigger::Rollback))
         .map(|job| {
             format!(
                 "starts release {}, whose job {job} has not succeeded; a rollback does not run it",
@@ -360,7 +360,7 @@ fn cancelled_deploy(state: &State, before: &Workload) -> Option<String> {
 /// Warns about the code that a rollback does not end: that of a held deployment, and of the rest of the deploy.
 fn unfinished_rollback(state: &State, workload: &Workload) -> Vec<String> {
     let key = &workload.key;
-    let held = state.held_deployment(workload).filter(|held| held.trigger != "rollback").map(|held| {
+    let held = state.held_deployment(workload).filter(|held| held.trigger != DeploymentTrigger::Rollback).map(|held| {
         format!(
             "leaves release {} waiting, which will replace it; to cancel that release, run `optimus abort {key}`",
             held.release
@@ -383,7 +383,7 @@ fn unfinished_rollback(state: &State, workload: &Workload) -> Vec<String> {
 fn outdated_retry(state: &State, workload: &Workload, release: u64) -> Option<String> {
     let row = state.deployments_of(&workload.key).next_back()?;
     let newest = workload.newest;
-    (row.trigger == "retry" && row.release == release && release < newest).then(|| {
+    (row.trigger == DeploymentTrigger::Retry && row.release == release && release < newest).then(|| {
         format!("retries release {release}, not the newer release {newest}; deploy again to request the newest code")
     })
 }
@@ -448,7 +448,8 @@ fn undone_rollback(state: &State, workload: &Workload) -> Option<String> {
     let deployment = state.deployments.get(&workload.deployment?)?;
     let release = workload.release;
     let left = state.release_record(&workload.key, release)?.left?;
-    let is_rollback = deployment.trigger == "rollback" && deployment.release == release;
+    let is_rollback =
+        deployment.trigger == DeploymentTrigger::Rollback && deployment.release == release;
     (is_rollback && left == crate::state::Departure::Manual).then(|| {
         format!("returns to release {release}, which was rolled back earlier; select another release with `--to`")
     })
@@ -475,7 +476,7 @@ fn unfinished_release_command(state: &State, workload: &Workload) -> Option<Stri
     };
     let is_unfinished = attempts().any(|row| row.release_step.is_some())
         && attempts().all(|row| !row.prepared && row.phase != DeploymentPhase::Succeeded);
-    (is_unfinished && deployment.trigger == "rollback").then(|| {
+    (is_unfinished && deployment.trigger == DeploymentTrigger::Rollback).then(|| {
         format!("starts release {release}, whose release command did not finish; a rollback does not run it again, but the next deploy or restart does")
     })
 }
@@ -489,7 +490,7 @@ fn skipped_release_command(state: &State, workload: &Workload) -> Option<String>
         return None;
     };
     let has_failed = matches!(**reason, optimus_common::Reason::ReleaseCommand { .. });
-    (has_failed && deployment.trigger == "rollback").then(|| {
+    (has_failed && deployment.trigger == DeploymentTrigger::Rollback).then(|| {
         format!("starts release {release}, whose release command failed; a rollback does not run it again, but the next deploy or restart does")
     })
 }

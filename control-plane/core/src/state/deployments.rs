@@ -21,7 +21,7 @@ pub struct Deployment {
     pub release: u64,
     #[serde(default)]
     pub from_release: Option<u64>,
-    pub trigger: String,
+    pub trigger: DeploymentTrigger,
     pub phase: DeploymentPhase,
     pub created_at: Timestamp,
     #[serde(default)]
@@ -91,6 +91,34 @@ pub struct Deployment {
     /// The target release before this deployment. Unlike `from_release`, it need not have been stable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
+}
+
+/// The cause of a deployment. The serialised names are part of the API and of events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeploymentTrigger {
+    /// A deploy or an edit, or any other request whose release has yet to pass its canary or its release command.
+    Deploy,
+    Restart,
+    Scale,
+    Retry,
+    Rollback,
+    Resize,
+    Secrets,
+}
+
+impl std::fmt::Display for DeploymentTrigger {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Deploy => "deploy",
+            Self::Restart => "restart",
+            Self::Scale => "scale",
+            Self::Retry => "retry",
+            Self::Rollback => "rollback",
+            Self::Resize => "resize",
+            Self::Secrets => "secrets",
+        })
+    }
 }
 
 /// An entry in a deployment's history: a new phase or traffic weight.

@@ -8,7 +8,7 @@ use optimus_common::environment::EnvironmentRules;
 use optimus_common::spec::overrides::{Cause, Layers, Override, Overrides, same_field};
 use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
 
-use super::{Release, State};
+use super::{DeploymentTrigger, Release, State};
 
 /// Maximum number of overrides that one message names.
 pub(crate) const NAMED_OVERRIDES_MAX: usize = 10;
@@ -96,7 +96,7 @@ impl State {
     pub(crate) fn pending_release(&self, key: &WorkloadKey) -> Option<&Arc<Release>> {
         let held = self.held_deployment(self.workload(key)?)?;
         self.release(key, held.release)
-            .filter(|_| held.trigger != "rollback")
+            .filter(|_| held.trigger != DeploymentTrigger::Rollback)
     }
 
     /// Returns the release that an edit starts from. Only one deployment can be held, so where the edit must wait too,
@@ -188,7 +188,8 @@ impl State {
             .configured_release(key)
             .filter(|current| !current.held)?;
         // A retry keeps its release's code and overrides, even those that the failure rolled back.
-        let is_retry = self.held_deployment(self.workload(key)?)?.trigger == "retry";
+        let is_retry =
+            self.held_deployment(self.workload(key)?)?.trigger == DeploymentTrigger::Retry;
         let mut rebased = match held.cause() {
             Cause::File if !is_retry => {
                 held.with_layers(self.merge(key, &held.spec_without_overrides())?)

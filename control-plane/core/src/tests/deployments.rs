@@ -647,12 +647,12 @@ fn manual_rollback_skips_canary() {
     world.run(5);
     let deployment = world.deployment("web");
     assert_eq!(
+        (deployment.trigger, deployment.strategy, deployment.phase),
         (
-            deployment.trigger.as_str(),
-            deployment.strategy,
-            deployment.phase
-        ),
-        ("rollback", Strategy::Rolling, DeploymentPhase::Succeeded)
+            DeploymentTrigger::Rollback,
+            Strategy::Rolling,
+            DeploymentPhase::Succeeded
+        )
     );
     assert_eq!(
         (

@@ -80,7 +80,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         ended_at: *ended_at,
         deadline_at: deadline_at(state, row),
         reason: deployment_reason(state, row).as_ref().map(ReasonView::from),
-        trigger: trigger.clone(),
+        trigger: trigger.to_string(),
         strategy: strategy.as_str().into(),
         weight: *weight,
         steps: if *strategy == Strategy::Canary {

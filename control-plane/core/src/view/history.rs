@@ -6,7 +6,7 @@ use optimus_api_types::v1::{DeploymentChange, DeploymentPhase, SettingChange};
 use optimus_common::spec::overrides::{Cause, copy_field};
 
 use crate::settings;
-use crate::state::{Deployment, Release, State};
+use crate::state::{Deployment, DeploymentTrigger, Release, State};
 
 /// Maximum number of fields that a summary names.
 const FIELDS_NAMED_MAX: usize = 4;
@@ -20,19 +20,19 @@ pub fn deployment_change(state: &State, row: &Deployment) -> DeploymentChange {
         ),
     };
     let after = after.as_deref();
-    let is_first = row.release == 1 && row.trigger == "deploy";
+    let is_first = row.release == 1 && row.trigger == DeploymentTrigger::Deploy;
     let (code_changed, fields) = match before.zip(after) {
-        _ if row.trigger == "scale" => (false, vec![]),
+        _ if row.trigger == DeploymentTrigger::Scale => (false, vec![]),
         Some((before, after)) => differences(before, after),
         None => (is_first, vec![]),
     };
     let mut parts = Vec::from_iter(action(state, row, is_first));
     let commit = after.and_then(|release| release.commit.as_ref());
     // A commit can change only the project file, and a later edit keeps its commit.
-    let is_new_commit =
-        row.trigger != "scale" && before.is_some_and(|before| before.commit.as_ref() != commit);
+    let is_new_commit = row.trigger != DeploymentTrigger::Scale
+        && before.is_some_and(|before| before.commit.as_ref() != commit);
     if let Some(origin) = after.and_then(|release| release.origin.as_ref())
-        && row.trigger == "deploy"
+        && row.trigger == DeploymentTrigger::Deploy
         && before.is_none_or(|before| before.origin.as_ref() != Some(origin))
     {
         parts.push(format!(
@@ -74,7 +74,7 @@ pub(super) fn unstarted_edit<'s>(
     row: &Deployment,
 ) -> Option<(&'s Arc<Release>, &'s Arc<Release>)> {
     let edit = state.release(&row.key, row.release).filter(|release| {
-        release.held && release.cause() == Cause::Edit && row.trigger == "deploy"
+        release.held && release.cause() == Cause::Edit && row.trigger == DeploymentTrigger::Deploy
     })?;
     let base = if row.phase.is_final() {
         state.release(&row.key, previous_release(state, row)?)?
@@ -127,16 +127,16 @@ fn differences(before: &Release, after: &Release) -> (bool, Vec<SettingChange>) 
 }
 
 fn action(state: &State, row: &Deployment, is_first: bool) -> Option<String> {
-    Some(match row.trigger.as_str() {
-        "rollback" => {
+    Some(match row.trigger {
+        DeploymentTrigger::Rollback => {
             let restored = state
                 .release_record(&row.key, row.release)
                 .and_then(|record| record.restored_from);
             format!("Rollback to release {}", restored.unwrap_or(row.release))
         }
-        "restart" => "Restart".to_owned(),
-        "retry" => "Retry".to_owned(),
-        "scale" => "Scale".to_owned(),
+        DeploymentTrigger::Restart => "Restart".to_owned(),
+        DeploymentTrigger::Retry => "Retry".to_owned(),
+        DeploymentTrigger::Scale => "Scale".to_owned(),
         _ if is_first => "First deploy".to_owned(),
         _ => return None,
     })
@@ -160,6 +160,6 @@ fn is_current(state: &State, row: &Deployment) -> bool {
         .is_some_and(|workload| workload.release == row.release);
     let last = state
         .deployments_of(&row.key)
-        .rfind(|other| other.release == row.release && other.trigger != "scale");
+        .rfind(|other| other.release == row.release && other.trigger != DeploymentTrigger::Scale);
     is_target && last.is_some_and(|last| last.id == row.id)
 }

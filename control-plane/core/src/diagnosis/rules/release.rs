@@ -13,7 +13,7 @@ use crate::deployments::blame::{Blame, changed_beside, last_change};
 use crate::diagnosis::case::{Case, Replica};
 use crate::diagnosis::proof::Proof;
 use crate::diagnosis::symptoms::{DEPLOYMENT_RECENT, recent_deployment};
-use crate::state::{Release, State};
+use crate::state::{DeploymentTrigger, Release, State};
 
 /// Maximum number of changes named in a finding.
 const CHANGES_SHOWN: usize = 8;
@@ -173,7 +173,7 @@ fn bad_release(
                 .ended_at
                 .is_some_and(|at| case.now.since(at) < DEPLOYMENT_RECENT));
     // A release that has never worked stays a suspect, however long ago it was deployed.
-    let is_suspect = (is_recent && deployment.trigger != "rollback")
+    let is_suspect = (is_recent && deployment.trigger != DeploymentTrigger::Rollback)
         || (replica.alloc.run && has_failed(state, key, number));
     let baseline_fails = case
         .replicas
