@@ -79,8 +79,9 @@ def is_in_fixture() -> bool:
 
 def check_history(host: Host) -> None:
     """Reads the server's log history. The agent must be stopped, because its buffers have the same lines."""
-    until("the history has the service's line", lambda: "serving first title" in logged(host))
-    assert "leaked a password" not in logged(host)
+    until("the history has the service's line", lambda: "serving first title" in host.cli("logs", SITE, "--since", "5d"))
+    # The job has no history left, so the server asks its node, and the command fails.
+    assert "leaked a password" not in host.run("logs", f"{STACK}/leak", "--since", "5d").stdout
 
 
 def check(host: Host, clock_shift: int) -> None:
