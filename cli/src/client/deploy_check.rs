@@ -11,7 +11,7 @@ use optimus_common::{DeploymentId, Reason, Timestamp, WorkloadKey};
 use tokio::time::Instant;
 
 use super::deploy_failure::{self, FailedDeployment};
-use super::{Session, deploy_jobs, follow, target};
+use super::{Session, deploy_jobs, first_visit, follow, target};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::next_step::NextStep;
 use crate::ui::progress::Progress;
@@ -84,7 +84,12 @@ pub async fn check_workload(session: &Session, progress: &mut Progress) -> Resul
         };
         match workload.deployment.clone().filter(is_undone) {
             Some(undone) => progress.deployment = undone,
-            None => check_problems(session, &workload, Change::Deployed).await?,
+            None => {
+                check_problems(session, &workload, Change::Deployed).await?;
+                if progress.deployment.trigger == "deploy" {
+                    Box::pin(first_visit::check(session, &workload)).await?;
+                }
+            }
         }
     }
     if progress.deployment.phase == DeploymentPhase::RolledBack {
@@ -122,7 +127,8 @@ pub async fn check_unchanged(
         Some(owner) => wait_until_rejoined(session, workload, &owner.key).await?,
         None => workload,
     };
-    check_problems(session, &workload, change).await
+    check_problems(session, &workload, change).await?;
+    Box::pin(first_visit::check(session, &workload)).await
 }
 
 /// Waits for a workload that restarts because the owner of its network was replaced, and returns its newest state.

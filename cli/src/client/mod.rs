@@ -8,6 +8,7 @@ pub mod deploy_jobs;
 pub mod deploy_request;
 pub mod existing_stack;
 mod failover;
+mod first_visit;
 pub mod follow;
 mod http;
 pub mod imported_secrets;
