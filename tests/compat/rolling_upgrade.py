@@ -27,6 +27,14 @@ health = "/page"
 cpu = 0.1
 memory = "32M"
 """
+PAIR = """project = "pair"
+[service.api]
+run = "sleep 100000"
+cpu = 0.1
+[service.worker]
+run = "sleep 100000"
+cpu = 0.1
+"""
 WORKLOAD = "/v1/projects/shop/envs/prod/workloads/web"
 DOMAIN = "web.prod.shop.localhost"
 
@@ -91,6 +99,21 @@ def start_cluster(hosts: list[Host]) -> None:
     first.cli("domains", "set", "--acme", "off", "--base-domain", "localhost")
     first.cli("deploy", ROOT / "project", "--env", "prod")
     expect_page(hosts, DOMAIN)
+    (ROOT / "pair").mkdir()
+    (ROOT / "pair/optimus.toml").write_text(PAIR)
+    for version in ("one", "two"):
+        (ROOT / "pair/version").write_text(version)
+        first.cli("deploy", ROOT / "pair", "--env", "prod")
+    first.cli("restart", "pair/prod/worker")
+
+
+def roll_back_pair(host: Host) -> None:
+    """Rolls back a deploy from before the upgrade, as a unit."""
+    host.cli("rollback", "pair/prod/worker", "--all", "--yes")
+    for name in ("api", "worker"):
+        assert host.cli("exec", f"pair/prod/{name}-0", "--", "cat", "version") == "one", name
+    history = [(row["kind"], row["status"], len(row["workloads"])) for row in host.get("/v1/changes?project=pair")["items"]]
+    assert history == [("rollback", "live", 2), ("restart", "done", 1), ("deploy", "rolled_back", 2), ("deploy", "live", 2)], history
 
 
 def restart(host: Host, role: str, expected_versions: list[str]) -> None:
@@ -119,6 +142,7 @@ def upgrade(hosts: list[Host], binaries: Path) -> None:
             print(f"upgraded the {role} of {host.name}", flush=True)
     until("the cluster version is the highest that the servers support", lambda: is_cluster_version_current(hosts[0]))
     assert replicas(hosts[0]) == before
+    roll_back_pair(hosts[0])
 
 
 def main() -> None:

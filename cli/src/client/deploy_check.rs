@@ -67,7 +67,7 @@ pub async fn check_deployment(
     progress: &mut Progress,
     request_id: Option<&str>,
 ) -> Result<(), Failure> {
-    check_workload(session, progress).await?;
+    Box::pin(check_workload(session, progress)).await?;
     let failed = FailedDeployment::examine(&session.client, progress).await;
     let failure = deploy_failure::report(Vec::from_iter(failed), &[], request_id).pop();
     failure.map_or(Ok(()), Err)

@@ -86,18 +86,19 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Fetches the latest deployments that match `query`, or `all` of them.
-pub(super) async fn fetch_latest(
+pub(super) async fn fetch_latest<T: serde::de::DeserializeOwned>(
     session: &Session,
+    path: &str,
     mut query: Vec<(&'static str, String)>,
     all: bool,
     headline: &str,
-) -> Result<Page<Deployment>, Failure> {
+) -> Result<Page<T>, Failure> {
     let client = &session.client;
     if all {
-        return client.list("/v1/deployments", &query, headline).await;
+        return client.list(path, &query, headline).await;
     }
     query.push(("page_size", DEFAULT_ROWS.to_string()));
-    Ok(client.get("/v1/deployments", &query, headline).await?.value)
+    Ok(client.get(path, &query, headline).await?.value)
 }
 
 async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<(), Failure> {
@@ -116,7 +117,14 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
     }
     let mut query = scope.query();
     query.extend(name.map(|name| ("workload", name.to_string())));
-    let page = fetch_latest(session, query, all, "cannot list the deployments").await?;
+    let page: Page<Deployment> = fetch_latest(
+        session,
+        "/v1/deployments",
+        query,
+        all,
+        "cannot list the deployments",
+    )
+    .await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());

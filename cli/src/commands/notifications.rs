@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use optimus_api_types::notifications::{
     Receiver, ReceiverKind, ReceiverRequest, ReceiverRoute, ReceiverSettings, ReceiverTestResult,
+    ReceiverTopics,
 };
 use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::alert::Severity;
+use optimus_common::model::alerts::Announcement;
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Span};
 use zeroize::Zeroizing;
@@ -28,6 +30,7 @@ pub const EXAMPLES: &str = "Examples:
 
 const ADD_EXAMPLES: &str = "Examples:
   optimus notifications add shop --kind discord --project shop --env prod
+  optimus notifications add team --kind slack --announce deploys,errors
   optimus notifications add ops --kind email --from optimus@example.com --to ops@example.com
   optimus notifications add pager --kind alertmanager --min-severity critical
   optimus notifications add watchdog --kind heartbeat --interval 1m";
@@ -82,6 +85,13 @@ struct AddArgs {
     /// Lowest severity to send: info, warning or critical
     #[arg(long, value_name = "SEVERITY", default_value = "warning")]
     min_severity: Severity,
+    /// Also announce successful deploys or new errors; can be repeated
+    #[arg(long, value_name = "TOPIC", value_delimiter = ',')]
+    #[arg(value_parser = PossibleValuesParser::new(Announcement::ALL.map(Announcement::as_str)).try_map(parse_announcement))]
+    announce: Vec<Announcement>,
+    /// Include the previews of pull requests [default: only those that --env names]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    previews: Option<bool>,
     /// Time to collect related alerts into one notification [default: 30s]
     #[arg(long, value_name = "DURATION")]
     group_wait: Option<Span>,
@@ -105,6 +115,12 @@ struct AddArgs {
     sign: bool,
 }
 
+fn parse_announcement(text: String) -> Result<Announcement, &'static str> {
+    let mut all = Announcement::ALL.into_iter();
+    all.find(|topic| topic.as_str() == text)
+        .ok_or("unknown topic")
+}
+
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     match args.what.as_ref().unwrap_or(&NotificationsCommand::Ls) {
@@ -125,6 +141,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             Ok(())
         }
     }
+}
+
+fn describe_traffic(receiver: &Receiver) -> String {
+    receiver.settings.describe_traffic() + &receiver.topics.describe()
 }
 
 fn format_status(receiver: &Receiver, terminal: Terminal) -> String {
@@ -166,7 +186,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             settings.kind.to_string(),
             status,
             escape_control(host),
-            settings.describe_traffic(),
+            describe_traffic(receiver),
             errors,
         ]
     };
@@ -199,7 +219,7 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
             format!("{name} at {}", escape_control(&receiver.host)),
         ),
         ("kind", settings.kind.to_string()),
-        ("receives", settings.describe_traffic()),
+        ("receives", describe_traffic(&receiver)),
         (
             "group wait",
             settings
@@ -270,10 +290,15 @@ async fn add(session: &Session, args: &AddArgs) -> Result<(), Failure> {
         .sign
         .then(|| generate_signing_secret(&headline))
         .transpose()?;
+    let topics = ReceiverTopics {
+        announce: args.announce.iter().copied().collect(),
+        skip_previews: !args.previews.unwrap_or(!args.environments.is_empty()),
+    };
     let request = ReceiverRequest {
         url,
         secret,
         settings,
+        topics: (args.previews.is_some() || !args.announce.is_empty()).then_some(topics),
     };
     let receiver = session
         .client
@@ -285,7 +310,7 @@ async fn add(session: &Session, args: &AddArgs) -> Result<(), Failure> {
     } else if terminal.json {
         terminal.json_document(&receiver)?;
     }
-    let traffic = receiver.settings.describe_traffic();
+    let traffic = describe_traffic(&receiver);
     terminal.note(&format!(
         "receiver {name} at {} receives {traffic}\n  hint: optimus notifications test {name}",
         receiver.host

@@ -105,10 +105,8 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
             } else {
                 release.number.to_string()
             },
-            release
-                .verdict
-                .as_ref()
-                .map_or("-", verdict_label)
+            (release.verdict.as_ref())
+                .map_or("-", |verdict| verdict_label(verdict, release.current))
                 .to_owned(),
             release.copies.to_string(),
             resources.cpu_range().to_string(),
@@ -135,12 +133,13 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn verdict_label(verdict: &ReleaseVerdict) -> &'static str {
+fn verdict_label(verdict: &ReleaseVerdict, is_current: bool) -> &'static str {
     match verdict.status {
         VerdictStatus::Rejected => "rejected",
         _ if verdict.failing_since.is_some() => "failing",
         VerdictStatus::Unverified if verdict.not_started => "not started",
-        VerdictStatus::Unverified => "unverified",
+        VerdictStatus::Unverified if is_current => "unverified",
+        VerdictStatus::Unverified => "replaced",
         VerdictStatus::Working if verdict.served_requests => "working",
         VerdictStatus::Working => "working (no requests)",
     }

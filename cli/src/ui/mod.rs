@@ -13,7 +13,7 @@ pub mod password_prompt;
 pub mod placement;
 pub mod progress;
 pub mod remote_text;
-mod table;
+pub mod table;
 pub mod upgrade;
 pub mod wait;
 pub mod watch;

@@ -12,8 +12,7 @@ const TEXT_RESERVED: usize = 28;
 /// A free-text column that would be narrower than this is dropped.
 const TEXT_MIN: usize = 10;
 
-const ESSENTIAL_HEADERS: [&str; 18] = [
-    "WHAT CHANGED",
+const ESSENTIAL_HEADERS: [&str; 17] = [
     "FIELD",
     "OVERRIDE",
     "SUBJECT",

@@ -17,6 +17,8 @@ pub struct Receiver {
     /// The host of the receiver's URL. The full URL is secret and is never returned.
     pub host: String,
     pub settings: ReceiverSettings,
+    #[serde(default, skip_serializing_if = "ReceiverTopics::is_default")]
+    pub topics: ReceiverTopics,
     pub changed_at: Timestamp,
     /// When a notification was last accepted. Heartbeats, tests and repeats to Alertmanager are not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -44,6 +46,10 @@ pub struct ReceiverRequest {
     #[serde(serialize_with = "optimus_common::secret::sent")]
     pub secret: Option<SecretValue>,
     pub settings: ReceiverSettings,
+    /// If unset, an existing receiver keeps its topics. A new one announces nothing, and leaves out previews unless its
+    /// route names environments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topics: Option<ReceiverTopics>,
 }
 
 /// The payload for a receiver of kind `webhook`.

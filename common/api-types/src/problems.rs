@@ -56,6 +56,9 @@ pub struct Problem {
     /// The IDs of the firing alerts that report this problem.
     #[serde(default)]
     pub alerts: Vec<String>,
+    /// Whether the problem is in the preview of a pull request, and so says nothing about the project's health.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub preview: bool,
 }
 
 impl Problem {
@@ -74,6 +77,7 @@ impl Problem {
             next_step,
             since: None,
             alerts: vec![],
+            preview: false,
         }
     }
 

@@ -72,6 +72,45 @@ pub struct Alert {
     /// The end of the last silence that matches the alert. Absent if the alert is not silenced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silenced_until: Option<Timestamp>,
+    /// The change that the alert is about. The alerts of one change reach a chat or an inbox as one message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<AlertedChange>,
+    /// Whether the alert is about the preview of a pull request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub preview: bool,
+    /// Set if this is no alert but a single message, which only the receivers that asked for it get.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub announcement: Option<Announcement>,
+}
+
+/// A change as it was when its alert fired.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AlertedChange {
+    /// `PROJECT/ENVIRONMENT#NUMBER`.
+    pub id: String,
+    /// One line with the commit, its author and what is live.
+    pub title: String,
+}
+
+/// News that a receiver can ask for, besides alerts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Announcement {
+    /// A deploy, a retry or a rollback has succeeded.
+    Deploys,
+    /// A release logs an error that earlier releases did not.
+    Errors,
+}
+
+impl Announcement {
+    pub const ALL: [Announcement; 2] = [Announcement::Deploys, Announcement::Errors];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Announcement::Deploys => "deploys",
+            Announcement::Errors => "errors",
+        }
+    }
 }
 
 impl Alert {

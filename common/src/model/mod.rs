@@ -7,6 +7,7 @@ pub mod alerts;
 pub mod autoscaling;
 pub mod backups;
 pub mod builds;
+pub mod changes;
 pub mod checks;
 pub mod council;
 mod council_snapshot;

@@ -1,11 +1,12 @@
 //! Settings of the receivers to which alerts are delivered.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::alerts::Alert;
+use super::alerts::{Alert, Announcement};
 use crate::alert::Severity;
 use crate::ids::Name;
 use crate::time::{Span, Timestamp};
@@ -91,9 +92,40 @@ impl ReceiverRoute {
         };
         // An alert about a repository concerns every environment of its project.
         let is_project_wide = alert.project.is_some() && alert.environment.is_none();
-        alert.severity >= self.min_severity
+        (alert.severity >= self.min_severity || alert.announcement.is_some())
             && allows(&self.projects, alert.project.as_ref())
             && (is_project_wide || allows(&self.environments, alert.environment.as_ref()))
+    }
+}
+
+/// What a receiver gets besides the alerts of its route, and what it leaves out. These are not part of
+/// [`ReceiverSettings`], because released clients refuse unknown fields there.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ReceiverTopics {
+    /// Not for `alertmanager` and `heartbeat`.
+    pub announce: BTreeSet<Announcement>,
+    /// Whether everything about the previews of pull requests is left out.
+    pub skip_previews: bool,
+}
+
+impl ReceiverTopics {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn matches(&self, alert: &Alert) -> bool {
+        !(self.skip_previews && alert.preview)
+            && (alert.announcement).is_none_or(|topic| self.announce.contains(&topic))
+    }
+
+    /// Returns the end of the sentence that [`ReceiverSettings::describe_traffic`] begins.
+    pub fn describe(&self) -> String {
+        let announced = self.announce.iter().map(|topic| match topic {
+            Announcement::Deploys => ", successful deploys",
+            Announcement::Errors => ", new errors",
+        });
+        (announced.chain(self.skip_previews.then_some(", without previews"))).collect()
     }
 }
 

@@ -171,6 +171,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::log_history => purge_logs, Environments, Normal),
             route!(v1::releases => list_releases, View, Normal),
             route!(v1::releases => get_release, View, Normal),
+            route!(v1::changes => list_changes, View, Normal, PerRow),
             route!(v1::deployments => list_deployments, View, Normal, PerRow),
             route!(v1::deployments => get_deployment, View, LongPoll, PerRow),
             route!(v1::builds => list_builds, View, Normal, PerRow),

@@ -45,6 +45,8 @@ impl StateComparator {
             releases,
             allocs,
             deployments,
+            changes,
+            change_members,
             events,
             requests,
             runs,

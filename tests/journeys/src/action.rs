@@ -70,6 +70,10 @@ pub enum Action {
     BackUp,
     /// Restores that backup in place, which announces the loss of all later rows.
     Restore,
+    /// Stops `store` for a backup, and starts it again. Only a fast driver that was created with backups can.
+    BackUpStopped,
+    /// Raises the cluster version to the newest. Only the fast driver can.
+    Upgrade,
     /// Reads the logs of the whole journey. Only the real driver has logs.
     ReadLogs,
     /// Fills or frees the disk of the server's log history.
@@ -103,8 +107,8 @@ impl Action {
             | RollBack(named, _)
             | Promote(named)
             | Abort(named) => *named == app,
-            Restore => app == App::Store,
-            LoseHost(_) | RebootHost(_) | FullLogDisk(_) => false,
+            Restore | BackUpStopped => app == App::Store,
+            LoseHost(_) | RebootHost(_) | FullLogDisk(_) | Upgrade => false,
             BackUp | ReadLogs | RestartServer | RestartAgent | Outage(_) | Traffic(_) | Wait(_)
             | Recover => false,
         }
@@ -149,6 +153,8 @@ impl fmt::Display for Action {
             Action::Promote(app) => write!(f, "promote {app}"),
             Action::Abort(app) => write!(f, "abort {app}"),
             Action::BackUp => write!(f, "back up store"),
+            Action::BackUpStopped => write!(f, "stop store for a backup"),
+            Action::Upgrade => write!(f, "upgrade the cluster"),
             Action::Restore => write!(f, "restore store"),
             Action::ReadLogs => write!(f, "read the logs"),
             Action::FullLogDisk(true) => write!(f, "fill the disk of the log history"),

@@ -7,7 +7,7 @@ use optimus_api_types::problems::{self, ProblemSeverity};
 use optimus_common::Timestamp;
 use optimus_common::model::deployments::DeploymentPhase;
 
-use crate::action::Action;
+use crate::action::{Action, Rollback};
 use crate::model::{App, Program};
 use crate::pace::Pace;
 
@@ -32,6 +32,11 @@ pub trait Driver {
 
     /// Returns the numbered lines that the application has logged, and those that `optimus logs` returns.
     fn logs(&self) -> Logs;
+
+    /// Returns what dry runs and the history say about rollbacks, if the driver can tell that quickly.
+    fn rollback_facts(&self) -> Option<RollbackFacts> {
+        None
+    }
 
     /// Returns the sentences that `status` and `diagnose` print about a workload, including their next steps.
     fn advice(&self, app: App) -> Vec<String>;
@@ -61,6 +66,16 @@ impl From<DeploymentPhase> for Outcome {
             _ => Outcome::Pending,
         }
     }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RollbackFacts {
+    /// For each workload and extent of a rollback, the programs that all workloads would then have.
+    pub dry_runs: Vec<(App, Rollback, [Option<Program>; App::ALL.len()])>,
+    /// The workloads that the last rollback of a whole deploy has named as left alone.
+    pub left_alone: Vec<App>,
+    /// The workloads that retain a release whose deploy is missing from the history.
+    pub without_history: Vec<App>,
 }
 
 /// The data of a service, as the service itself reports it.

@@ -4,6 +4,8 @@ use crate::action::{Action, Deploy, Rollback};
 use crate::model::{App, Flaw};
 use crate::pace::Pace;
 
+const ROUTINE_STEPS: usize = 23;
+
 /// A SplitMix64 generator. It is defined here so that no dependency update changes the script of a seed.
 pub(crate) struct Random(pub(crate) u64);
 
@@ -85,6 +87,35 @@ pub fn with_host_faults(seed: u64, mut script: Vec<Action>) -> Vec<Action> {
         Action::RebootHost(random.pick(&[20, 2100])),
     ] {
         script.insert(random.below(script.len()), action);
+    }
+    script
+}
+
+/// Inserts runs of scales, restarts and stopped backups that are longer than any retained history. The backups follow a
+/// new secret value that nobody has rolled out.
+pub fn with_routine(seed: u64, mut script: Vec<Action>) -> Vec<Action> {
+    let mut random = Random(seed);
+    let app = random.pick(&App::SERVICES);
+    let pending_secret = Action::SetSecret {
+        rejected: false,
+        rotate: false,
+    };
+    let runs: [Vec<Action>; 3] = [
+        (0..ROUTINE_STEPS)
+            .map(|n| Action::Scale(app, 1 + n as u32 % 2))
+            .collect(),
+        vec![Action::Restart(app); ROUTINE_STEPS],
+        [
+            vec![pending_secret],
+            vec![Action::BackUpStopped; ROUTINE_STEPS],
+        ]
+        .concat(),
+    ];
+    let mut positions =
+        runs.map(|run| (script.len() / 4 + random.below(script.len() * 3 / 4), run));
+    positions.sort_by_key(|(position, _)| std::cmp::Reverse(*position));
+    for (position, run) in positions {
+        script.splice(position..position, run);
     }
     script
 }

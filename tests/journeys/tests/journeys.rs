@@ -17,6 +17,8 @@ const SEEDS: u64 = 20;
 const SEARCH_SEEDS_MAX: u64 = 100;
 /// The last cluster version without verdicts and units.
 const FAULTY_VERSION: u32 = 7;
+/// The last cluster version without stored changes.
+const FROZEN_VERSION: u32 = 8;
 const FAULTY_KINDS_MIN: usize = 6;
 
 /// Planted bugs, and the kind of violation that each must cause. J5 needs the API, so its bug is with the real driver.
@@ -50,9 +52,14 @@ fn script_with_host_faults(seed: u64) -> Vec<Action> {
 }
 
 /// Shrinks the script of a failing seed, and returns its course with the command that replays the seed.
-fn explain(script: fn(u64) -> Vec<Action>, seed: u64, violation: &Violation) -> String {
+fn explain(
+    driver: fn() -> FastDriver,
+    script: fn(u64) -> Vec<Action>,
+    seed: u64,
+    violation: &Violation,
+) -> String {
     let is_same = |other: &Violation| other.kind == violation.kind;
-    let run = |script: &[_]| journey::run(&mut FastDriver::newest(), script, is_same);
+    let run = |script: &[_]| journey::run(&mut driver(), script, is_same);
     let mut script = script(seed);
     script.truncate(violation.step + 1);
     let script = shrink::shrink(script, |script| run(script).violations.iter().any(is_same));
@@ -69,12 +76,119 @@ fn explain(script: fn(u64) -> Vec<Action>, seed: u64, violation: &Violation) -> 
 
 #[test]
 fn journeys_keep_the_promises() {
-    check_seeds(script);
+    check_seeds(FastDriver::newest, script);
 }
 
 #[test]
 fn journeys_with_host_loss_and_maintenance_keep_the_promises() {
-    check_seeds(script_with_host_faults);
+    check_seeds(FastDriver::newest, script_with_host_faults);
+}
+
+fn script_with_routine(seed: u64) -> Vec<Action> {
+    generator::with_routine(seed, script(seed))
+}
+
+#[test]
+fn journeys_with_long_runs_of_scales_restarts_and_backups_keep_the_promises() {
+    check_seeds(|| FastDriver::newest().with_changes(), script_with_routine);
+}
+
+#[test]
+fn checks_of_changes_find_planted_bugs_and_the_faults_of_the_frozen_selectors() {
+    type NewDriver = fn() -> FastDriver;
+    let drivers: [(NewDriver, &str); 4] = [
+        (
+            || FastDriver::with_bugs(&[Bug::RollbackSkipsMembers]),
+            "c1-member-stays-unnamed",
+        ),
+        (
+            || FastDriver::at_version(FROZEN_VERSION),
+            "c2-routine-changes-target",
+        ),
+        (
+            || FastDriver::at_version(FROZEN_VERSION),
+            "c3-backup-changes-program",
+        ),
+        (
+            || FastDriver::with_bugs(&[Bug::OldChangesDropped]),
+            "c4-release-without-change",
+        ),
+    ];
+    for (driver, kind) in drivers {
+        let is_expected = |violation: &Violation| violation.kind == kind;
+        let is_found = (1..=SEARCH_SEEDS_MAX).any(|seed| {
+            let record = journey::run(
+                &mut driver().with_changes(),
+                &script_with_routine(seed),
+                is_expected,
+            );
+            record.violations.iter().any(is_expected)
+        });
+        assert!(is_found, "no journey found {kind}");
+    }
+}
+
+/// Runs a script, and returns the first step after which the two drivers run different programs.
+fn first_difference(mut drivers: [FastDriver; 2], script: &[Action]) -> Option<usize> {
+    (1..).zip(script).position(|(serial, action)| {
+        let [one, other] = drivers.each_mut().map(|driver| {
+            driver.perform(action, serial);
+            let view = driver.view();
+            App::ALL.map(|app| view.of(app).target)
+        });
+        one != other
+    })
+}
+
+/// Compares a cluster at the frozen version with a new one, and returns the course of each seed on which they differ. With
+/// `upgrades`, the first is upgraded in the middle of each script.
+fn differences(upgrades: bool) -> BTreeMap<u64, String> {
+    let drivers = || [FastDriver::at_version(FROZEN_VERSION), FastDriver::newest()];
+    let found = (1..=setting("COMPARED_SEEDS", SEEDS)).filter_map(|seed| {
+        let mut script = script(seed);
+        script.retain(|action| *action != Action::Recover);
+        if upgrades {
+            script.insert(script.len() / 2, Action::Upgrade);
+        }
+        script.truncate(first_difference(drivers(), &script)? + 1);
+        let script = shrink::shrink(script, |script| {
+            first_difference(drivers(), script).is_some()
+        });
+        let traces =
+            drivers().map(|mut driver| journey::run(&mut driver, &script, |_| false).trace);
+        Some((
+            seed,
+            format!(
+                "seed {seed}, frozen:\n{}\nplanner:\n{}\n",
+                traces[0], traces[1]
+            ),
+        ))
+    });
+    found.collect()
+}
+
+#[test]
+fn planner_differs_from_the_frozen_selectors_only_where_they_leave_two_versions() {
+    let mut found = differences(false);
+    // A job that skips a release whose run failed must also leave the deploy before it, which `web` never finished.
+    assert!(found.remove(&10).is_some());
+    // After `web` has returned alone past two deploys, `--all` must take `api` back, and not `web` forward.
+    assert!(found.remove(&14).is_some());
+    assert!(
+        found.is_empty(),
+        "{}",
+        found.into_values().collect::<String>()
+    );
+}
+
+#[test]
+fn derived_changes_give_the_same_rollbacks_as_recorded_ones() {
+    let found = differences(true);
+    assert!(
+        found.is_empty(),
+        "{}",
+        found.into_values().collect::<String>()
+    );
 }
 
 #[test]
@@ -98,12 +212,12 @@ fn checks_find_wrong_alerts_about_a_host() {
     }
 }
 
-fn check_seeds(script: fn(u64) -> Vec<Action>) {
+fn check_seeds(driver: fn() -> FastDriver, script: fn(u64) -> Vec<Action>) {
     let first = setting("JOURNEY_FIRST_SEED", 1);
     let is_new = |violation: &Violation| !violation.is_known();
     let mut found = BTreeMap::<_, (Violation, Vec<u64>)>::new();
     for seed in first..first + setting("JOURNEY_SEEDS", SEEDS) {
-        for violation in journey::run(&mut FastDriver::newest(), &script(seed), is_new).violations {
+        for violation in journey::run(&mut driver(), &script(seed), is_new).violations {
             found
                 .entry(violation.kind)
                 .or_insert((violation, Vec::new()))
@@ -114,7 +228,7 @@ fn check_seeds(script: fn(u64) -> Vec<Action>) {
     for (kind, (violation, seeds)) in &found {
         println!("\n{kind}, with the seeds {seeds:?}");
         if is_new(violation) {
-            println!("{}", explain(script, seeds[0], violation));
+            println!("{}", explain(driver, script, seeds[0], violation));
         }
     }
     found.retain(|_, (violation, _)| is_new(violation));

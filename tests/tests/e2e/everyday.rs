@@ -94,8 +94,41 @@ fn developer_deploys_changes_and_reviews_a_detected_project() {
             "Changed env.LEVEL",
             "New code",
             "ana",
-            "3 current",
+            "live",
         ],
     );
     run("history shop --diff", &["env.LEVEL: unset -> \"debug\""]);
+}
+
+/// Refuses every host name but those in `HOSTS`, with the page that Starlette sends.
+const PICKY_SERVER: &str = r#"
+import http.server, os
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        is_allowed = self.headers["Host"].split(":")[0].endswith(os.environ.get("HOSTS", "example.com"))
+        self.send_response(200 if is_allowed else 400)
+        self.end_headers()
+        self.wfile.write(b"ok" if is_allowed else b"Invalid host header")
+http.server.HTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"#;
+
+#[test]
+fn deploy_fails_if_the_site_refuses_its_own_host_name() {
+    let mut sandbox = Sandbox::new();
+    sandbox.dev(&[]);
+    let file = "name = \"web\"\nbuild = \"true\"\nrun = \"python3 app.py\"\nport = \"auto\"\n";
+    let dir = sandbox.project("shop", &[("optimus.toml", file), ("app.py", PICKY_SERVER)]);
+    let deploy = || sandbox.run(&["deploy", dir.to_str().unwrap()]);
+    for _ in 0..2 {
+        let output = deploy().expect(6).all();
+        assert!(
+            output.contains("answers 400") && output.contains("ALLOWED_HOSTS"),
+            "{output}"
+        );
+    }
+    let output = sandbox
+        .run(&["set", "shop/dev/web", "HOSTS=localhost"])
+        .expect(0)
+        .all();
+    assert!(!output.contains("answers 400"), "{output}");
 }

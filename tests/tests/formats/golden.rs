@@ -431,6 +431,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("receiver", Command::Receiver(receiver(false))),
         ("receiver_with_logs", Command::Receiver(receiver(true))),
         (
+            "receiver_with_topics",
+            Command::Receiver(receiver_with_topics()),
+        ),
+        (
             "receiver_progress",
             Command::Receiver(ReceiverChange::Progress {
                 name: Name::new("ops").unwrap(),
@@ -1780,6 +1784,15 @@ fn server() -> ServerFacts {
     }
 }
 
+fn receiver_with_topics() -> ReceiverChange {
+    let mut change = receiver(false);
+    if let ReceiverChange::Set { topics, .. } = &mut change {
+        topics.announce = optimus_common::model::alerts::Announcement::ALL.into();
+        topics.skip_previews = true;
+    }
+    change
+}
+
 fn receiver(include_logs: bool) -> ReceiverChange {
     let settings = ReceiverSettings {
         kind: ReceiverKind::Email,
@@ -1803,6 +1816,7 @@ fn receiver(include_logs: bool) -> ReceiverChange {
         }),
         host: "mail.example.com".into(),
         settings: Box::new(settings),
+        topics: Default::default(),
         data_key: WrappedDataKey {
             id: vec![3],
             key_sealed: vec![4],

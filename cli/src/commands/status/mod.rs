@@ -9,8 +9,8 @@ use std::cmp::Reverse;
 use optimus_api_types::pipelines::is_pipeline_job;
 use optimus_api_types::problems::{Problem, ProblemList};
 use optimus_api_types::v1::{ClusterStatus, Deployment, Page, Workload, WorkloadPhase};
-use optimus_common::Timestamp;
 use optimus_common::spec::Kind;
+use optimus_common::{Name, Timestamp};
 
 use self::problems::format_reason;
 use crate::client::{Session, rollouts, site_warnings};
@@ -22,9 +22,9 @@ use crate::ui::format::ago;
 use crate::ui::output::{Paint, Terminal, now, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus status
+  optimus status         show this directory's project, or else all of them
   optimus status --project shop --env prod
-  optimus status --all   show more than the first 100 workloads
+  optimus status --all   show all projects, and more than 100 workloads
   optimus status --json";
 
 /// Maximum number of workloads shown without `--all`. Unhealthy workloads come first.
@@ -32,7 +32,7 @@ const SHOWN_MAX: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Show all problems and workloads, including the jobs of pipelines [default: the first 100, unhealthy ones first]
+    /// Show all projects, problems and workloads, including the jobs of pipelines [default: the first 100 of this directory's project]
     #[arg(long, short)]
     all: bool,
     #[command(flatten)]
@@ -41,9 +41,12 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let headline = "cannot read the status";
-    let (session, status) = Session::open(global, &args.scope, terminal)?
+    let (mut session, status) = Session::open(global, &args.scope, terminal)?
         .with_stale_fallback(headline)
         .await?;
+    if !args.all && !terminal.json && session.scope.project.is_none() {
+        session.scope.project = local_project(&session).await;
+    }
     let mut query = session.scope.query();
     let workloads: Page<Workload> = if args.all || terminal.json {
         session
@@ -135,6 +138,20 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         problems::print(terminal, &list.notices, list.notices_more, args.all)?;
     }
     Ok(())
+}
+
+/// Returns the project of the working directory or the context, if it has been deployed.
+async fn local_project(session: &Session) -> Option<Name> {
+    let project = session.project_scope().project?;
+    let query = [
+        ("project", project.to_string()),
+        ("page_size", "1".to_owned()),
+    ];
+    let response =
+        session
+            .client
+            .get::<Page<Workload>>("/v1/workloads", &query, "cannot list the workloads");
+    (!response.await.ok()?.value.items.is_empty()).then_some(project)
 }
 
 /// Leaves out the jobs of pipelines, unless `all` is set.

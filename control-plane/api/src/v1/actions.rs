@@ -212,11 +212,11 @@ pub(super) async fn commit_workload_change(
         }
         if let Command::ControlDeployment {
             key,
-            action: optimus_core::state::DeploymentAction::RollBackDeploy { .. },
+            action: optimus_core::state::DeploymentAction::RollBackDeploy { code_only },
             ..
         } = &command
         {
-            whole_deploy = Some((key.clone(), state.clone()));
+            whole_deploy = Some((key.clone(), state.clone(), *code_only));
         }
         Ok(command)
     })
@@ -250,7 +250,9 @@ pub(super) async fn commit_workload_change(
                 .and_then(|before| settings::action_report(state, &before))
                 .or(stop_report),
             others: whole_deploy
-                .map(|(key, before)| view::other_rollbacks(&before, state, &key))
+                .map(|(key, before, code_only)| {
+                    view::other_rollbacks(&before, state, &key, code_only)
+                })
                 .unwrap_or_default(),
         },
     )?;

@@ -535,7 +535,7 @@ fn prepare_promotion(
         .collect();
     if releases.is_empty()
         && let Some((behind, ahead)) =
-            optimus_core::deployments::unit::partly_deployed(state, &sources)
+            optimus_core::deployments::rollback::partly_deployed(state, &sources)
     {
         let detail = format!(
             "{} has not finished the deploy that {} runs, so the promotion mixes two versions",

@@ -17,6 +17,7 @@ pub(crate) mod batch;
 pub(crate) mod builds;
 mod built_images;
 pub(crate) mod certificates;
+pub(crate) mod changes;
 pub(crate) mod cluster;
 pub(crate) mod council;
 pub(crate) mod database_upgrades;

@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_api_types::notifications::{Receiver, ReceiverRequest, ReceiverTestResult};
+use optimus_api_types::notifications::{
+    Receiver, ReceiverKind, ReceiverRequest, ReceiverTestResult, ReceiverTopics,
+};
 use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::Name;
 use optimus_common::secret::SecretValue;
 use optimus_control_plane::leader::notifications::send;
 use optimus_control_plane::leader::webhooks::{self, WebhookSender};
-use optimus_core::state::{Command, Receiver as Row, ReceiverChange, SecretVersion, State};
+use optimus_core::state::{
+    Command, Feature, Receiver as Row, ReceiverChange, SecretVersion, State,
+};
 
 use super::access::read_body;
 use super::{ListQuery, ReadQuery, actions};
@@ -24,6 +28,7 @@ fn to_api(name: &Name, row: &Row) -> Receiver {
         sealed: _,
         host,
         settings,
+        topics,
         revision: _,
         changed_at,
         progress: _,
@@ -38,6 +43,7 @@ fn to_api(name: &Name, row: &Row) -> Receiver {
         name: name.clone(),
         host,
         settings,
+        topics,
         changed_at,
         last_delivered_at,
         failing_since,
@@ -52,6 +58,20 @@ fn find(state: &State, name: &Name) -> Result<Arc<Row>, ApiError> {
             .hint("`optimus notifications` lists the receivers")
     };
     state.receivers.get(name).cloned().ok_or_else(missing)
+}
+
+fn topics(state: &State, name: &Name, request: &ReceiverRequest) -> ReceiverTopics {
+    let settings = &request.settings;
+    let existing = (state.receivers.get(name)).filter(|row| row.settings.kind == settings.kind);
+    let for_new = || ReceiverTopics {
+        skip_previews: settings.kind != ReceiverKind::Heartbeat
+            && settings.route.environments.is_empty()
+            && state.supports(Feature::Changes),
+        ..ReceiverTopics::default()
+    };
+    (request.topics.clone())
+        .or(existing.map(|row| row.topics.clone()))
+        .unwrap_or_else(for_new)
 }
 
 async fn commit_change(
@@ -126,6 +146,7 @@ pub(crate) async fn set_receiver(mut ctx: Ctx) -> Result<Response, ApiError> {
         name: name.clone(),
         sealed,
         host: webhooks::host(&url),
+        topics: topics(&state, &name, &request),
         settings: Box::new(request.settings),
         data_key,
     };

@@ -9,13 +9,14 @@
 //! Only these transitions are committed. The timers that delay them are in the leader's memory, so a new leader may
 //! make a transition later, but never repeats or loses one.
 
+mod announcements;
 mod conditions;
 mod readings;
 mod searches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_common::alert::AlertRuleSpec;
+use optimus_common::alert::{AlertRuleSpec, Condition};
 use optimus_common::model::alerts::{Alert, AlertScope, AlertState};
 use optimus_common::{Name, NodeId, Span, Timestamp};
 
@@ -132,6 +133,7 @@ impl AlertEvaluator {
                 .cloned()
                 .map(AlertStep::End),
         );
+        steps.extend(announcements::due(state, observation, now).map(AlertStep::Announce));
         steps.truncate(STEPS_MAX);
         *self = after;
         (!steps.is_empty()).then_some(AlertChange::Evaluated {
@@ -258,6 +260,13 @@ impl Pass<'_> {
         let Some(mut alert) = stored.cloned().or_else(|| self.start(&key, since)) else {
             return;
         };
+        if matches!(
+            spec.condition,
+            Some(Condition::DeploymentFailed | Condition::PipelineFailed)
+        ) {
+            alert.change = (alert.change)
+                .or_else(|| crate::problems::alerted_change(self.state, &key.subject));
+        }
         alert.state = next;
         alert.severity = spec.severity;
         alert.fired_at = alert.fired_at.or((next == Firing).then_some(now));
@@ -324,7 +333,12 @@ impl Pass<'_> {
             blake3::hash(format!("{subject}\0{identity}\0{}\0{}", key.rule, self.now.0).as_bytes())
                 .to_hex()[..12]
                 .to_owned();
+        let is_preview = (scope.project.as_ref().zip(scope.environment.as_ref()))
+            .is_some_and(|(project, environment)| self.state.is_preview(project, environment));
         Some(Alert {
+            change: None,
+            preview: is_preview && self.state.supports(Feature::Changes),
+            announcement: None,
             console_path: format!("/alerts?id={id}"),
             id,
             rule: key.rule.clone(),

@@ -83,6 +83,7 @@ impl Applier<'_> {
                     match step {
                         AlertStep::Set(key, alert) => self.set_alert(key, *alert),
                         AlertStep::End(key) => self.end_alert(&key),
+                        AlertStep::Announce(alert) => self.add_transition(*alert),
                     }
                 }
                 self.done()
@@ -198,6 +199,10 @@ impl Applier<'_> {
             );
             self.event(kind, &alert.subject, EventDetail::Text(message), None);
         }
+        self.add_transition(alert);
+    }
+
+    fn add_transition(&mut self, alert: Alert) {
         let transition = AlertTransition { at: self.at, alert };
         append_bounded(
             &mut self.alerts_mut().transitions,

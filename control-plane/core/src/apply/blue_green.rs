@@ -1,19 +1,12 @@
 //! Ends the hold of a blue-green deployment when a further change arrives. That change starts from the release that has
 //! the traffic, and not from the idle replicas that were kept for a rollback.
 
-use optimus_common::spec::Strategy;
-
 use super::*;
 
 impl Applier<'_> {
     /// Returns the running blue-green deployment, if its new replicas have all the traffic.
     pub(super) fn switched_deployment(&self, workload: &Workload) -> Option<Arc<Deployment>> {
-        self.running_deployment(workload).filter(|row| {
-            self.state.supports(Feature::Verdicts)
-                && row.strategy == Strategy::BlueGreen
-                && row.phase.is_forward()
-                && row.weight == Some(100)
-        })
+        (self.running_deployment(workload)).filter(|row| self.state.has_switched(row))
     }
 
     pub(super) fn end_hold(&mut self, workload: &mut Workload) {

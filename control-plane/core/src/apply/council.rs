@@ -426,6 +426,7 @@ impl Applier<'_> {
             from: None,
             from_copies: workload.replicas,
             trigger: DeploymentTrigger::Rollback,
+            change: Some(ChangeKind::Rollback),
         };
         self.start_deployment(&mut workload, params);
         self.put_workload(workload);

@@ -174,6 +174,7 @@ impl Applier<'_> {
             from: None,
             from_copies: workload.replicas,
             trigger: DeploymentTrigger::Restart,
+            change: Some(ChangeKind::Edit),
         };
         self.start_deployment(&mut workload, params);
         self.put_workload(workload);

@@ -169,12 +169,7 @@ impl Applier<'_> {
                 return self.roll_back_on_request(workload, to, Kept::Settings, why, id);
             }
             DeploymentAction::RollBackDeploy { code_only } => {
-                let kept = if code_only {
-                    Kept::Settings
-                } else {
-                    Kept::Protection
-                };
-                return self.roll_back_deploy(workload, kept, why, id);
+                return self.roll_back_deploy(workload, code_only, why, id);
             }
             DeploymentAction::Reject { release } => {
                 return self.reject_on_request(workload, release, why);
@@ -307,6 +302,10 @@ impl Applier<'_> {
         } else {
             DeploymentTrigger::Rollback
         };
+        let change = Some(match retry {
+            true => ChangeKind::Retry,
+            false => ChangeKind::Rollback,
+        });
         let key = workload.key.clone();
         let Some(mut row) = self.state.release(&key, release).cloned() else {
             return ApplyResult::Refused(CommandError::NoSuchRelease { key, release });
@@ -342,7 +341,7 @@ impl Applier<'_> {
         let restored = kept.and_then(|kept| self.restore_release(&mut workload, release, kept));
         let release = restored.unwrap_or(release);
         self.label_release(&key, release);
-        let from = self.rollback_release(&workload);
+        let from = rollout_fallback(self.state, &workload);
         let from_copies = self.rollback_replicas(&workload);
         // Rolling back to a release that was never admitted must not bypass the environment's gates.
         if row.held || self.needs_host_approval(&key, release) || retry && self.may_hold(&key) {
@@ -363,6 +362,7 @@ impl Applier<'_> {
                     from,
                     from_copies,
                     trigger,
+                    change,
                 },
             );
             return self.done();
@@ -383,11 +383,12 @@ impl Applier<'_> {
             from,
             from_copies,
             trigger,
+            change,
         };
         self.start_change(
             &mut workload,
             params,
-            super::side_effects::ChangeKind::Deploy,
+            super::side_effects::ChangeScope::Deploy,
         );
         self.put_workload(workload);
         self.done()

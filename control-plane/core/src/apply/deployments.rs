@@ -6,7 +6,6 @@ use optimus_common::spec::overrides::Cause;
 
 use super::*;
 use crate::deployments::restore::Kept;
-use crate::deployments::unit::has_same_code;
 use crate::deployments::{RELAPSES_MAX, needs_release_command, strategy_of};
 use crate::future_timestamps::is_far_future;
 use crate::state::{Departure, Pause};
@@ -20,31 +19,11 @@ pub(super) struct DeploymentParams {
     /// The replica count before the deployment.
     pub from_copies: u32,
     pub trigger: DeploymentTrigger,
+    /// The kind of change that the deployment belongs to, unless it is no user's request or has been recorded already.
+    pub change: Option<ChangeKind>,
 }
 
 impl Applier<'_> {
-    /// Returns the release to roll back to: the stable release or, if there is none yet, the serving one. A stopped
-    /// workload has none. After several unfinished deployments in a row, the release before the first of them counts.
-    pub(super) fn rollback_release(&self, workload: &Workload) -> Option<u64> {
-        if let Some(switched) = self.switched_deployment(workload) {
-            return Some(switched.release);
-        }
-        let serves = |release: &u64| {
-            self.state
-                .allocs_of(&workload.key)
-                .any(|a| a.run && a.release == *release && a.is_ready())
-        };
-        let before = || {
-            self.running_deployment(workload)
-                .and_then(|d| d.from_release)
-        };
-        let unproven = || before().into_iter().chain([workload.release]).find(serves);
-        workload
-            .stable
-            .or_else(unproven)
-            .filter(|_| workload.is_meant_to_run())
-    }
-
     /// Builds a deployment row in `phase`. A plain scale has nothing to prepare and starts in `Placing`.
     pub(super) fn new_deployment(
         &self,
@@ -58,6 +37,7 @@ impl Applier<'_> {
             from,
             from_copies,
             trigger,
+            change: _,
         } = params;
         let from_release = from.filter(|&from| from != release);
         let row = self.state.release(&workload.key, release).cloned();
@@ -151,6 +131,7 @@ impl Applier<'_> {
         let id = params.id;
         let release = params.release;
         let trigger = params.trigger;
+        let change = params.change;
         let paused = self.inherited_pause(workload, release, trigger);
         self.end_running(
             workload,
@@ -166,6 +147,7 @@ impl Applier<'_> {
             paused,
             ..self.new_deployment(workload, params, DeploymentPhase::Preparing)
         };
+        self.record_change(&deployment, change);
         self.state.insert_deployment(deployment);
         workload.release = release;
         workload.newest = workload.newest.max(release);
@@ -202,7 +184,7 @@ impl Applier<'_> {
         let inherits = self.state.supports(Feature::Verdicts)
             && trigger != DeploymentTrigger::Rollback
             && is_edit
-            && has_same_code(paused, next);
+            && paused.has_same_code(next);
         inherits.then_some(Pause {
             since: self.at,
             ..pause
@@ -251,6 +233,8 @@ impl Applier<'_> {
         let key = row.key.clone();
         let release = row.release;
         let subject = key.to_string();
+        let row = row.clone();
+        self.record_outcome(&row);
         self.bump_endpoints(&key);
         if !phase.is_forward() {
             self.event(
@@ -312,6 +296,7 @@ impl Applier<'_> {
     pub(super) fn trim_history(&mut self, key: &WorkloadKey, current: u64, stable: Option<u64>) {
         let mut used = self.releases_in_use(key, current, stable);
         used.extend(self.state.all_allocs_of(key).map(|a| a.release));
+        used.extend(self.releases_of_changes(key, current));
         let numbers: Vec<u64> = self
             .state
             .releases
@@ -332,6 +317,7 @@ impl Applier<'_> {
         for &id in ended.iter().rev().skip(DEPLOYMENTS_KEPT) {
             self.state.remove_deployment(id);
         }
+        self.trim_changes(key);
     }
 
     pub(super) fn deployment_step(&mut self, step: DeploymentStep) -> bool {
@@ -609,8 +595,9 @@ impl Applier<'_> {
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason));
             }
             Some(previous) if auto => {
+                let rest = self.plan_rest(&workload, deployment.release, Some(previous.number));
                 self.roll_back(deployment, workload, previous.number, reason);
-                self.roll_back_units(key, &[deployment.release]);
+                self.roll_back_rest(rest, false);
             }
             _ => self.end_deployment(id, DeploymentPhase::Failed, Some(reason)),
         }

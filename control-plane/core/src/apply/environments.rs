@@ -230,6 +230,7 @@ impl Applier<'_> {
     pub(super) fn hold(&mut self, mut workload: Workload, params: DeploymentParams) {
         let id = params.id;
         let release = params.release;
+        let change = params.change;
         self.drop_held(
             &mut workload,
             DeploymentPhase::Superseded,
@@ -250,6 +251,7 @@ impl Applier<'_> {
             build,
             ..self.new_deployment(&workload, params, phase)
         };
+        self.record_change(&row, change);
         self.state.insert_deployment(row);
         self.record_host_owners(id);
         workload.newest = workload.newest.max(release);
@@ -373,15 +375,15 @@ impl Applier<'_> {
         };
         workload.held = None;
         self.mark_held(&held.key, held.release, false);
-        let from = self.rollback_release(&workload);
+        let from = rollout_fallback(self.state, &workload);
         let from_copies = self.rollback_replicas(&workload);
         workload.replicas = self
             .state
             .replicas_for(&held.key, &release.spec, release.overrides.as_deref())
             .unwrap_or(workload.replicas);
         let kind = match held.trigger {
-            DeploymentTrigger::Deploy => super::side_effects::ChangeKind::of(&release),
-            _ => super::side_effects::ChangeKind::Deploy,
+            DeploymentTrigger::Deploy => super::side_effects::ChangeScope::of(&release),
+            _ => super::side_effects::ChangeScope::Deploy,
         };
         let trigger = if held.trigger == DeploymentTrigger::Retry {
             DeploymentTrigger::Retry
@@ -396,6 +398,7 @@ impl Applier<'_> {
                 from,
                 from_copies,
                 trigger,
+                change: None,
             },
             kind,
         );
@@ -467,7 +470,7 @@ impl Applier<'_> {
                 workload.revision = self.index;
                 self.put_workload(workload);
                 if splits_unit {
-                    self.roll_back_units(&held.key, &[held.release]);
+                    self.roll_back_without(&held.key, held.release);
                 }
             }
             DeploymentStep::Build { .. } if held.phase == DeploymentPhase::Building => {

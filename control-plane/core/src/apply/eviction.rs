@@ -7,7 +7,7 @@ use optimus_common::artifact::Digest;
 
 use super::*;
 use crate::deployments::restore::Kept;
-use crate::deployments::unit;
+use crate::deployments::rollback;
 
 impl Applier<'_> {
     pub(super) fn evict(&mut self, bytes: Bytes) -> ApplyResult {
@@ -83,16 +83,15 @@ impl Applier<'_> {
             let key = &workload.key;
             let mut numbers = self.releases_in_use(key, workload.release, workload.stable);
             for kept in [Kept::Protection, Kept::Settings] {
-                numbers.extend(self.previous_good_release(workload, kept));
+                numbers.extend(rollback::previous_release(self.state, workload, kept).ok());
             }
             numbers.extend(self.state.pending_rollbacks.get(key).map(|row| row.to));
             numbers.extend(self.state.live_runs(key).map(|run| run.release));
-            let deploy = unit::plan_rollback(self.state, key);
+            let deploy = rollback::plan_deploy(self.state, workload, false);
             numbers.extend(deploy.to);
             protected.extend(numbers.into_iter().map(|number| (key.clone(), number)));
             let others = deploy.others.into_iter();
-            protected
-                .extend(others.filter_map(|it| Some((it.workload.key.clone(), it.target.ok()?))));
+            protected.extend(others.filter_map(|it| Some((it.key, it.target.ok()?))));
         }
         protected
     }

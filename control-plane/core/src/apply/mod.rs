@@ -21,6 +21,7 @@ mod backups;
 mod blue_green;
 mod builds;
 mod ca_rotation;
+mod changes;
 mod council;
 mod database_upgrades;
 mod databases;
@@ -30,6 +31,7 @@ mod endpoints;
 mod environments;
 mod event_repeats;
 mod eviction;
+mod frozen;
 mod images;
 mod ingress;
 mod jobs;
@@ -73,6 +75,7 @@ mod workloads;
 
 pub use attach::attach_message;
 
+use crate::deployments::rollback::rollout_fallback;
 use crate::scheduler;
 use crate::state::command::*;
 use crate::state::*;
@@ -110,6 +113,7 @@ impl State {
             index,
             state: self,
             actor: None,
+            changes: Default::default(),
         };
         let answer = applier.dispatch(command);
         if let Some((id, digest)) = request {
@@ -135,6 +139,8 @@ struct Applier<'a> {
     state: &'a mut State,
     /// The principal responsible for the command, if any.
     actor: Option<String>,
+    /// The numbers of the changes that the command has recorded so far.
+    changes: std::collections::BTreeMap<(EnvironmentKey, ChangeKind), u64>,
 }
 
 impl Applier<'_> {

@@ -15,6 +15,7 @@ impl Applier<'_> {
                 sealed,
                 host,
                 settings,
+                topics,
                 data_key,
             } => {
                 let previous = self.state.receivers.get(&name).cloned();
@@ -32,6 +33,7 @@ impl Applier<'_> {
                     sealed,
                     host,
                     settings: *settings,
+                    topics,
                     revision: self.index,
                     changed_at: self.at,
                     progress: start,
@@ -102,7 +104,7 @@ impl Applier<'_> {
             .receivers
             .iter()
             .filter(|(_, row)| row.settings.kind != ReceiverKind::Heartbeat)
-            .filter(|(_, row)| row.settings.route.matches(old) && !row.settings.route.matches(new))
+            .filter(|(_, row)| row.wants(old) && !row.wants(new))
             .map(|(name, _)| name.clone())
             .collect();
         for name in names {
@@ -119,13 +121,13 @@ fn inherit_backlog(state: &State, old: &Receiver, new: &mut Receiver) {
         return;
     }
     new.owed_resolutions.clone_from(&old.owed_resolutions);
-    if old.settings.route == new.settings.route {
+    if old.settings.route == new.settings.route && old.topics == new.topics {
         // Correcting a wrong URL must not lose the notifications that are waiting.
         new.progress = old.progress;
         new.rerouted_after = old.rerouted_after;
     } else if state.supports(Feature::DeploymentAlerts) {
         new.rerouted_after = Some(state.alerts.last_transition());
-        let active = announced_alerts(state, &old.settings.route);
+        let active = announced_alerts(state, old);
         new.owed_resolutions
             .extend(active.map(|alert| alert.id.clone()));
         for (&number, transition) in state.alerts.transitions.range(old.progress.cursor + 1..) {

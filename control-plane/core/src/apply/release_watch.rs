@@ -4,7 +4,7 @@ use super::deployments::DeploymentParams;
 use super::*;
 use crate::deployments::lapses::has_lapsed;
 use crate::deployments::restore::{Kept, restored};
-use crate::deployments::unit::has_same_code;
+use crate::deployments::rollback::{Symptom, earlier_baseline};
 use crate::deployments::watch::{self, CRASH_LOOP_CRASHES};
 use crate::state::{Departure, Watch};
 
@@ -62,7 +62,7 @@ impl Applier<'_> {
         }
         let reason = watch::crash_loop(crashes, cause);
         if let Some(exit) = &new.last_exit {
-            self.skip_short_lived_baseline(&workload, exit.ran_for);
+            self.move_baseline(&workload, Symptom::After(exit.ran_for));
         }
         let Some(previous) = watch::rollback_target(self.state, &deployment, self.at) else {
             return;
@@ -80,37 +80,18 @@ impl Applier<'_> {
         {
             return None;
         }
-        if has_lapsed(self.state, key) {
-            // This includes the time that it took to confirm the lapse.
-            let newest = self.state.deployments.get(&workload.deployment?)?;
-            let uptime = self.at.since(newest.ended_at?);
-            return self.skip_short_lived_baseline(workload, uptime);
+        if !has_lapsed(self.state, key) {
+            return self.move_baseline(workload, Symptom::FailingRequests);
         }
-        let earlier = self
-            .state
-            .baseline_before_rotation(key, workload.release, baseline)?;
-        self.verdicts_mut(key)?.watch.as_mut()?.baseline = Some(earlier);
-        Some(())
+        // This includes the time that it took to confirm the lapse.
+        let newest = self.state.deployments.get(&workload.deployment?)?;
+        self.move_baseline(workload, Symptom::After(self.at.since(newest.ended_at?)))
     }
 
-    /// Moves a watch to an earlier baseline, if its own was replaced before it could crash after `uptime` too.
-    fn skip_short_lived_baseline(&mut self, workload: &Workload, uptime: Span) -> Option<()> {
-        let key = &workload.key;
-        let baseline = self.state.verdicts.get(key)?.watch?.baseline?;
-        if self.state.has_run_for(key, baseline, uptime) {
-            return None;
-        }
-        let state = &*self.state;
-        let crashing = state.release(key, workload.release)?;
-        let number = crashing.number;
-        // If no release ran for long enough, one with other code or settings is the least likely to share the fault.
-        let earlier = state
-            .baseline_among(key, number, |row| {
-                state.has_run_for(key, row.number, uptime)
-            })
-            .or_else(|| state.baseline_among(key, number, |row| !has_same_code(row, crashing)))
-            .or_else(|| state.baseline_among(key, number, |row| row.spec != crashing.spec))?;
-        self.verdicts_mut(key)?.watch.as_mut()?.baseline = Some(earlier);
+    fn move_baseline(&mut self, workload: &Workload, symptom: Symptom) -> Option<()> {
+        let failing = self.state.release(&workload.key, workload.release)?;
+        let earlier = earlier_baseline(self.state, failing, symptom)?;
+        self.verdicts_mut(&workload.key)?.watch.as_mut()?.baseline = Some(earlier);
         Some(())
     }
 
@@ -139,10 +120,11 @@ impl Applier<'_> {
     /// Rejects a watched release, and leaves it together with the releases that ran between it and its baseline.
     pub(super) fn return_to_baseline(&mut self, workload: Workload, baseline: u64, reason: Reason) {
         let key = workload.key.clone();
-        let left = self.leave_releases_since(&workload, baseline);
+        let mut rest = self.plan_rest(&workload, workload.release, Some(baseline));
+        rest.left = self.leave_releases_since(&workload, baseline);
         self.reject(&key, workload.release, &reason);
         self.undo_release(workload, baseline, Kept::LiveSettings, reason);
-        self.roll_back_units(&key, &left);
+        self.roll_back_rest(rest, false);
         self.start_pending_rollbacks();
     }
 
@@ -185,6 +167,7 @@ impl Applier<'_> {
                 from: Some(previous),
                 from_copies: workload.replicas,
                 trigger: DeploymentTrigger::Restart,
+                change: None,
             };
             let row = self.new_deployment(&workload, params, DeploymentPhase::Succeeded);
             self.state.insert_deployment(Deployment {

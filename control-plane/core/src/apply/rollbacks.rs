@@ -4,9 +4,8 @@ use optimus_common::DeploymentId;
 use optimus_common::spec::overrides::Cause;
 
 use super::*;
-use crate::deployments::restore::{Kept, restored};
-use crate::deployments::unit;
-use crate::state::Departure;
+use crate::deployments::restore::Kept;
+use crate::deployments::rollback;
 
 impl Applier<'_> {
     pub(super) fn roll_back_on_request(
@@ -42,64 +41,69 @@ impl Applier<'_> {
         let is_left_in_place =
             newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
         let before = from.filter(|_| is_left_in_place && kept != Kept::Settings);
-        match to
-            .or(before)
-            .or_else(|| self.previous_good_release(&workload, kept))
-        {
-            Some(to) => self.redeploy_release(workload, id, to, Some(kept)),
-            None if is_forward && newest.from_release.is_some() && kept != Kept::Settings => {
+        match (to.or(before)).map_or_else(|| self.previous_release(&workload, kept), Ok) {
+            Ok(to) => self.redeploy_release(workload, id, to, Some(kept)),
+            Err(_) if is_forward && newest.from_release.is_some() && kept != Kept::Settings => {
                 self.abort_deployment(&newest, workload, Reason::Aborted { why }, false);
                 self.done()
             }
-            None if self
-                .state
-                .databases
-                .upgrades
-                .get(&workload.key)
-                .is_some_and(|row| row.phase == UpgradePhase::Succeeded && !row.is_revert()) =>
+            Err(_)
+                if self
+                    .state
+                    .databases
+                    .upgrades
+                    .get(&workload.key)
+                    .is_some_and(|row| {
+                        row.phase == UpgradePhase::Succeeded && !row.is_revert()
+                    }) =>
             {
                 let (key, release) = (workload.key, newest.replaces.unwrap_or(newest.release));
                 ApplyResult::Refused(DatabaseError::OtherVersion { key, release }.into())
             }
-            None if kept == Kept::Settings => refuse(DeploymentActionError::NoOtherCode),
-            None => refuse(DeploymentActionError::NoOtherRelease),
+            Err(refusal) => refuse(refusal),
         }
     }
 
-    /// Rolls back a workload and the other members of its unit. Nothing changes if the workload itself cannot return.
+    fn previous_release(
+        &self,
+        workload: &Workload,
+        kept: Kept,
+    ) -> Result<u64, DeploymentActionError> {
+        if self.state.supports(Feature::Changes) {
+            return rollback::previous_release(self.state, workload, kept);
+        }
+        self.previous_good_release(workload, kept)
+            .ok_or(match kept {
+                Kept::Settings => DeploymentActionError::NoOtherCode,
+                _ => DeploymentActionError::NoOtherRelease,
+            })
+    }
+
+    /// Rolls back a workload and the rest of its deploy. Nothing changes if the workload itself cannot return.
     pub(super) fn roll_back_deploy(
         &mut self,
         workload: Workload,
-        kept: Kept,
+        is_code_only: bool,
         why: Option<String>,
         id: DeploymentId,
     ) -> ApplyResult {
-        let key = workload.key.clone();
-        let unit::DeployRollback {
-            units,
-            to,
-            others,
-            has_returned,
-        } = unit::plan_rollback(self.state, &key);
-        let members: Vec<_> = others
-            .iter()
-            .map(|member| (Workload::clone(member.workload), member.target))
-            .collect();
-        if !has_returned {
-            let result = self.roll_back_on_request(workload, to, kept, why.clone(), id);
+        let kept = Kept::on_request(is_code_only);
+        if !self.state.supports(Feature::Changes) {
+            return self.roll_back_unit(workload, kept, why, id);
+        }
+        let plan = rollback::plan_deploy(self.state, &workload, is_code_only);
+        if !plan.has_returned {
+            let result = self.roll_back_on_request(workload, plan.to, kept, why.clone(), id);
             if matches!(result, ApplyResult::Refused(_)) {
                 return result;
             }
         }
         let reason = Reason::Aborted { why: why.clone() };
-        for (offset, (mut member, target)) in (1u128..).zip(members) {
-            self.cancel_held_member(&mut member, &units, &reason);
-            if let Ok(to) = target {
-                let id = DeploymentId(uuid::Uuid::from_u128(
-                    id.0.as_u128().wrapping_add(offset << 8),
-                ));
+        for (offset, step) in (1u128..).zip(plan.others) {
+            if let Some((member, to)) = self.prepare_step(&step, &reason).zip(step.target.ok()) {
+                let id = uuid::Uuid::from_u128(id.0.as_u128().wrapping_add(offset << 8));
                 // A member that cannot return is reported as left alone.
-                self.roll_back_on_request(member, Some(to), kept, why.clone(), id);
+                self.roll_back_on_request(member, Some(to), kept, why.clone(), DeploymentId(id));
             }
         }
         self.done()
@@ -123,7 +127,7 @@ impl Applier<'_> {
         let reason = Reason::Aborted { why };
         self.drop_held(&mut workload, DeploymentPhase::Cancelled, reason);
         self.put_workload(workload);
-        self.roll_back_units(key, &[release]);
+        self.roll_back_without(key, release);
         self.start_pending_rollbacks();
         Some(())
     }
@@ -158,77 +162,20 @@ impl Applier<'_> {
                 .filter(|from| !self.state.are_equivalent(&key, *from, release))?;
             Some((row, from))
         });
+        let previous = self.previous_release(&workload, Kept::Protection).ok();
+        let previous = previous.filter(|to| {
+            !workload.stopped && self.state.enforced_host_owners(&key, *to).is_empty()
+        });
+        let to = rollout.as_ref().map(|(_, from)| *from).or(previous);
+        let rest = self.plan_rest(&workload, release, to);
         if let Some((row, from)) = rollout {
             self.roll_back(&row, workload, from, reason);
-        } else if let Some(to) = self
-            .previous_good_release(&workload, Kept::Protection)
-            .filter(|to| !workload.stopped && self.state.enforced_host_owners(&key, *to).is_empty())
-        {
+        } else if let Some(to) = previous {
             self.state.pending_rollbacks.remove(&key);
             self.undo_release(workload, to, Kept::LiveSettings, reason);
         }
-        self.roll_back_units(&key, &[release]);
+        self.roll_back_rest(rest, false);
         self.start_pending_rollbacks();
         self.done()
-    }
-
-    /// Returns the newest different release that was deployed successfully and is still stored. Rejected releases,
-    /// and those that an automatic rollback has left, are skipped. So is one that was rolled back while its requests
-    /// failed, unless the current release fails too.
-    pub(super) fn previous_good_release(&self, workload: &Workload, kept: Kept) -> Option<u64> {
-        let current = self.state.release(&workload.key, workload.release)?;
-        let fails_too = self
-            .state
-            .release_record(&workload.key, workload.release)
-            .is_some_and(|record| record.is_failing);
-        let succeeded = |d: &&Arc<Deployment>| {
-            d.phase == DeploymentPhase::Succeeded && d.release != workload.release
-        };
-        let retained_release = |d: &Arc<Deployment>| {
-            self.state
-                .release(&workload.key, d.release)
-                .filter(|r| !restored(self.state, current, r, kept).is_equivalent_to(current))
-                .filter(|r| {
-                    let record = self.state.release_record(&r.key, r.number);
-                    record.is_none_or(|record| {
-                        let may_return = match record.left {
-                            Some(Departure::Automatic) => false,
-                            Some(Departure::Manual) => !record.is_failing || fails_too,
-                            None => true,
-                        };
-                        may_return && !record.is_rejected()
-                    })
-                })
-                .filter(|r| !self.state.has_only_failed_runs(&r.key, r.number))
-                .filter(|r| {
-                    self.state
-                        .baseline_before_rotation(&r.key, current.number, r.number)
-                        .is_none()
-                })
-                .filter(|r| crate::databases::upgrade::can_run(self.state, &r.key, &r.spec))
-                .filter(|r| kept != Kept::Settings || !self.has_left_code(r))
-                .map(|r| r.number)
-        };
-        let mut history: Vec<_> = self
-            .state
-            .deployments_of(&workload.key)
-            .filter(succeeded)
-            .collect();
-        // A release that waited for its build ran after the edits that were requested in the meantime.
-        if self.state.supports(Feature::Overrides) {
-            history.sort_by_key(|row| row.ended_at);
-        }
-        history.into_iter().rev().find_map(retained_release)
-    }
-
-    /// Returns whether a rollback has left the code of a release since it ran. The release that ran this code last
-    /// decides, because a rollback of a setting returns to the same code.
-    fn has_left_code(&self, release: &Release) -> bool {
-        self.state
-            .releases_of(&release.key)
-            .filter(|other| other.number >= release.number && unit::has_same_code(other, release))
-            .filter_map(|other| self.state.release_record(&other.key, other.number))
-            .max_by_key(|record| record.ran_at)
-            .is_some_and(|record| record.left.is_some())
     }
 }

@@ -143,11 +143,17 @@ impl Applier<'_> {
             .map(|s| s.level)
             .min()
             .unwrap_or(0);
+        let had_changes = self.state.supports(Feature::Changes);
         match &mut self.state.cluster {
             Some(cluster) if cluster.version < to && to <= supported => cluster.version = to,
             _ => return self.unchanged(),
         }
         self.backfill_environments();
+        if !had_changes && self.state.supports(Feature::Changes) {
+            for environment in self.state.environments.clone().keys() {
+                self.state.derive_changes(environment);
+            }
+        }
         self.event(
             EventKind::ClusterUpgraded,
             "cluster",

@@ -7,18 +7,18 @@ use super::*;
 
 /// What a new release changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ChangeKind {
+pub(super) enum ChangeScope {
     /// A deploy or promotion of the project file.
     Deploy,
     /// Only settings or secrets.
     Settings,
 }
 
-impl ChangeKind {
+impl ChangeScope {
     pub fn of(release: &Release) -> Self {
         match release.cause() {
-            optimus_common::spec::overrides::Cause::File => ChangeKind::Deploy,
-            _ => ChangeKind::Settings,
+            optimus_common::spec::overrides::Cause::File => ChangeScope::Deploy,
+            _ => ChangeScope::Settings,
         }
     }
 }
@@ -29,7 +29,7 @@ impl Applier<'_> {
         &mut self,
         workload: &mut Workload,
         params: DeploymentParams,
-        kind: ChangeKind,
+        kind: ChangeScope,
     ) {
         let id = params.id;
         let release = params.release;
@@ -53,7 +53,7 @@ impl Applier<'_> {
     }
 
     /// A deploy starts a stopped service, but not a stopped job. A workload that has never run is not stopped by choice.
-    pub(super) fn stays_stopped(&self, workload: &Workload, kind: ChangeKind) -> bool {
+    pub(super) fn stays_stopped(&self, workload: &Workload, kind: ChangeScope) -> bool {
         let resumes = self
             .state
             .verdicts
@@ -62,7 +62,7 @@ impl Applier<'_> {
         self.state.supports(Feature::Verdicts)
             && !workload.is_meant_to_run()
             && workload.stable.is_some()
-            && (kind == ChangeKind::Settings || (self.is_job(workload) && !resumes))
+            && (kind == ChangeScope::Settings || (self.is_job(workload) && !resumes))
     }
 
     /// Lets a deploy start the stopped jobs that a stopped workload waits for, as after a whole stack was stopped.
@@ -99,13 +99,13 @@ impl Applier<'_> {
     }
 
     /// Counts the run of a job's current release for the next one, if that has no new code.
-    fn carry_over_runs(&mut self, workload: &Workload, next: u64, kind: ChangeKind) -> Option<()> {
+    fn carry_over_runs(&mut self, workload: &Workload, next: u64, kind: ChangeScope) -> Option<()> {
         let key = &workload.key;
         let current = self.state.release(key, workload.release)?;
         let new = self.state.release(key, next)?;
         let only_secrets = new.spec == current.spec && new.secrets != current.secrets;
         let has_run = self.state.job(key)?.ran_release >= current.number;
-        if !has_run || next <= current.number || !(kind == ChangeKind::Settings || only_secrets) {
+        if !has_run || next <= current.number || !(kind == ChangeScope::Settings || only_secrets) {
             return None;
         }
         let first = self.state.runs_count_from(current);
@@ -121,7 +121,7 @@ impl Applier<'_> {
         let next = self.state.release(key, held.release)?;
         let is_overtaken = self.state.supports(Feature::Verdicts)
             && held.trigger == DeploymentTrigger::Deploy
-            && ChangeKind::of(next) == ChangeKind::Deploy
+            && ChangeScope::of(next) == ChangeScope::Deploy
             && next.spec != current.spec
             && next.number < current.number
             && self.state.runs_count_from(current) < next.number;

@@ -2,6 +2,7 @@
 
 use optimus_common::DeploymentId;
 
+use super::deployments::DeploymentParams;
 use super::*;
 
 impl Applier<'_> {
@@ -70,6 +71,48 @@ impl Applier<'_> {
             };
             self.state.insert_workload(workload);
         }
-        self.restart(key.clone(), deployment, true);
+        match self.workload_for_update(key) {
+            Ok(workload) if self.state.supports(Feature::Changes) => {
+                self.start_unchanged(workload, deployment)
+            }
+            _ => {
+                self.restart(key.clone(), deployment, true);
+            }
+        }
+    }
+
+    /// Starts new replicas with exactly the spec, the secret versions and the image that the workload had.
+    fn start_unchanged(&mut self, mut workload: Workload, id: DeploymentId) {
+        let key = workload.key.clone();
+        let current = self.state.release(&key, workload.release);
+        let Some(current) = current.filter(|release| !release.held).cloned() else {
+            // The workload has never run, so its environment must admit it first.
+            self.restart(key, id, true);
+            return;
+        };
+        let number = workload.newest + 1;
+        let release = Release {
+            number,
+            created_at: self.at,
+            force_restart: true,
+            ..Release::clone(&current)
+        };
+        self.state
+            .releases
+            .insert((key.clone(), number), Arc::new(release));
+        self.copy_record(&key, current.number, number);
+        let params = DeploymentParams {
+            id,
+            release: number,
+            from: rollout_fallback(self.state, &workload),
+            from_copies: self.rollback_replicas(&workload),
+            trigger: match self.is_release_unproven(&workload) {
+                true => DeploymentTrigger::Deploy,
+                false => DeploymentTrigger::Restart,
+            },
+            change: None,
+        };
+        self.start_deployment(&mut workload, params);
+        self.put_workload(workload);
     }
 }

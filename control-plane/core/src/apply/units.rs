@@ -1,108 +1,138 @@
-//! Rolls back the workloads that one deploy built from one upload together, because they were written for each other.
-
-use std::collections::BTreeSet;
+//! Takes the rest of a deploy along when one of its workloads is rolled back, because they were written for each other.
 
 use super::*;
 use crate::backups::is_held_by_backup;
 use crate::deployments::restore::Kept;
-use crate::deployments::unit::{self, Initiator};
-use crate::deployments::unit_report::follower_reason;
-use crate::state::PendingRollback;
+use crate::deployments::rollback::{self, follower_reason};
+
+/// The effect of a workload's rollback on its deploy. It is planned before the workload returns, and applied after that.
+pub(super) struct Rest {
+    key: WorkloadKey,
+    release: u64,
+    /// `None` below cluster version 9, which decides from the releases in `left`.
+    plan: Option<rollback::Plan>,
+    pub left: Vec<u64>,
+}
 
 impl Applier<'_> {
-    /// Records that the newest releases of `members` form a unit, or rejoin that of the `unchanged` workloads.
-    pub(super) fn record_unit(&mut self, members: &[WorkloadKey], unchanged: &[WorkloadKey]) {
-        let index = unit::repeated(self.state, members, unchanged).unwrap_or(self.index);
-        for key in members {
-            let newest = self.state.workload(key).map(|row| row.newest);
-            if let Some(record) = newest.and_then(|newest| self.record_mut(key, newest)) {
-                record.unit = Some(index);
-            }
+    pub(super) fn plan_rest(&self, workload: &Workload, release: u64, to: Option<u64>) -> Rest {
+        Rest {
+            key: workload.key.clone(),
+            release,
+            plan: (self.state.supports(Feature::Changes))
+                .then(|| rollback::plan_failure(self.state, workload, release, to)),
+            left: vec![release],
         }
     }
 
-    /// Rolls back the other members of the units that `releases` of the workload `failed` belong to.
-    pub(super) fn roll_back_units(&mut self, failed: &WorkloadKey, releases: &[u64]) {
-        self.undo_units(failed, releases, false);
+    /// Rolls back the rest of a deploy, of which one workload's `release` will never start.
+    pub(super) fn roll_back_without(&mut self, key: &WorkloadKey, release: u64) {
+        if let Some(workload) = self.state.workload(key) {
+            let rest = self.plan_rest(workload, release, None);
+            self.roll_back_rest(rest, false);
+        }
+    }
+
+    pub(super) fn roll_back_rest(&mut self, rest: Rest, is_abort: bool) {
+        let Rest {
+            key,
+            release,
+            plan,
+            left,
+        } = rest;
+        let Some(plan) = plan else {
+            return self.undo_units(&key, &left, is_abort);
+        };
+        let reason = follower_reason(&key, is_abort);
+        let mut followers = std::collections::BTreeMap::new();
+        for step in plan.others {
+            let Some(workload) = self.prepare_step(&step, &reason) else {
+                continue;
+            };
+            let follower = Follower {
+                release: workload.release,
+                left_alone: step.target.err(),
+            };
+            followers.insert(step.key.workload, follower);
+            if let Ok(to) = step.target {
+                self.follow_plan(workload, to, &reason, is_abort);
+            }
+        }
+        // The workload itself goes further back, if its target is a deploy that another member never finished.
+        if let Some((to, workload)) = plan.to.zip(self.state.workload(&key)) {
+            self.follow_plan(Workload::clone(workload), to, &reason, is_abort);
+        }
+        let failed = (self.state.revisions_of(&key))
+            .rfind(|(_, member)| self.state.are_equivalent(&key, member.after, release))
+            .map(|(number, _)| number);
+        if let Some(member) = failed.and_then(|number| self.state.member_mut(&key, number)) {
+            member.followers = followers;
+        }
+    }
+
+    /// Returns the workload of a step, after cancelling its part of the deploy if that is still held.
+    pub(super) fn prepare_step(
+        &mut self,
+        step: &rollback::Step,
+        reason: &Reason,
+    ) -> Option<Workload> {
+        let mut workload = Workload::clone(self.state.workload(&step.key)?);
+        if step.cancels_held {
+            self.drop_held(&mut workload, DeploymentPhase::Cancelled, reason.clone());
+            self.put_workload(workload.clone());
+        }
+        Some(workload)
     }
 
     /// Aborts a rollout, and rolls back the rest of the deploy that it was delivering.
-    pub(super) fn abort_with_unit(
-        &mut self,
-        deployment: &Deployment,
-        workload: Workload,
-        reason: Reason,
-    ) {
-        let delivers_unit = unit::delivers_unit(self.state, deployment);
-        self.abort_deployment(deployment, workload, reason, true);
+    pub(super) fn abort_with_unit(&mut self, row: &Deployment, workload: Workload, reason: Reason) {
+        let delivers_unit = match self.state.supports(Feature::Changes) {
+            true => row.from_release.is_some() && row.trigger != DeploymentTrigger::Rollback,
+            false => frozen::unit::delivers_unit(self.state, row),
+        };
+        let rest = self.plan_rest(&workload, row.release, row.from_release);
+        self.abort_deployment(row, workload, reason, true);
         if delivers_unit {
-            self.undo_units(&deployment.key, &[deployment.release], true);
+            self.roll_back_rest(rest, true);
             self.start_pending_rollbacks();
         }
     }
 
-    fn undo_units(&mut self, failed: &WorkloadKey, releases: &[u64], is_abort: bool) {
-        let unit_of = |release: &u64| self.state.release_record(failed, *release)?.unit;
-        let units: BTreeSet<u64> = releases.iter().filter_map(unit_of).collect();
-        let mut all_units = units.clone();
-        if let Some(row) = self.state.workload(failed) {
-            all_units.extend(unit::superseded_units(
-                self.state,
-                failed,
-                releases,
-                row.release,
-            ));
-        }
-        if all_units.is_empty() {
-            return;
-        }
-        let unfinished =
-            unit::unfinished_units(self.state, failed, None, &units, Initiator::Failure);
-        all_units.extend(&unfinished);
-        self.extend_rollback(failed, &(&unfinished - &units));
-        let reason = follower_reason(failed, is_abort);
-        let members = unit::followers(self.state, failed, &units, &all_units, Initiator::Failure);
-        let members: Vec<_> = members
-            .iter()
-            .map(|member| (Workload::clone(member.workload), member.target))
-            .collect();
-        for (mut workload, target) in members {
-            self.cancel_held_member(&mut workload, &all_units, &reason);
-            if let Ok(to) = target {
-                self.follow_unit(workload, to, &reason, is_abort);
+    /// Returns the unit of a release, unless it was edited since its deploy.
+    pub(super) fn membership(&self, key: &WorkloadKey, release: u64) -> Option<u64> {
+        match self.state.supports(Feature::Changes) {
+            true => {
+                (self.state.release_record(key, release))
+                    .filter(|it| !it.is_edited)?
+                    .unit
             }
+            false => frozen::unit::membership(self.state, key, release),
         }
     }
 
-    /// Takes a rollback further back, if it restores a deploy that another member never finished.
-    fn extend_rollback(&mut self, key: &WorkloadKey, unfinished: &BTreeSet<u64>) -> Option<()> {
-        let mut workload = Workload::clone(self.state.workload(key)?);
-        let running = (self.running_deployment(&workload))
-            .filter(|row| row.phase == DeploymentPhase::RollingBack)?;
-        let reason = running.reason.clone()?;
-        let to = unit::target(self.state, &workload, unfinished, Initiator::Failure).ok()?;
+    /// Like [`Self::follow_unit`], but also takes a rollback that is in progress further back.
+    fn follow_plan(&mut self, mut workload: Workload, to: u64, reason: &Reason, is_abort: bool) {
+        let returning = (self.running_deployment(&workload))
+            .filter(|row| row.phase == DeploymentPhase::RollingBack);
+        let Some(row) = returning else {
+            return self.follow_unit(workload, to, reason, is_abort);
+        };
         self.leave_releases_since(&workload, to);
-        let to = self.restore_release(&mut workload, to, Kept::LiveSettings)?;
-        self.reverse_deployment(running.id, workload, to, reason)
-    }
-
-    /// Cancels a member that still waits for its build or an approval.
-    pub(super) fn cancel_held_member(
-        &mut self,
-        workload: &mut Workload,
-        units: &BTreeSet<u64>,
-        reason: &Reason,
-    ) {
-        let held = self.state.held_deployment(workload).map(|row| row.release);
-        if held.is_some_and(|held| unit::is_in(self.state, &workload.key, held, units)) {
-            self.drop_held(workload, DeploymentPhase::Cancelled, reason.clone());
-            self.put_workload(workload.clone());
+        if let Some(to) = self.restore_release(&mut workload, to, Kept::LiveSettings) {
+            let reason = row.reason.as_ref().unwrap_or(reason).clone();
+            self.reverse_deployment(row.id, workload, to, reason);
         }
     }
 
     /// Cancels the rest of a held deploy, which would otherwise start without the stopped workload's new release.
     pub(super) fn cancel_held_with(&mut self, stopped: &WorkloadKey) {
-        for mut workload in unit::held_with(self.state, stopped) {
+        let held = match self.state.supports(Feature::Changes) {
+            true => (rollback::held_with(self.state, stopped).iter())
+                .filter_map(|key| Some(Workload::clone(self.state.workload(key)?)))
+                .collect(),
+            false => frozen::unit::held_with(self.state, stopped),
+        };
+        for mut workload in held {
             let why = Some(format!(
                 "{}, from the same deploy, was stopped",
                 stopped.workload
@@ -116,7 +146,13 @@ impl Applier<'_> {
         }
     }
 
-    fn follow_unit(&mut self, workload: Workload, to: u64, reason: &Reason, is_abort: bool) {
+    pub(super) fn follow_unit(
+        &mut self,
+        workload: Workload,
+        to: u64,
+        reason: &Reason,
+        is_abort: bool,
+    ) {
         match self.running_deployment(&workload) {
             Some(running) if running.phase == DeploymentPhase::RollingBack => {}
             Some(running) if running.from_release == Some(to) => {
@@ -150,7 +186,7 @@ impl Applier<'_> {
             let Some(pending) = self.state.pending_rollbacks.remove(&key) else {
                 return;
             };
-            let unit_of = |release: u64| unit::membership(self.state, &key, release);
+            let unit_of = |release: u64| self.membership(&key, release);
             let unchanged = self.state.workload(&key).filter(|row| {
                 let is_member =
                     unit_of(row.release).is_some_and(|unit| unit_of(pending.from) == Some(unit));

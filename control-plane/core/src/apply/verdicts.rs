@@ -3,7 +3,7 @@
 use super::*;
 use crate::deployments::blame::{repaired_dependencies, was_dependency_deployed_since};
 use crate::deployments::lapses::UNREADY_MIN;
-use crate::deployments::{has_dependency_outage, unit, watch};
+use crate::deployments::{has_dependency_outage, watch};
 use crate::state::{
     Departure, ReleaseFinding, ReleaseRecord, Verdict, Verdicts, WATCH_PERIOD, Watch,
 };
@@ -401,7 +401,7 @@ impl Applier<'_> {
                 self.put_workload(workload);
             }
             if held.spec.update.auto_rollback {
-                self.roll_back_units(&held.key, &[held.number]);
+                self.roll_back_without(&held.key, held.number);
             }
         }
     }
@@ -420,23 +420,24 @@ impl Applier<'_> {
         for number in self.equivalents(key, from) {
             self.record_mut(key, number)?.left = Some(departure);
         }
+        self.record_undone(key, from, to);
         let restored = self.state.release(key, to)?.clone();
         let left = self.state.release(key, from)?.clone();
         // The releases from before a secret rotation have the code that is being left.
-        if !unit::has_same_code(&left, &restored) {
+        if !left.has_same_code(&restored) {
             if departure == Departure::Manual {
                 for number in self.equivalents(key, from) {
                     self.cancel_promotions_of(key, number, "rolled back");
                 }
             }
-            let units = unit::membership(self.state, key, from)
-                .into_iter()
-                .collect();
+            let unit = self.membership(key, from);
             let rotated: Vec<u64> = self
                 .state
                 .releases_of(key)
                 .filter(|row| {
-                    row.spec == left.spec && unit::is_in(self.state, key, row.number, &units)
+                    row.spec == left.spec
+                        && unit.is_some()
+                        && self.membership(key, row.number) == unit
                 })
                 .map(|row| row.number)
                 .collect();

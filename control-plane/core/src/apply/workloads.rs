@@ -8,7 +8,7 @@ use optimus_common::{DeploymentId, Name};
 
 use super::deployments::DeploymentParams;
 use super::overrides::Lineage;
-use super::side_effects::ChangeKind;
+use super::side_effects::ChangeScope;
 use super::*;
 use crate::deployments::owes_release_command;
 use crate::deployments::restore::Kept;
@@ -129,14 +129,19 @@ impl Applier<'_> {
             self.record_file(&item);
             if has_changed {
                 deployments.push(id);
-                if is_deploy && uploaded.is_some() && item.spec.database.is_none() {
+                let is_image =
+                    self.state.supports(Feature::Changes) && item.spec.container().is_some();
+                if is_deploy && (uploaded.is_some() || is_image) && item.spec.database.is_none() {
                     unit.push(item.key);
                 }
             } else {
                 unchanged.push(item.key);
             }
         }
-        self.record_unit(&unit, &unchanged);
+        match self.state.supports(Feature::Changes) {
+            true => self.rejoin_deploy(&unit, &unchanged),
+            false => self.record_unit(&unit, &unchanged),
+        }
         ApplyResult::Deployed {
             index: self.index,
             deployments,
@@ -241,11 +246,12 @@ impl Applier<'_> {
                     .clone()
             });
             let commit = self.pipeline_commit(&key).or(commit);
-            if let Some(release) = self.state.releases.get_mut(&(key, newest)) {
+            if let Some(release) = self.state.releases.get_mut(&(key.clone(), newest)) {
                 let release = Arc::make_mut(release);
                 release.origin = origin;
                 release.commit = commit;
             }
+            self.record_promoted_commit(&key, newest);
         }
         result
     }
@@ -288,7 +294,7 @@ impl Applier<'_> {
                 return false;
             }
             if same_spec
-                && (!workload.stopped || self.stays_stopped(workload, ChangeKind::Deploy))
+                && (!workload.stopped || self.stays_stopped(workload, ChangeScope::Deploy))
                 && workload.replicas == replicas
                 && (settled || in_progress)
             {
@@ -344,7 +350,11 @@ impl Applier<'_> {
             },
             overrides,
         };
-        let kind = ChangeKind::of(&release);
+        let kind = ChangeScope::of(&release);
+        let change = Some(match kind {
+            ChangeScope::Deploy if edit_of.is_none() => ChangeKind::Deploy,
+            _ => ChangeKind::Edit,
+        });
         self.state
             .releases
             .insert((item.key.clone(), number), Arc::new(release));
@@ -383,6 +393,7 @@ impl Applier<'_> {
                     from: None,
                     from_copies,
                     trigger: DeploymentTrigger::Deploy,
+                    change,
                 },
             );
             return true;
@@ -396,7 +407,7 @@ impl Applier<'_> {
                 Reason::Superseded { by: number },
             );
         }
-        let from = self.rollback_release(&workload);
+        let from = rollout_fallback(self.state, &workload);
         let from_copies = self.rollback_replicas(&workload);
         workload.replicas = replicas;
         self.start_change(
@@ -407,6 +418,7 @@ impl Applier<'_> {
                 from,
                 from_copies,
                 trigger: DeploymentTrigger::Deploy,
+                change,
             },
             kind,
         );
@@ -442,6 +454,7 @@ impl Applier<'_> {
                     from: None,
                     from_copies,
                     trigger: DeploymentTrigger::Deploy,
+                    change: Some(ChangeKind::Retry),
                 },
             );
             return self.done();
@@ -459,6 +472,10 @@ impl Applier<'_> {
         if !force_restart && secrets == current.secrets {
             return self.unchanged();
         }
+        let change = Some(match secrets == current.secrets {
+            true => ChangeKind::Restart,
+            false => ChangeKind::Rotate,
+        });
         let fresh = force_restart || current.secrets_require_restart(&current.spec, &secrets);
         // A restart picks up changed URLs. It keeps the old ones if it cannot, and in a release that has no bindings.
         let rebinds = force_restart && !current.spec.bindings.is_empty();
@@ -480,7 +497,7 @@ impl Applier<'_> {
         self.state
             .releases
             .insert((key.clone(), number), Arc::new(release));
-        let from = self.rollback_release(&workload);
+        let from = rollout_fallback(self.state, &workload);
         let from_copies = self.rollback_replicas(&workload);
         let trigger = match self.is_release_unproven(&workload) {
             true => DeploymentTrigger::Deploy,
@@ -499,10 +516,11 @@ impl Applier<'_> {
             from,
             from_copies,
             trigger,
+            change,
         };
         match force_restart {
             true => self.start_deployment(&mut workload, params),
-            false => self.start_change(&mut workload, params, ChangeKind::Settings),
+            false => self.start_change(&mut workload, params, ChangeScope::Settings),
         }
         self.put_workload(workload);
         self.done()
@@ -510,7 +528,7 @@ impl Applier<'_> {
 
     /// Returns whether the target release has not yet passed its canary, blue-green switch or release command.
     /// Restarting its replicas must not bypass these, so it counts as a new deploy.
-    fn is_release_unproven(&self, workload: &Workload) -> bool {
+    pub(super) fn is_release_unproven(&self, workload: &Workload) -> bool {
         let newest = workload
             .deployment
             .and_then(|id| self.state.deployments.get(&id));
@@ -610,6 +628,7 @@ impl Applier<'_> {
                     from: None,
                     from_copies,
                     trigger,
+                    change: Some(ChangeKind::Scale),
                 },
             );
         }
@@ -708,6 +727,7 @@ impl Applier<'_> {
                 from,
                 from_copies,
                 trigger,
+                change: Some(ChangeKind::Edit),
             },
         );
         self.put_workload(workload);

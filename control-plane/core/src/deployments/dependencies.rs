@@ -8,7 +8,6 @@ use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{Reason, Timestamp, WorkloadKey};
 
 use super::migrations::{Unmigrated, unmigrated};
-use super::unit::has_same_code;
 use super::{RESTARTS_MAX, serving_replicas};
 use crate::scheduler::{self, daemon_nodes};
 use crate::state::{Deployment, DeploymentTrigger, Feature, JobRun, Release, RunPhase, State};
@@ -56,7 +55,7 @@ fn is_irrelevant(state: &State, release: &Release, dependency: &WorkloadKey) -> 
     if is_rollback {
         return runs_once || roll_back_together(ours, theirs);
     }
-    runs_once && is_edit && theirs.created_at < ours.created_at && has_same_code(stable, release)
+    runs_once && is_edit && theirs.created_at < ours.created_at && stable.has_same_code(release)
 }
 
 /// Returns whether a service is stopped, and is of the kind that may exit for good.

@@ -9,8 +9,7 @@ use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{Name, Span, WorkloadKey};
 
 use super::RELEASE_STEP_MARGIN;
-use super::unit::{has_same_code, unit_of};
-use crate::state::{Deployment, DeploymentTrigger, Release, RunPhase, State};
+use crate::state::{Deployment, DeploymentTrigger, EnvironmentKey, Release, RunPhase, State};
 
 /// A migration that holds a release back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,11 +38,11 @@ fn unfinished_origin<'a>(state: &'a State, release: &'a Release) -> Option<&'a R
         .deployments_of(key)
         .rev()
         .filter_map(|row| deployed_release(state, row))
-        .find(|row| row.number <= release.number && has_same_code(row, release))?;
+        .find(|row| row.number <= release.number && row.has_same_code(release))?;
     let is_live = workload
         .stable
         .and_then(|stable| state.release(key, stable))
-        .is_some_and(|stable| stable.number >= origin.number && has_same_code(stable, origin));
+        .is_some_and(|stable| stable.number >= origin.number && stable.has_same_code(origin));
     (!is_live && current.trigger != DeploymentTrigger::Rollback).then_some(origin)
 }
 
@@ -55,7 +54,7 @@ fn migration<'a>(
 ) -> Option<&'a Release> {
     let origin = unfinished_origin(state, release)?;
     let at = origin.created_at;
-    let unit = |row: &Release| state.release_record(&row.key, row.number)?.unit;
+    let unit = |row: &Release| state.unit_of(&row.key, row.number);
     let theirs = state.deployments_of(dependency).rev().find_map(|row| {
         let theirs = deployed_release(state, row)?;
         let is_same_deploy =
@@ -75,7 +74,8 @@ fn migrates(release: &Release) -> bool {
 
 /// Returns the workloads in `after` whose migration was deployed with `release`, but not yet in the environment `to`.
 pub fn missing_in<'a>(state: &State, release: &'a Release, to: &Name) -> Vec<&'a Name> {
-    let unit = unit_of(state, release);
+    let state = &*state.with_changes(|it| *it == EnvironmentKey::for_workload(&release.key));
+    let unit = state.unit_of(&release.key, release.number);
     let is_missing = |name: &&Name| {
         let source = WorkloadKey {
             workload: Name::clone(name),
@@ -85,9 +85,8 @@ pub fn missing_in<'a>(state: &State, release: &'a Release, to: &Name) -> Vec<&'a
             environment: to.clone(),
             ..source.clone()
         };
-        let wanted = state.releases_of(&source).filter(|row| {
-            (unit.is_some() && unit_of(state, row) == unit) || row.created_at == release.created_at
-        });
+        let wanted = (state.releases_of(&source))
+            .filter(|row| unit.is_some() && state.unit_of(&source, row.number) == unit);
         let wanted = wanted.last().filter(|row| migrates(row));
         let Some((wanted, current)) = wanted.zip(state.workload(&target)) else {
             return false;
@@ -98,7 +97,7 @@ pub fn missing_in<'a>(state: &State, release: &'a Release, to: &Name) -> Vec<&'a
         !succeeded
             .chain([current.release])
             .filter_map(|number| state.release(&target, number))
-            .any(|row| has_same_code(row, wanted))
+            .any(|row| row.has_same_code(wanted))
     };
     release
         .spec
@@ -152,7 +151,7 @@ pub(super) fn unmigrated(
     // A newer deploy replaces the migration. A restart or an edit of the previous code does not.
     let attempts = state.deployments_of(dependency).filter(|row| {
         let has_migration = state.release(dependency, row.release).is_some_and(|other| {
-            has_same_code(other, wanted) && other.spec.update.release == wanted.spec.update.release
+            other.has_same_code(wanted) && other.spec.update.release == wanted.spec.update.release
         });
         row.release >= wanted.number
             && row.trigger != DeploymentTrigger::Rollback

@@ -31,12 +31,11 @@ pub(crate) mod readiness;
 mod release_step;
 mod responses;
 pub(crate) mod restore;
+pub mod rollback;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod startup;
 mod step;
-pub mod unit;
-pub(crate) mod unit_report;
 pub mod watch;
 
 pub(crate) use dependencies::{awaited_dependency, has_dependency_outage};

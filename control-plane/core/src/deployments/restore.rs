@@ -19,6 +19,16 @@ pub(crate) enum Kept {
     Settings,
 }
 
+impl Kept {
+    /// Returns what a user's rollback keeps.
+    pub(crate) fn on_request(is_code_only: bool) -> Self {
+        match is_code_only {
+            true => Kept::Settings,
+            false => Kept::Protection,
+        }
+    }
+}
+
 /// The fields that say how to start and reach one version of a program, and so return with its code.
 const CODE_FIELDS: [&str; 10] = [
     "before",

@@ -6,14 +6,14 @@ mod tests;
 pub mod text;
 
 use optimus_common::model::alerts::{Alert, AlertState};
-use optimus_common::model::notifications::{ReceiverRoute, ReceiverSettings};
+use optimus_common::model::notifications::ReceiverSettings;
 
-use crate::state::State;
+use crate::state::{Receiver, State};
 
-/// Returns the active alerts on a route that have had a transition.
+/// Returns the active alerts of a receiver that have had a transition.
 pub fn announced_alerts<'a>(
     state: &'a State,
-    route: &'a ReceiverRoute,
+    receiver: &'a Receiver,
 ) -> impl Iterator<Item = &'a Alert> {
     let announced = state
         .alerts
@@ -21,7 +21,7 @@ pub fn announced_alerts<'a>(
         .values()
         .filter(|row| row.announced.is_some())
         .map(|row| &row.alert);
-    announced.filter(|alert| alert.state != AlertState::Pending && route.matches(alert))
+    announced.filter(|alert| alert.state != AlertState::Pending && receiver.wants(alert))
 }
 
 /// Returns the base URL of links to the console. `server` is the server that sends the notification, which is known to

@@ -162,7 +162,6 @@ impl Queue {
         receiver: &'a Receiver,
         now: Timestamp,
     ) -> Vec<Entry<'a>> {
-        let route = &receiver.settings.route;
         let mut entries: BTreeMap<&str, Entry<'a>> = BTreeMap::new();
         for (&number, transition) in state
             .alerts
@@ -192,7 +191,7 @@ impl Queue {
                 !self.handled.contains_key(&alert.id)
                     && state.alerts.silenced_until(alert, now).is_none()
             };
-            for alert in announced_alerts(state, route).filter(is_wanted) {
+            for alert in announced_alerts(state, receiver).filter(is_wanted) {
                 entries.entry(&alert.id).or_insert(Entry {
                     first: 0,
                     last: 0,
@@ -203,6 +202,7 @@ impl Queue {
             }
         }
         let mut entries: Vec<Entry<'a>> = entries.into_values().collect();
+        entries.retain(|entry| !is_repeat(state, receiver, entry.alert));
         entries.sort_by_key(|entry| entry.first);
         entries
     }
@@ -223,6 +223,25 @@ impl Queue {
         self.handled
             .retain(|id, number| *number > floor || syncing.contains(id.as_str()));
     }
+}
+
+/// Returns whether a chat or an inbox hears of an alert's failed change through an earlier alert. Programs get them all.
+fn is_repeat(state: &State, receiver: &Receiver, alert: &Alert) -> bool {
+    use ReceiverKind::{Discord, Email, Slack};
+    fn failed_change(alert: &Alert) -> Option<&String> {
+        let change = alert
+            .change
+            .as_ref()
+            .filter(|_| alert.announcement.is_none());
+        change.map(|change| &change.id)
+    }
+    let Some(id) = failed_change(alert) else {
+        return false;
+    };
+    let mut alerts = state.alerts.transitions.values().map(|row| &row.alert);
+    matches!(receiver.settings.kind, Slack | Discord | Email)
+        && (alerts.find(|other| failed_change(other) == Some(id) && receiver.wants(other)))
+            .is_some_and(|first| first.id != alert.id)
 }
 
 /// Returns the number of the newest transition that is no longer in the log.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use optimus_common::alert::Severity;
 use optimus_common::model::notifications::ReceiverKind;
+use optimus_common::model::notifications::ReceiverRoute;
 use optimus_common::{Name, Span, Timestamp};
 
 use super::queue::{Next, Notification, Queue, SEPARATE_GROUPS_MAX};
@@ -46,6 +47,9 @@ fn alert(subject: &str, group: &str) -> Alert {
         ended_at: None,
         acknowledged: None,
         silenced_until: None,
+        change: None,
+        preview: false,
+        announcement: None,
     }
 }
 
@@ -107,6 +111,7 @@ impl Fixture {
             sealed,
             host: "chat.example".into(),
             settings: Box::new(settings),
+            topics: Default::default(),
             data_key,
         });
         self.queue = Queue::default();

@@ -13,7 +13,7 @@ pub const DISCORD_MAX: usize = 2000;
 pub const SLACK_MAX: usize = 4000;
 /// Maximum number of alerts listed in an e-mail.
 const MAIL_ALERTS_MAX: usize = 100;
-const TITLE_MAX: usize = 200;
+const TITLE_MAX: usize = 250;
 const LINE_MAX: usize = 350;
 const NEXT_STEP_MAX: usize = 600;
 const LINK_MAX: usize = 600;
@@ -76,14 +76,32 @@ fn label(alert: &Alert) -> &'static str {
     }
 }
 
-fn describe(alert: &Alert) -> String {
-    format!(
-        "[{}] {} on {}: {}",
-        label(alert),
-        alert.rule,
-        alert.subject,
-        alert.summary
-    )
+/// Returns the sentence about an alert's change, as long as it is true.
+fn change_title(alert: &Alert) -> Option<&str> {
+    let change = alert
+        .change
+        .as_ref()
+        .filter(|_| alert.state != AlertState::Resolved)?;
+    Some(&change.title)
+}
+
+/// Returns an alert's line. It does not repeat what the title says about the change of the only alert.
+fn describe(alert: &Alert, is_alone: bool) -> String {
+    let Alert {
+        rule,
+        subject,
+        summary,
+        ..
+    } = alert;
+    let cause = match &alert.workload {
+        Some(workload) => format!("{workload}: {summary}"),
+        None => summary.clone(),
+    };
+    match change_title(alert) {
+        Some(_) if is_alone => cause,
+        Some(title) => format!("[{}] {title}; {cause}", label(alert)),
+        None => format!("[{}] {rule} on {subject}: {summary}", label(alert)),
+    }
 }
 
 pub fn link(console_url: &str, alert: &Alert) -> String {
@@ -101,13 +119,10 @@ pub fn title(notification: &Notification) -> String {
         1 => " and 1 more alert".to_owned(),
         more => format!(" and {more} more alerts"),
     };
+    let about = format!("{} on {}", lead.rule, lead.subject);
+    let about = change_title(lead).unwrap_or(&about);
     one_line(
-        &format!(
-            "[{}] {} on {}{more}",
-            label(lead).to_uppercase(),
-            lead.rule,
-            lead.subject
-        ),
+        &format!("[{}] {about}{more}", label(lead).to_uppercase()),
         TITLE_MAX,
     )
 }
@@ -145,7 +160,7 @@ fn chat(
         .then(|| MISSED_NOTICE.to_owned())
         .into_iter()
         .collect();
-    if lead.state != AlertState::Resolved {
+    if lead.state != AlertState::Resolved && !lead.next_step.is_empty() {
         footer.push(clean(
             &format!("Next step: {}", lead.next_step),
             NEXT_STEP_MAX,
@@ -155,7 +170,10 @@ fn chat(
     let footer = footer.join("\n");
     let mut text = clean(&title(notification), TITLE_MAX) + "\n";
     for (listed, alert) in alerts.iter().enumerate() {
-        let line = format!("- {}\n", clean(&describe(alert), LINE_MAX));
+        let line = format!(
+            "- {}\n",
+            clean(&describe(alert, alerts.len() == 1), LINE_MAX)
+        );
         if text.len() + line.len() + OMITTED_LINE_MAX + footer.len() > max {
             text += &format!("- and {} more\n", alerts.len() - listed);
             break;
@@ -175,12 +193,13 @@ pub fn mail(notification: &Notification, console_url: &str) -> String {
         .collect();
     paragraphs.extend(alerts.iter().take(MAIL_ALERTS_MAX).map(|alert| {
         let status = match alert.ended_at {
-            Some(at) => format!("Resolved: {at}"),
-            None => one_line(&format!("Next step: {}", alert.next_step), NEXT_STEP_MAX),
+            Some(at) => format!("Resolved: {at}\n"),
+            None if alert.next_step.is_empty() => String::new(),
+            None => one_line(&format!("Next step: {}", alert.next_step), NEXT_STEP_MAX) + "\n",
         };
         format!(
-            "{}\nStarted: {}\n{status}\n{}",
-            one_line(&describe(alert), SLACK_MAX),
+            "{}\nStarted: {}\n{status}{}",
+            one_line(&describe(alert, alerts.len() == 1), SLACK_MAX),
             alert.started_at,
             link(console_url, alert)
         )

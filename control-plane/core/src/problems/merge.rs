@@ -76,8 +76,14 @@ impl Health<'_> {
                 None => uncovered.push(alert),
             }
         }
+        super::changes::fold(self.state, subject, &mut problems);
         let mut problems = merge_symptoms(problems);
         problems.extend(uncovered);
+        if let AlertSubject::Workload(key) = subject {
+            for problem in &mut problems {
+                problem.preview = self.state.is_preview(&key.project, &key.environment);
+            }
+        }
         problems.sort_by_key(|problem| Reverse(problem.severity));
         problems
     }
@@ -116,6 +122,7 @@ fn from_alert(alert: Alert) -> Problem {
         next_step: alert.next_step,
         since: Some(alert.started_at),
         alerts: vec![alert.id],
+        preview: alert.preview,
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod backups;
 mod certificates;
+mod changes;
 mod cluster;
 pub mod codes;
 mod crashes;
@@ -44,6 +45,7 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
 use optimus_common::{Name, Reason, Timestamp, WorkloadKey};
 
+pub(crate) use self::changes::alerted_change;
 pub use self::cluster::lost_artifacts;
 pub(crate) use self::crashes::crash_loop;
 pub(crate) use self::live_alerts::next_step_for;

@@ -53,7 +53,7 @@ pub(super) fn problem(observation: Option<&Observation>, row: &Workload) -> Opti
 }
 
 /// The exception comes last and keeps its label, so the API hides it from users without the `logs` permission.
-fn quote(error: &NewError) -> String {
+pub(crate) fn quote(error: &NewError) -> String {
     let mut summary = error.summary.clone();
     summary.truncate(QUOTE_BYTES_MAX);
     match error.count {

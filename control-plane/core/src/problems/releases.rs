@@ -8,7 +8,7 @@ use optimus_common::{Reason, Span};
 use super::readiness::why_never_started;
 use super::{Health, WorkloadFacts, codes, symptom};
 use crate::deployments::preflight;
-use crate::deployments::unit_report::{not_returned_with, returned_with, rolled_back_with};
+use crate::deployments::rollback::{not_returned_with, returned_with, rolled_back_with};
 use crate::state::{Deployment, DeploymentTrigger, Release, State, Verdict, Workload};
 
 /// A failed deployment that left the previous release running becomes a notice after this time.
@@ -30,7 +30,12 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
     if !never_started && (last.aborted || row.stopped || has_recovered) {
         return None;
     }
+    // A branch whose last commit is not live stays a problem.
+    let is_pushed = (health.state.change_of(last))
+        .and_then(|(number, _)| health.state.change(&row.key, number))
+        .is_some_and(|change| change.run.is_some());
     let is_past = last.release != row.release
+        && !is_pushed
         && last
             .ended_at
             .is_some_and(|at| health.now.since(at) >= FAILURE_RECENT);

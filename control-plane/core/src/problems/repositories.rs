@@ -20,7 +20,13 @@ pub(super) fn problems(state: &State, repository: &Repository) -> Vec<Problem> {
             .as_ref()
             .map(|reason| format!(": {reason}"))
             .unwrap_or_default();
-        let summary = format!("run {} of {} failed{cause}", run.number, run.git_ref);
+        let commit = (run.commit.as_ref())
+            .map(|commit| format!(" at {} by {}", commit.short(), commit.author))
+            .unwrap_or_default();
+        let summary = format!(
+            "run {} of {} failed{commit}{cause}",
+            run.number, run.git_ref
+        );
         let next_step = format!("optimus pipelines show {} -p {project}", run.number);
         found.push(warning(
             codes::PIPELINE_FAILED,
@@ -78,9 +84,9 @@ fn is_deployed(state: &State, run: &PipelineRun, environment: &Name) -> bool {
         })
 }
 
-/// Returns the newest failed run of a deployed ref that no later run has made up for. The deployed refs are the
+/// Returns the newest failed run of a deployed ref that no later run or change has made up for. The deployed refs are the
 /// connected branch and those that last deployed to an environment. All tags count as one ref.
-fn failed_run<'a>(state: &'a State, repository: &Repository) -> Option<&'a PipelineRun> {
+pub(super) fn failed_run<'a>(state: &'a State, repository: &Repository) -> Option<&'a PipelineRun> {
     use PipelineStatus::{Failed, Succeeded, Waiting};
     let project = &repository.project;
     let connected = GitRef::Branch {
@@ -102,7 +108,7 @@ fn failed_run<'a>(state: &'a State, repository: &Repository) -> Option<&'a Pipel
         decided.rfind(|run| run.git_ref == *git_ref || (is_tag(git_ref) && is_tag(&run.git_ref)))
     });
     latest
-        .filter(|run| run.status == Failed)
+        .filter(|run| run.status == Failed && !super::changes::is_made_up_for(state, run))
         .max_by_key(|run| run.number)
         .map(|run| &**run)
 }

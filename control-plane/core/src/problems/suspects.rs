@@ -84,7 +84,6 @@ pub(super) fn of_client<'a>(
     blame: &Blame,
 ) -> Vec<Suspect<'a>> {
     let record_of = |row: &Workload| state.release_record(&row.key, row.release);
-    let unit_of = |row: &Workload| record_of(row)?.unit;
     let services = match blame {
         Blame::Dependency {
             key,
@@ -100,7 +99,7 @@ pub(super) fn of_client<'a>(
     };
     let suspects = services.into_iter().filter_map(|(key, release, baseline)| {
         let service: &Workload = state.workload(key).filter(|row| !row.stopped)?;
-        let is_same_unit = unit_of(client).is_some() && unit_of(client) == unit_of(service);
+        let is_same_unit = state.are_deployed_together(&client.key, key);
         let (release, to) = match state.are_equivalent(key, service.release, release) {
             true if is_same_unit => (service.release, None),
             true => (

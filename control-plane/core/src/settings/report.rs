@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::edit::get;
 use super::toml::{assignments, inline, lines};
 use super::{build_warnings, values};
-use crate::deployments::unit;
+use crate::deployments::rollback;
 use crate::state::{Deployment, DeploymentTrigger, Release, State, VolumeKey, Workload};
 
 /// Maximum number of changed fields in a report.
@@ -366,10 +366,11 @@ fn unfinished_rollback(state: &State, workload: &Workload) -> Vec<String> {
             held.release
         )
     });
-    let others = unit::left_in_place(state, key).map(|(_, members)| {
-        let names: Vec<&str> = (members.iter())
-            .filter(|member| member.target.is_ok())
-            .map(|member| member.workload.key.workload.as_str())
+    let plan = rollback::plan_deploy(state, workload, false);
+    let others = plan.has_returned.then(|| {
+        let names: Vec<&str> = (plan.others.iter())
+            .filter(|step| step.target.is_ok())
+            .map(|step| step.key.workload.as_str())
             .collect();
         format!(
             "leaves {} on the newer code of the same deploy; to include them, run `optimus rollback {key} --all`",
@@ -394,10 +395,10 @@ pub fn stop_report(state: &State, key: &WorkloadKey) -> Option<ChangeReport> {
     let mut removals = vec![format!(
         "cancels the held deployment of release {release}; deploy again to request a new one"
     )];
-    removals.extend(unit::held_with(state, key).iter().map(|other| {
+    removals.extend(rollback::held_with(state, key).iter().map(|other| {
         format!(
             "also cancels the held deployment of {}, from the same deploy",
-            other.key.workload
+            other.workload
         )
     }));
     Some(ChangeReport {
@@ -413,12 +414,10 @@ pub fn cancelled_rollout(state: &State, before: &Workload) -> Option<String> {
         .workload(key)
         .filter(|row| row.stopped && row.release != before.release)?
         .release;
-    let units = unit::membership(state, key, before.release)
-        .into_iter()
-        .collect();
-    let ahead: Vec<&str> = (state.workloads_in(&key.project, &key.environment))
-        .filter(|other| unit::is_in(state, &other.key, other.release, &units))
-        .map(|other| other.key.workload.as_str())
+    let plan = rollback::plan_deploy(state, state.workload(key)?, false);
+    let ahead: Vec<&str> = (plan.others.iter())
+        .filter(|step| plan.has_returned && step.target.is_ok())
+        .map(|step| step.key.workload.as_str())
         .collect();
     let mut text = format!(
         "cancels the rollout of release {}, so release {next} will start",
@@ -460,8 +459,8 @@ fn aborted_unit(state: &State, workload: &Workload) -> Option<String> {
     let deployment = state
         .deployments
         .get(&workload.deployment?)
-        .filter(|row| row.aborted && !row.phase.is_final() && unit::delivers_unit(state, row))?;
-    let others = crate::deployments::unit_report::rolled_back_with(state, deployment).join(", ");
+        .filter(|row| row.aborted && !row.phase.is_final())?;
+    let others = rollback::rolled_back_with(state, deployment).join(", ");
     (!others.is_empty()).then(|| format!("also rolls back {others}, from the same deploy"))
 }
 

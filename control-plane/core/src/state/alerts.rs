@@ -139,4 +139,6 @@ pub enum AlertStep {
     Set(AlertKey, Box<Alert>),
     /// Resolves an alert. One that was only pending leaves no record.
     End(AlertKey),
+    /// Adds an announcement to the transitions.
+    Announce(Box<Alert>),
 }

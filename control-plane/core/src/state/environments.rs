@@ -51,6 +51,12 @@ impl State {
         self.rules_of(key).is_some_and(|rules| rules.protected)
     }
 
+    /// Returns whether an environment is the preview of a pull request.
+    pub fn is_preview(&self, project: &Name, environment: &Name) -> bool {
+        (self.pipelines.previews.values())
+            .any(|row| row.project == *project && row.environment == *environment)
+    }
+
     /// Returns the rules of the workload's environment.
     pub fn rules_of(&self, key: &WorkloadKey) -> Option<&EnvironmentRules> {
         self.environments

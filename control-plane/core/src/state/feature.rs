@@ -209,6 +209,8 @@ features! {
     BuildCauses = 9;
     /// Build output is stored as layers, and old releases make room on a full disk.
     Layers = 9;
+    /// Changes are stored, one planner answers every rollback, and receivers can announce deploys.
+    Changes = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

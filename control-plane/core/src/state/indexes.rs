@@ -256,6 +256,7 @@ impl State {
             return;
         }
         self.verdicts.remove(key);
+        self.remove_members(key, |_| true);
         self.pending_rollbacks.remove(key);
         self.indexes.claims.set(key, BTreeSet::new());
         let environment = EnvironmentKey::for_workload(key);

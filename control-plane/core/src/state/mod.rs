@@ -16,6 +16,7 @@ mod backup_rescan;
 mod backups;
 mod builds;
 pub mod ca_rotation;
+mod changes;
 pub(crate) mod claims;
 mod cluster;
 pub mod command;
@@ -87,6 +88,7 @@ pub use ca_rotation::{
     CaRotationState, ClusterMember, OVERLAP_BOUNDS, OVERLAP_DEFAULT, Rewrap, Rotation,
     RotationPhase,
 };
+pub use changes::*;
 pub use cluster::*;
 pub use command::{
     ApplyResult, Command, CommandError, DeployItem, DeploymentAction, DeploymentStep,

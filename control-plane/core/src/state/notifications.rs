@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use optimus_common::model::alerts::{Alert, AlertState};
-use optimus_common::model::notifications::{DroppedMessages, ReceiverSettings};
+use optimus_common::model::notifications::{DroppedMessages, ReceiverSettings, ReceiverTopics};
 use optimus_common::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,8 @@ pub struct Receiver {
     /// Host of the URL, for display.
     pub host: String,
     pub settings: ReceiverSettings,
+    #[serde(default, skip_serializing_if = "ReceiverTopics::is_default")]
+    pub topics: ReceiverTopics,
     /// Index at which the receiver was configured. Delivery results for an earlier revision are ignored.
     pub revision: u64,
     pub changed_at: Timestamp,
@@ -37,10 +39,14 @@ pub struct Receiver {
 }
 
 impl Receiver {
+    /// Returns whether an alert or an announcement is on the receiver's route, and among its topics.
+    pub fn wants(&self, alert: &Alert) -> bool {
+        self.settings.route.matches(alert) && self.topics.matches(alert)
+    }
+
     /// Returns whether the receiver gets the transition `number`, which led to `alert`.
     pub(crate) fn accepts(&self, number: u64, alert: &Alert) -> bool {
-        let is_routed = self.rerouted_after.is_none_or(|last| number > last)
-            && self.settings.route.matches(alert);
+        let is_routed = self.rerouted_after.is_none_or(|last| number > last) && self.wants(alert);
         is_routed
             || (alert.state == AlertState::Resolved && self.owed_resolutions.contains(&alert.id))
     }
@@ -85,6 +91,8 @@ pub enum ReceiverChange {
         sealed: Arc<SecretVersion>,
         host: String,
         settings: Box<ReceiverSettings>,
+        #[serde(default, skip_serializing_if = "ReceiverTopics::is_default")]
+        topics: ReceiverTopics,
         /// The data key that encrypts the URL.
         #[serde(rename = "vault")]
         data_key: WrappedDataKey,

@@ -142,6 +142,12 @@ pub struct State {
     /// The workloads that have yet to follow the rollback of another one of their deploy.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub pending_rollbacks: OrdMap<WorkloadKey, Arc<super::PendingRollback>>,
+    /// The changes of each environment, by number. A change is removed with its last member.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub changes: OrdMap<(EnvironmentKey, u64), Arc<super::Change>>,
+    /// The part that each workload had in a change, by the number of that change.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub change_members: OrdMap<(WorkloadKey, u64), Arc<super::Member>>,
     /// The volume that each mount source of an environment's Compose files got.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub volume_sources: OrdMap<super::EnvironmentKey, Arc<Vec<optimus_common::spec::VolumeSource>>>,

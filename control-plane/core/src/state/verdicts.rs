@@ -54,8 +54,12 @@ pub struct ReleaseRecord {
     /// It has responded only with 404, although its baseline served requests.
     pub finds_nothing: bool,
     pub left: Option<Departure>,
-    /// Identifies the deploy that built it together with other workloads, by the log index of that deploy.
+    /// The number of the change that deployed its code. Before cluster version 9, this is the log index of that deploy,
+    /// and only a release that the deploy itself built has it.
     pub unit: Option<u64>,
+    /// Its settings were edited after that deploy.
+    #[serde(skip_serializing_if = "super::tables::is_false")]
+    pub is_edited: bool,
     /// For a job, the earlier release whose runs count for this one, because only settings have changed since.
     pub runs_from: Option<u64>,
     /// The release that a rollback made this one from, by adding the settings that it kept.
@@ -249,6 +253,14 @@ impl State {
         let row = self.deployments.get(&self.workload(key)?.deployment?)?;
         let is_change = !self.are_equivalent(key, row.from_release?, row.release);
         (is_change && !row.phase.is_final()).then_some(row)
+    }
+
+    /// Returns whether the new replicas of a running blue-green deployment have all the traffic.
+    pub(crate) fn has_switched(&self, deployment: &super::Deployment) -> bool {
+        self.supports(Feature::Verdicts)
+            && deployment.strategy == optimus_common::spec::Strategy::BlueGreen
+            && deployment.phase.is_forward()
+            && deployment.weight == Some(100)
     }
 
     /// Returns whether a deployment starts its workload on restored data, for a restore that is still waiting for the

@@ -135,6 +135,18 @@ impl Release {
         self.spec == other.spec && self.secrets == other.secrets
     }
 
+    /// Returns whether both releases run the same upload or image with the same command.
+    pub fn has_same_code(&self, other: &Release) -> bool {
+        let (own, other) = (&self.spec, &other.spec);
+        if own.is_rebuild_of(other) {
+            return own.run == other.run;
+        }
+        own.artifact == other.artifact
+            && own.run == other.run
+            && own.container().map(|c| (&c.image, &c.declared))
+                == other.container().map(|c| (&c.image, &c.declared))
+    }
+
     /// Returns whether a replica of this release must restart to get the secret versions `secrets` of `spec`.
     pub fn secrets_require_restart(
         &self,

@@ -349,6 +349,7 @@ fn receiver_that_fails_or_rejects_its_deliveries_alerts() {
         }),
         host: "pager.test".into(),
         settings: Box::new(settings),
+        topics: Default::default(),
         data_key: WrappedDataKey {
             id: vec![1],
             key_sealed: vec![1],

@@ -32,6 +32,7 @@ mod blame;
 mod build_variables;
 mod builds;
 mod ca_rotation;
+mod changes;
 mod clocks;
 mod council;
 mod crash_loops;
@@ -188,6 +189,10 @@ struct World {
 
 impl World {
     fn new(nodes: usize) -> Self {
+        Self::at_version(nodes, LEVEL)
+    }
+
+    fn at_version(nodes: usize, version: u32) -> Self {
         let mut world = World {
             state: State::default(),
             now: Timestamp(1_000_000),
@@ -217,7 +222,7 @@ impl World {
             server,
             key_fingerprint: vec![1],
         });
-        world.apply(Command::RaiseVersion { to: LEVEL });
+        world.apply(Command::RaiseVersion { to: version });
         let token = TokenId(id(2));
         let expires_at = world.now + Span::secs(60);
         world.apply(Command::CreateToken {

@@ -4,7 +4,7 @@ use optimus_common::environment::EnvironmentRules;
 
 use super::verdicts::{awaiting_promotion, deploy_upload, version};
 use super::*;
-use crate::deployments::unit::partly_deployed;
+use crate::deployments::rollback::partly_deployed;
 
 const NAMES: [&str; 2] = ["web", "api"];
 

@@ -668,7 +668,7 @@ fn whole_deploy_is_rolled_back_in_reverse_order() {
     let mut world = deployed_twice();
     let before = world.state.clone();
     world.deployment_action("api", DeploymentAction::RollBackDeploy { code_only: false });
-    let others = crate::view::other_rollbacks(&before, &world.state, &key("api"));
+    let others = crate::view::other_rollbacks(&before, &world.state, &key("api"), false);
     let others: Vec<_> = others
         .iter()
         .map(|other| {
@@ -723,10 +723,8 @@ fn failed_check_rejects_a_release_once() {
             .is_rejected()
     };
     assert!(is_rejected("web", 2) && !is_rejected("web", 1) && !is_rejected("api", 2));
-    let left = crate::deployments::unit_report::left_behind(
-        &world.state,
-        world.state.release(&key("web"), 2).unwrap(),
-    );
+    let left =
+        crate::deployments::rollback::not_returned_with(&world.state, &world.deployment("web"));
     assert_eq!(
         left,
         ["new, from the same deploy, was not rolled back: this is its first release"]
@@ -824,7 +822,7 @@ fn rollback_of_the_whole_deploy_completes_that_of_one_member() {
     assert!(report.removals[0].contains("leaves api on"), "{report:?}");
     world.run(20);
     let pair = ["web", "api"].map(|name| &*world.state.workloads[&key(name)]);
-    assert!(crate::deployments::unit::partly_deployed(&world.state, &pair).is_some());
+    assert!(crate::deployments::rollback::partly_deployed(&world.state, &pair).is_some());
     world.deployment_action("web", DeploymentAction::RollBackDeploy { code_only: false });
     world.run(20);
     assert_eq!(uploads(&world), [1, 1]);
@@ -847,13 +845,21 @@ fn held_deployment_does_not_hide_an_automatic_rollback() {
 fn rollback_of_a_deploy_without_a_source_names_what_stays() {
     let mut world = World::new(2);
     for number in [1, 2] {
-        world.deploy("web", version(number));
-        world.deploy("api", version(number));
+        let items = ["web", "api"].map(|name| DeployItem {
+            key: key(name),
+            spec: Arc::new(version(number)),
+            source: None,
+            file: None,
+            deployment: DeploymentId(world.next_id()),
+        });
+        world.apply(Command::Deploy {
+            items: items.into(),
+        });
         world.run(20);
     }
     let before = world.state.clone();
     world.deployment_action("web", DeploymentAction::RollBackDeploy { code_only: false });
-    let others = crate::view::other_rollbacks(&before, &world.state, &key("web"));
+    let others = crate::view::other_rollbacks(&before, &world.state, &key("web"), false);
     assert!(
         others[0].key == key("api") && others[0].left_alone.is_some(),
         "{others:?}"
@@ -880,7 +886,7 @@ fn partial_rollback_is_remembered_through_a_restart_and_a_repeated_deploy() {
         }
         world.run(20);
         let pair = ["web", "api"].map(|name| &*world.state.workloads[&key(name)]);
-        let mixed = crate::deployments::unit::partly_deployed(&world.state, &pair);
+        let mixed = crate::deployments::rollback::partly_deployed(&world.state, &pair);
         assert_eq!(mixed.is_none(), repeats_deploy);
         world.deployment_action("web", DeploymentAction::RollBackDeploy { code_only: false });
         world.run(20);
@@ -1151,7 +1157,7 @@ fn rotation_after_a_bad_deploy_neither_splits_nor_restores_it() {
 fn unfinished_deploy_is_detected_and_aborted_as_a_unit() {
     let unfinished = |world: &World| {
         let rows = ["web", "api"].map(|name| &**world.state.workload(&key(name)).unwrap());
-        crate::deployments::unit::partly_deployed(&world.state, &rows)
+        crate::deployments::rollback::partly_deployed(&world.state, &rows)
             .map(|(behind, _)| behind.key.clone())
     };
     for rotates in [false, true] {

@@ -120,7 +120,7 @@ fn also_rolled_back(state: &State, row: &Deployment) -> Vec<String> {
     let is_cause = matches!(row.phase, Failed | RollingBack | RolledBack)
         && crate::problems::needs_alert(state, row);
     match is_cause {
-        true => deployments::unit_report::returned_with(state, row),
+        true => deployments::rollback::returned_with(state, row),
         false => vec![],
     }
     .into_iter()
@@ -134,7 +134,7 @@ fn not_rolled_back(state: &State, row: &Deployment) -> Vec<String> {
         .workload(&row.key)
         .is_some_and(|workload| workload.deployment == Some(row.id));
     match is_current && (row.aborted || crate::problems::needs_alert(state, row)) {
-        true => deployments::unit_report::not_returned_with(state, row),
+        true => deployments::rollback::not_returned_with(state, row),
         false => vec![],
     }
 }

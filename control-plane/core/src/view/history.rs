@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use optimus_api_types::v1::{DeploymentChange, DeploymentPhase, SettingChange};
+use optimus_common::WorkloadKey;
 use optimus_common::spec::overrides::{Cause, copy_field};
 
 use crate::settings;
@@ -19,20 +20,43 @@ pub fn deployment_change(state: &State, row: &Deployment) -> DeploymentChange {
             state.release(&row.key, row.release).cloned(),
         ),
     };
-    let after = after.as_deref();
-    let is_first = row.release == 1 && row.trigger == DeploymentTrigger::Deploy;
+    DeploymentChange {
+        current: is_current(state, row),
+        ..describe(
+            state,
+            &row.key,
+            row.release,
+            row.trigger,
+            before,
+            after.as_deref(),
+        )
+    }
+}
+
+/// Describes the step from `before` to `after`, which is release `number`. Neither release need be retained.
+pub(super) fn describe(
+    state: &State,
+    key: &WorkloadKey,
+    number: u64,
+    trigger: DeploymentTrigger,
+    before: Option<&Arc<Release>>,
+    after: Option<&Release>,
+) -> DeploymentChange {
+    let is_first = number == 1 && trigger == DeploymentTrigger::Deploy;
     let (code_changed, fields) = match before.zip(after) {
-        _ if row.trigger == DeploymentTrigger::Scale => (false, vec![]),
+        _ if trigger == DeploymentTrigger::Scale => (false, vec![]),
         Some((before, after)) => differences(before, after),
         None => (is_first, vec![]),
     };
-    let mut parts = Vec::from_iter(action(state, row, is_first));
+    let mut parts = Vec::from_iter(
+        action(state, key, number, trigger).or(is_first.then(|| "First deploy".to_owned())),
+    );
     let commit = after.and_then(|release| release.commit.as_ref());
     // A commit can change only the project file, and a later edit keeps its commit.
-    let is_new_commit = row.trigger != DeploymentTrigger::Scale
+    let is_new_commit = trigger != DeploymentTrigger::Scale
         && before.is_some_and(|before| before.commit.as_ref() != commit);
     if let Some(origin) = after.and_then(|release| release.origin.as_ref())
-        && row.trigger == DeploymentTrigger::Deploy
+        && trigger == DeploymentTrigger::Deploy
         && before.is_none_or(|before| before.origin.as_ref() != Some(origin))
     {
         parts.push(format!(
@@ -63,7 +87,7 @@ pub fn deployment_change(state: &State, row: &Deployment) -> DeploymentChange {
         code_changed,
         fields,
         verdict: after.and_then(|release| super::releases::verdict(state, release)),
-        current: is_current(state, row),
+        current: false,
     }
 }
 
@@ -126,18 +150,22 @@ fn differences(before: &Release, after: &Release) -> (bool, Vec<SettingChange>) 
     (code_changed, fields)
 }
 
-fn action(state: &State, row: &Deployment, is_first: bool) -> Option<String> {
-    Some(match row.trigger {
+fn action(
+    state: &State,
+    key: &WorkloadKey,
+    number: u64,
+    trigger: DeploymentTrigger,
+) -> Option<String> {
+    Some(match trigger {
         DeploymentTrigger::Rollback => {
             let restored = state
-                .release_record(&row.key, row.release)
+                .release_record(key, number)
                 .and_then(|record| record.restored_from);
-            format!("Rollback to release {}", restored.unwrap_or(row.release))
+            format!("Rollback to release {}", restored.unwrap_or(number))
         }
         DeploymentTrigger::Restart => "Restart".to_owned(),
         DeploymentTrigger::Retry => "Retry".to_owned(),
         DeploymentTrigger::Scale => "Scale".to_owned(),
-        _ if is_first => "First deploy".to_owned(),
         _ => return None,
     })
 }

@@ -5,8 +5,8 @@ use optimus_api_types::v1::OtherRollback;
 use optimus_common::WorkloadKey;
 use optimus_common::spec::Kind;
 
-use crate::deployments::unit;
-use crate::state::{Feature, Release, State, Verdict};
+use crate::deployments::rollback::plan_deploy;
+use crate::state::{Feature, LeftAlone, Release, State, Verdict};
 
 pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release {
     let Release {
@@ -22,27 +22,22 @@ pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release 
         commit,
         overrides: _,
     } = row;
-    let is_current = state
-        .workload(key)
-        .is_some_and(|workload| workload.release == *number);
+    let current = state.workload(key).filter(|row| row.release == *number);
     api::Release {
         key: key.clone(),
         number: *number,
         created_at: *created_at,
-        current: is_current,
+        current: current.is_some(),
         copies: state
             .allocs_of(key)
             .filter(|alloc| alloc.release == *number && !alloc.has_ended())
             .count() as u32,
         spec: (**spec).clone(),
         verdict: verdict(state, row),
-        deployed_with: match is_current {
-            true => unit::deployed_with(state, key)
-                .iter()
-                .map(|member| member.workload.key.workload.clone())
-                .collect(),
-            false => vec![],
-        },
+        deployed_with: (current.into_iter())
+            .flat_map(|row| plan_deploy(state, row, false).others)
+            .map(|step| step.key.workload)
+            .collect(),
         secrets: secrets.clone(),
         promoted_from: origin.as_ref().map(super::origin),
         commit: commit.as_deref().cloned(),
@@ -52,26 +47,29 @@ pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release 
 }
 
 /// Describes what the rollback of a whole deploy, which led from `before` to `after`, did to the workloads beside `key`.
-pub fn other_rollbacks(before: &State, after: &State, key: &WorkloadKey) -> Vec<OtherRollback> {
-    let mut members = unit::deployed_with(before, key);
-    if members.is_empty() {
-        members = unit::deployed_beside(before, key);
-    }
-    let others = members.into_iter().map(|member| {
-        let old = member.workload;
+pub fn other_rollbacks(
+    before: &State,
+    after: &State,
+    key: &WorkloadKey,
+    is_code_only: bool,
+) -> Vec<OtherRollback> {
+    let steps = (before.workload(key).into_iter())
+        .flat_map(|row| plan_deploy(before, row, is_code_only).others);
+    let others = steps.filter_map(|step| {
+        let old = before.workload(&step.key)?;
         let returned = after
             .workload(&old.key)
             .filter(|new| new.release != old.release);
-        let left_alone = member.target.err().unwrap_or(unit::LeftAlone::Refused);
+        let left_alone = step.target.err().unwrap_or(LeftAlone::Refused);
         let deployment = returned.and_then(|new| after.deployments.get(&new.deployment?));
-        OtherRollback {
+        Some(OtherRollback {
             key: old.key.clone(),
             release: old.release,
             to: returned.map(|new| new.release),
             left_alone: returned.is_none().then(|| left_alone.to_string()),
             deployment: deployment.map(|row| super::deployment(after, row)),
             report: returned.and_then(|_| crate::settings::action_report(after, old)),
-        }
+        })
     });
     others.collect()
 }

@@ -7,7 +7,7 @@ use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{Name, Reason, WorkloadKey};
 use optimus_core::pipelines::outcome::late_failure;
 use optimus_core::state::{
-    ApplyResult, Deployment, Release, SecretKey, StageRecord, StageStep, State,
+    ApplyResult, Deployment, DeploymentTrigger, Release, SecretKey, StageRecord, StageStep, State,
 };
 use optimus_core::{ingress, problems, settings, view};
 
@@ -266,7 +266,9 @@ fn started_releases(stage: &Stage, state: &State) -> StageResult<Vec<StageReleas
                     && [Some(stage.repository.identity()), stage.run.requester()]
                         .iter()
                         .any(|requester| requester.is_some() && *requester == row.triggered_by);
-                stage.run.attempt > 1 && row.trigger == "deploy" && is_from_this_run
+                stage.run.attempt > 1
+                    && row.trigger == DeploymentTrigger::Deploy
+                    && is_from_this_run
             });
         releases.push(stage_release(
             state,

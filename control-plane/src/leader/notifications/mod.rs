@@ -208,10 +208,7 @@ async fn next_work(
         commit(store, name, row, progress, None).await;
     }
     if row.settings.kind == ReceiverKind::Alertmanager && until_periodic.is_zero() {
-        if announced_alerts(state, &row.settings.route)
-            .next()
-            .is_some()
-        {
+        if announced_alerts(state, row).next().is_some() {
             return Ok(Work::Refresh);
         }
         delivery.progress.periodic_at = monotonic + period(row);

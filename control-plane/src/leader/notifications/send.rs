@@ -38,6 +38,18 @@ pub fn check_request(request: &ReceiverRequest, local: bool) -> Result<Url, Stri
             settings.kind
         ));
     }
+    let announces = (request.topics.as_ref()).is_some_and(|topics| !topics.announce.is_empty());
+    if announces
+        && matches!(
+            settings.kind,
+            ReceiverKind::Alertmanager | ReceiverKind::Heartbeat
+        )
+    {
+        return Err(format!(
+            "`announce` does not apply to a receiver of kind `{}`",
+            settings.kind
+        ));
+    }
     let checked = match settings.kind {
         ReceiverKind::Email => {
             mail::mailboxes(settings)?;
@@ -69,6 +81,7 @@ pub fn to_request(
         url: value(url)?,
         secret: secret.map(value).transpose()?,
         settings: receiver.settings.clone(),
+        topics: Some(receiver.topics.clone()),
     })
 }
 
@@ -200,7 +213,7 @@ impl Delivery {
 
     /// Sends all active alerts to Alertmanager, `batch` in each request. A rejected request does not stop the others.
     pub(super) async fn refresh(&self, batch: usize) -> Result<(), DeliveryError> {
-        let alerts: Vec<Alert> = announced_alerts(&self.state, &self.receiver.settings.route)
+        let alerts: Vec<Alert> = announced_alerts(&self.state, &self.receiver)
             .map(|alert| self.disclose(alert))
             .collect();
         let mut outcome = Ok(());
@@ -242,6 +255,9 @@ impl Delivery {
             ended_at: None,
             acknowledged: None,
             silenced_until: None,
+            change: None,
+            preview: false,
+            announcement: None,
         };
         self.send(&Notification {
             alerts: vec![(0, alert)],

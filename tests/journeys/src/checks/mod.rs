@@ -1,5 +1,6 @@
 //! The promises that a journey checks after each action and during waits. J6 needs actions, and is in [`crate::journey`].
 
+mod changes;
 mod data;
 mod effects;
 mod health;
@@ -104,6 +105,7 @@ pub(crate) struct Checks {
     pub report: Report,
     traffic: bool,
     outage: bool,
+    changes: changes::Changes,
     effects: effects::Effects,
     rollbacks: rollbacks::Rollbacks,
     health: [health::Health; 2],
@@ -160,6 +162,8 @@ impl Checks {
             traffic: self.traffic,
             outage: self.outage,
         };
+        self.changes
+            .check(&step, driver.rollback_facts(), &mut self.report);
         self.effects.check(&step, &mut self.report);
         hosts::check(&step, &mut self.report);
         self.rollbacks.check(&step, &mut self.report);

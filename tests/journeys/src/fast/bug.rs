@@ -18,4 +18,8 @@ pub enum Bug {
     RotationRestartsReaders,
     /// A rollback only restarts the workload.
     RollbackIgnored,
+    /// The rollback of a whole deploy returns only the named workload.
+    RollbackSkipsMembers,
+    /// Only the last 20 changes of the environment are kept.
+    OldChangesDropped,
 }

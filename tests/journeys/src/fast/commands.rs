@@ -21,13 +21,15 @@ const WAIT_MAX: u64 = 300;
 
 impl FastDriver {
     pub(super) fn run_command(&mut self, action: &Action, serial: u32) -> Outcome {
-        let before = self.state.deployments.clone();
+        let earlier = self.state.clone();
+        let before = &earlier.deployments;
         let mut is_accepted = false;
         for command in self.commands(action, serial) {
             if self.state.supports_command(&command) {
                 is_accepted |= !matches!(self.apply(command), ApplyResult::Refused(_));
             }
         }
+        self.finish_change(action, &earlier);
         // A command follows the deployments that it started, promoted or reversed.
         let rows = self.state.deployments.values();
         let followed = rows.filter(|row| {
@@ -94,14 +96,10 @@ impl FastDriver {
                 deployment,
             },
             Action::Stop(app) => Command::StopWorkload { key: key(*app) },
-            Action::RollBack(app, extent) => control(
-                app,
-                match *extent {
-                    Rollback::Release(to) => DeploymentAction::RollBack { to },
-                    Rollback::Code(to) => DeploymentAction::RollBackCode { to },
-                    Rollback::Deploy => DeploymentAction::RollBackDeploy { code_only: false },
-                },
-            ),
+            Action::RollBack(app, _) if self.bugs.contains(&Bug::RollbackSkipsMembers) => {
+                control(app, rollback_action(Rollback::Release(None)))
+            }
+            Action::RollBack(app, extent) => control(app, rollback_action(*extent)),
             Action::Promote(app) => control(app, DeploymentAction::Promote),
             Action::Abort(app) => control(app, DeploymentAction::Abort),
             other => panic!("`{other}` is not a command"),
@@ -110,6 +108,9 @@ impl FastDriver {
 
     fn deploy(&mut self, deploy: &Deploy, serial: u32) -> Command {
         let mut text = deploy.project_file();
+        if self.checks_changes {
+            text = text.replace("[service.store]\n", super::changes::STORE_WITH_BACKUPS);
+        }
         if self.bugs.contains(&Bug::VolumeShared) {
             text = text.replace("\"data\"", "\"shared data\"");
         }
@@ -200,6 +201,14 @@ impl FastDriver {
     }
 }
 
+pub(super) fn rollback_action(extent: Rollback) -> DeploymentAction {
+    match extent {
+        Rollback::Release(to) => DeploymentAction::RollBack { to },
+        Rollback::Code(to) => DeploymentAction::RollBackCode { to },
+        Rollback::Deploy => DeploymentAction::RollBackDeploy { code_only: false },
+    }
+}
+
 pub(super) fn secret_key() -> SecretKey {
     SecretKey::for_workload(&key(App::Web), SECRET)
 }
@@ -225,20 +234,21 @@ pub(super) fn program(state: &State, release: &Release) -> Program {
     let number = |bytes: &[u8]| u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
     let Digest(digest) = release.spec.artifact.expect("every release has an upload");
     let app = App::ALL
-        .iter()
-        .position(|app| app.name() == release.key.workload.as_str());
+        .into_iter()
+        .find(|app| app.name() == release.key.workload.as_str())
+        .expect("the workload is part of the application");
     let secret = state
         .secret_of(release, SECRET)
         .map(|(_, version)| &version.sealed);
     Program {
         upload: number(&digest[28..]),
-        flaw: Flaw::ALL[usize::from(digest[app.expect("the workload is part of the application")])],
+        flaw: Flaw::ALL[usize::from(digest[app as usize])],
         variable: release
             .spec
             .env
             .get(VARIABLE)
             .and_then(|value| value.parse().ok()),
         secret: secret.map(|sealed| number(sealed)),
-        rejects_secret: secret.is_some_and(|sealed| sealed[4] == 1),
+        rejects_secret: app.reads_secret() && secret.is_some_and(|sealed| sealed[4] == 1),
     }
 }

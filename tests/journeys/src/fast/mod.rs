@@ -2,6 +2,7 @@
 
 mod agent;
 mod bug;
+mod changes;
 mod commands;
 pub mod governance;
 mod host;
@@ -19,7 +20,7 @@ use uuid::Uuid;
 
 pub use self::bug::Bug;
 use crate::action::Action;
-use crate::driver::{Driver, Excerpt, Logs, Outcome, Stored, View};
+use crate::driver::{Driver, Excerpt, Logs, Outcome, RollbackFacts, Stored, View};
 use crate::model::App;
 use crate::pace::Pace;
 
@@ -37,6 +38,9 @@ pub struct FastDriver {
     host_alerts: Vec<String>,
     ids: u128,
     bugs: &'static [Bug],
+    /// Whether `store` has stopped backups and reads the secret, and [`Driver::rollback_facts`] are computed.
+    checks_changes: bool,
+    left_alone: Vec<App>,
 }
 
 impl FastDriver {
@@ -65,6 +69,8 @@ impl FastDriver {
             host_alerts: Vec::new(),
             ids: 0,
             bugs: &[],
+            checks_changes: false,
+            left_alone: Vec::new(),
         };
         let server = ServerFacts {
             name: "server".into(),
@@ -111,6 +117,14 @@ impl FastDriver {
             );
         }
         driver
+    }
+
+    /// Adds stopped backups, and the checks of stored changes.
+    pub fn with_changes(self) -> Self {
+        FastDriver {
+            checks_changes: true,
+            ..self
+        }
     }
 
     fn apply(&mut self, command: Command) -> ApplyResult {
@@ -169,6 +183,10 @@ impl Driver for FastDriver {
                 self.leader.busy_since = self.now;
             }
             Action::Wait(seconds) => self.advance(*seconds),
+            Action::BackUpStopped => return self.back_up(),
+            Action::Upgrade => {
+                self.apply(Command::RaiseVersion { to: LEVEL });
+            }
             command => return self.run_command(command, serial),
         }
         Outcome::Done
@@ -194,6 +212,10 @@ impl Driver for FastDriver {
 
     fn view(&self) -> View {
         view::cluster(self)
+    }
+
+    fn rollback_facts(&self) -> Option<RollbackFacts> {
+        self.checks_changes.then(|| self.dry_runs())
     }
 
     fn advice(&self, app: App) -> Vec<String> {

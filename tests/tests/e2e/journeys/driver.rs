@@ -222,7 +222,9 @@ impl Driver for RealDriver {
             Action::Wait(seconds) => std::thread::sleep(Duration::from_secs(*seconds)),
             Action::FullLogDisk(is_full) => self.log_disk.set_full(*is_full),
             Action::LoseHost(seconds) => self.lose_host(Duration::from_secs(*seconds)),
-            Action::RebootHost(_) => panic!("only the fast driver can `{action}`"),
+            Action::RebootHost(_) | Action::BackUpStopped | Action::Upgrade => {
+                panic!("only the fast driver can `{action}`")
+            }
             Action::Recover => panic!("the journey performs `{action}` itself"),
         }
         Outcome::Done

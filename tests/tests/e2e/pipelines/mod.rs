@@ -1,5 +1,6 @@
 //! Pipelines and preview environments, with real servers and a real git server or Gitea.
 
+mod changes;
 mod compose;
 mod deliveries;
 mod failover;

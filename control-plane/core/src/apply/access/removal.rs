@@ -8,10 +8,7 @@ impl Applier<'_> {
     /// Returns the scope that ends with an environment: the whole project, if it has no other environment.
     fn scope_ending_with(&self, key: &EnvironmentKey) -> Scope {
         // Previews expire automatically, so they cannot keep a project's grants alive.
-        let is_preview = |name: &optimus_common::Name| {
-            let mut previews = self.state.pipelines.previews.iter();
-            previews.any(|((project, _), row)| *project == key.project && row.environment == *name)
-        };
+        let is_preview = |name: &optimus_common::Name| self.state.is_preview(&key.project, name);
         let has_others = self.state.environments.keys().any(|other| {
             other.project == key.project && other != key && !is_preview(&other.environment)
         });

@@ -257,6 +257,17 @@ pub enum DeploymentActionError {
         "release {0} has the same code as the current release; to restore its settings, roll back without `--code-only`"
     )]
     SameCode(u64),
+    #[error("no other release has been deployed successfully")]
+    OnlyRelease,
+    #[error(
+        "no other code has been deployed successfully; to restore earlier settings, roll back without `--code-only`"
+    )]
+    OnlyCode,
+    #[error("release {release} {obstacle}; to roll back to it anyway, pass `--to {release}`")]
+    Ineligible {
+        release: u64,
+        obstacle: crate::state::Obstacle,
+    },
 }
 
 /// An error in the parameters or payload of a job run.

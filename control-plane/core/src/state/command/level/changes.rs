@@ -320,7 +320,9 @@ impl Gated for AlertChange {
 impl Gated for AlertStep {
     fn feature(&self) -> Feature {
         match self {
+            Self::Set(_, alert) if alert.change.is_some() || alert.preview => Feature::Changes,
             Self::Set(key, _) | Self::End(key) => key.subject.feature(),
+            Self::Announce(_) => Feature::Changes,
         }
     }
 }
@@ -337,6 +339,7 @@ impl Gated for AlertSubject {
 impl Gated for ReceiverChange {
     fn feature(&self) -> Feature {
         match self {
+            Self::Set { topics, .. } if !topics.is_default() => Feature::Changes,
             Self::Set { settings, .. } if settings.include_logs => Feature::DeliveredLogs,
             Self::Set { .. } | Self::Remove { .. } | Self::Progress { .. } => {
                 Feature::Notifications

@@ -7,69 +7,29 @@ use optimus_common::WorkloadKey;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
 
-use crate::state::{Deployment, DeploymentTrigger, Feature, Release, RunPhase, State, Workload};
-
-/// Why a workload of a deploy does not return with the others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum LeftAlone {
-    #[error("it is a database")]
-    Database,
-    #[error("it was not built from the deploy's source")]
-    NotBuilt,
-    #[error("only workloads built from one source return together; roll it back separately")]
-    NoUnit,
-    #[error("it has changed since")]
-    Changed,
-    #[error("it is stopped")]
-    Stopped,
-    #[error("it has `update.auto_rollback = false`")]
-    OptedOut,
-    /// The failure must stay visible, and the run must be repeatable.
-    #[error("its run failed")]
-    FailedRun,
-    #[error("this is its first release")]
-    FirstRelease,
-    #[error("its previous release was rejected, had only failed runs, or cannot be restored")]
-    NoTarget,
-    #[error("its previous release cannot be restored, or would change nothing")]
-    Refused,
-}
-
-/// Whether a user asked for a rollback. A user's request overrides `auto_rollback = false`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Initiator {
-    User,
-    Failure,
-}
+use crate::deployments::rollback::Initiator;
+use crate::state::{
+    Deployment, DeploymentTrigger, Feature, LeftAlone, Release, RunPhase, State, Workload,
+};
 
 /// A workload that a deploy changed, with the release that it returns to.
-pub struct Member<'a> {
+pub(in crate::apply) struct Member<'a> {
     pub workload: &'a Arc<Workload>,
     pub target: Result<u64, LeftAlone>,
 }
 
 /// Returns the unit that built the code of a release. A later change of settings keeps the code.
-pub fn unit_of(state: &State, release: &Release) -> Option<u64> {
+pub(in crate::apply) fn unit_of(state: &State, release: &Release) -> Option<u64> {
     let earlier = state
         .releases_of(&release.key)
-        .filter(|row| row.number <= release.number && has_same_code(row, release));
+        .filter(|row| row.number <= release.number && row.has_same_code(release));
     earlier
         .filter_map(|row| state.release_record(&row.key, row.number)?.unit)
         .last()
 }
 
-pub(crate) fn has_same_code(a: &Release, b: &Release) -> bool {
-    if a.spec.is_rebuild_of(&b.spec) {
-        return a.spec.run == b.spec.run;
-    }
-    a.spec.artifact == b.spec.artifact
-        && a.spec.run == b.spec.run
-        && a.spec.container().map(|c| (&c.image, &c.declared))
-            == b.spec.container().map(|c| (&c.image, &c.declared))
-}
-
 /// Returns the workloads beside `key` that the deploys of `units` changed.
-pub fn others<'a>(
+pub(in crate::apply) fn others<'a>(
     state: &'a State,
     key: &'a WorkloadKey,
     units: &BTreeSet<u64>,
@@ -99,7 +59,7 @@ pub fn others<'a>(
         let beside = releases().find(|row| times.contains(&row.created_at))?;
         let reason = match beside.spec.database {
             Some(_) => LeftAlone::Database,
-            None => LeftAlone::NotBuilt,
+            None => LeftAlone::OtherCode,
         };
         Some(Member {
             workload,
@@ -110,7 +70,7 @@ pub fn others<'a>(
 }
 
 /// Returns the units whose unfinished rollouts `releases` superseded, and that a rollback to `restored` passes too.
-pub(crate) fn superseded_units(
+pub(in crate::apply) fn superseded_units(
     state: &State,
     key: &WorkloadKey,
     releases: &[u64],
@@ -138,7 +98,7 @@ pub(crate) fn superseded_units(
 
 /// Returns the members that follow a rollback of `units`. `all_units` adds the superseded units, which a
 /// member leaves too, unless it had changed since them or has no earlier release.
-pub(crate) fn followers<'a>(
+pub(in crate::apply) fn followers<'a>(
     state: &'a State,
     key: &'a WorkloadKey,
     units: &BTreeSet<u64>,
@@ -156,7 +116,7 @@ pub(crate) fn followers<'a>(
         let mut later = units.clone();
         while matches!(
             member.target,
-            Err(LeftAlone::FirstRelease | LeftAlone::NoTarget)
+            Err(LeftAlone::FirstRelease | LeftAlone::Refused)
         ) && later.pop_first().is_some()
         {
             member.target = target(state, member.workload, &later, initiator).or(member.target);
@@ -166,7 +126,7 @@ pub(crate) fn followers<'a>(
 }
 
 /// Returns the unit that a release belongs to. A secret rotation keeps the spec, and so stays in the unit.
-pub(crate) fn membership(state: &State, key: &WorkloadKey, release: u64) -> Option<u64> {
+pub(in crate::apply) fn membership(state: &State, key: &WorkloadKey, release: u64) -> Option<u64> {
     let recorded = |number: u64| state.release_record(key, number)?.unit;
     recorded(release).or_else(|| {
         let spec = &state.release(key, release)?.spec;
@@ -178,12 +138,17 @@ pub(crate) fn membership(state: &State, key: &WorkloadKey, release: u64) -> Opti
     })
 }
 
-pub(crate) fn is_in(state: &State, key: &WorkloadKey, release: u64, units: &BTreeSet<u64>) -> bool {
+pub(in crate::apply) fn is_in(
+    state: &State,
+    key: &WorkloadKey,
+    release: u64,
+    units: &BTreeSet<u64>,
+) -> bool {
     membership(state, key, release).is_some_and(|unit| units.contains(&unit))
 }
 
 /// Returns whether a deployment brings a newer deploy to its workload, unlike a restart, an edit or a rollback.
-pub(crate) fn delivers_unit(state: &State, deployment: &Deployment) -> bool {
+pub(in crate::apply) fn delivers_unit(state: &State, deployment: &Deployment) -> bool {
     let unit = |number: u64| unit_of(state, state.release(&deployment.key, number)?);
     deployment.trigger != DeploymentTrigger::Rollback
         && deployment.from_release.is_some_and(|from| {
@@ -193,7 +158,7 @@ pub(crate) fn delivers_unit(state: &State, deployment: &Deployment) -> bool {
 }
 
 /// Returns the other workloads whose held deployments belong to the same deploy as that of `key`.
-pub(crate) fn held_with(state: &State, key: &WorkloadKey) -> Vec<Workload> {
+pub(in crate::apply) fn held_with(state: &State, key: &WorkloadKey) -> Vec<Workload> {
     let held_unit =
         |row: &Workload| membership(state, &row.key, state.held_deployment(row)?.release);
     let Some(unit) = state.workload(key).and_then(|row| held_unit(row.as_ref())) else {
@@ -207,51 +172,7 @@ pub(crate) fn held_with(state: &State, key: &WorkloadKey) -> Vec<Workload> {
         .collect()
 }
 
-/// Finds a deploy that only some of `workloads` have finished. Returns one that has not, and one that has.
-pub fn partly_deployed<'a>(
-    state: &State,
-    workloads: &[&'a Workload],
-) -> Option<(&'a Workload, &'a Workload)> {
-    for returned in workloads {
-        let left: BTreeSet<u64> = left_units(state, returned).collect();
-        let is_ahead = |row: &&&Workload| {
-            let unit = state
-                .release(&row.key, row.release)
-                .and_then(|release| unit_of(state, release));
-            unit.is_some_and(|unit| {
-                left.contains(&unit)
-                    && release_before(state, &row.key, &BTreeSet::from([unit])).is_ok()
-            })
-        };
-        if let Some(ahead) = workloads.iter().find(is_ahead) {
-            return Some((returned, ahead));
-        }
-    }
-    let unit = |row: &Workload, number: u64| unit_of(state, state.release(&row.key, number)?);
-    let stable = |row: &Workload| unit(row, row.stable?);
-    workloads.iter().copied().find_map(|behind| {
-        let held = state.held_deployment(behind).map(|row| row.release);
-        let awaited = [
-            unit(behind, behind.release),
-            held.and_then(|number| unit(behind, number)),
-        ];
-        let finished = stable(behind);
-        // A stop or a cancellation ends a deployment, but the other workloads keep their part of the deploy.
-        let abandoned = state
-            .deployments_of(&behind.key)
-            .filter(|row| row.phase != DeploymentPhase::Succeeded)
-            .map(|row| unit(behind, row.release))
-            .filter(|next| finished.is_some() && *next > finished);
-        let ahead = awaited
-            .into_iter()
-            .chain(abandoned)
-            .filter(|next| next.is_some() && *next != finished)
-            .find_map(|next| workloads.iter().copied().find(|row| stable(row) == next))?;
-        Some((behind, ahead))
-    })
-}
-
-pub(crate) fn target(
+pub(in crate::apply) fn target(
     state: &State,
     workload: &Workload,
     units: &BTreeSet<u64>,
@@ -286,7 +207,7 @@ pub(crate) fn target(
 }
 
 /// Returns the release that a workload ran before `units`.
-pub(crate) fn release_before(
+pub(in crate::apply) fn release_before(
     state: &State,
     key: &WorkloadKey,
     units: &BTreeSet<u64>,
@@ -306,7 +227,7 @@ pub(crate) fn release_before(
         let earlier = first
             .and_then(|row| row.from_release)
             .filter(|from| *from < previous);
-        previous = earlier.ok_or(LeftAlone::NoTarget)?;
+        previous = earlier.ok_or(LeftAlone::Refused)?;
     }
     let is_rejected = state
         .release_record(key, previous)
@@ -317,11 +238,11 @@ pub(crate) fn release_before(
         && state.enforced_host_owners(key, previous).is_empty();
     (can_return && !is_rejected)
         .then_some(previous)
-        .ok_or(LeftAlone::NoTarget)
+        .ok_or(LeftAlone::Refused)
 }
 
 /// The plan for a user's rollback of a whole deploy.
-pub(crate) struct DeployRollback<'a> {
+pub(in crate::apply) struct DeployRollback<'a> {
     /// The deploy's unit, and the unfinished ones that it superseded.
     pub units: BTreeSet<u64>,
     /// The release that the named workload returns to.
@@ -349,7 +270,7 @@ fn left_units<'a>(state: &'a State, workload: &'a Workload) -> impl Iterator<Ite
 
 /// Returns the unit that a deploy completes: one that an `unchanged` workload runs, and whose code all the `changed`
 /// ones get again after a rollback.
-pub(crate) fn repeated(
+pub(in crate::apply) fn repeated(
     state: &State,
     changed: &[WorkloadKey],
     unchanged: &[WorkloadKey],
@@ -366,7 +287,7 @@ pub(crate) fn repeated(
 }
 
 /// Returns the members that still run the deploy that the last rollback of `key` has left, with that deploy's unit.
-pub(crate) fn left_in_place<'a>(
+pub(in crate::apply) fn left_in_place<'a>(
     state: &'a State,
     key: &'a WorkloadKey,
 ) -> Option<(BTreeSet<u64>, Vec<Member<'a>>)> {
@@ -382,7 +303,7 @@ pub(crate) fn left_in_place<'a>(
 
 /// Returns the earlier deploys that a member of `units` never finished, and passes when it returns or has passed already.
 /// `key` itself returns to `previous`, or stays.
-pub(crate) fn unfinished_units(
+pub(in crate::apply) fn unfinished_units(
     state: &State,
     key: &WorkloadKey,
     previous: Option<u64>,
@@ -406,7 +327,10 @@ pub(crate) fn unfinished_units(
 
 /// Plans the rollback of the deploy that built the current code of `key`. If any member returns past a deploy that it
 /// never finished, all of them do.
-pub(crate) fn plan_rollback<'a>(state: &'a State, key: &'a WorkloadKey) -> DeployRollback<'a> {
+pub(in crate::apply) fn plan_rollback<'a>(
+    state: &'a State,
+    key: &'a WorkloadKey,
+) -> DeployRollback<'a> {
     if let Some((units, others)) = left_in_place(state, key) {
         return DeployRollback {
             units,
@@ -437,37 +361,4 @@ pub(crate) fn plan_rollback<'a>(state: &'a State, key: &'a WorkloadKey) -> Deplo
         units,
         has_returned: false,
     }
-}
-
-/// Returns the workloads beside `key` of the deploy that built its current code, as a user would roll them back.
-pub fn deployed_with<'a>(state: &'a State, key: &'a WorkloadKey) -> Vec<Member<'a>> {
-    plan_rollback(state, key).others
-}
-
-/// Returns the workloads that were deployed with the current code of `key`, if that code belongs to no unit, like a
-/// pulled image. None of them returns with it.
-pub(crate) fn deployed_beside<'a>(state: &'a State, key: &'a WorkloadKey) -> Vec<Member<'a>> {
-    let current = state
-        .workload(key)
-        .and_then(|row| state.release(key, row.release));
-    let Some(current) = current.filter(|release| unit_of(state, release).is_none()) else {
-        return vec![];
-    };
-    let times: BTreeSet<_> = (state.releases_of(key))
-        .filter(|row| has_same_code(row, current))
-        .map(|row| row.created_at)
-        .collect();
-    state
-        .workloads_in(&key.project, &key.environment)
-        .filter(|row| row.key != *key)
-        .filter(|row| {
-            state
-                .releases_of(&row.key)
-                .any(|release| times.contains(&release.created_at))
-        })
-        .map(|workload| Member {
-            workload,
-            target: Err(LeftAlone::NoUnit),
-        })
-        .collect()
 }

@@ -1,0 +1,98 @@
+//! Names a change, its author and what is live, for problems and notifications.
+
+use optimus_common::WorkloadKey;
+use optimus_common::commit::CommitInfo;
+use optimus_common::model::alerts::AlertedChange;
+
+use super::{Change, ChangeKind};
+use crate::state::audit::truncate_utf8;
+use crate::state::{EnvironmentKey, State};
+
+/// A commit message or an author is cut to this many bytes, so that a title keeps its end.
+const QUOTE_MAX: usize = 50;
+
+fn quote(text: &str) -> String {
+    let mut short = text.replace(char::is_control, " ");
+    if short.len() > QUOTE_MAX {
+        truncate_utf8(&mut short, QUOTE_MAX - 3);
+        short.push_str("...");
+    }
+    short
+}
+
+fn commit_label(commit: &CommitInfo) -> String {
+    format!("{} \"{}\"", commit.short(), quote(&commit.message))
+}
+
+impl Change {
+    /// Returns the commit, if the change put it in place. An edit or a restart only keeps it.
+    pub fn delivered_commit(&self) -> Option<&CommitInfo> {
+        let delivers = matches!(
+            self.kind,
+            ChangeKind::Deploy | ChangeKind::Retry | ChangeKind::Rollback
+        );
+        self.commit.as_deref().filter(|_| delivers)
+    }
+
+    /// Returns the author of a pushed commit, and otherwise the requester.
+    pub fn author(&self) -> Option<&str> {
+        let by = self.by.as_deref()?;
+        match self.delivered_commit() {
+            Some(commit) if self.kind == ChangeKind::Deploy && by.starts_with("pipeline:") => {
+                Some(&commit.author)
+            }
+            _ => Some(by.strip_prefix("user ").unwrap_or(by)),
+        }
+    }
+
+    /// Returns a noun phrase such as `7a63ff4 "Add search" by Ben`.
+    pub fn label(&self) -> String {
+        let what = match (self.kind, self.delivered_commit()) {
+            (ChangeKind::Rollback, Some(commit)) => {
+                format!("the rollback to {}", commit_label(commit))
+            }
+            (_, Some(commit)) => commit_label(commit),
+            (ChangeKind::Deploy, _) => "the deploy".to_owned(),
+            (ChangeKind::Edit, _) => "the change of settings".to_owned(),
+            (ChangeKind::Rotate, _) => "the secret rotation".to_owned(),
+            (ChangeKind::Rollback, _) => "the rollback".to_owned(),
+            (ChangeKind::Retry, _) => "the retry".to_owned(),
+            (ChangeKind::Restart, _) => "the restart".to_owned(),
+            (ChangeKind::Scale, _) => "the scale".to_owned(),
+        };
+        match self.author() {
+            Some(author) => format!("{what} by {}", quote(author)),
+            None => what,
+        }
+    }
+}
+
+impl State {
+    /// Says that a change has failed in a workload, and what that workload runs now.
+    pub(crate) fn describe_failure(&self, key: &WorkloadKey, number: u64) -> Option<String> {
+        let workload = self.workload(key)?;
+        let live = self.release(key, workload.release)?;
+        let name = &key.workload;
+        let now = match &live.commit {
+            _ if workload.stopped || workload.stable.is_none() => format!("{name} is not live"),
+            _ if self.are_equivalent(key, live.number, self.member(key, number)?.after) => {
+                format!("{name} was not rolled back")
+            }
+            Some(commit) => format!("{} is live", commit_label(commit)),
+            None => format!("{name} runs release {}", live.number),
+        };
+        Some(format!(
+            "{} failed, and {now}",
+            self.change(key, number)?.label()
+        ))
+    }
+}
+
+impl EnvironmentKey {
+    pub(crate) fn alerted_change(&self, number: u64, text: &str) -> AlertedChange {
+        AlertedChange {
+            id: format!("{}/{}#{number}", self.project, self.environment),
+            title: format!("{}/{}: {text}", self.project, self.environment),
+        }
+    }
+}
