@@ -234,7 +234,10 @@ try {
   const deployed = world.cli("deploy", bad);
   assert.equal(deployed.status, 6, deployed.stderr);
   await page.goto(`${world.origin}/deployments`);
-  await page.getByRole("row").filter({ hasText: "Rolled back" }).filter({ hasText: "python-web" }).getByRole("link", { name: /→/ }).click();
+  const change = page.getByRole("list", { name: "Changes" }).getByRole("group").filter({ hasText: "Rolled back" }).filter({ hasText: "python-web" });
+  await change.locator("summary").click();
+  await noViolations(page, "an open change");
+  await change.getByRole("link", { name: /→/ }).click();
   await page.getByText(/exited with status 3/i).first().waitFor();
   await page.getByLabel(/Last log lines of web-/).getByText("no database").first().waitFor();
   await page.getByRole("region", { name: "Changed fields" }).getByText("run").first().waitFor();

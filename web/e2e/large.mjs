@@ -115,7 +115,7 @@ try {
     "/overview": [1000, async () => (await page.getByRole("region", { name: "Health" }).getByRole("heading").first().waitFor(), await page.getByRole("region", { name: "Nodes" }).getByRole("link").first().waitFor())],
     "/services": [500, rows("Services")],
     "/services?find=s1-4&order=updated_at+desc": [500, rows("Services")],
-    "/deployments": [500, rows("Deployments")],
+    "/deployments?tab=deployments": [500, rows("Deployments")],
     "/nodes": [500, rows("Nodes")],
     "/events": [500, rows("Events")],
   };

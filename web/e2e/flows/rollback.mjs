@@ -93,7 +93,9 @@ export async function rollBackWholeDeploy(world, page) {
     deployVersion("two", services("web", "api", "mailer"));
     await page.goto(`${world.origin}/services/unit/dev/web?tab=deployments`);
     await page.getByRole("row", { name: /^New code Current Release 1 → 2 .*Unverified/ }).waitFor();
-    await page.getByRole("button", { name: "Roll back whole deploy" }).click();
+    await page.getByRole("button", { name: "Roll back whole deploy" }).waitFor();
+    await choose(page, "More actions", "Roll back");
+    await dialog.getByRole("checkbox", { name: "Roll back the whole deploy", checked: true }).waitFor();
     for (const name of ["web", "api"]) await dialog.getByText(`${name} will return to the code of release 1`).waitFor();
     await dialog.getByText("mailer stays at release 1: this is its first release.").waitFor();
     await dialog.getByText("Data is not rolled back").waitFor();

@@ -16,6 +16,11 @@ export const RECEIVER_KINDS: Record<ReceiverKind, { label: string; placeholder: 
 
 export const receiverPath = (name: string) => `/v1/notification-receivers/${encodeURIComponent(name)}`;
 
+const ANNOUNCEMENTS = [
+  ["deploys", "Successful deploys"],
+  ["errors", "New errors"],
+] as const;
+
 const GRID = "grid grid-cols-1 gap-4 sm:grid-cols-2";
 
 function RouteFields({ route }: Partial<Receiver["settings"]>) {
@@ -86,6 +91,11 @@ function ReceiverFields({ receiver }: { receiver?: Receiver }) {
       ) : (
         <>
           <RouteFields route={settings?.route} />
+          <fieldset className="space-y-2">
+            <legend className="mb-1.5 text-sm font-medium">Also send</legend>
+            {kind !== "alertmanager" && ANNOUNCEMENTS.map(([topic, label]) => <Checkbox key={topic} name="announce" value={topic} defaultChecked={receiver?.topics?.announce?.includes(topic)} label={label} />)}
+            <Checkbox name="previews" defaultChecked={!!receiver && !receiver.topics?.skip_previews} label="Messages about previews of pull requests" />
+          </fieldset>
           <Disclosure summary="Advanced settings">
             <Checkbox name="include_logs" defaultChecked={settings?.include_logs} label="Include log text" hint="Adds text from workloads, such as the last log line, which may contain sensitive data." />
             {kind !== "alertmanager" && (
@@ -111,9 +121,11 @@ function setRequest(form: FormData): ActionRequest {
   const repeat = (flag: string, items: string[]) => items.flatMap((item) => [flag, item]);
   const options = Object.entries({ "--kind": kind, "--min-severity": min_severity, "--from": from, "--interval": interval, "--group-wait": group_wait, "--console-url": console_url });
   const include_logs = form.has("include_logs") || undefined;
-  const cli = optimus("notifications", "add", name, ...options, ...repeat("--to", to), ...repeat("--project", projects), ...repeat("--env", environments), include_logs && "--include-logs", secret && "--sign");
+  const announce = form.getAll("announce").map(String);
+  const topics = kind === "heartbeat" ? undefined : { announce, skip_previews: !form.has("previews") };
+  const cli = optimus("notifications", "add", name, ...options, ...repeat("--to", to), ...repeat("--project", projects), ...repeat("--env", environments), ...repeat("--announce", announce), form.has("previews") && "--previews", include_logs && "--include-logs", secret && "--sign");
   const settings = { kind, route: { projects, environments, min_severity }, from, to, interval, group_wait, console_url, include_logs };
-  return { method: "PUT", path: receiverPath(name), body: { url, secret, settings }, cli, secret: true };
+  return { method: "PUT", path: receiverPath(name), body: { url, secret, settings, topics }, cli, secret: true };
 }
 
 /** Edits a receiver, or adds one if none is given. */

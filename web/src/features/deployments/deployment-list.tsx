@@ -27,10 +27,10 @@ function details(deployment: Deployment) {
 }
 
 /** The part of the address that all rows share, and that is therefore left out. */
-type Shared = "nothing" | "environment" | "workload";
+type Shared = "nothing" | "workload";
 
 function ChangeCell({ row, shared }: { row: Deployment; shared: Shared }) {
-  const release = { nothing: `${address(row)}, release`, environment: `${row.workload}, release`, workload: "Release" }[shared];
+  const release = { nothing: `${address(row)}, release`, workload: "Release" }[shared];
   const [summary, note] = [changeSummary(row), [`${release} ${releases(row)}`, details(row)].filter(Boolean).join(" · ")];
   return (
     <>
@@ -61,17 +61,17 @@ function Author({ row }: { row: Deployment }) {
 /** A release can fail after its rollout, so a finished deployment shows the release's verdict. */
 function Result({ row }: { row: Deployment }) {
   const verdict = row.phase === "done" && row.change?.verdict;
-  return verdict ? <VerdictBadge verdict={verdict} /> : <DeploymentBadge deployment={row} />;
+  return verdict ? <VerdictBadge verdict={verdict} isReplaced={!row.change?.current && row.trigger !== "scale"} /> : <DeploymentBadge deployment={row} />;
 }
 
-export const historyColumns = (shared: Shared): Column<Deployment>[] => [
+const historyColumns = (shared: Shared): Column<Deployment>[] => [
   { header: "Change", cell: (row) => <ChangeCell row={row} shared={shared} /> },
   { header: "By", showFrom: "md", width: "10rem", cell: (row) => <Author row={row} /> },
   { header: "Result", showFrom: "md", width: "11.5rem", cell: (row) => <Result row={row} /> },
   { header: "Started", showFrom: "md", align: "right", width: "6.5rem", cell: (row) => <Time at={row.created_at} /> },
 ];
 
-const NO_DEPLOYMENTS = (
+export const NO_DEPLOYMENTS = (
   <EmptyState icon="deployments" title="No deployments yet" action={<ActionButton action={DEPLOY_ACTION} />}>
     Every deploy, restart, scale and rollback is listed here.
   </EmptyState>

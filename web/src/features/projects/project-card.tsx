@@ -15,10 +15,10 @@ import { byEnvironment, projectLink, useProjectWorkloads, workloadIcon } from ".
 const MAX_LOADED = 100;
 const MAX_ROWS = 4;
 
-/** Counts the problems in all environments of a project. A project in which nothing is deployed is not called healthy. */
+/** Counts the problems in all environments of a project, except its previews. A project in which nothing is deployed is not called healthy. */
 export function ProjectHealth({ project, isEmpty }: { project: string; isEmpty: boolean }) {
   const { query, isCurrent } = useProblems();
-  const problems = query.data?.problems.filter((problem) => problem.project === project) ?? [];
+  const problems = query.data?.problems.filter((problem) => problem.project === project && !problem.preview) ?? [];
   const [worst] = problems;
   if (worst) return <StatusBadge status={worst.code} tone={problemTone(worst)} label={count(problems.length, "problem", "problems")} />;
   if (isEmpty) return null;

@@ -1,5 +1,5 @@
 import { address, optimus } from "../../api/client";
-import type { Deployment, Page, Workload } from "../../api/types";
+import type { Workload } from "../../api/types";
 import { useSetSearch } from "../../app/scope";
 import { ActionButton, type ActionList } from "../../ui/action";
 import { Tag } from "../../ui/badge";
@@ -9,12 +9,12 @@ import { Table } from "../../ui/data-table";
 import { EmptyState } from "../../ui/empty-state";
 import { Icon } from "../../ui/icons";
 import { PageHeader } from "../../ui/page-header";
-import { Loaded, useGet } from "../../ui/query";
+import { Loaded } from "../../ui/query";
 import { SegmentedControl } from "../../ui/tabs";
 import { Time } from "../../ui/time";
 import { useIsNarrow } from "../../ui/use-narrow";
+import { ChangeList } from "../changes/change-list";
 import { Commit } from "../deployments/commit";
-import { historyColumns } from "../deployments/deployment-list";
 import { DEPLOY_ACTION, NEW_ACTION, needsDeploy } from "../new/sources";
 import { ProblemCard } from "../overview/health-banner";
 import { MAX_WORKLOADS, scopeName } from "../overview/totals";
@@ -76,10 +76,9 @@ const rowActions = (workload: Workload): ActionList => [
 ];
 
 function RecentChanges({ project, environment }: { project: string; environment: string }) {
-  const query = useGet<Page<Deployment>>("/v1/deployments", { project, environment, changes: true, page_size: MAX_CHANGES });
   return (
-    <Card flush title="Recent changes" actions={<ViewAll link={{ to: "/deployments", search: { project, environment } }}>All deployments</ViewAll>}>
-      <Loaded of={query}>{({ items }) => <Table label="Recent changes" rows={items} rowKey={({ id }) => id} columns={historyColumns("environment")} empty={<EmptyState title="No deployments yet" />} />}</Loaded>
+    <Card flush title="Recent changes" actions={<ViewAll link={{ to: "/deployments", search: { project, environment } }}>All changes</ViewAll>}>
+      <ChangeList label="Recent changes" scope={{ project, environment }} size={MAX_CHANGES} empty={<EmptyState title="No deployments yet" />} />
     </Card>
   );
 }
@@ -120,7 +119,7 @@ export function ProjectPage({ project, environment: selected }: { project: strin
         <Card flush footer={isCutOff && <ViewAll link={{ to: "/services", search }}>All workloads</ViewAll>}>
           <Loaded of={query}>{() => <Table label="Workloads" rows={workloads.slice(0, MAX_ROWS)} rowKey={address} columns={COLUMNS} rowMenu={{ name: address, actions: rowActions }} empty={empty} />}</Loaded>
         </Card>
-        <ProblemCard title="Problems" rows={list?.problems.filter((problem) => isInScope(problem, { project }))} />
+        <ProblemCard title="Problems" rows={list?.problems.filter((problem) => isInScope(problem, { project }) && (!problem.preview || problem.environment === environment))} />
         {workloads.length > 0 && <EnvironmentTopology project={project} environment={environment} />}
         {workloads.length > 0 && <RecentChanges key={environment} project={project} environment={environment} />}
         <ProblemCard title="Notices" rows={list?.notices.filter((notice) => notice.project && isInScope(notice, search))} />

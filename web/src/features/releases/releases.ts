@@ -27,9 +27,10 @@ export interface VerdictView {
   since?: string | null;
 }
 
-export function describeVerdict({ status, at, reason, served_requests, failing_since }: Verdict): VerdictView {
+export function describeVerdict({ status, at, reason, served_requests, failing_since }: Verdict, isReplaced = false): VerdictView {
   if (status === "rejected") return { label: "Rejected", tone: "bad", explanation: reason ?? "It failed", since: at };
   if (failing_since) return { label: "Failing", tone: "bad", explanation: "Its latest requests have all failed", since: failing_since };
+  if (status === "unverified" && isReplaced) return { label: "Replaced", tone: "idle", explanation: "It was replaced before its watch period had ended" };
   if (status === "unverified") return { label: "Unverified", tone: "idle", explanation: "It has not passed a watch period" };
   if (served_requests) return { label: "Working", tone: "good", explanation: "It passed a watch period and served requests", since: at };
   return { label: "Working, no requests", tone: "good", explanation: "It passed a watch period, but the ingress saw no requests", since: at };

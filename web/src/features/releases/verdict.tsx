@@ -5,14 +5,19 @@ import { Time } from "../../ui/time";
 import { pastCause } from "../events/events";
 import { describeVerdict } from "./releases";
 
-export function VerdictBadge({ verdict }: { verdict: Verdict }) {
-  const { label, tone } = describeVerdict(verdict);
+interface Props {
+  verdict: Verdict;
+  isReplaced?: boolean;
+}
+
+export function VerdictBadge({ verdict, isReplaced }: Props) {
+  const { label, tone } = describeVerdict(verdict, isReplaced);
   return <StatusBadge status={verdict.status} label={label} tone={tone} />;
 }
 
 /** Shows the reason for a verdict, and its time. */
-export function VerdictReason({ verdict }: { verdict: Verdict }) {
-  const { explanation, since } = describeVerdict(verdict);
+export function VerdictReason({ verdict, isReplaced }: Props) {
+  const { explanation, since } = describeVerdict(verdict, isReplaced);
   return (
     <span className="text-sm text-soft wrap-anywhere">
       <Text>{pastCause(explanation) ?? ""}</Text>
@@ -21,11 +26,11 @@ export function VerdictReason({ verdict }: { verdict: Verdict }) {
   );
 }
 
-export function VerdictDetails({ verdict }: { verdict: Verdict }) {
+export function VerdictDetails({ verdict, isReplaced }: Props) {
   return (
     <span className="flex flex-wrap items-center gap-x-2.5 gap-y-1">
-      <VerdictBadge verdict={verdict} />
-      <VerdictReason verdict={verdict} />
+      <VerdictBadge verdict={verdict} isReplaced={isReplaced} />
+      <VerdictReason verdict={verdict} isReplaced={isReplaced} />
     </span>
   );
 }

@@ -10,6 +10,7 @@ import { Checkbox, Field, Select } from "../../ui/form";
 import { PreventSubmit } from "../../ui/prevent-submit";
 import { Text } from "../../ui/prose";
 import { Skeleton } from "../../ui/skeleton";
+import { endsWithDeploy, useChangeOutlines } from "../changes/changes";
 import { abandonedLabel, neverRanLabel, releaseOrigin, useHistory } from "../deployments/history";
 import { ReasonField } from "../deployments/reason-field";
 import { describeVerdict, useReleases } from "../releases/releases";
@@ -40,7 +41,28 @@ function usePreview(workload: Key, choice: RollbackRequest) {
   });
 }
 
-export function RollbackForm({ workload, initial }: { workload: Key; initial: RollbackRequest }) {
+interface Props {
+  workload: Key;
+  initial: RollbackRequest;
+}
+
+/** Without a chosen release, the dialog offers to undo the workload's last change as a whole. */
+export function RollbackForm({ workload, initial }: Props) {
+  const [releases, changes] = [useReleases(workload), useChangeOutlines(workload)];
+  if (initial.to !== undefined || initial.whole_deploy) return <Choices workload={workload} initial={initial} />;
+  if (releases.isPending || changes.isPending) {
+    return (
+      <>
+        <Skeleton lines={3} />
+        <PreventSubmit reason="The preview is loading" />
+      </>
+    );
+  }
+  const hasOthers = !!releases.data?.items.find(({ current }) => current)?.deployed_with?.length;
+  return <Choices workload={workload} initial={{ whole_deploy: (hasOthers && endsWithDeploy(changes.data?.items ?? [])) || undefined }} />;
+}
+
+function Choices({ workload, initial }: Props) {
   const [choice, setChoice] = useState(initial);
   const choose = (change: RollbackRequest) => setChoice({ ...choice, ...change });
   const releases = useReleases(workload).data?.items ?? [];
@@ -63,7 +85,7 @@ export function RollbackForm({ workload, initial }: { workload: Key; initial: Ro
         <Checkbox type="radio" name="restore" checked={!codeOnly} onChange={() => choose({ code_only: false })} label="Code and settings" hint="Restores the release with its variables, other settings and secret versions. A site keeps its protection." />
       </fieldset>
       {(deployedWith.length > 0 || choice.whole_deploy) && (
-        <Checkbox checked={!!choice.whole_deploy} onChange={(event) => choose({ whole_deploy: event.target.checked || undefined, to: undefined })} label="Roll back the whole deploy" hint={deployedWith.length > 0 && `${workload.workload} was deployed with ${deployedWith.join(", ")}.`} />
+        <Checkbox checked={!!choice.whole_deploy} onChange={(event) => choose({ whole_deploy: event.target.checked || undefined, to: undefined })} label="Roll back the whole deploy" hint={deployedWith.length > 0 && `${workload.workload} was deployed with ${deployedWith.join(", ")}${choice.whole_deploy ? "" : ", which will not be rolled back"}.`} />
       )}
       {!choice.whole_deploy && (
         <Field label="Target release">
@@ -72,7 +94,7 @@ export function RollbackForm({ workload, initial }: { workload: Key; initial: Ro
             {releases.map(({ number, current, verdict, created_at }) => {
               if (current) return null;
               const neverRan = neverRanLabel(history, number);
-              const state = neverRan ? [neverRan] : [verdict && describeVerdict(verdict).label, abandonedLabel(history, number)];
+              const state = neverRan ? [neverRan] : [verdict && describeVerdict(verdict, true).label, abandonedLabel(history, number)];
               return (
                 <option key={number} value={number} disabled={!!neverRan}>
                   {[`Release ${number}`, ...state, releaseOrigin(history, number), short(created_at)].filter(Boolean).join(" · ")}

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 import type { ActionResponse } from "../../api/types";
-import { planDigest, rollbackPlan, secretAndDomainChanges } from "./plan";
+import { planDigest, rollbackPlan, secretAndDomainChanges, withCommits } from "./plan";
 
 const key = (workload: string) => ({ project: "shop", environment: "prod", workload });
 const plan = (response: object) => rollbackPlan(key("web"), response as ActionResponse);
@@ -45,4 +45,11 @@ test("each changed secret and added domain is named", () => {
     "Secret `NEW` will no longer be passed.",
     "Secret `KEY` will change from version 3 to version 2.",
   ]);
+});
+
+test("commits take the place of digests", () => {
+  const changes = [{ field: "artifact", from: "ab12", to: "cd34" }, { field: "memory", from: "1G", to: "2G" }];
+  const commit = (sha: string, message: string) => ({ sha, message, author: "Ben" });
+  expect(withCommits(changes, commit("7a63ff4aaa", "Paginate"), commit("1b2c3d4eee", "First"))).toEqual([{ field: "commit", from: "7a63ff4 Paginate", to: "1b2c3d4 First" }, changes[1]]);
+  expect(withCommits(changes)).toEqual([changes[1]]);
 });

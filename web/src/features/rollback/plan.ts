@@ -1,5 +1,5 @@
 /** Reads the dry run of a rollback. */
-import type { ActionResponse, ChangeReport, Deployment, Key } from "../../api/types";
+import type { ActionResponse, ChangeReport, CommitInfo, Deployment, Key } from "../../api/types";
 
 /** A workload that a rollback changes. */
 export interface Step {
@@ -35,6 +35,13 @@ export function rollbackPlan({ workload }: Key, { deployment, report, others = [
 
 /** Identifies the effect of a plan. It ignores the ids and times that differ between two dry runs. */
 export const planDigest = ({ steps }: RollbackPlan) => JSON.stringify(steps.map(({ workload, target, report }) => [workload, target, report?.changes]));
+
+/** Replaces the digests of two uploads with their commits. Without commits, the heading has already said that the code changes. */
+export function withCommits(changes: ChangeReport["changes"], from?: CommitInfo | null, to?: CommitInfo | null): ChangeReport["changes"] {
+  const label = (commit?: CommitInfo | null) => commit && `${commit.sha.slice(0, 7)} ${commit.message}`;
+  const commits = from?.sha === to?.sha ? [] : [{ field: "commit", from: label(from), to: label(to) }];
+  return [...commits, ...changes.filter(({ field }) => field !== "artifact")];
+}
 
 const tomlStrings = (value?: string | null) => [...(value ?? "").matchAll(/"([^"]*)"/g)].map(([, text]) => text);
 

@@ -10,7 +10,7 @@ import { Commit } from "../deployments/commit";
 import { Losses } from "../deployments/report";
 import { describeVerdict, useReleases } from "../releases/releases";
 import { VerdictDetails, VerdictReason } from "../releases/verdict";
-import { type RollbackPlan, type Step, secretAndDomainChanges } from "./plan";
+import { type RollbackPlan, type Step, secretAndDomainChanges, withCommits } from "./plan";
 
 export function RollbackPreview({ workload, plan: { steps, leftAlone }, codeOnly }: { workload: Key; plan: RollbackPlan; codeOnly: boolean }) {
   const { project, environment } = workload;
@@ -39,10 +39,12 @@ export function RollbackPreview({ workload, plan: { steps, leftAlone }, codeOnly
 function StepPreview({ workload, step: { target, isHeld, report }, codeOnly }: { workload: Key; step: Step; codeOnly: boolean }) {
   const name = workload.workload;
   const releases = useReleases(workload).data?.items ?? [];
-  const current = releases.find((release) => release.current)?.number;
+  const { number: current, commit: currentCommit } = releases.find((release) => release.current) ?? {};
   const { verdict, commit } = releases.find(({ number }) => number === target) ?? {};
   const view = verdict && describeVerdict(verdict);
   const changes = report?.changes ?? [];
+  // The dialog has a checkbox for what this warning advises.
+  const removals = report?.removals.filter((removal) => !removal.endsWith(" --all`")) ?? [];
   const notable = secretAndDomainChanges(changes);
   return (
     <section aria-label={`Rollback of ${name}`} className="space-y-2 border-t border-line pt-4">
@@ -54,7 +56,7 @@ function StepPreview({ workload, step: { target, isHeld, report }, codeOnly }: {
           <Commit commit={commit} />
         </p>
       )}
-      {verdict && view?.tone !== "bad" && <VerdictDetails verdict={verdict} />}
+      {verdict && view?.tone !== "bad" && <VerdictDetails verdict={verdict} isReplaced />}
       {verdict && view?.tone === "bad" && (
         <Banner tone="bad" title={`Release ${target} is marked as ${view.label.toLowerCase()}`}>
           <VerdictReason verdict={verdict} />
@@ -66,13 +68,13 @@ function StepPreview({ workload, step: { target, isHeld, report }, codeOnly }: {
         </Banner>
       )}
       {isHeld && <Banner tone="busy" title="This rollback will wait until it is approved" />}
-      <Losses workload={name} report={report} />
+      <Losses workload={name} report={report && { ...report, removals }} />
       {notable.length > 0 && (
         <Banner tone="warn" title={`This changes secrets or domains of ${name}`}>
           <Lines lines={notable} />
         </Banner>
       )}
-      <PlannedChanges workload={name} changes={changes} />
+      <PlannedChanges workload={name} changes={withCommits(changes, currentCommit, commit)} />
       {report?.restored_from && current !== undefined && <KeptFields workload={workload} from={current} to={target} restored={changes} />}
     </section>
   );
