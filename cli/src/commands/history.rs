@@ -167,7 +167,11 @@ fn details(change: &Change, paint: Paint) -> Vec<String> {
         ),
         format!("  {}", escaped_line(&change.summary)),
     ];
-    lines.extend((change.commit.iter()).map(|commit| format!("  commit {}", commit_text(commit))));
+    lines.extend(
+        (change.commit.iter())
+            .filter(|commit| !change.summary.contains(commit.short()))
+            .map(|commit| format!("  commit {}", commit_text(commit))),
+    );
     lines.extend(
         change
             .workloads

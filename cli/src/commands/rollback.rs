@@ -14,6 +14,7 @@ use crate::ui::confirm::{confirm_if_interactive, is_interactive};
 use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::Terminal;
 use crate::ui::progress::headline;
+use crate::ui::remote_text::commit_text;
 
 pub const EXAMPLES: &str = "Examples:
   optimus rollback web               roll back to the previous release
@@ -102,6 +103,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         for step in steps(&key, &preview) {
             terminal.line(&format!("would roll back {}", step.describe()))?;
+            let target = step.deployment.filter(|row| !is_reversed(row.phase));
+            if let Some(commit) = target.and_then(|row| row.commit.as_ref()) {
+                terminal.line(&format!("  commit {}", commit_text(commit)))?;
+            }
             if let Some(report) = step.report {
                 change_report::print(&terminal, report)?;
             }

@@ -12,6 +12,7 @@ pub mod batch;
 pub mod council;
 pub mod diagnosis;
 pub mod environments;
+pub mod first_visit;
 pub mod history;
 pub mod log_filter;
 pub mod notifications;

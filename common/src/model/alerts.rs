@@ -86,7 +86,7 @@ pub struct Alert {
 /// A change as it was when its alert fired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AlertedChange {
-    /// `PROJECT/ENVIRONMENT#NUMBER`.
+    /// `PROJECT/ENVIRONMENT#NUMBER`, or `PROJECT#RUN` for a pipeline run in which no workload failed.
     pub id: String,
     /// One line with the commit, its author and what is live.
     pub title: String,

@@ -116,7 +116,7 @@ http.server.HTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 fn deploy_fails_if_the_site_refuses_its_own_host_name() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
-    let file = "name = \"web\"\nbuild = \"true\"\nrun = \"python3 app.py\"\nport = \"auto\"\n";
+    let file = "name = \"web\"\nrun = \"python3 app.py\"\nport = \"auto\"\n";
     let dir = sandbox.project("shop", &[("optimus.toml", file), ("app.py", PICKY_SERVER)]);
     let deploy = || sandbox.run(&["deploy", dir.to_str().unwrap()]);
     for _ in 0..2 {

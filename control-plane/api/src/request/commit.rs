@@ -256,7 +256,7 @@ async fn generate_secrets(
     Ok(())
 }
 
-/// Attributes a simulated edit to the caller, who is its author and may extend only their own held deployment.
+/// Attributes a command to the caller, who is then its author, and may extend only their own held deployment.
 pub(crate) fn as_caller(ctx: &Ctx, command: Command) -> Command {
     let caller = actor(
         &ctx.trace,

@@ -189,7 +189,11 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
         let Ok(command) = host_access::authorize(&ctx, state, command) else {
             continue;
         };
-        match ctx.store().propose(command).await? {
+        match ctx
+            .store()
+            .propose(crate::request::commit::as_caller(&ctx, command))
+            .await?
+        {
             // The workload was removed in the meantime.
             ApplyResult::Refused(_) => {}
             _ => updated.push(reader.workload.clone()),

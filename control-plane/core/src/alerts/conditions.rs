@@ -1,18 +1,18 @@
 //! Checks rules against a subject's metrics and its detected [problems](crate::problems).
 
 use optimus_api_types::problems::Problem;
-use optimus_common::Timestamp;
 use optimus_common::alert::{AlertRuleSpec, Condition};
 use optimus_common::gauge::{Gauge, Gauges};
 use optimus_common::protocol::Phase;
 use optimus_common::spec::Kind;
+use optimus_common::{Name, Timestamp};
 
 use super::readings::{Finding, Reading, compare, compare_value};
 use crate::alert_rules::rules_of;
 use crate::problems::readiness::failed_runs;
 use crate::problems::{
-    Health, WorkloadFacts, codes, diagnose_command, has_collapsed, last_change, needs_alert,
-    next_step_for,
+    Health, WorkloadFacts, codes, diagnose_command, failed_run, has_collapsed, last_change,
+    needs_alert, next_step_for,
 };
 use crate::state::{AlertKey, AlertSubject, Node, Trigger};
 
@@ -62,8 +62,24 @@ impl<'a> Checker<'a> {
         })
     }
 
-    pub fn repository(&self, spec: &AlertRuleSpec) -> Reading<'a> {
-        self.condition(spec, |_| None)
+    /// Each failed run gets its own alert, because its author must hear of it.
+    pub fn repository(&self, project: &Name, spec: &AlertRuleSpec) -> Reading<'a> {
+        let state = self.health.state;
+        let run = state
+            .repository(project)
+            .and_then(|row| failed_run(state, row));
+        let failed_at = run
+            .and_then(|run| run.ended_at)
+            .filter(|at| *at <= self.health.now);
+        let subject = AlertSubject::Repository(project.clone());
+        match spec.condition {
+            Some(condition @ Condition::PipelineFailed)
+                if self.has_alert_before(subject, condition, failed_at) =>
+            {
+                Reading::Inapplicable
+            }
+            _ => self.condition(spec, |_| None),
+        }
     }
 
     pub fn workload(&self, workload: &WorkloadFacts<'a>, spec: &AlertRuleSpec) -> Reading<'a> {
@@ -162,7 +178,11 @@ impl<'a> Checker<'a> {
         else {
             return Reading::Clear;
         };
-        match self.has_alert_before(workload, condition, notice.since) {
+        match self.has_alert_before(
+            AlertSubject::Workload(workload.row.key.clone()),
+            condition,
+            notice.since,
+        ) {
             true => Reading::Inapplicable,
             false => Reading::breach(notice.summary.clone(), notice.next_step.clone()),
         }
@@ -177,7 +197,11 @@ impl<'a> Checker<'a> {
         let is_reported = last_change(state, workload.row).is_some_and(|deployment| {
             let created_at = Some(deployment.created_at).filter(|at| *at <= now);
             needs_alert(state, deployment)
-                && !self.has_alert_before(workload, Condition::DeploymentFailed, created_at)
+                && !self.has_alert_before(
+                    AlertSubject::Workload(workload.row.key.clone()),
+                    Condition::DeploymentFailed,
+                    created_at,
+                )
         });
         match is_reported {
             true => reading,
@@ -185,15 +209,14 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Returns whether a workload has an alert on `condition` that started before `at`, and so reports an earlier event.
+    /// Returns whether a subject has an alert on `condition` that started before `at`, and so reports an earlier event.
     fn has_alert_before(
         &self,
-        workload: &WorkloadFacts<'a>,
+        subject: AlertSubject,
         condition: Condition,
         at: Option<Timestamp>,
     ) -> bool {
         let state = self.health.state;
-        let subject = AlertSubject::Workload(workload.row.key.clone());
         rules_of(state, &subject)
             .into_iter()
             .filter(|(_, spec)| spec.condition == Some(condition))

@@ -16,7 +16,7 @@ mod searches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_common::alert::{AlertRuleSpec, Condition};
+use optimus_common::alert::AlertRuleSpec;
 use optimus_common::model::alerts::{Alert, AlertScope, AlertState};
 use optimus_common::{Name, NodeId, Span, Timestamp};
 
@@ -94,7 +94,7 @@ impl AlertEvaluator {
                 let subject = AlertSubject::Repository(project.clone());
                 let checker = checker_of(&subject);
                 pass.check(&subject, &rules::rules_of(state, &subject), |spec| {
-                    checker.repository(spec)
+                    checker.repository(project, spec)
                 });
             }
         }
@@ -260,12 +260,8 @@ impl Pass<'_> {
         let Some(mut alert) = stored.cloned().or_else(|| self.start(&key, since)) else {
             return;
         };
-        if matches!(
-            spec.condition,
-            Some(Condition::DeploymentFailed | Condition::PipelineFailed)
-        ) {
-            alert.change = (alert.change)
-                .or_else(|| crate::problems::alerted_change(self.state, &key.subject));
+        if let Some(condition) = spec.condition.filter(|_| alert.change.is_none()) {
+            alert.change = crate::problems::alerted_change(self.state, &key.subject, condition);
         }
         alert.state = next;
         alert.severity = spec.severity;

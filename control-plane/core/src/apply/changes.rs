@@ -162,8 +162,8 @@ impl Applier<'_> {
         self.set_outcomes(key, MemberOutcome::RolledBack, |state, member| {
             let unit = Some(member.unit);
             let is_passed = state.unit_of(key, to) < unit && unit <= state.unit_of(key, from);
-            member.outcome.has_succeeded()
-                && (is_passed || state.are_equivalent(key, member.after, from))
+            let is_left = is_passed || state.are_equivalent(key, member.after, from);
+            member.outcome.has_succeeded() && is_left && !state.is_in_effect(key, member, to)
         });
     }
 

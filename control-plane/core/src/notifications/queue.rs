@@ -5,10 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_common::model::alerts::{Alert, AlertState};
+use optimus_common::model::notifications::ReceiverKind::{Discord, Email, Slack};
 use optimus_common::model::notifications::{GROUP_WAIT_DEFAULT, ReceiverKind};
 use optimus_common::{Span, Timestamp};
 
 use super::announced_alerts;
+use crate::problems::has_ended_unrepaired;
 use crate::state::{Receiver, ReceiverProgress, State};
 
 /// If more groups are due at once, they become one notification, so that a large outage does not flood a chat.
@@ -202,7 +204,14 @@ impl Queue {
             }
         }
         let mut entries: Vec<Entry<'a>> = entries.into_values().collect();
-        entries.retain(|entry| !is_repeat(state, receiver, entry.alert));
+        // Programs get every alert. People get one message for a change, and hear of its end only if that is good news.
+        if matches!(receiver.settings.kind, Slack | Discord | Email) {
+            entries.retain(|entry| {
+                let is_false_end = entry.first_state == AlertState::Resolved
+                    && has_ended_unrepaired(state, entry.alert);
+                !is_false_end && !is_repeat(state, receiver, entry.alert)
+            });
+        }
         entries.sort_by_key(|entry| entry.first);
         entries
     }
@@ -225,9 +234,8 @@ impl Queue {
     }
 }
 
-/// Returns whether a chat or an inbox hears of an alert's failed change through an earlier alert. Programs get them all.
+/// Returns whether a receiver hears of an alert's failed change through an earlier alert.
 fn is_repeat(state: &State, receiver: &Receiver, alert: &Alert) -> bool {
-    use ReceiverKind::{Discord, Email, Slack};
     fn failed_change(alert: &Alert) -> Option<&String> {
         let change = alert
             .change
@@ -239,9 +247,8 @@ fn is_repeat(state: &State, receiver: &Receiver, alert: &Alert) -> bool {
         return false;
     };
     let mut alerts = state.alerts.transitions.values().map(|row| &row.alert);
-    matches!(receiver.settings.kind, Slack | Discord | Email)
-        && (alerts.find(|other| failed_change(other) == Some(id) && receiver.wants(other)))
-            .is_some_and(|first| first.id != alert.id)
+    (alerts.find(|other| failed_change(other) == Some(id) && receiver.wants(other)))
+        .is_some_and(|first| first.id != alert.id)
 }
 
 /// Returns the number of the newest transition that is no longer in the log.

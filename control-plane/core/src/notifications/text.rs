@@ -116,6 +116,7 @@ pub fn title(notification: &Notification) -> String {
     };
     let more = match alerts.len() - 1 {
         0 => String::new(),
+        more if change_title(lead).is_some() => format!(" (+{more} more)"),
         1 => " and 1 more alert".to_owned(),
         more => format!(" and {more} more alerts"),
     };

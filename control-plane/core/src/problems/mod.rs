@@ -45,13 +45,14 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
 use optimus_common::{Name, Reason, Timestamp, WorkloadKey};
 
-pub(crate) use self::changes::alerted_change;
+pub(crate) use self::changes::{alerted_change, has_ended_unrepaired};
 pub use self::cluster::lost_artifacts;
 pub(crate) use self::crashes::crash_loop;
 pub(crate) use self::live_alerts::next_step_for;
 pub use self::releases::release_failure;
 pub(crate) use self::releases::{last_change, needs_alert};
 pub(crate) use self::replicas::WorkloadFacts;
+pub(crate) use self::repositories::failed_run;
 pub(crate) use self::requests::{has_collapsed, rejections};
 use crate::ingress::gates::is_login_required;
 use crate::ingress::{BlockedTunnel, blocked_tunnels};

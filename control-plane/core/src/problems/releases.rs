@@ -46,11 +46,15 @@ pub(super) fn deployment_failed(health: &Health<'_>, facts: &WorkloadFacts<'_>) 
             last.release_of_reason()
         );
     }
+    let failed_run = health.state.failed_deploy_run(&row.key, last.release);
     let mut problem = symptom(
         codes::DEPLOYMENT_FAILED,
         &row.key,
         summary,
-        last.reason.as_ref(),
+        // The pipeline that rolls back a failed migration knows no cause.
+        failed_run
+            .and_then(|run| run.reason.as_ref())
+            .or(last.reason.as_ref()),
     );
     problem.since = last.ended_at;
     let others = returned_with(health.state, last);

@@ -86,7 +86,7 @@ fn is_deployed(state: &State, run: &PipelineRun, environment: &Name) -> bool {
 
 /// Returns the newest failed run of a deployed ref that no later run or change has made up for. The deployed refs are the
 /// connected branch and those that last deployed to an environment. All tags count as one ref.
-pub(super) fn failed_run<'a>(state: &'a State, repository: &Repository) -> Option<&'a PipelineRun> {
+pub(crate) fn failed_run<'a>(state: &'a State, repository: &Repository) -> Option<&'a PipelineRun> {
     use PipelineStatus::{Failed, Succeeded, Waiting};
     let project = &repository.project;
     let connected = GitRef::Branch {

@@ -330,3 +330,28 @@ fn only_a_receiver_that_asked_hears_of_a_successful_deploy_and_only_once() {
     preview.preview = true;
     assert!(!world.state.receivers[&key("team").workload].wants(&preview));
 }
+
+#[test]
+fn edit_that_a_rollback_of_the_code_keeps_stays_live() {
+    let mut world = World::new(2);
+    deploy_pair(&mut world, 1);
+    deploy_pair(&mut world, 2);
+    let mut wanted = WorkloadSpec::clone(&current(&world, "web").spec);
+    wanted.env.insert("GREETING".into(), "hi".into());
+    super::overrides::edit(&mut world, &wanted, &[]);
+    world.run(8);
+    for (action, status) in [
+        (
+            DeploymentAction::RollBackDeploy { code_only: true },
+            ChangeStatus::Live,
+        ),
+        (
+            DeploymentAction::RollBack { to: Some(1) },
+            ChangeStatus::Replaced,
+        ),
+    ] {
+        world.deployment_action("web", action);
+        world.run(20);
+        assert_eq!(statuses(&world)[2], (ChangeKind::Edit, status, 1));
+    }
+}

@@ -34,7 +34,12 @@ pub fn change(
         .filter(|(key, _)| is_shown(key))
         .map(|(key, member)| (status(state, &key, member), key, member))
         .collect();
-    members.sort_by_key(|(_, key, member)| !state.is_at_fault(key, member));
+    members.sort_by_key(|(_, key, member)| {
+        let has_ports =
+            (state.release(key, member.after)).is_some_and(|row| !row.spec.ports.is_empty());
+        let is_migration = state.failed_deploy_run(key, member.after).is_some();
+        (!is_migration, !state.is_at_fault(key, member), !has_ports)
+    });
     let statuses = || members.iter().map(|(status, ..)| *status);
     let is_live = |status| matches!(status, ChangeStatus::Live | ChangeStatus::Failing);
     let status = match statuses().min()? {
@@ -127,14 +132,18 @@ fn workload(
             deployment.filter(|row| !row.phase.is_final())?,
         )
     };
+    let failed_run = state
+        .failed_deploy_run(key, *after)
+        .filter(|_| *kind == ChangeKind::Deploy);
     api::ChangedWorkload {
         workload: key.workload.clone(),
         from_release: *before,
         release: *after,
         status,
         failed: state.is_at_fault(key, member),
-        reason: reason
-            .clone()
+        reason: failed_run
+            .and_then(|run| run.reason.clone())
+            .or_else(|| reason.clone())
             .or_else(awaited)
             .as_ref()
             .map(ReasonView::from),
@@ -148,11 +157,7 @@ fn workload(
 
 fn status(state: &State, key: &WorkloadKey, member: &Member) -> ChangeStatus {
     let current = state.workload(key).map_or(member.after, |row| row.release);
-    // Later edits and rotations keep the code of a deploy live.
-    let is_live = match member.kind {
-        ChangeKind::Deploy => state.unit_of(key, current) == Some(member.unit),
-        _ => state.are_equivalent(key, member.after, current),
-    };
+    let is_live = state.is_in_effect(key, member, current);
     let is_failing = (state.release_record(key, current)).is_some_and(|record| record.is_failing);
     match member.outcome {
         MemberOutcome::Held => ChangeStatus::Waiting,
@@ -162,6 +167,7 @@ fn status(state: &State, key: &WorkloadKey, member: &Member) -> ChangeStatus {
         MemberOutcome::RollingBack => ChangeStatus::RollingBack,
         MemberOutcome::RolledBack => ChangeStatus::RolledBack,
         MemberOutcome::Superseded => ChangeStatus::Replaced,
+        _ if state.is_at_fault(key, member) => ChangeStatus::Failed,
         _ if member.kind.is_routine() => ChangeStatus::Done,
         _ if !is_live => ChangeStatus::Replaced,
         _ if is_failing => ChangeStatus::Failing,

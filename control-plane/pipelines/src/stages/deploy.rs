@@ -12,7 +12,7 @@ use optimus_core::state::{
 use optimus_core::{ingress, problems, settings, view};
 
 use super::context::{Stage, StageError, StageResult};
-use super::{deploy_jobs, job_spec, rollback, source, unsaved_files};
+use super::{deploy_jobs, first_visit, job_spec, rollback, source, unsaved_files};
 
 /// The action that starts a stage's deployments.
 const START: &str = "deploy";
@@ -480,6 +480,7 @@ async fn finish(stage: &Stage, environment: &Name) -> StageResult {
         deploy_jobs::Progress::Done { warnings } => warnings,
     };
     let mut unhealthy = Vec::new();
+    let mut refused = None;
     for release in &stage.record().releases {
         let key = stage.workload_key(environment, &release.workload);
         let Some(row) = state.workload(&key) else {
@@ -504,6 +505,18 @@ async fn finish(stage: &Stage, environment: &Name) -> StageResult {
                 false => unhealthy.push((release, reason)),
             }
         }
+        if release.deployment.is_some()
+            && let Some(refusal) = first_visit::refusal(&workload).await
+        {
+            let text = format!(
+                "{key}: {}; next step: {}",
+                refusal.summary, refusal.next_step
+            );
+            match refusal.is_fatal {
+                true => refused = Some(text),
+                false => notes.push(text),
+            }
+        }
         let deployment = workload
             .deployment
             .filter(|row| Some(row.id) == release.deployment);
@@ -516,6 +529,10 @@ async fn finish(stage: &Stage, environment: &Name) -> StageResult {
         .min_by_key(|(release, _)| release.deployment.is_none());
     if let Some((release, reason)) = changed_first {
         return fail(stage, release, reason).await;
+    }
+    // The previous release may refuse the host too, so this is not rolled back.
+    if let Some(reason) = refused {
+        return Err(StageError::Failed(reason));
     }
     for note in notes {
         stage.note(format!("Warning: {note}")).await?;

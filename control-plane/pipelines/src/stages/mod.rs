@@ -6,6 +6,7 @@
 mod context;
 mod deploy;
 mod deploy_jobs;
+mod first_visit;
 mod guard;
 mod job_spec;
 mod jobs;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use optimus_api_types::pipelines::PipelineStatus;
 use optimus_tests::harness::wait_for;
 
-use super::git_host::AUTHOR;
+use super::git_host::{AUTHOR, GitHost};
 use super::support::{Fixture, SERVICE, STAGING};
 use crate::monitoring::notifications::Endpoint;
 
@@ -18,6 +18,8 @@ cpu = 0.05
 update.deadline = "10s"
 stop = { grace = "1s" }
 "#;
+
+const MIGRATION: &str = "[job.migrate]\nrun = \"exit 3\"\ncpu = 0.05\n";
 
 // The test's own thread blocks while it waits, so the endpoint needs worker threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,4 +96,32 @@ async fn failed_push_is_one_row_one_problem_and_one_message() {
         "{texts:?}"
     );
     assert!(texts[2].starts_with("[RESOLVED]"), "{texts:?}");
+
+    // Each further failure is one message, and none of them is followed by a false resolution.
+    let fail = |message: &str, file: String, count: usize| {
+        let commit = fixture
+            .host
+            .commit(message, &[("optimus.toml", &file), ("version", "two")]);
+        fixture.wait_for_status(fixture.run_of(&main, &commit), PipelineStatus::Failed);
+        let text = messages(count).remove(count - 1);
+        let expected = format!("{} \"{message}\" by {AUTHOR} failed, and ", &commit[..7]);
+        assert!(
+            text.starts_with("[WARNING] shop") && text.contains(&expected),
+            "{:?}",
+            messages(count)
+        );
+        text
+    };
+    fail("Add a typo", [SERVICE, "replcas = 2\n"].concat(), 4);
+    fail("Add another typo", [SERVICE, "replikas = 2\n"].concat(), 5);
+    let text = fail(
+        "Add a migration",
+        [SERVICE, "after = [\"migrate\"]\n", MIGRATION, STAGING].concat(),
+        6,
+    );
+    assert!(
+        text.contains("exited with status 3") && text.contains(&format!("{live} is live")),
+        "{text}"
+    );
+    assert_eq!(problems().len(), 1, "{:?}", problems());
 }

@@ -20,7 +20,8 @@ pub(crate) use self::targets::{
 };
 use super::restore::{Kept, restored};
 use crate::state::{
-    CodeSource, EnvironmentKey, LeftAlone, MemberOutcome, Obstacle, RunPhase, State, Workload,
+    ChangeKind, CodeSource, EnvironmentKey, LeftAlone, MemberOutcome, Obstacle, RunPhase, State,
+    Workload,
 };
 
 /// Whether a user asked for a rollback. A user's request overrides `auto_rollback = false`.
@@ -153,7 +154,9 @@ impl<'a> Planner<'a> {
     /// Undoes the named workload's deploys that `is_undone` selects by their unit and outcome.
     fn undo_if(&mut self, is_undone: impl Fn(u64, MemberOutcome) -> bool) {
         for (_, member) in self.state.revisions_of(self.named) {
-            if is_undone(member.unit, member.outcome) {
+            // An edit can outlast the rollback of the code that it was made on.
+            let has_code = !matches!(member.kind, ChangeKind::Edit | ChangeKind::Rotate);
+            if has_code && is_undone(member.unit, member.outcome) {
                 self.undo(self.named, member.unit);
             }
         }

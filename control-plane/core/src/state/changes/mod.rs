@@ -3,6 +3,7 @@
 //! Changes are numbered per environment. The number of the change that deployed a release's code is the release's *unit*.
 //! Edits, rotations and restarts keep the unit, so units order the versions of a workload's code.
 
+mod results;
 mod text;
 mod upgrade;
 
@@ -272,18 +273,6 @@ impl State {
 
     pub fn unit_of(&self, key: &WorkloadKey, release: u64) -> Option<u64> {
         self.release_record(key, release)?.unit
-    }
-
-    /// Returns whether a member failed on its own, and did not just follow another or a user's request.
-    pub fn is_at_fault(&self, key: &WorkloadKey, member: &Member) -> bool {
-        use MemberOutcome::{Failed, RolledBack, RollingBack};
-        let is_rejected =
-            (self.release_record(key, member.after)).is_some_and(|it| it.is_rejected());
-        matches!(member.outcome, Failed | RollingBack | RolledBack)
-            && match member.reason {
-                Some(Reason::Aborted { .. }) => is_rejected,
-                ref reason => reason.is_some(),
-            }
     }
 
     /// Returns whether the current code of two workloads was deployed for each other.

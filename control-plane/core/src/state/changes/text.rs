@@ -4,9 +4,9 @@ use optimus_common::WorkloadKey;
 use optimus_common::commit::CommitInfo;
 use optimus_common::model::alerts::AlertedChange;
 
-use super::{Change, ChangeKind};
+use super::{Change, ChangeKind, MemberOutcome};
 use crate::state::audit::truncate_utf8;
-use crate::state::{EnvironmentKey, State};
+use crate::state::{EnvironmentKey, PipelineRun, State};
 
 /// A commit message or an author is cut to this many bytes, so that a title keeps its end.
 const QUOTE_MAX: usize = 50;
@@ -68,23 +68,52 @@ impl Change {
 }
 
 impl State {
-    /// Says that a change has failed in a workload, and what that workload runs now.
-    pub(crate) fn describe_failure(&self, key: &WorkloadKey, number: u64) -> Option<String> {
-        let workload = self.workload(key)?;
-        let live = self.release(key, workload.release)?;
+    /// Says that a change has failed in a workload, and what is live. A job is never live, so a service stands in for it.
+    pub(crate) fn describe_failure(&self, failed: &WorkloadKey, number: u64) -> Option<String> {
+        let is_job = |key: &WorkloadKey| self.job(key).is_some();
+        let mut others = self
+            .members(&EnvironmentKey::for_workload(failed), number)
+            .map(|(key, _)| key);
+        let service = others.find(|key| is_job(failed) && !is_job(key));
+        let key = service.as_ref().unwrap_or(failed);
+        let (workload, member) = (self.workload(key)?, self.member(key, number)?);
+        let has_change = |release: u64| self.are_equivalent(key, release, member.after);
         let name = &key.workload;
-        let now = match &live.commit {
-            _ if workload.stopped || workload.stable.is_none() => format!("{name} is not live"),
-            _ if self.are_equivalent(key, live.number, self.member(key, number)?.after) => {
-                format!("{name} was not rolled back")
+        let now = match workload.stable.and_then(|stable| self.release(key, stable)) {
+            Some(live) if !workload.stopped => {
+                let is_left_in_place =
+                    member.outcome == MemberOutcome::Failed && has_change(workload.release);
+                match &live.commit {
+                    _ if is_left_in_place || has_change(live.number) => {
+                        format!("{name} has not been rolled back")
+                    }
+                    Some(commit) => format!("{} is live", commit_label(commit)),
+                    None => format!("{name} runs release {}", live.number),
+                }
             }
-            Some(commit) => format!("{} is live", commit_label(commit)),
-            None => format!("{name} runs release {}", live.number),
+            _ => format!("{name} is not live"),
         };
         Some(format!(
             "{} failed, and {now}",
             self.change(key, number)?.label()
         ))
+    }
+}
+
+impl PipelineRun {
+    /// Describes a run that failed although none of its workloads did.
+    pub(crate) fn alerted_failure(&self, has_deployed: bool) -> Option<AlertedChange> {
+        let commit = self.commit.as_ref()?;
+        let (what, author) = (commit_label(commit), quote(&commit.author));
+        let outcome = if has_deployed {
+            "failed"
+        } else {
+            "failed, and nothing was deployed"
+        };
+        Some(AlertedChange {
+            id: format!("{}#{}", self.project, self.number),
+            title: format!("{}: {what} by {author} {outcome}", self.project),
+        })
     }
 }
 
