@@ -59,6 +59,7 @@ impl FileErrors {
             kind: FailureKind::Incomplete,
             message,
             problems: self.details,
+            findings: Default::default(),
         })
     }
 }

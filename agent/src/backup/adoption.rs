@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, NOTHING_TO_ADOPT, RepositoryConfig,
-    RestoreSummary, WorkerJob, WorkerTask,
+    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, Finding, NOTHING_TO_ADOPT,
+    RepositoryConfig, RestoreSummary, WorkerJob, WorkerTask,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, Timestamp};
@@ -30,7 +30,11 @@ impl Backups {
         let mut volumes = self.volume_paths(&request.workload, volumes);
         volumes.retain(|volume| fs::read_dir(volume).is_ok_and(|mut files| files.next().is_some()));
         if volumes.is_empty() {
-            return done(NOTHING_TO_ADOPT);
+            return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+                location: NOTHING_TO_ADOPT.to_owned(),
+                findings: [Finding::NothingToAdopt].into(),
+                ..RestoreSummary::default()
+            }));
         }
         let Ok(wal_dir) = self.wal_dir(&request.workload, request.wal_destination.as_deref())
         else {

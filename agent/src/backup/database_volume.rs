@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use optimus_common::backup::NO_DATABASE;
+use optimus_common::backup::{BackupFailure, FailureKind, Finding, NO_DATABASE};
 use optimus_common::spec::WorkloadSpec;
 use optimus_host::safe_tar::ConfinedDir;
 
@@ -28,6 +28,13 @@ pub(super) enum UnusableBackup {
         "the backup has data of {found}, but the database runs {current}; restore it as a new database with `--as NAME`, or delete the database and its current data with `optimus rm` and `optimus volume rm --files`, deploy it as {found}, and restore again"
     )]
     OtherFormat { found: String, current: String },
+}
+
+impl From<UnusableBackup> for BackupFailure {
+    fn from(error: UnusableBackup) -> Self {
+        let finding = (error == UnusableBackup::NoDatabase).then_some(Finding::NoDatabase);
+        BackupFailure::new(FailureKind::Refused, error.to_string()).with(finding)
+    }
 }
 
 /// Returns the engine and version of the database in a volume. An online backup of MariaDB has the format file beside

@@ -7,12 +7,11 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fs, io};
 
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind,
-    NO_DATABASE, Progress, ReplayParams, RepositoryConfig, RestoreParams, RestoreSummary, WAL_GAP,
+    BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind, Finding,
+    NO_DATABASE, Progress, ReplayParams, RepositoryConfig, RestoreParams,
 };
 use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::spec::backup::destination::BackupDestination;
@@ -21,7 +20,8 @@ use optimus_common::{AllocId, Name, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::dump::Spool;
-use super::{BackupContext, Backups, Requester, database_volume, failed, tablespaces};
+use super::gap_check::{GapCheck, WalRead};
+use super::{BackupContext, Backups, Requester, database_volume, failed, found, tablespaces};
 use crate::data_dir::alloc_dir;
 use crate::driver::{Driver, RunEnd, StartRequest};
 use crate::logs;
@@ -29,8 +29,6 @@ use crate::logs;
 /// Prefix of scratch environment names. No user's environment has it followed by `ID_DIGITS` hex digits.
 const SCRATCH_PREFIX: &str = "drill-";
 const ID_DIGITS: usize = 32;
-/// Time that a missing WAL segment gets to arrive.
-pub(super) const SHIPPING_DELAY: Duration = Duration::from_secs(10);
 
 /// The allocation that a drill's check is modelled on, and its driver.
 pub struct DrillTarget {
@@ -144,21 +142,23 @@ impl Backups {
                 volume.exists() && database_volume::is_uninitialized(&volume, spec.as_ref())
             });
         if lacks_database {
-            return failed(
+            return found(
+                Finding::NoDatabase,
                 FailureKind::Refused,
                 format!("{NO_DATABASE}; delete it with `optimus backup rm`"),
             );
         }
         let volumes = spec.map(|spec| spec.placement.volumes).unwrap_or_default();
-        // The segment may have been on its way to the destination. A later one can change the name of the gap.
-        for _ in 0..2 {
-            let Some(segment) = missing_segment(&restored) else {
-                break;
-            };
-            if self.awaits_archiving(request, &volumes, &segment).await {
-                break;
+        let mut gaps = GapCheck::default();
+        loop {
+            match self
+                .judge_wal(&mut gaps, request, &volumes, &restored)
+                .await
+            {
+                Ok(WalRead::Complete) => break,
+                Ok(WalRead::Undecided) => {}
+                Err(failure) => return failure,
             }
-            tokio::time::sleep(SHIPPING_DELAY).await;
             let replay = restore.replay.clone().map(|replay| ReplayParams {
                 is_data_restored: true,
                 ..replay
@@ -174,9 +174,6 @@ impl Backups {
                 BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
                 other => return other,
             };
-            if missing_segment(&restored).as_ref() == Some(&segment) {
-                return wal_gap(&segment);
-            }
         }
         if !drill.check.is_empty() {
             let Some(drill_target) = drill_target else {
@@ -228,17 +225,6 @@ impl Backups {
             checked: !drill.check.is_empty(),
         }))
     }
-}
-
-pub(super) fn missing_segment(restored: &RestoreSummary) -> Option<String> {
-    restored.replay_end.as_ref()?.missing.clone()
-}
-
-pub(super) fn wal_gap(segment: &str) -> BackupEvent {
-    let message = format!(
-        "{WAL_GAP} {segment} on cannot be restored, because it is missing; take a new backup"
-    );
-    failed(FailureKind::Incomplete, message)
 }
 
 async fn run_check(

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::RunId;
-use optimus_common::backup::{BackupFailure, PARTLY_LOADED};
+use optimus_common::backup::{BackupFailure, Finding, PARTLY_LOADED};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
@@ -142,7 +142,9 @@ impl SafetyDump {
         let path = self.path();
         let dump_path = path.display();
         let cause = &failure.message;
-        let message = match load(runs, argv, &path).await {
+        let loaded = load(runs, argv, &path).await;
+        let finding = loaded.is_err().then_some(Finding::PartlyLoaded);
+        let message = match loaded {
             Ok(()) => {
                 // Roll back only once: a repeated request would discard later writes.
                 let _ = fs::remove_file(self.dir.join(RESTORE_ID_FILE));
@@ -158,7 +160,7 @@ impl SafetyDump {
                 )
             }
         };
-        BackupFailure { message, ..failure }
+        BackupFailure { message, ..failure }.with(finding)
     }
 }
 

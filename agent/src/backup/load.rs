@@ -2,8 +2,8 @@
 
 use optimus_common::WorkloadKey;
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, DumpCommands, FailureKind, PARTLY_LOADED,
-    RepositoryConfig, RestoreParams, WorkerJob, WorkerTask,
+    BackupEvent, BackupRequest, BackupTaskOutput, DumpCommands, FailureKind, Finding,
+    PARTLY_LOADED, RepositoryConfig, RestoreParams, WorkerJob, WorkerTask,
 };
 
 use super::dump::{self, Spool};
@@ -98,10 +98,11 @@ impl Backups {
         if let Err(reason) =
             dump::load(runs, &load.load, &target.join(dump::FILE).join(dump::FILE)).await
         {
-            return refused(format!(
+            let message = format!(
                 "{PARTLY_LOADED}: the `backup.load` command {reason}; the previous data is in {}{earlier}",
                 previous.display()
-            ));
+            );
+            return super::found(Finding::PartlyLoaded, FailureKind::Refused, message);
         }
         safety_dump.mark_complete();
         restored.location = format!(

@@ -17,6 +17,7 @@ mod external_data;
 mod fetch;
 mod former_host;
 mod freeze;
+mod gap_check;
 mod handover;
 mod inspect;
 mod interruption;
@@ -48,8 +49,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::backup::{
-    BackupEvent, BackupFailure, BackupOperation, BackupRequest, CopyParams, FailureKind, Progress,
-    WorkerJob, WorkerTask,
+    BackupEvent, BackupFailure, BackupOperation, BackupRequest, CopyParams, FailureKind, Finding,
+    Progress, WorkerJob, WorkerTask,
 };
 use optimus_common::spec::backup::directory;
 use optimus_common::{Name, RunId, WorkloadKey};
@@ -120,6 +121,11 @@ pub struct BackupContext {
 
 fn failed(kind: FailureKind, message: impl Into<String>) -> BackupEvent {
     BackupEvent::Failed(BackupFailure::new(kind, message))
+}
+
+/// Like [`failed`], for a failure that shows something about the data.
+fn found(finding: Finding, kind: FailureKind, message: impl Into<String>) -> BackupEvent {
+    BackupEvent::Failed(BackupFailure::new(kind, message).with(finding))
 }
 
 /// Connects an operation to its requester: carries progress events and cancellation.

@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use optimus_common::backup::{
-    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, FailureKind, ReplayParams,
-    RepositoryConfig, RestoreParams, RestoreSummary, WAL_GAP, WAL_NOT_COLLECTED,
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, FailureKind, Finding,
+    ReplayParams, RepositoryConfig, RestoreParams, RestoreSummary, WAL_GAP, WAL_NOT_COLLECTED,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::{WorkloadSpec, database};
@@ -15,7 +15,7 @@ use optimus_common::{Name, RunId, Timestamp};
 use super::dump::Spool;
 use super::staging::Staging;
 use super::{
-    Backups, Requester, blocking, database_volume, directories, failed, prefetch, rehearsal,
+    Backups, Requester, blocking, database_volume, directories, failed, found, prefetch, rehearsal,
     restore_markers, tablespaces,
 };
 
@@ -169,7 +169,7 @@ impl Backups {
         {
             let message =
                 format!("{WAL_GAP} {missing} on cannot be restored, because it is missing");
-            restored = failed(FailureKind::Incomplete, message);
+            restored = found(Finding::WalGap, FailureKind::Incomplete, message);
         }
         if *in_place
             && !*dry_run
@@ -179,7 +179,7 @@ impl Backups {
             let staged = place.dir().join(name.as_str());
             let current = self.volumes(&request.workload, None).join(name.as_str());
             if let Err(error) = database_volume::check_restored(&staged, &current, running) {
-                restored = failed(FailureKind::Refused, error.to_string());
+                restored = BackupEvent::Failed(error.into());
             }
         }
         let will_run = *in_place || request.new_database_volume.is_some();

@@ -6,7 +6,7 @@ use optimus_common::backup::{
     RestoreParams, WorkerJob,
 };
 
-use super::drill::{SHIPPING_DELAY, missing_segment, wal_gap};
+use super::gap_check::{GapCheck, WalRead};
 use super::{Backups, Requester, failed};
 
 impl Backups {
@@ -36,10 +36,8 @@ impl Backups {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let mut previous = None;
-        // A file that arrives meanwhile can change the name by which a gap is reported, so a change is checked once more.
-        for delay in [std::time::Duration::ZERO, SHIPPING_DELAY, SHIPPING_DELAY] {
-            tokio::time::sleep(delay).await;
+        let mut gaps = GapCheck::default();
+        loop {
             let preview = RestoreParams {
                 snapshot: snapshot.clone(),
                 paths: vec![],
@@ -53,18 +51,15 @@ impl Backups {
                 durable: false,
             };
             let job = self.run_restore_job(repository.clone(), preview, None, requester);
-            let missing = match job.await {
-                BackupEvent::Done(BackupTaskOutput::Restored(planned)) => missing_segment(&planned),
+            let planned = match job.await {
+                BackupEvent::Done(BackupTaskOutput::Restored(planned)) => planned,
                 other => return other,
             };
-            match missing {
-                Some(segment) if previous.as_ref() == Some(&segment) => return wal_gap(&segment),
-                Some(segment) if !self.awaits_archiving(request, volumes, &segment).await => {
-                    previous = Some(segment);
-                }
-                _ => break,
+            match self.judge_wal(&mut gaps, request, volumes, &planned).await {
+                Ok(WalRead::Complete) => return checked,
+                Ok(WalRead::Undecided) => {}
+                Err(failure) => return failure,
             }
         }
-        checked
     }
 }

@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::continuous::RESTART_DELAY;
-use super::drill::SHIPPING_DELAY;
+use super::gap_check::SHIPPING_DELAY;
 use super::repositories::Tunnels;
 use super::{Backups, Requester, archive_settings, failed, restore_markers, standby, wal_gaps};
 use crate::data_dir::wal_inbox;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::{Finding, Findings};
 use crate::time::{Span, Timestamp};
 
 /// Maximum number of files listed in a failure.
@@ -207,6 +208,8 @@ pub struct RestoreSummary {
     /// In a preview: why a database cannot be restored in place, because it could not archive its WAL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_archive: Option<String>,
+    #[serde(default, skip_serializing_if = "Findings::is_empty")]
+    pub findings: Findings,
 }
 
 /// The point that a database reaches when its WAL is replayed on top of a backup.
@@ -249,13 +252,9 @@ const GAP: &str = "; later changes are lost because WAL segment ";
 const NO_CHANGES: &str = "no changes were archived since the backup";
 
 impl WalReplayEnd {
-    /// Returns whether a gap in the WAL ended a restore before `time`. `result` is the message of the restore.
-    pub fn has_gap_before(result: &str, time: Timestamp) -> bool {
-        let wanted = WalReplayEnd {
-            last: Some(time),
-            ..WalReplayEnd::default()
-        };
-        result.contains(GAP) && wanted.is_after_result(result)
+    /// Returns whether a gap in the WAL ended the replay before `time`.
+    pub fn has_gap_before(&self, time: Timestamp) -> bool {
+        self.next.is_none() && self.missing.is_some() && self.last < Some(time)
     }
 
     /// Returns the missing segment, if it keeps the replay from reaching `until`.
@@ -265,24 +264,29 @@ impl WalReplayEnd {
         self.missing.as_deref().filter(|_| latest < Some(until))
     }
 
-    /// Returns whether this preview promised more than a restore delivered. `result` is the message of the restore,
-    /// which is the only record of where its replay ended.
+    /// Returns whether this preview promised more than a restore delivered. `result` is the message of the restore.
     pub fn exceeds_result(&self, result: &str) -> bool {
         let lacks_pending = self.pending.is_some() && result.contains(super::WAL_NOT_COLLECTED);
-        let has_new_gap = self.missing.is_none() && result.contains(GAP);
-        lacks_pending || has_new_gap || self.is_after_result(result)
+        let is_short = Self::from_message(result).is_some_and(|delivered| {
+            let has_new_gap = self.missing.is_none() && delivered.missing.is_some();
+            has_new_gap || delivered.last < self.last
+        });
+        lacks_pending || is_short
     }
 
-    /// Returns the time of the last change that a restore replayed. `result` is its message.
-    pub fn last_change(result: &str) -> Option<Timestamp> {
-        let (_, rest) = result.split_once(LAST_CHANGE)?;
-        let at: jiff::Timestamp = rest.split([',', ';']).next()?.parse().ok()?;
-        u64::try_from(at.as_millisecond()).ok().map(Timestamp)
-    }
-
-    fn is_after_result(&self, result: &str) -> bool {
-        let delivered = Self::last_change(result);
-        (delivered.is_some() || result.contains(NO_CHANGES)) && delivered < self.last
+    /// Reads the last change and the gap from the message of a restore. Clients and older runs have only that text.
+    pub fn from_message(result: &str) -> Option<Self> {
+        let after = |phrase| Some(result.split_once(phrase)?.1);
+        let last = after(LAST_CHANGE).and_then(|rest| {
+            let at: jiff::Timestamp = rest.split([',', ';']).next()?.parse().ok()?;
+            u64::try_from(at.as_millisecond()).ok().map(Timestamp)
+        });
+        let missing = after(GAP).and_then(|rest| rest.split(" is missing").next());
+        (last.is_some() || result.contains(NO_CHANGES)).then(|| WalReplayEnd {
+            last,
+            missing: missing.map(str::to_owned),
+            ..WalReplayEnd::default()
+        })
     }
 }
 
@@ -338,6 +342,8 @@ pub struct BackupFailure {
     /// The affected files, at most [`PROBLEMS_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<FileProblem>,
+    #[serde(default, skip_serializing_if = "Findings::is_empty")]
+    pub findings: Findings,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -371,7 +377,14 @@ impl BackupFailure {
             kind,
             message: message.into(),
             problems: vec![],
+            findings: Findings::new(),
         }
+    }
+
+    /// Adds a finding.
+    pub fn with(mut self, finding: impl Into<Option<Finding>>) -> Self {
+        self.findings.extend(finding.into());
+        self
     }
 
     /// The failure of a backup whose snapshot does not match the repeated request for it.

@@ -6,11 +6,13 @@
 //! build, so their messages need no version compatibility. Secrets are passed only in the job.
 
 mod event;
+mod finding;
 mod inspect;
 mod job;
 mod request;
 
 pub use event::*;
+pub use finding::*;
 pub use inspect::*;
 pub use job::*;
 pub use request::*;

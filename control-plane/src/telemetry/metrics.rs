@@ -674,6 +674,8 @@ mod tests {
                 since: Timestamp(0),
                 ended_at: None,
                 message: String::new(),
+                findings: Default::default(),
+                replay_end: None,
             })
         };
         for (phase, value) in [(BackupPhase::Failed, 1), (BackupPhase::Succeeded, 0)] {

@@ -887,6 +887,25 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "backup_end_failed",
+            backup(BackupStep::End {
+                number: 1,
+                outcome: Err("the disk is full".into()),
+                start: None,
+            }),
+        ),
+        (
+            "backup_end_findings",
+            backup(BackupStep::End {
+                number: 1,
+                outcome: Err(optimus_core::state::RunFailure {
+                    message: "pack 1 is damaged".into(),
+                    findings: [optimus_common::backup::Finding::CorruptData].into(),
+                }),
+                start: None,
+            }),
+        ),
+        (
             "backup_cancel",
             backup(BackupStep::Cancel {
                 number: 1,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_common::backup::{BackupFailure, CORRUPT_REPOSITORY, FailureKind};
+use optimus_common::backup::{BackupFailure, CORRUPT_REPOSITORY, FailureKind, Finding};
 use rustic_core::repofile::IndexFile;
 use rustic_core::{Id, OpenStatus, Repository, RusticResult};
 
@@ -62,6 +62,6 @@ impl LostBlobs {
             "{CORRUPT_REPOSITORY}: this backup needs the pack {}, which is missing or truncated; restore the destination's files, or set `backup.to` to a new destination",
             &*pack.to_hex()
         );
-        Err(BackupFailure::new(FailureKind::Damaged, message))
+        Err(BackupFailure::new(FailureKind::Damaged, message).with(Finding::CorruptRepository))
     }
 }

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use optimus_common::backup::{
     BackupFailure, BackupParams, BackupTaskOutput, CopiedSnapshot, CopyParams, CreatedSnapshot,
-    DataSubset, FailureKind, OnlineMethod, RepositoryConfig as At, RepositoryUsage, RestoreParams,
-    RestoreSummary, SnapshotInfo,
+    DataSubset, FailureKind, Finding, OnlineMethod, RepositoryConfig as At, RepositoryUsage,
+    RestoreParams, RestoreSummary, SnapshotInfo,
 };
 use optimus_common::secret::SecretValue;
 use optimus_common::time::{Span, Timestamp};
@@ -109,7 +109,8 @@ impl Restic {
             init_repository(repo_config, &storage, &counters)?
         } else {
             let message = crate::storage::no_repository(&*storage);
-            return Err(BackupFailure::new(FailureKind::NoRepository, message));
+            let failure = BackupFailure::new(FailureKind::NoRepository, message);
+            return Err(failure.with(Finding::NoRepository));
         };
         let cipher = Cipher::from_master_key(&master).ok_or_else(|| {
             BackupFailure::new(FailureKind::Damaged, "the repository key is corrupt")
@@ -362,6 +363,7 @@ impl Restic {
                     kind: FailureKind::Damaged,
                     message,
                     problems,
+                    findings: [Finding::CorruptRepository].into(),
                 })
             }
         }

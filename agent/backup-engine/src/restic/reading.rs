@@ -1,8 +1,8 @@
 //! Lists and restores the files of a snapshot.
 
 use optimus_common::backup::{
-    BackupFailure, BackupTaskOutput, CORRUPT_BACKUP, ENTRIES_MAX, FailureKind, RestoreParams,
-    RestoreSummary, SnapshotEntry, UNREADABLE_BACKUP,
+    BackupFailure, BackupTaskOutput, CORRUPT_BACKUP, ENTRIES_MAX, FailureKind, Finding,
+    RestoreParams, RestoreSummary, SnapshotEntry, UNREADABLE_BACKUP,
 };
 use optimus_common::time::Timestamp;
 
@@ -111,9 +111,11 @@ pub(super) fn name_bad_data(mut failure: BackupFailure, guard: &StorageGuard) ->
     if failure.kind == FailureKind::Damaged
         || errors.any(|error| error.starts_with(restore::BAD_CONTENT))
     {
-        let cause = guard
-            .first_error()
-            .map_or(CORRUPT_BACKUP, |_| UNREADABLE_BACKUP);
+        let (finding, cause) = match guard.first_error() {
+            None => (Finding::CorruptData, CORRUPT_BACKUP),
+            Some(_) => (Finding::Unreadable, UNREADABLE_BACKUP),
+        };
+        failure.findings.insert(finding);
         failure.message = format!("{cause}: {}", failure.message);
     }
     failure

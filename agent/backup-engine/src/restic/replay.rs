@@ -3,7 +3,7 @@
 use std::io;
 
 use optimus_common::backup::{
-    BackupFailure, CORRUPT_WAL, FailureKind, ReplayParams, RestoreParams, WalReplayEnd,
+    BackupFailure, CORRUPT_WAL, FailureKind, Finding, ReplayParams, RestoreParams, WalReplayEnd,
 };
 use optimus_common::time::Timestamp;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
@@ -39,11 +39,11 @@ impl Restic {
         replay: &ReplayParams,
     ) -> Result<WalReplayEnd, BackupFailure> {
         let failed = |error: io::Error| {
-            let cause = match is_damage(&error) {
-                true => CORRUPT_WAL,
-                false => "point-in-time recovery failed",
+            let (finding, cause) = match is_damage(&error) {
+                true => (Some(Finding::CorruptWal), CORRUPT_WAL),
+                false => (None, "point-in-time recovery failed"),
             };
-            BackupFailure::new(FailureKind::Incomplete, format!("{cause}: {error}"))
+            BackupFailure::new(FailureKind::Incomplete, format!("{cause}: {error}")).with(finding)
         };
         let backup_time: Timestamp = to_timestamp(&snapshot.time);
         let until: Timestamp = replay.until;

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use age::secrecy::ExposeSecret as _;
-use optimus_common::backup::{BackupFailure, FailureKind, NO_WAL_KEY};
+use optimus_common::backup::{BackupFailure, FailureKind, Finding, NO_WAL_KEY};
 use rustic_core::jiff::Zoned;
 use rustic_core::repofile::{BlobType, Metadata, Node, NodeType, SnapshotFile, StringList};
 use rustic_core::{BlobId, DataId, Id};
@@ -61,7 +61,8 @@ impl Restic {
             return Err(BackupFailure::new(
                 FailureKind::NoSuchSnapshot,
                 format!("{NO_WAL_KEY}; a backup with `continuous` creates one"),
-            ));
+            )
+            .with(Finding::NoWalKey));
         }
         let repository = self
             .open_repository(&guard)?

@@ -602,9 +602,7 @@ pub(super) async fn call_agent_on(
         BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => {
             Err(ApiError::bad_request(failure.message))
         }
-        BackupEvent::Failed(failure) => {
-            Err(read_failed(ctx, state, key, point, failure.message).await)
-        }
+        BackupEvent::Failed(failure) => Err(read_failed(ctx, state, key, point, failure).await),
         BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(ApiError::internal(
             "the agent's last message was not a result",
         )),
@@ -617,10 +615,10 @@ async fn read_failed(
     state: &State,
     key: &WorkloadKey,
     point: &state::RecoveryPoint,
-    message: String,
+    failure: optimus_common::backup::BackupFailure,
 ) -> ApiError {
     if let Some(step) =
-        optimus_core::backups::corruption::step_for_error(state, key, point, &message)
+        optimus_core::backups::corruption::step_for_error(state, key, point, &failure)
     {
         let command = Command::Backup {
             key: key.clone(),
@@ -630,7 +628,7 @@ async fn read_failed(
             tracing::warn!(workload = %key, %error, "failed to record that a backup is corrupt");
         }
     }
-    ApiError::conflict(message)
+    ApiError::conflict(failure.message)
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -697,7 +695,7 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
         tokio::select! {
             event = events.recv() => match event {
                 Some(BackupEvent::Progress(_)) => {}
-                Some(BackupEvent::Failed(failure)) => return Err(read_failed(&ctx, &state, &key, point, failure.message).await),
+                Some(BackupEvent::Failed(failure)) => return Err(read_failed(&ctx, &state, &key, point, failure).await),
                 Some(event) => break Some(event),
                 None => return Err(ApiError::conflict("the agent closed the stream unexpectedly")),
             },

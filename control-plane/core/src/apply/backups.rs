@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::backup::{MAY_NOT_RESTORE, NO_DATABASE, UnarchivedChanges};
+use optimus_common::backup::{Finding, Findings, MAY_NOT_RESTORE, UnarchivedChanges};
 use optimus_common::spec::backup::directory;
 use optimus_common::{Name, NodeId, RunId};
 
@@ -16,9 +16,9 @@ use crate::future_timestamps::zero_if_future;
 use crate::standby::is_primary_in_doubt;
 use crate::state::{
     BACKUP_MESSAGE_MAX, BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase,
-    BackupRow, BackupRun, BackupStep, BackupTask, Damage, DeletedBackup, DrillRecord,
+    BackupResult, BackupRow, BackupRun, BackupStep, BackupTask, Damage, DeletedBackup, DrillRecord,
     FORMER_KEYS_MAX, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, SecretScope, VerificationRecord,
-    Volume, VolumeKey, WrappedDataKey,
+    Volume, VolumeKey, WrappedDataKey, legacy_backups,
 };
 
 /// Maximum number of queued runs per workload.
@@ -45,7 +45,12 @@ fn check_queue(key: &WorkloadKey, row: &BackupRow) -> Result<(), CommandError> {
 }
 
 /// Records whether a run that read a whole backup has found a database in it.
-fn record_usability(row: &mut BackupRow, task: &BackupTask, phase: BackupPhase, message: &str) {
+fn record_usability(
+    row: &mut BackupRow,
+    task: &BackupTask,
+    phase: BackupPhase,
+    findings: &Findings,
+) {
     let points = &row.points;
     row.unusable
         .retain(|id| points.iter().any(|point| point.original() == id));
@@ -56,7 +61,7 @@ fn record_usability(row: &mut BackupRow, task: &BackupTask, phase: BackupPhase, 
     let Some(id) = point_of(row, task).map(|point| point.original().to_owned()) else {
         return;
     };
-    if phase == BackupPhase::Failed && message.starts_with(NO_DATABASE) {
+    if phase == BackupPhase::Failed && findings.contains(&Finding::NoDatabase) {
         row.unusable.insert(id);
     } else if phase == BackupPhase::Succeeded && is_drill {
         row.unusable.remove(&id);
@@ -414,6 +419,8 @@ impl Applier<'_> {
             since: self.at,
             ended_at: None,
             message: String::new(),
+            findings: Findings::new(),
+            replay_end: None,
         };
         row.runs.push(Arc::new(run));
     }
@@ -448,7 +455,7 @@ impl Applier<'_> {
         if phase.is_on_agent() {
             return Some(()); // The agent receives the cancellation and reports when the run has ended.
         }
-        self.end_backup_run(key, row, number, Err("it had not begun".to_owned()), start)
+        self.end_backup_run(key, row, number, Err("it had not begun".into()), start)
     }
 
     pub(super) fn end_backup_run(
@@ -456,14 +463,14 @@ impl Applier<'_> {
         key: &WorkloadKey,
         row: &mut BackupRow,
         number: u64,
-        outcome: Result<BackupOutcome, String>,
+        outcome: BackupResult,
         start: Option<optimus_common::DeploymentId>,
     ) -> Option<()> {
         let run = row.run(number)?.clone();
         let task = run.task.clone();
         let outcome = match outcome {
             Ok(_) if task == BackupTask::Backup && is_primary_in_doubt(self.state, key) => {
-                Err("the database's primary was being replaced during the backup".to_owned())
+                Err("the database's primary was being replaced during the backup".into())
             }
             outcome => outcome,
         };
@@ -498,7 +505,7 @@ impl Applier<'_> {
         }
         let (phase, outcome) = match outcome {
             Ok(outcome) => (BackupPhase::Succeeded, outcome),
-            Err(message) => {
+            Err(failure) => {
                 let phase = if cancelled {
                     BackupPhase::Cancelled
                 } else {
@@ -507,7 +514,8 @@ impl Applier<'_> {
                 (
                     phase,
                     BackupOutcome {
-                        message,
+                        message: failure.message,
+                        findings: failure.findings,
                         ..BackupOutcome::default()
                     },
                 )
@@ -519,8 +527,15 @@ impl Applier<'_> {
             copies,
             repository,
             drill,
+            findings,
+            replay_end,
         } = outcome;
-        self.record_corruption(key, row, &task, phase, &message);
+        let is_typed = self.state.supports(Feature::TypedBackupResults);
+        let findings = match is_typed {
+            true => Finding::of_result(&findings, &message),
+            false => legacy_backups::findings(&message),
+        };
+        self.record_corruption(key, row, &task, phase, &findings);
         let reuses_corrupt_data = point
             .as_ref()
             .is_some_and(|point| corruption::find(self.state, key, point).is_some());
@@ -536,6 +551,10 @@ impl Applier<'_> {
             run.since = at;
             run.ended_at = Some(at);
             run.message = message.clone();
+            if is_typed {
+                run.findings = findings.clone();
+                run.replay_end = replay_end;
+            }
         })?;
         if let Some(mut point) = point.filter(|point| {
             row.points
@@ -570,8 +589,8 @@ impl Applier<'_> {
             let dropped = densest_snapshots(&row.points, excess);
             row.points
                 .retain(|point| !dropped.contains(&point.snapshot));
-            record_usability(row, &task, phase, &message);
-            crate::backups::record_wal_verification(row, &task, phase, &message);
+            record_usability(row, &task, phase, &findings);
+            crate::backups::record_wal_verification(row, &task, phase, &findings);
         } else {
             row.points.drain(..excess);
         }
@@ -742,14 +761,14 @@ impl Applier<'_> {
         row: &BackupRow,
         task: &BackupTask,
         phase: BackupPhase,
-        message: &str,
+        findings: &Findings,
     ) -> Option<()> {
         let point = point_of(row, task)?;
         if !self.state.supports(Feature::CorruptRepositories) {
             return None;
         }
         let known = corruption::known_mut(self.state, key)?;
-        corruption::record(known, point, task, phase, message);
+        corruption::record(known, point, task, phase, findings);
         Some(())
     }
 

@@ -66,7 +66,7 @@ impl Applier<'_> {
         if registered.is_ok()
             && let Some(error) = new_database::format_mismatch(database, &outcome.message)
         {
-            return self.end_backup_run(source, row, number, Err(error.to_string()), None);
+            return self.end_backup_run(source, row, number, Err(error.to_string().into()), None);
         }
         if let Err(refusal) = registered.and_then(|()| self.deploy_new_database(database)) {
             let message = format!(
@@ -75,7 +75,7 @@ impl Applier<'_> {
                 self.state.volume_node_name(node),
                 outcome.message
             );
-            return self.end_backup_run(source, row, number, Err(message), None);
+            return self.end_backup_run(source, row, number, Err(message.into()), None);
         }
         self.change_run(row, number, |run, at| {
             run.phase = BackupPhase::Starting;

@@ -1,7 +1,7 @@
 //! Records the restores that have replaced a workload's data, which decide the backups that are in its history.
 
 use optimus_common::Span;
-use optimus_common::backup::NOTHING_TO_ADOPT;
+use optimus_common::backup::Finding;
 
 use super::*;
 use crate::backups::read_only_pause;
@@ -44,8 +44,8 @@ impl Applier<'_> {
             let Some(stored) = self.state.backups.get(owner).cloned() else {
                 continue;
             };
-            let run =
-                (stored.runs.iter()).find(|run| run.id == *id && run.message != NOTHING_TO_ADOPT);
+            let run = (stored.runs.iter())
+                .find(|run| run.id == *id && !run.has_found(Finding::NothingToAdopt));
             if let Some(BackupTask::Restore {
                 snapshot, until, ..
             }) = run.map(|run| &run.task)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
-use optimus_common::backup::{CORRUPT_WAL, UNREADABLE_BACKUP};
+use optimus_common::backup::Finding;
 
 use super::{corruption, destination_of, node_for_repository, open_failures, point_of};
 use crate::state::{
@@ -36,14 +36,18 @@ pub fn is_damaged(
     row: &BackupRow,
     point: &RecoveryPoint,
 ) -> bool {
-    last_read_found(row, point, &[UNREADABLE_BACKUP, CORRUPT_WAL])
+    last_read_found(row, point, &[Finding::Unreadable, Finding::CorruptWal])
         || corruption::find(state, key, point).is_some()
 }
 
-/// Returns whether the last restore or restore test of a backup failed with one of these errors.
-pub(crate) fn last_read_found(row: &BackupRow, point: &RecoveryPoint, errors: &[&str]) -> bool {
+/// Returns whether the last restore or restore test of a backup failed with one of these findings.
+pub(crate) fn last_read_found(
+    row: &BackupRow,
+    point: &RecoveryPoint,
+    findings: &[Finding],
+) -> bool {
     failed_read(row, point)
-        .is_some_and(|run| errors.iter().any(|error| run.message.contains(error)))
+        .is_some_and(|run| findings.iter().any(|finding| run.has_found(*finding)))
 }
 
 /// Returns the last restore or restore test of a backup, if it failed.

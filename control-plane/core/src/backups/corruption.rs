@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
-use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_REPOSITORY, CORRUPT_WAL};
+use optimus_common::backup::{BackupFailure, Finding, Findings};
 
 use super::policy;
 use crate::state::{
@@ -55,11 +55,11 @@ pub(crate) fn record(
     point: &RecoveryPoint,
     task: &BackupTask,
     phase: BackupPhase,
-    message: &str,
+    findings: &Findings,
 ) {
-    let (part, marker) = match task {
-        BackupTask::Check { part, .. } => (*part, CORRUPT_REPOSITORY),
-        _ if phase == BackupPhase::Failed => (ALL_DATA, CORRUPT_BACKUP),
+    let (part, damage) = match task {
+        BackupTask::Check { part, .. } => (*part, Finding::CorruptRepository),
+        _ if phase == BackupPhase::Failed => (ALL_DATA, Finding::CorruptData),
         _ => return,
     };
     if phase == BackupPhase::Succeeded {
@@ -67,7 +67,7 @@ pub(crate) fn record(
             let was_read = corrupt.part.is_none() || corrupt.part == part || part == ALL_DATA;
             corrupt.repository != point.repository() || !was_read
         });
-    } else if message.contains(marker) {
+    } else if findings.contains(&damage) {
         add(known, point, part);
     }
 }
@@ -101,12 +101,13 @@ pub fn step_for_error(
     state: &State,
     key: &WorkloadKey,
     point: &RecoveryPoint,
-    error: &str,
+    error: &BackupFailure,
 ) -> Option<BackupStep> {
     let row = state.backups.get(key)?;
-    let damage = if error.starts_with(CORRUPT_BACKUP) && find(state, key, point).is_none() {
+    let findings = Finding::of_result(&error.findings, &error.message);
+    let damage = if findings.contains(&Finding::CorruptData) && find(state, key, point).is_none() {
         Damage::Data
-    } else if error.starts_with(CORRUPT_WAL) && !row.broken_wal.contains(&point.snapshot) {
+    } else if findings.contains(&Finding::CorruptWal) && !row.broken_wal.contains(&point.snapshot) {
         Damage::Wal
     } else {
         return None;

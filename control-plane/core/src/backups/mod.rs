@@ -440,7 +440,7 @@ fn advance_run(
             key.clone(),
             BackupStep::End {
                 number,
-                outcome: Err(error),
+                outcome: Err(error.into()),
                 start: run.stopped.then(&mut *new_id),
             },
         )
@@ -575,6 +575,7 @@ fn advance_run(
                         "{}; but the workload did not start with the restored data: {error}",
                         run.message
                     )
+                    .into()
                 });
                 decision.steps.push((
                     key.clone(),

@@ -168,7 +168,7 @@ pub(super) fn finish_started(
         });
         let step = BackupStep::End {
             number: run.number,
-            outcome: outcome.map_err(|error| error.to_string()),
+            outcome: outcome.map_err(|error| error.to_string().into()),
             start: None,
         };
         decision.steps.push((source.clone(), step));

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use optimus_common::backup::NOT_MOUNTED;
+use optimus_common::backup::Finding;
 use optimus_common::spec::BackupPolicy;
 use optimus_common::{NodeId, Span, Timestamp};
 
@@ -133,7 +133,7 @@ fn has_manual_backup_after(row: &BackupRow, attempt: &BackupRun) -> bool {
 /// and that node has no copies.
 pub(super) fn fallback_node(state: &State, row: &BackupRow, to: &str) -> Option<NodeId> {
     let tried = failed_attempt(row, to)
-        .filter(|run| run.message.contains(NOT_MOUNTED))?
+        .filter(|run| run.has_found(Finding::NotMounted))?
         .node?;
     let host = repository_host(state, missing(row, to).next()?.to.as_deref())?.ok()?;
     let has_copies_elsewhere = newest(row, to).is_some_and(|copy| copy.node != host);

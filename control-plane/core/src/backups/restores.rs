@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::backup::{EXACT_RESTORES_ATTRIBUTE, PARTLY_LOADED, WalReplayEnd};
+use optimus_common::backup::{EXACT_RESTORES_ATTRIBUTE, Finding, WalReplayEnd};
 use optimus_common::spec::ContinuousDatabase;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
@@ -75,7 +75,7 @@ pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option
     };
     Some(BackupStep::End {
         number,
-        outcome: Err(error),
+        outcome: Err(error.into()),
         start: None,
     })
 }
@@ -151,7 +151,7 @@ pub(crate) fn incomplete_load(
     let restores = row.runs.iter().filter(|run| replaces_data(&run.task));
     restores
         .filter(|run| run.ended_at.is_some_and(&counts) && run.ended_at > row.complete_at)
-        .rfind(|run| run.phase == BackupPhase::Succeeded || run.message.contains(PARTLY_LOADED))
+        .rfind(|run| run.phase == BackupPhase::Succeeded || run.has_found(Finding::PartlyLoaded))
         .filter(|run| run.phase != BackupPhase::Succeeded)
 }
 

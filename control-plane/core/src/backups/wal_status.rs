@@ -1,7 +1,7 @@
 //! Tracks the recovery point of each destination of a continuous backup.
 
 use optimus_common::backup::{
-    ArchivedWal, BackupOperation, CORRUPT_WAL, NO_WAL_KEY, UnarchivedChanges, WAL_GAP, WalBacklog,
+    ArchivedWal, BackupOperation, Finding, Findings, UnarchivedChanges, WalBacklog,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Span, Timestamp, WorkloadKey};
@@ -124,7 +124,7 @@ pub fn record_wal_verification(
     row: &mut BackupRow,
     task: &BackupTask,
     phase: BackupPhase,
-    message: &str,
+    findings: &Findings,
 ) {
     let points = &row.points;
     row.broken_wal
@@ -135,12 +135,13 @@ pub fn record_wal_verification(
     };
     // A user's restore may end before the newest WAL, and names its gaps differently.
     let causes = match is_verification || task.is_restore_for_move() {
-        true => &[WAL_GAP, NO_WAL_KEY, CORRUPT_WAL][..],
-        false => &[CORRUPT_WAL],
+        true => &[Finding::WalGap, Finding::NoWalKey, Finding::CorruptWal][..],
+        false => &[Finding::CorruptWal],
     };
     if phase == BackupPhase::Succeeded && is_verification {
         row.broken_wal.remove(&point.snapshot);
-    } else if causes.iter().any(|cause| message.starts_with(cause)) {
+    } else if phase != BackupPhase::Succeeded && causes.iter().any(|cause| findings.contains(cause))
+    {
         record_broken_wal(row, &point);
     }
 }

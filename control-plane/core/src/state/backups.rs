@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
+use optimus_common::backup::{Findings, RepositoryUsage, UnarchivedChanges, WalReplayEnd};
 use optimus_common::model::backups as model;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::database::Engine;
 use optimus_common::{DeploymentId, Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Trigger, scheduled_run_id};
+use super::{BackupResult, Trigger, scheduled_run_id};
 
 /// Maximum number of workloads with backup state.
 pub const BACKUPS_MAX: usize = 100_000;
@@ -326,6 +326,11 @@ pub struct BackupRun {
     /// Human-readable result or error.
     #[serde(rename = "said", default)]
     pub message: String,
+    /// Older runs lack these two fields, so read them with [`Self::has_found`] and [`Self::reached`].
+    #[serde(default, skip_serializing_if = "Findings::is_empty")]
+    pub findings: Findings,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_end: Option<WalReplayEnd>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -513,7 +518,7 @@ pub enum BackupStep {
     /// Records a run's result. `start` is the ID for the deployment that restarts a stopped workload.
     End {
         number: u64,
-        outcome: Result<BackupOutcome, String>,
+        outcome: BackupResult,
         start: Option<DeploymentId>,
     },
     /// Cancels a run. `start` is used as in `End` if the workload has been stopped.
@@ -558,23 +563,6 @@ pub enum BackupStep {
 pub enum Damage {
     Data,
     Wal,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct BackupOutcome {
-    /// Human-readable result.
-    #[serde(rename = "said")]
-    pub message: String,
-    #[serde(default)]
-    pub point: Option<RecoveryPoint>,
-    /// The copies that were made. Each has the `reported_at` of its original.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub copies: Vec<RecoveryPoint>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repository: Option<RepositoryUsageRecord>,
-    /// The result of a successful restore drill.
-    #[serde(rename = "proof", default, skip_serializing_if = "Option::is_none")]
-    pub drill: Option<DrillRecord>,
 }
 
 /// An encrypted repository password.

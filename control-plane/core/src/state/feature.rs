@@ -209,6 +209,8 @@ features! {
     BuildCauses = 9;
     /// Build output is stored as layers, and old releases make room on a full disk.
     Layers = 9;
+    /// Backup runs have typed results.
+    TypedBackupResults = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

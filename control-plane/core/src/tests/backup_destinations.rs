@@ -125,7 +125,7 @@ impl World {
                 let node = run.node.unwrap();
                 done.push((run.task.clone(), node));
                 let outcome = match error(&run.task, node) {
-                    Some(error) => Err(error.to_owned()),
+                    Some(error) => Err(error.into()),
                     None => Ok(self.outcome(&run.task, node)),
                 };
                 self.apply(Command::Backup {

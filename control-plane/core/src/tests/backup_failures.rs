@@ -192,3 +192,43 @@ fn retention_keeps_the_backup_of_an_unfinished_stack_restore() {
     back_up_hourly(&mut harness, 3);
     assert!(!is_listed(&harness, &snapshot));
 }
+
+#[test]
+fn finding_counts_whatever_its_message_says() {
+    use optimus_common::backup::{Finding, NO_DATABASE};
+    let after_fetch = format!("the workload's data is unchanged: {NO_DATABASE}");
+    let typed = RunFailure {
+        message: "reworded".into(),
+        findings: [Finding::NoDatabase].into(),
+    };
+    for (version, failure, is_recorded) in [
+        (9, typed, true),
+        (9, after_fetch.clone().into(), true),
+        (8, NO_DATABASE.into(), true),
+        (8, after_fetch.into(), false),
+    ] {
+        let mut harness = BackupHarness::new(keeping(2, None));
+        harness.world.state.cluster.as_mut().unwrap().version = version;
+        harness.request(BackupTask::Backup);
+        let snapshot = harness.row().points[0].snapshot.clone();
+        let steps = [
+            BackupStep::Request {
+                id: RunId(harness.world.next_id()),
+                task: BackupTask::Drill { snapshot },
+                trigger: Trigger::Request,
+            },
+            BackupStep::End {
+                number: harness.row().newest + 1,
+                outcome: Err(failure),
+                start: None,
+            },
+        ];
+        for step in steps {
+            let key = key("db");
+            harness.world.apply(Command::Backup { key, step });
+        }
+        let row = harness.row();
+        assert_eq!(row.unusable.len(), usize::from(is_recorded), "{version}");
+        assert_eq!(row.runs.last().unwrap().findings.is_empty(), version < 9);
+    }
+}

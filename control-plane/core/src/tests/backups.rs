@@ -121,12 +121,12 @@ impl BackupHarness {
         panic!("backup scheduling never became idle");
     }
 
-    fn outcome(&self, run: &BackupRun) -> Result<BackupOutcome, String> {
+    fn outcome(&self, run: &BackupRun) -> BackupResult {
         if self.fails {
             return Err(self.error.into());
         }
         if let Some(why) = &run.undo {
-            return Err(format!("it did not start: {why}"));
+            return Err(format!("it did not start: {why}").into());
         }
         let at = self.world.now + self.clock_ahead;
         let node = run.node.unwrap();
@@ -891,7 +891,7 @@ fn directory_backups_run_on_the_owning_node() {
     else {
         panic!("expected the backup to fail for lack of a single node")
     };
-    assert!(why.contains("several nodes"), "{why}");
+    assert!(why.message.contains("several nodes"), "{why}");
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn decide(world: &mut World) {
     }
 }
 
-fn report(world: &mut World, run: &BackupRun, outcome: Result<BackupOutcome, String>) {
+fn report(world: &mut World, run: &BackupRun, outcome: BackupResult) {
     let step = BackupStep::End {
         number: run.number,
         outcome,

@@ -155,7 +155,7 @@ fn restore_fails_if_its_volume_is_unmounted_during_the_fetch() {
     world.deploy("db", spec());
     let step = backups::step_after_fetch(&world.state, &key("db"), 2).unwrap();
     assert!(
-        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.contains("no longer mounts")),
+        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.message.contains("no longer mounts")),
         "{step:?}"
     );
 }
@@ -169,7 +169,7 @@ fn restore_does_not_cancel_a_rollout_that_began_during_the_fetch() {
     world.deploy("db", changed);
     let step = backups::step_after_fetch(&world.state, &key("db"), 2).unwrap();
     assert!(
-        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.contains("is in progress")),
+        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.message.contains("is in progress")),
         "{step:?}"
     );
 }

@@ -188,6 +188,8 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
         since: _,
         ended_at,
         message,
+        findings: _,
+        replay_end: _,
     } = row;
     api::BackupRun {
         key: key.clone(),

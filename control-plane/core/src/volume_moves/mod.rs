@@ -15,7 +15,6 @@ mod status;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::backup::WalReplayEnd;
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::spec::Kind;
 use optimus_common::{AllocId, DeploymentId, NodeId, RunId, Span, Timestamp, WorkloadKey};
@@ -266,10 +265,9 @@ impl MoveContext<'_> {
         }
         let restore = self.run().filter(|run| run.phase == BackupPhase::Succeeded);
         match restore.zip(failover.must_reach) {
-            Some((run, time)) if WalReplayEnd::has_gap_before(&run.message, time) => Err(format!(
-                "the restored data does not meet the RPO: {}",
-                run.message
-            )),
+            Some((run, time)) if run.reached().is_some_and(|end| end.has_gap_before(time)) => Err(
+                format!("the restored data does not meet the RPO: {}", run.message),
+            ),
             _ => Ok(()),
         }
     }
@@ -384,7 +382,7 @@ impl MoveContext<'_> {
                 .live()
                 .filter(|run| run.node == Some(row.from) || is_ahead(run))
             {
-                let outcome = Err(format!("volume {key} is being moved off its lost node"));
+                let outcome = Err(format!("volume {key} is being moved off its lost node").into());
                 let start = run.stopped.then(|| DeploymentId(new_id()));
                 commands.push(Command::Backup {
                     key: owner.clone(),

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_WAL, NO_REPOSITORY, UNREADABLE_BACKUP};
+use optimus_common::backup::Finding;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
@@ -94,7 +94,11 @@ fn select_destination<'a>(
         last_read_found(
             row,
             &backup.point,
-            &[CORRUPT_BACKUP, UNREADABLE_BACKUP, NO_REPOSITORY],
+            &[
+                Finding::CorruptData,
+                Finding::Unreadable,
+                Finding::NoRepository,
+            ],
         )
     };
     if !backups.iter().all(is_unusable) {
@@ -104,7 +108,7 @@ fn select_destination<'a>(
     backups.retain(|backup| backup.complete_until + SAME_DATA_MARGIN >= latest);
     backups.into_iter().max_by_key(|backup| {
         (
-            !last_read_found(row, &backup.point, &[CORRUPT_WAL]),
+            !last_read_found(row, &backup.point, &[Finding::CorruptWal]),
             Reverse(failed_read(row, &backup.point).map(|run| run.number)),
             backup.complete_until,
             backup.point.at,
@@ -170,7 +174,7 @@ pub(super) fn replay_until(
 ) -> Option<Timestamp> {
     let row = state.backups.get(owner).filter(|_| point.continuous)?;
     // Unlike a gap, a corrupt file fails the whole replay.
-    if last_read_found(row, point, &[CORRUPT_WAL]) {
+    if last_read_found(row, point, &[Finding::CorruptWal]) {
         return None;
     }
     Some(backups::replay_limit(state, owner, point).map_or(now, |restore| restore.to))

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::backup::WalReplayEnd;
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::{Timestamp, WorkloadKey};
 
@@ -72,10 +71,11 @@ fn restored_data(state: &State, key: &VolumeKey, row: &VolumeMove) -> Vec<Restor
             is_recorded || (run.task.is_restore_for_move() && run.created_at >= row.started_at)
         })?;
         let backup_at = point_of(backups, &run.task)?.at;
+        let reached = run.reached().unwrap_or_default();
         Some(RestoredData {
             owner: owner.clone(),
-            last_change: WalReplayEnd::last_change(&run.message).unwrap_or(backup_at),
-            has_gap: WalReplayEnd::has_gap_before(&run.message, row.started_at),
+            last_change: reached.last.unwrap_or(backup_at),
+            has_gap: reached.has_gap_before(row.started_at),
         })
     };
     owners.into_iter().filter_map(restored).collect()

@@ -13,19 +13,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::backup::{
-    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, FailureKind,
-};
+use optimus_common::backup::{BackupEvent, BackupOperation, BackupRequest};
 use optimus_common::{DeploymentId, NodeId, RunId, WorkloadKey};
 use optimus_core::backups::{self, START_TIMEOUT};
 use optimus_core::state::{
-    ApplyResult, BackupOutcome, BackupPhase, BackupRun, BackupStep, BackupTask, Command,
+    ApplyResult, BackupPhase, BackupResult, BackupRun, BackupStep, BackupTask, Command, RunFailure,
     SecretScope,
 };
 use tokio::task::{JoinError, JoinSet};
 
 pub use self::keys::{BackupKeys, RepositoryLocation};
-pub use self::requests::request_for_run;
+pub use self::requests::{request_for_run, result_of_event};
 
 use super::driver::{LeaderTask, NextPass, Wake};
 use crate::agent_calls::{AgentCallError, AgentCalls};
@@ -192,11 +190,11 @@ async fn drive_run(
         };
         match response {
             Ok(outcome) => break outcome,
-            Err(AgentCallError::Refused(why)) => break Err(why),
+            Err(AgentCallError::Refused(why)) => break Err(why.into()),
             Err(error)
                 if clock.monotonic().saturating_sub(last_heard) >= START_TIMEOUT.as_duration() =>
             {
-                break Err(error.to_string());
+                break Err(error.to_string().into());
             }
             Err(error) => {
                 tracing::info!(workload = %key, run = run.number, %error, "backup request to the agent failed; retrying");
@@ -213,7 +211,8 @@ async fn drive_run(
     }
     let outcome = outcome.map_err(|why| {
         if tracked.is_fetch && !run.cancelled {
-            format!("the workload's data is unchanged: {why}")
+            let message = format!("the workload's data is unchanged: {why}");
+            RunFailure { message, ..why }
         } else {
             why
         }
@@ -221,7 +220,7 @@ async fn drive_run(
     if let Err(why) = &outcome
         && !run.cancelled
     {
-        tracing::warn!(workload = %key, run = run.number, why, "backup run failed");
+        tracing::warn!(workload = %key, run = run.number, %why, "backup run failed");
     }
     // A workload that was stopped for this run is started again, by a deployment with this id.
     let start = run.stopped.then(|| DeploymentId(store.env.new_id()));
@@ -229,7 +228,7 @@ async fn drive_run(
         key: key.clone(),
         step: BackupStep::End {
             number: run.number,
-            outcome,
+            outcome: store.state().supported_result(outcome),
             start,
         },
     };
@@ -286,8 +285,6 @@ async fn wait_until_ended(store: &Store, key: &WorkloadKey, id: RunId) {
     }
 }
 
-type Outcome = Result<BackupOutcome, String>;
-
 /// Sends a run to its agent and returns the outcome. `Err` means that the agent must be asked again.
 async fn request_run(
     store: &Store,
@@ -295,7 +292,7 @@ async fn request_run(
     keys: &BackupKeys,
     key: &WorkloadKey,
     run: &BackupRun,
-) -> Result<Outcome, AgentCallError> {
+) -> Result<BackupResult, AgentCallError> {
     let state = store.state();
     let Some(node) = run.node else {
         return Ok(Err("the run is not assigned to a node".into()));
@@ -303,11 +300,13 @@ async fn request_run(
     // A removed workload has no policy left, so the backup would get other data and another destination.
     let is_removed = state.workload(key).is_none_or(|workload| workload.removing);
     if run.task == BackupTask::Backup && is_removed && !run.cancelled {
-        return Ok(Err(format!("{key} was removed before the backup ended")));
+        return Ok(Err(
+            format!("{key} was removed before the backup ended").into()
+        ));
     }
     let mut request = match request_for_run(&state, keys, key, run, node) {
         Ok(request) => request,
-        Err(why) => return Ok(Err(why)),
+        Err(why) => return Ok(Err(why.into())),
     };
     let destination = request.to.clone();
     if matches!(request.task, BackupOperation::Check { wal: Some(_), .. })
@@ -317,46 +316,14 @@ async fn request_run(
         request.expected_wal = Some(file);
     }
     let last = wait_for_result(agents, node, request).await?;
-    // The workload did not start on the restored data, so this request put the previous data back. The run fails either way.
-    if let Some(why) = &run.undo {
-        let rollback_result = match last {
-            BackupEvent::Done(BackupTaskOutput::Restored(done)) => done.location,
-            BackupEvent::Failed(failure) => failure.message,
-            _ => return Err(AgentCallError::TimedOut),
-        };
-        return Ok(Err(format!(
-            "the workload failed to start with the restored data ({why}); {rollback_result}"
-        )));
+    if matches!(last, BackupEvent::Done(_))
+        && backups::was_started_during_backup(&state, &store.state(), key, run)
+    {
+        return Ok(Err(
+            "the workload was started during a backup that requires it to be stopped".into(),
+        ));
     }
-    match last {
-        BackupEvent::Done(_)
-            if backups::was_started_during_backup(&state, &store.state(), key, run) =>
-        {
-            Ok(Err(
-                "the workload was started during a backup that requires it to be stopped".into(),
-            ))
-        }
-        BackupEvent::Done(output) => Ok(Ok(requests::outcome(
-            &state,
-            key,
-            run,
-            output,
-            node,
-            destination,
-        ))),
-        BackupEvent::Failed(failure) if failure.kind == FailureKind::WrongKey => {
-            let to = match &run.task {
-                BackupTask::Copy { to } => to.as_str(),
-                _ => destination.as_deref().unwrap_or("DIRECTORY"),
-            };
-            Ok(Err(format!(
-                "{failure}: it has the backups of another cluster; run `{}`, or use another destination",
-                backups::attach_command(to)
-            )))
-        }
-        BackupEvent::Failed(failure) => Ok(Err(failure.message)),
-        BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(AgentCallError::TimedOut),
-    }
+    result_of_event(&state, key, run, last, node, destination).ok_or(AgentCallError::TimedOut)
 }
 
 /// Sends a backup request and waits for its final event.

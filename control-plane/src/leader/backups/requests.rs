@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use optimus_common::backup::{
-    BackupOperation, BackupRequest, BackupTaskOutput, CopiedSnapshot, CreatedSnapshot, DataSubset,
-    DrillParams, DrillSummary, DumpCommands, WalReplayEnd,
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, CopiedSnapshot, CreatedSnapshot,
+    DataSubset, DrillParams, DrillSummary, DumpCommands, FailureKind, WalReplayEnd,
 };
 use optimus_common::spec::backup::destination;
 use optimus_common::spec::{CommandLine, Consistency};
@@ -12,8 +12,8 @@ use optimus_common::text::counted;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 use optimus_core::backups;
 use optimus_core::state::{
-    BackupOutcome, BackupPhase, BackupRun, BackupTask, DrillRecord, RecoveryPoint,
-    RepositoryUsageRecord, SecretScope, State, Trigger, scheduled_run_id,
+    BackupOutcome, BackupPhase, BackupResult, BackupRun, BackupTask, DrillRecord, RecoveryPoint,
+    RepositoryUsageRecord, RunFailure, SecretScope, State, Trigger, scheduled_run_id,
 };
 
 use super::keys::{BackupKeys, RepositoryLocation, is_empty_repository};
@@ -299,8 +299,48 @@ fn format_size(bytes: u64) -> String {
     }
 }
 
-/// Converts an agent's response into the run's outcome. `to` is the destination of the repository that the run used.
-pub(super) fn outcome(
+/// Converts an agent's event into the run's result, if it is the last one. `to` is the destination of the repository
+/// that the run used.
+pub fn result_of_event(
+    state: &State,
+    key: &WorkloadKey,
+    run: &BackupRun,
+    event: BackupEvent,
+    node: NodeId,
+    to: Option<String>,
+) -> Option<BackupResult> {
+    // The workload did not start on the restored data, so this request put the previous data back. The run fails either way.
+    if let Some(why) = &run.undo {
+        let undone = match event {
+            BackupEvent::Done(BackupTaskOutput::Restored(done)) => done.location,
+            BackupEvent::Failed(failure) => failure.message,
+            _ => return None,
+        };
+        let message =
+            format!("the workload failed to start with the restored data ({why}); {undone}");
+        return Some(Err(message.into()));
+    }
+    let failure = match event {
+        BackupEvent::Done(output) => return Some(Ok(outcome(state, key, run, output, node, to))),
+        BackupEvent::Failed(failure) => failure,
+        BackupEvent::Progress(_) | BackupEvent::Chunk(_) => return None,
+    };
+    let mut message = failure.message;
+    if failure.kind == FailureKind::WrongKey {
+        let to = match &run.task {
+            BackupTask::Copy { to } => to.as_str(),
+            _ => to.as_deref().unwrap_or("DIRECTORY"),
+        };
+        message += &format!(
+            ": it has the backups of another cluster; run `{}`, or use another destination",
+            backups::attach_command(to)
+        );
+    }
+    let findings = failure.findings;
+    Some(Err(RunFailure { message, findings }))
+}
+
+fn outcome(
     state: &State,
     key: &WorkloadKey,
     run: &BackupRun,
@@ -401,20 +441,27 @@ pub(super) fn outcome(
                 ..with_message(summary)
             }
         }
-        BackupTaskOutput::Restored(done) if run.task.is_adoption() => with_message(done.location),
+        BackupTaskOutput::Restored(done) if run.task.is_adoption() => BackupOutcome {
+            findings: done.findings,
+            ..with_message(done.location)
+        },
         BackupTaskOutput::Restored(done) => {
             let warning = done
                 .replay_end
                 .as_ref()
                 .and_then(|reached| backups::outdated_agent_warning(state, key, node, reached));
-            with_message(format!(
+            let summary = format!(
                 "{}, {}: {}{}{}",
                 counted(done.files, "file"),
                 format_size(done.bytes),
                 done.location,
                 reached_note(&done.replay_end),
                 warning.map(|text| format!("; {text}")).unwrap_or_default()
-            ))
+            );
+            BackupOutcome {
+                replay_end: done.replay_end,
+                ..with_message(summary)
+            }
         }
         BackupTaskOutput::Drilled(DrillSummary { restored, checked }) => {
             let point = row.and_then(|row| backups::point_of(row, &run.task));

@@ -116,6 +116,9 @@ impl Gated for BackupStep {
                 phase: crate::state::BackupPhase::Fetching,
                 ..
             } => Feature::FetchFirst,
+            Self::End { outcome, .. } if crate::state::is_typed(outcome) => {
+                Feature::TypedBackupResults
+            }
             Self::Arm { .. }
             | Self::Due { .. }
             | Self::EnterPhase { .. }
