@@ -62,6 +62,10 @@ impl<'a> Replication<'a> {
             (_, Ok(node), Some(error)) => format!("the standby on {node} has failed: {error}"),
             (PairPhase::InSync, ..) => return None,
             (PairPhase::Draining | PairPhase::Promoting, Ok(node), _) => format!("the standby on {node} is being promoted"),
+            (PairPhase::Alone, Ok(node), _) if pair.health.primary_unreachable => format!(
+                "the standby on {node} is not in sync, and cannot reach the primary; if no other host can, run `optimus db promote {} --force`",
+                self.key
+            ),
             (PairPhase::Alone | PairPhase::Syncing, Ok(node), _) => format!("the standby on {node} is not in sync"),
         })
     }
@@ -165,7 +169,8 @@ impl<'a> Replication<'a> {
         let pair = self.pair;
         let primary = self.primary_node();
         let is_recovering = pair.phase == PairPhase::Recovering;
-        if !pair.health.primary_down && !is_recovering {
+        let is_cut_off = pair.phase == PairPhase::Alone && pair.health.primary_unreachable;
+        if !pair.health.primary_down && !is_recovering && !is_cut_off {
             return Err(format!(
                 "the primary on {primary} is not down; to change the primary without losing data, run `optimus db switchover {}`",
                 self.key

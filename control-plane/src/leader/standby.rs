@@ -184,6 +184,7 @@ impl Watcher {
             let transition = monitor.decide(pair, conditions, now);
             let mut health = monitor.health(pair, conditions, now);
             health.has_unsynced_slots &= state.supports(Feature::DatabaseCare);
+            health.primary_unreachable &= state.supports(Feature::UnreachablePrimary);
             // The health comes first, because a deployment must see an error before it sees the pair in sync.
             if health != pair.health && (now >= next_health || transition.is_some()) {
                 next_health = now + HEALTH_INTERVAL;

@@ -1308,6 +1308,11 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         has_async_commits: true,
         has_unlogged_tables: true,
         has_unsynced_slots: false,
+        primary_unreachable: false,
+    };
+    let unreachable = PairHealth {
+        primary_unreachable: true,
+        ..PairHealth::default()
     };
     let request = |request| PairChange::Request(Some(request));
     let others = [
@@ -1317,6 +1322,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
             request(PairRequest::ReleaseStandby),
         ),
         ("database_pair_health", PairChange::Health(health)),
+        ("database_pair_unreachable", PairChange::Health(unreachable)),
         ("database_pair_dissolve", PairChange::Dissolve),
     ];
     transitions

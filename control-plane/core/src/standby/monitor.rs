@@ -509,6 +509,10 @@ impl Monitor {
             .filter(|report| self.serves(report, pair.primary.copy));
         if let Some(report) = serving {
             health.primary_down = false;
+            health.primary_unreachable = pair.phase == PairPhase::Alone
+                && self.is_stalled()
+                && (self.probe_since_stall())
+                    .map_or(health.primary_unreachable, |reaches| !reaches);
             health.has_async_commits = report.has_async_commits;
             health.has_unlogged_tables = report.has_unlogged_tables;
             if let Some(standby) = self.recent(Role::Standby, now) {

@@ -209,6 +209,7 @@ impl Pair {
         self.epoch = self.version;
         self.request = None;
         self.health.primary_down = false;
+        self.health.primary_unreachable = false;
         self.health.primary_error = None;
         self.health.standby_error = None;
         if let Some(standby) = &mut self.standby {

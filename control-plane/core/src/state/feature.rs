@@ -211,6 +211,8 @@ features! {
     Layers = 9;
     /// Backup runs have typed results.
     TypedBackupResults = 9;
+    /// A pair records that its standby cannot reach a primary that runs.
+    UnreachablePrimary = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -102,6 +102,9 @@ pub struct PairHealth {
     /// The standby lacks a logical replication slot, which a promotion would lose.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unsynced_slots: bool,
+    /// The primary commits alone, and the standby cannot connect to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub primary_unreachable: bool,
 }
 
 /// A step of the protocol. It applies only to the version on which it was decided.

@@ -281,3 +281,38 @@ fn drain_preview_warns_of_the_time_without_a_standby() {
         "{warnings:?}"
     );
 }
+
+#[test]
+fn primary_that_the_standby_cannot_reach_can_be_replaced_by_force() {
+    use std::time::Duration;
+
+    use crate::standby::{self, Conditions, Report, Role};
+
+    let mut world = in_sync();
+    change(&mut world, PairChange::Transition(Transition::Detach));
+    let behind_since = world.now.to_string();
+    let mut monitor = standby::Monitor::new(&pair(&world), Duration::ZERO);
+    for (second, reaches) in (0..).zip([true, false, true]) {
+        let (pair, now) = (pair(&world), Duration::from_secs(second));
+        let report = |role| Report {
+            version: pair.version,
+            copy: pair.instance(role).unwrap().copy,
+            position: Some(u64::MAX),
+            reaches_primary: Some(reaches),
+            ..Report::default()
+        };
+        for role in [Role::Primary, Role::Standby] {
+            monitor.observe(&pair, role, report(role), now, now);
+        }
+        let health = monitor.health(&pair, Conditions::default(), now);
+        if health != pair.health {
+            change(&mut world, PairChange::Health(health));
+        }
+        let roles = roles(&world);
+        let names_the_loss = roles
+            .promotion_risk
+            .map(|risk| risk.contains(&behind_since));
+        assert_eq!(names_the_loss, (!reaches).then_some(true));
+        assert_eq!(roles.concern.unwrap().contains("--force"), !reaches);
+    }
+}

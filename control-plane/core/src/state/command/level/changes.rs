@@ -436,6 +436,7 @@ impl Gated for DatabaseChange {
 impl Gated for PairChange {
     fn feature(&self) -> Feature {
         match self {
+            Self::Health(health) if health.primary_unreachable => Feature::UnreachablePrimary,
             Self::Health(health) if health.has_unsynced_slots => Feature::DatabaseCare,
             Self::Health(_) | Self::Dissolve => Feature::Databases,
             Self::Transition(transition) => transition.feature(),
