@@ -65,11 +65,7 @@ pub(super) fn find_point<'a>(
     key: &WorkloadKey,
     id: &str,
 ) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
-    let truncated: String = id.chars().take(64).collect();
-    row.point_by_prefix(id).ok_or_else(|| {
-        ApiError::not_found(format!("backup {truncated} of {key} not found, or the ID prefix is ambiguous"))
-            .hint(format!("`optimus backup ls {key}` lists the backups; a unique ID prefix of six characters is enough"))
-    })
+    Ok(optimus_core::backups::planner::find_backup(row, key, id)?)
 }
 
 /// List workloads that have backups or are configured for them, by project, environment and name.

@@ -209,7 +209,7 @@ pub(super) fn select_node(
     if let BackupTask::Restore { until, .. } = task
         && !task.is_restore_for_move()
     {
-        super::check_restore(state, row, point, *until)?;
+        super::check_restore(state, row, point, *until).map_err(|error| error.to_string())?;
     }
     match task {
         BackupTask::Restore { on: Some(node), .. } if *node == point.node || point.to.is_some() => Ok(*node),

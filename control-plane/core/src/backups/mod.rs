@@ -16,6 +16,7 @@ pub mod new_database;
 mod overlaps;
 mod pairs;
 mod partial_data;
+pub mod planner;
 mod recovery_key;
 mod removals;
 mod replication;
@@ -57,7 +58,7 @@ pub use failures::open_failures;
 pub(crate) use failures::{destination_of, open_failure, open_run_numbers};
 pub use overlaps::Overlap;
 pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
-pub use pairs::check_restore;
+pub use pairs::{PrimaryChangeError, check_restore};
 pub(crate) use pairs::{is_outdated_node, is_paired, replaces_data};
 pub(crate) use partial_data::{
     follow_found_backup, found_incomplete_restore, mark_suspect, record_complete_data,

@@ -14,6 +14,27 @@ use crate::state::{
 /// The changes of this period before a failover may be archived only by the new primary.
 const HANDOVER_MARGIN: Span = Span::secs(60);
 
+/// Why a backup cannot be restored across a change of the primary.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PrimaryChangeError {
+    #[error("{0}")]
+    UnknownHost(String),
+    #[error(
+        "the backup for that time is on node {0}, which is down; start that node, or restore a later backup"
+    )]
+    HostDown(String),
+    #[error(
+        "{primary} became the primary at {at}, and {why}; choose a time up to {limit}, or {later}"
+    )]
+    WalEnds {
+        primary: String,
+        at: Timestamp,
+        why: String,
+        limit: Timestamp,
+        later: String,
+    },
+}
+
 pub(super) fn is_up(state: &State, node: NodeId) -> bool {
     state.nodes.get(&node).is_some_and(|node| node.up)
 }
@@ -94,7 +115,7 @@ pub fn check_restore(
     row: &BackupRow,
     point: &RecoveryPoint,
     until: Option<Timestamp>,
-) -> Result<(), String> {
+) -> Result<(), PrimaryChangeError> {
     let is_undone = |change: &PrimaryChange| {
         row.rewinds.iter().any(|rewind| {
             Some(rewind.at) <= until && rewind.to < change.at && change.at <= rewind.at
@@ -109,12 +130,10 @@ pub fn check_restore(
         .iter()
         .filter(|change| change.at >= point.reported_at && !is_undone(change))
     {
-        let host = node_for_repository(state, point)?;
+        let host = node_for_repository(state, point).map_err(PrimaryChangeError::UnknownHost)?;
         let name = state.volume_node_name(host);
         if !is_up(state, host) {
-            return Err(format!(
-                "the backup for that time is on node {name}, which is down; start that node, or restore a later backup"
-            ));
+            return Err(PrimaryChangeError::HostDown(name));
         }
         let Some(until) = until.filter(|until| point.continuous && *until > point.at) else {
             break;
@@ -143,11 +162,13 @@ pub fn check_restore(
                 || "wait until `optimus db` shows a later recovery point".to_owned(),
                 |next| format!("from {} on", next.at),
             );
-            return Err(format!(
-                "{} became the primary at {}, and {why}; choose a time up to {limit}, or {later}",
-                state.volume_node_name(change.to),
-                change.at
-            ));
+            return Err(PrimaryChangeError::WalEnds {
+                primary: state.volume_node_name(change.to),
+                at: change.at,
+                why,
+                limit,
+                later,
+            });
         }
     }
     Ok(())

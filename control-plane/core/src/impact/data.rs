@@ -10,8 +10,8 @@ use optimus_common::{NodeId, Span, WorkloadKey};
 use super::simulation::Loss;
 use super::{Finding, Verdict, round_up, total};
 use crate::backups;
+use crate::backups::planner::{Outage, plan_recovery};
 use crate::state::{DataUse, State, VolumeKey};
-use crate::volume_moves::surviving_backup;
 
 /// The assumed speed of a restore in bytes per second, and the time that even the smallest takes.
 const RESTORE_RATE: u64 = 10 << 20;
@@ -62,11 +62,16 @@ pub(super) fn of_workload(
         .max_by_key(|lost| (lost.extent, lost.window))
 }
 
+fn outage(loss: &Loss<'_>) -> Option<Outage> {
+    let at = loss.detected_at();
+    loss.node().map(|node| Outage { node, at })
+}
+
 fn of_volume(loss: &Loss<'_>, volume: &VolumeKey) -> Option<LostData> {
     let lost_at = loss.detected_at();
     let name = &volume.name;
     Some(
-        match surviving_backup(loss.before, volume, loss.node()?, lost_at) {
+        match plan_recovery(loss.before, volume, outage(loss)?, None) {
             Some(backup) => LostData {
                 extent: ImpactDataLoss::Recent,
                 window: Some(lost_at.since(backup.complete_until)),
@@ -107,9 +112,7 @@ pub(super) fn restore_time(loss: &Loss<'_>, volumes: &[VolumeKey]) -> Span {
     let state = loss.before;
     let mut by_snapshot = BTreeMap::new();
     for volume in volumes {
-        let found = loss
-            .node()
-            .and_then(|node| surviving_backup(state, volume, node, loss.detected_at()));
+        let found = outage(loss).and_then(|outage| plan_recovery(state, volume, outage, None));
         let Some(backup) = found else { continue };
         let drilled = state
             .backups

@@ -18,9 +18,8 @@ use super::plan::{
     DEFAULT_DEADLINE, MoveRequest, check_target, local_data_left, moving_together, plan_move,
     unread_repositories,
 };
-use super::recovery::{Outage, is_reachable, latest_backup};
 use super::{CANCELLED, MoveContext, MoveDecision, users};
-use crate::backups::alternatives::failed_read;
+use crate::backups::planner::{Outage, plan_recovery};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
     AllocatedResources, BackupPhase, Command, Failover, Node, State, VolumeKey, VolumeMove,
@@ -211,13 +210,7 @@ impl<'a> FailoverCandidate<'a> {
             at: self.node.changed_at,
         };
         let is_untried = |volume: &VolumeKey| {
-            latest_backup(state, volume, outage, &|point| {
-                is_reachable(state, point, outage.node)
-            })
-            .is_some_and(|backup| {
-                (state.backups.get(backup.owner))
-                    .is_some_and(|row| failed_read(row, &backup.point).is_none())
-            })
+            plan_recovery(state, volume, outage, None).is_some_and(|backup| !backup.has_failed)
         };
         context
             .run()
@@ -314,10 +307,8 @@ impl<'a> FailoverCandidate<'a> {
                 .map_or(1, |(_, last)| last.attempt + 1),
         };
         for volume in &self.group {
-            let backup = latest_backup(self.state, volume, outage, &|point| {
-                is_reachable(self.state, point, outage.node)
-            })
-            .ok_or_else(|| self.no_backup(volume))?;
+            let backup = plan_recovery(self.state, volume, outage, None)
+                .ok_or_else(|| self.no_backup(volume))?;
             let loss = lost_at.since(backup.complete_until);
             if loss > self.rpo {
                 return Err(refusal(

@@ -9,7 +9,6 @@ mod adoption;
 mod drains;
 mod failover;
 mod plan;
-mod recovery;
 mod status;
 
 use std::collections::BTreeMap;
@@ -29,9 +28,7 @@ use crate::state::{
 pub use adoption::check_outdated_files;
 pub use drains::{blocks_drain, remaining_volumes};
 pub use failover::{FailoverCandidate, FailoverRefusal, begin_failover};
-pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, plan_move};
-pub use recovery::must_reach;
-pub(crate) use recovery::surviving_backup;
+pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, must_reach, plan_move};
 pub use status::status;
 
 /// A move fails when a node that it needs has been down for this long, so that its workloads do not stay stopped.

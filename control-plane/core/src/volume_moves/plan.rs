@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::spec::Kind;
-use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::units::Bytes;
 use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 
-use super::recovery::{Outage, VolumeBackup, is_reachable, latest_backup, replay_until};
 use super::{adoption, is_up, users};
+use crate::backups::planner::{self, Candidate, Outage, plan_recovery};
 use crate::backups::rescan::{self, UnreadRepository};
 use crate::state::{
-    AllocatedResources, BackupTask, Node, RecoveryPoint, State, VolumeKey, VolumeMove,
+    AllocatedResources, BackupRun, BackupTask, Feature, Node, State, VolumeKey, VolumeMove,
 };
 use crate::{databases, scheduler, standby};
 
@@ -293,7 +292,7 @@ fn select_backups(
     to: NodeId,
     now: Timestamp,
 ) -> Result<(Vec<(WorkloadKey, BackupTask)>, String), MoveRefusal> {
-    let mut selected: Vec<(&WorkloadKey, Arc<RecoveryPoint>, Vec<&Name>)> = vec![];
+    let mut selected: Vec<(Candidate<'_>, Vec<&Name>)> = vec![];
     let mut losses = vec![];
     // The time at which a removed node went down is no longer known.
     let lost_at = state.nodes.get(&from).map(|node| node.changed_at);
@@ -302,21 +301,17 @@ fn select_backups(
         at: lost_at.unwrap_or(now),
     };
     for member in group {
-        let Some(VolumeBackup {
-            owner,
-            point,
-            complete_until,
-        }) = backup_for_target(state, member, outage, to)
-        else {
+        let Some(candidate) = plan_recovery(state, member, outage, Some(to)) else {
             losses.push(format!(
                 "Volume {} has no reachable backup and will be empty.",
                 member.name
             ));
             continue;
         };
+        let Candidate { owner, point, .. } = &candidate;
         let has_gap =
-            (state.backups.get(owner)).is_some_and(|row| row.broken_wal.contains(&point.snapshot));
-        losses.push(match replay_until(state, owner, &point, now).is_some() {
+            (state.backups.get(*owner)).is_some_and(|row| row.broken_wal.contains(&point.snapshot));
+        losses.push(match candidate.replay_until.is_some() {
             true if has_gap => format!(
                 "Volume {} will be restored from the backup of {} and its archived WAL, which has a gap. Changes after the gap will be lost.",
                 member.name, point.at
@@ -330,16 +325,16 @@ fn select_backups(
         if let Some(lost_at) = lost_at {
             losses.push(format!(
                 "That is up to {} of changes before {} went down.",
-                lost_at.since(complete_until).human(),
+                lost_at.since(candidate.complete_until).human(),
                 state.volume_node_name(from)
             ));
         }
         match selected
             .iter_mut()
-            .find(|(_, other, _)| other.snapshot == point.snapshot)
+            .find(|(other, _)| other.point.snapshot == point.snapshot)
         {
-            Some((_, _, volumes)) => volumes.push(&member.name),
-            None => selected.push((owner, point, vec![&member.name])),
+            Some((_, volumes)) => volumes.push(&member.name),
+            None => selected.push((candidate, vec![&member.name])),
         }
     }
     for unread in unread_repositories(state, group) {
@@ -357,7 +352,8 @@ fn select_backups(
             "use `--adopt` to continue with the files on the target, or with an empty volume if it has none",
         );
     }
-    let restores = selected.into_iter().map(|(owner, point, volumes)| {
+    let restores = selected.into_iter().map(|(candidate, volumes)| {
+        let Candidate { owner, point, .. } = &candidate;
         // Anything else in the backup must not replace data on the target.
         let is_whole = point.directories.is_empty() && point.volumes.len() == volumes.len();
         let paths = if is_whole {
@@ -366,9 +362,9 @@ fn select_backups(
             volumes.iter().map(|name| format!("/{name}")).collect()
         };
         let snapshot = point.snapshot.clone();
-        let until = replay_until(state, owner, &point, now);
+        let until = candidate.replay_until.map(|until| until.min(now));
         (
-            owner.clone(),
+            WorkloadKey::clone(owner),
             BackupTask::Restore {
                 snapshot,
                 paths,
@@ -382,19 +378,27 @@ fn select_backups(
     Ok((restores.collect(), losses.join(" ")))
 }
 
-/// Returns the backup with the most recent data of a volume, among those that `to` can read.
-fn backup_for_target<'a>(
-    state: &'a State,
-    volume: &VolumeKey,
-    outage: Outage,
-    to: NodeId,
-) -> Option<VolumeBackup<'a>> {
-    let is_local = |point: &RecoveryPoint| BackupDestination::is_local(point.to.as_deref());
-    let is_readable = |point: &RecoveryPoint| {
-        is_reachable(state, point, outage.node) || (is_local(point) && point.node == to)
+/// Returns the time that a move's restore must reach without a gap in the WAL, or it would lose more than was accepted.
+/// The failure marks that WAL as broken, so the next attempt uses another destination or announces the larger loss.
+pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option<Timestamp> {
+    let BackupTask::Restore {
+        until: Some(until), ..
+    } = run.task
+    else {
+        return None;
     };
-    // A directory of the lost node is the last resort. It works if the target has mounted the same disk or share.
-    let is_in_directory = |point: &RecoveryPoint| point.to.is_some() && is_local(point);
-    latest_backup(state, volume, outage, &is_readable)
-        .or_else(|| latest_backup(state, volume, outage, &is_in_directory))
+    let mut moves = state.volume_moves.values();
+    let moving = moves.find(|row| row.run.as_ref().is_some_and(|(_, id)| *id == run.id))?;
+    let row = state.backups.get(owner)?;
+    let point = crate::backups::point_of(row, &run.task)?;
+    let accepted = match moving.failover {
+        Some(failover) => failover.must_reach?,
+        None => {
+            let node = moving.from;
+            let at = (state.nodes.get(&node)).map_or(moving.started_at, |node| node.changed_at);
+            planner::complete_until(state, owner, row, point, Outage { node, at })
+        }
+    };
+    let accepted = accepted.min(until);
+    (accepted > point.at && state.supports(Feature::RetentionTerms)).then_some(accepted)
 }

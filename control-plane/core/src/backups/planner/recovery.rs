@@ -7,56 +7,66 @@ use optimus_common::backup::Finding;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
-use super::is_up;
 use crate::backups;
 use crate::backups::alternatives::{failed_read, last_read_found};
-use crate::state::{BackupRow, BackupRun, BackupTask, Feature, RecoveryPoint, State, VolumeKey};
+use crate::backups::pairs::is_up;
+use crate::state::{BackupRow, RecoveryPoint, State, VolumeKey};
 
 /// Destinations whose recovery points differ by no more than this are equally good.
 const SAME_DATA_MARGIN: Span = Span::secs(60);
 
 /// The loss of a node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Outage {
+pub struct Outage {
     pub node: NodeId,
     pub at: Timestamp,
 }
 
 /// A backup that restores a volume.
-pub(crate) struct VolumeBackup<'a> {
+pub struct Candidate<'a> {
     pub owner: &'a WorkloadKey,
     pub point: Arc<RecoveryPoint>,
     /// The backup and its WAL have all changes up to this time.
     pub complete_until: Timestamp,
+    /// The time up to which the WAL may be replayed. `None` restores the backup alone.
+    pub replay_until: Option<Timestamp>,
+    /// The last attempt to read the backup failed.
+    pub has_failed: bool,
 }
 
 /// Returns whether any node can read a backup without the node `lost`.
-pub(super) fn is_reachable(state: &State, point: &RecoveryPoint, lost: NodeId) -> bool {
+fn is_reachable(state: &State, point: &RecoveryPoint, lost: NodeId) -> bool {
     match backups::repository_host(state, point.to.as_deref()) {
         Some(host) => host.is_ok_and(|host| host != lost && is_up(state, host)),
         None => !BackupDestination::is_local(point.to.as_deref()),
     }
 }
 
-/// Returns the most recent backup of a volume that other nodes can read after the loss of `node`.
-pub(crate) fn surviving_backup<'a>(
+/// Returns the backup with the most recent data of a volume after an outage, among those that `target` can read. Without a
+/// target, any node must be able to.
+pub fn plan_recovery<'a>(
     state: &'a State,
     volume: &VolumeKey,
-    node: NodeId,
-    at: Timestamp,
-) -> Option<VolumeBackup<'a>> {
-    latest_backup(state, volume, Outage { node, at }, &|point| {
-        is_reachable(state, point, node)
-    })
+    outage: Outage,
+    target: Option<NodeId>,
+) -> Option<Candidate<'a>> {
+    let is_local = |point: &RecoveryPoint| BackupDestination::is_local(point.to.as_deref());
+    let is_readable = |point: &RecoveryPoint| {
+        is_reachable(state, point, outage.node) || (is_local(point) && Some(point.node) == target)
+    };
+    // A directory of the lost node is the last resort. It works if the target has mounted the same disk or share.
+    let is_in_directory = |point: &RecoveryPoint| point.to.is_some() && is_local(point);
+    latest_backup(state, volume, outage, &is_readable)
+        .or_else(|| target.and_then(|_| latest_backup(state, volume, outage, &is_in_directory)))
 }
 
 /// Returns the usable backup with the most recent data of a volume.
-pub(super) fn latest_backup<'a>(
+fn latest_backup<'a>(
     state: &'a State,
     volume: &VolumeKey,
     outage: Outage,
     is_usable: &dyn Fn(&RecoveryPoint) -> bool,
-) -> Option<VolumeBackup<'a>> {
+) -> Option<Candidate<'a>> {
     let rows = state
         .backups
         .iter()
@@ -68,9 +78,11 @@ pub(super) fn latest_backup<'a>(
         };
         let backups = newest_per_repository(row, has_volume, is_usable)
             .into_iter()
-            .map(|point| VolumeBackup {
+            .map(|point| Candidate {
                 owner,
                 complete_until: complete_until(state, owner, row, &point, outage),
+                replay_until: replay_until(state, owner, &point, Timestamp(u64::MAX)),
+                has_failed: failed_read(row, &point).is_some(),
                 point,
             });
         select_destination(row, backups.collect())
@@ -88,9 +100,9 @@ pub(super) fn latest_backup<'a>(
 /// same data, or any other if the backup is known to be unusable.
 fn select_destination<'a>(
     row: &BackupRow,
-    mut backups: Vec<VolumeBackup<'a>>,
-) -> Option<VolumeBackup<'a>> {
-    let is_unusable = |backup: &VolumeBackup<'_>| {
+    mut backups: Vec<Candidate<'a>>,
+) -> Option<Candidate<'a>> {
+    let is_unusable = |backup: &Candidate<'_>| {
         last_read_found(
             row,
             &backup.point,
@@ -143,7 +155,7 @@ fn newest_per_repository(
     newest
 }
 
-fn complete_until(
+pub(crate) fn complete_until(
     state: &State,
     owner: &WorkloadKey,
     row: &BackupRow,
@@ -166,7 +178,7 @@ fn complete_until(
 }
 
 /// Returns the time to which a move replays the WAL of `point`. `None` restores the backup alone.
-pub(super) fn replay_until(
+fn replay_until(
     state: &State,
     owner: &WorkloadKey,
     point: &RecoveryPoint,
@@ -178,29 +190,4 @@ pub(super) fn replay_until(
         return None;
     }
     Some(backups::replay_limit(state, owner, point).map_or(now, |restore| restore.to))
-}
-
-/// Returns the time that a move's restore must reach without a gap in the WAL, or it would lose more than was accepted.
-/// The failure marks that WAL as broken, so the next attempt uses another destination or announces the larger loss.
-pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option<Timestamp> {
-    let BackupTask::Restore {
-        until: Some(until), ..
-    } = run.task
-    else {
-        return None;
-    };
-    let mut moves = state.volume_moves.values();
-    let moving = moves.find(|row| row.run.as_ref().is_some_and(|(_, id)| *id == run.id))?;
-    let row = state.backups.get(owner)?;
-    let point = backups::point_of(row, &run.task)?;
-    let accepted = match moving.failover {
-        Some(failover) => failover.must_reach?,
-        None => {
-            let node = moving.from;
-            let at = (state.nodes.get(&node)).map_or(moving.started_at, |node| node.changed_at);
-            complete_until(state, owner, row, point, Outage { node, at })
-        }
-    };
-    let accepted = accepted.min(until);
-    (accepted > point.at && state.supports(Feature::RetentionTerms)).then_some(accepted)
 }

@@ -1,0 +1,265 @@
+//! Selects the backup for a restore that a user requests.
+
+use std::sync::Arc;
+
+use optimus_api_types::v1::RestoreRequest;
+use optimus_common::{Timestamp, WorkloadKey};
+
+use crate::backups::drift::{self, DriftError};
+use crate::backups::pairs::{PrimaryChangeError, check_restore};
+use crate::backups::{
+    AmbiguousRestore, Removals, alternatives, incomplete_load_before, last_sound_backup, rescan,
+    versions,
+};
+use crate::state::{BackupRow, RecoveryPoint, State};
+
+#[derive(Debug)]
+pub struct RestorePlan<'a> {
+    pub point: &'a Arc<RecoveryPoint>,
+    /// The same backup in other destinations, for the case that `point` cannot be read.
+    pub copies: Vec<&'a Arc<RecoveryPoint>>,
+    /// Why the backup can only be previewed, and the commands to choose from.
+    pub ambiguity: Option<(AmbiguousRestore, String)>,
+}
+
+/// Why no backup fits a request.
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error("{0} has no backups")]
+    NoBackups(WorkloadKey),
+    #[error("backup {id:.64} of {key} not found, or the ID prefix is ambiguous")]
+    NoSuchBackup { key: WorkloadKey, id: String },
+    #[error(
+        "{key} has no backup from before {at}; {}",
+        .oldest.map_or("it has no backups".to_owned(), |at| format!("the oldest is from {at}"))
+    )]
+    NoBackupBefore {
+        key: WorkloadKey,
+        at: Timestamp,
+        oldest: Option<Timestamp>,
+    },
+    #[error(
+        "with `at`, `backup` must be the database's newest backup before that time, or a copy of it"
+    )]
+    NotTheBase,
+    #[error("{}", .0.describe())]
+    Unread(Box<rescan::UnreadRepository>),
+    #[error("the current data of {key} has no backup for that time")]
+    RemovedDatabase { key: WorkloadKey, choices: String },
+    #[error(transparent)]
+    Version(#[from] versions::RestoreError),
+    #[error(transparent)]
+    PrimaryChange(#[from] PrimaryChangeError),
+    #[error(transparent)]
+    Drift(#[from] DriftError),
+}
+
+impl Refusal {
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            Refusal::NoSuchBackup { key, .. } => Some(format!(
+                "`optimus backup ls {key}` lists the backups; a unique ID prefix of six characters is enough"
+            )),
+            Refusal::Unread(_) => Some(rescan::RETRY_HINT.to_owned()),
+            Refusal::RemovedDatabase { choices, .. } => Some(choices.clone()),
+            _ => None,
+        }
+    }
+}
+
+/// Selects the backup for a request. Unless the request names one, a copy substitutes for an unavailable or damaged
+/// original.
+pub fn plan_restore<'a>(
+    state: &'a State,
+    key: &'a WorkloadKey,
+    request: &RestoreRequest,
+    now: Timestamp,
+) -> Result<RestorePlan<'a>, Refusal> {
+    let row = (state.backups.get(key)).ok_or_else(|| Refusal::NoBackups(key.clone()))?;
+    let plan = match &request.backup {
+        Some(id) => RestorePlan {
+            point: select_named(row, key, id, request.at)?,
+            copies: vec![],
+            ambiguity: None,
+        },
+        None => select_unnamed(state, key, row, request, now)?,
+    };
+    let point = plan.point;
+    versions::check_restore(state, key, point, request.at, !request.beside)?;
+    // A new database gets the data of a removed one only on an explicit request.
+    if request.backup.is_none()
+        && !request.beside
+        && crate::databases::release(state, key).is_some()
+        && !row.covers(point, request.at.unwrap_or(Timestamp(u64::MAX)))
+        && let Some(choices) = describe_removal(state, key, point)
+    {
+        let key = key.clone();
+        return Err(Refusal::RemovedDatabase { key, choices });
+    }
+    check_restore(state, row, point, request.at)?;
+    if let Some(at) = request.at.filter(|_| replays_wal(request)) {
+        drift::check_archiving(state, key, point, at)?;
+    }
+    Ok(plan)
+}
+
+/// Individual files are restored as the backup has them.
+pub fn replays_wal(request: &RestoreRequest) -> bool {
+    !request.beside || request.paths.is_empty()
+}
+
+/// Finds a backup by a prefix of its ID.
+pub fn find_backup<'a>(
+    row: &'a BackupRow,
+    key: &WorkloadKey,
+    id: &str,
+) -> Result<&'a Arc<RecoveryPoint>, Refusal> {
+    row.point_by_prefix(id)
+        .ok_or_else(|| Refusal::NoSuchBackup {
+            key: key.clone(),
+            id: id.to_owned(),
+        })
+}
+
+fn select_named<'a>(
+    row: &'a BackupRow,
+    key: &WorkloadKey,
+    id: &str,
+    at: Option<Timestamp>,
+) -> Result<&'a Arc<RecoveryPoint>, Refusal> {
+    let Some(at) = at else {
+        return find_backup(row, key, id);
+    };
+    let base_at = row.point_before(at).map(|base| base.at);
+    (row.point_by_prefix(id))
+        .filter(|point| point.continuous && Some(point.at) == base_at)
+        .ok_or(Refusal::NotTheBase)
+}
+
+fn select_unnamed<'a>(
+    state: &'a State,
+    key: &'a WorkloadKey,
+    row: &'a BackupRow,
+    request: &RestoreRequest,
+    now: Timestamp,
+) -> Result<RestorePlan<'a>, Refusal> {
+    let mut unread = rescan::unread(state, key).into_iter();
+    if let Some(unread) = unread.find(|unread| unread.is_pending()) {
+        return Err(Refusal::Unread(Box::new(unread)));
+    }
+    let newest = match request.at {
+        Some(at) => row
+            .point_before(at)
+            .ok_or_else(|| Refusal::NoBackupBefore {
+                key: key.clone(),
+                at,
+                oldest: row.points.first().map(|point| point.at),
+            })?,
+        None => (row.current_points().next_back())
+            .or(row.points.last())
+            .ok_or_else(|| Refusal::NoBackups(key.clone()))?,
+    };
+    let incomplete = incomplete_restore(state, key, row, newest, request, now);
+    let removals = Removals::new(state, key, row, newest, now);
+    let selected = match request.at {
+        // An upgrade is always rehearsed on the current data.
+        _ if request.rehearsal || incomplete.is_some() => Ok(newest),
+        Some(at) => removals.check_time(at).map(|()| newest),
+        None => removals.default_point(),
+    };
+    let backup = selected.unwrap_or(newest);
+    let own = alternatives::is_reachable(state, backup).then_some(backup);
+    let mut copies: Vec<_> = (own
+        .into_iter()
+        .chain(alternatives::copies(state, row, backup)))
+    .filter(|point| check_restore(state, row, point, request.at).is_ok())
+    .collect();
+    copies.sort_by_key(|point| alternatives::is_damaged(state, key, row, point));
+    Ok(RestorePlan {
+        point: if copies.is_empty() {
+            backup
+        } else {
+            copies.remove(0)
+        },
+        copies,
+        ambiguity: incomplete.or_else(|| selected.err().map(|error| (error, removals.choices()))),
+    })
+}
+
+/// Returns the choices that an incomplete restore leaves for a request without a time, whose newest backup is `point`.
+fn incomplete_restore(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    point: &RecoveryPoint,
+    request: &RestoreRequest,
+    now: Timestamp,
+) -> Option<(AmbiguousRestore, String)> {
+    if request.at.is_some() {
+        return None;
+    }
+    let newest = format!(
+        "`--backup {:.8}` restores the backup of {}",
+        point.snapshot, point.at
+    );
+    if let Some(loaded) = incomplete_load_before(row, point) {
+        let choices = format!(
+            "`optimus backup restore {key} --backup {:.8}` repeats that restore; {newest}",
+            loaded.snapshot
+        );
+        return Some((AmbiguousRestore::PartlyLoaded, choices));
+    }
+    let planned = state.planned_restore(key, now);
+    if let Some(plan) = planned.filter(|plan| {
+        let planned_at = row.known_point(&plan.snapshot).map(|planned| planned.at);
+        !request.beside && (plan.until.is_some() || planned_at != Some(point.at))
+    }) {
+        let command = alternatives::planned_command(state, key, plan);
+        let choices = format!("`{command}` continues that restore; {newest}");
+        return Some((AmbiguousRestore::StackIncomplete, choices));
+    }
+    let is_planned =
+        planned.is_some_and(|plan| row.is_same_backup(&plan.snapshot, &point.snapshot));
+    if request.rehearsal || is_planned || !row.suspect.contains(point.original()) {
+        return None;
+    }
+    let mut choices = format!("`--backup {:.8}` restores it regardless", point.snapshot);
+    if let Some(sound) = last_sound_backup(row) {
+        choices += &format!(
+            "; `--backup {:.8}` restores the last backup before that, of {}",
+            sound.snapshot, sound.at
+        );
+    }
+    Some((AmbiguousRestore::Suspect, choices))
+}
+
+/// Explains whether a backup is from before its volume was removed, or before its database changed its version.
+pub fn describe_removal(state: &State, key: &WorkloadKey, point: &RecoveryPoint) -> Option<String> {
+    if state
+        .databases
+        .upgrades
+        .get(key)
+        .is_none_or(|row| row.former.is_empty())
+    {
+        return state.backups.get(key)?.describe_removal(point);
+    }
+    let Some(former) = versions::former_server(state, key, point) else {
+        let changed_at = state.databases.upgrades.get(key)?.former.last()?.until;
+        return (point.reported_at <= changed_at).then(|| {
+            format!(
+                "backup {:.8} is of a removed database of the same name; `--backup` selects it",
+                point.snapshot
+            )
+        });
+    };
+    if drift::origin(state, key, point).is_none() {
+        return Some(format!(
+            "backup {:.8} is from before the change of the version at {}, and its version was not recorded; `--backup` selects it",
+            point.snapshot, former.until
+        ));
+    }
+    Some(format!(
+        "backup {:.8} has the data of PostgreSQL {} from before the change of the version at {}; `--backup` selects it",
+        point.snapshot, former.server.version, former.until
+    ))
+}
