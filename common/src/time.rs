@@ -32,6 +32,9 @@ pub enum SpanError {
 }
 
 impl Timestamp {
+    /// Later than any real time.
+    pub const MAX: Timestamp = Timestamp(u64::MAX);
+
     /// Returns the time elapsed since `earlier`, or zero if that is in the future.
     pub fn since(self, earlier: Timestamp) -> Span {
         Span(self.0.saturating_sub(earlier.0))

@@ -318,13 +318,14 @@ fn retry_of_an_incomplete_load_keeps_the_original_data() {
     assert_eq!(fs::read_to_string(earlier.join("dump-1")).unwrap(), "1234");
     assert!(!status().contains("restore_incomplete"));
     shop.run(&retry);
-    // The history no longer has the failed load, but the newest backup still has its result.
+    // The retry has abandoned the backup of the partial data, which stays marked after its run is forgotten.
     for _ in 0..20 {
         shop.run("backup check worker");
     }
-    let refused = restore().expect(5).all();
-    assert!(refused.contains(&option), "{refused}");
-    let (_, partial) = refused.split_once("`--backup ").unwrap();
+    let planned = shop.run("backup restore worker --dry-run --json").json();
+    assert_eq!(planned["backup"]["id"], good);
+    let newest = shop.run("backup ls worker --json").json()["items"][0]["id"].clone();
+    let partial = newest.as_str().unwrap();
     let preview = format!("backup restore worker --dry-run --backup {partial:.8}");
     let warned = shop.run(&preview).all();
     assert!(warned.contains("partial or mixed data"), "{warned}");

@@ -423,8 +423,12 @@ pub(crate) async fn drill_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
     };
     request_run(&ctx, &bytes, &key, |state| {
         let newest = newest_in(state, &key, copies_in.as_deref())?;
+        let point = optimus_core::backups::planner::backup_to_verify(
+            backup_row(state, &key)?,
+            newest.copy_destination(),
+        );
         Ok(BackupTask::Drill {
-            snapshot: backup_row(state, &key)?.wal_base(newest).snapshot.clone(),
+            snapshot: point.unwrap_or(newest).snapshot.clone(),
         })
     })
     .await

@@ -300,12 +300,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             if replaces_data {
                 loses.extend(drift::volume_warnings(&state, &key, &point, &paths));
             }
-            if ambiguity.is_none() && backup.suspect {
-                loses.push(format!(
-                    "backup {:.8} was taken while a restore was incomplete, so it may have partial or mixed data",
-                    point.snapshot
-                ));
-            }
+            loses.extend(plan.warnings.iter().map(|warning| warning.describe(&point)));
             if request.backup.is_none()
                 && (backup_row(&state, &key)?.originals())
                     .any(|original| point.copy_of.as_ref() == Some(&original.snapshot))

@@ -6,8 +6,8 @@ use super::*;
 use crate::backups::replaces_data;
 use crate::state::{
     AttachedBackups, AttachedRepository, BackupImport, BackupPhase, BackupRow, BackupRun,
-    BackupTask, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, RescanStep, Rewind, SecretScope,
-    WrappedDataKey,
+    BackupTask, EpochCause, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, RescanStep, Rewind,
+    SecretScope, WrappedDataKey, legacy_backups,
 };
 
 impl Applier<'_> {
@@ -71,6 +71,9 @@ impl Applier<'_> {
             // A backup removes the snapshots of failed runs by their IDs, which the other cluster may have used too.
             row.runs.retain(|run| run.phase == BackupPhase::Succeeded);
             row.removed_volumes.clear();
+            if let Some(epochs) = &mut row.epochs {
+                epochs.retain(|epoch| epoch.cause != EpochCause::Removed);
+            }
             // An incomplete stack restore has selected older backups.
             row.planned_restore = None;
         }
@@ -108,11 +111,15 @@ impl Applier<'_> {
         }
         row.points
             .drain(..row.points.len().saturating_sub(POINTS_MAX));
-        row.rewinds.extend(rewinds);
-        row.rewinds.sort_by_key(|rewind| rewind.at);
-        row.rewinds.dedup();
-        row.rewinds
-            .drain(..row.rewinds.len().saturating_sub(rewinds::REWINDS_MAX));
+        if row.epochs.is_none() {
+            legacy_backups::import_rewinds(row, rewinds);
+        } else {
+            for rewind in rewinds {
+                if row.restores().all(|known| known != rewind) {
+                    row.begin_epoch(legacy_backups::infer_epoch(row, rewind));
+                }
+            }
+        }
         row.newest = row.newest.max(last_number);
     }
 
@@ -126,7 +133,7 @@ impl Applier<'_> {
                 // The archive has slightly earlier times for the restores that the state has recorded.
                 found
                     .rewinds
-                    .retain(|new| row.rewinds.iter().all(|known| known.at < new.at));
+                    .retain(|new| row.restores().all(|known| known.at < new.at));
                 row.suspect.extend(found.suspect);
                 let known_until = row.points.iter().map(|point| point.at).max();
                 self.add_history(row, found.points, found.rewinds, found.last_number);

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use optimus_common::WorkloadKey;
 
 use super::Applier;
-use crate::state::{BackupOrigin, BackupRow, DatabaseServer, Feature, WalPause, Workload};
+use crate::state::{
+    BackupOrigin, BackupRow, DatabaseServer, Feature, WalPause, Workload, legacy_backups,
+};
 
 const WAL_PAUSES_MAX: usize = 16;
 
@@ -55,7 +57,10 @@ impl Applier<'_> {
         if is_same || !self.state.supports(Feature::BackupOrigins) {
             return None;
         }
-        let has_base = row.current_points().any(|point| point.continuous);
+        let has_base = match row.epochs {
+            Some(_) => row.current_points().any(|point| point.continuous),
+            None => legacy_backups::has_base_backup(row),
+        };
         let pauses = &mut Arc::make_mut(self.state.backups.get_mut(key)?).wal_pauses;
         match pauses.last_mut().filter(|pause| pause.until.is_none()) {
             Some(pause) if is_on => pause.until = Some(self.at),

@@ -7,6 +7,7 @@ use optimus_common::backup::{Finding, Findings, MAY_NOT_RESTORE, UnarchivedChang
 use optimus_common::spec::backup::directory;
 use optimus_common::{Name, NodeId, RunId};
 
+use super::data_history::{record_read, record_undo};
 use super::*;
 use crate::backups::{
     CHECK_PARTS, Deletion, corruption, densest_snapshots, is_outdated_node, mark_suspect,
@@ -90,6 +91,7 @@ impl Applier<'_> {
                 ..BackupRow::default()
             },
         };
+        legacy_backups::upgrade(self.state, &mut row);
         // Backups from before terms were recorded get the armed policy, which a deploy has not replaced yet.
         if row.retention_terms.is_empty() && self.state.supports(Feature::RetentionTerms) {
             let armed = self.state.release(&key, row.armed_release);
@@ -221,6 +223,17 @@ impl Applier<'_> {
                     .run(number)
                     .filter(|run| run.phase == BackupPhase::Starting)
                     .map(|run| restore_start_result(self.state, &key, run, self.at));
+                let undone = row
+                    .live()
+                    .find(|run| run.number == number && run.undo.is_some());
+                if let Some(run) = undone
+                    .filter(|run| {
+                        run.phase == BackupPhase::Stopping && phase == BackupPhase::Working
+                    })
+                    .cloned()
+                {
+                    record_undo(&mut row, &run);
+                }
                 // A restore may enter this phase only for the other users of its volumes.
                 let was_running = !self.state.supports(Feature::StackBackups)
                     || self
@@ -499,6 +512,9 @@ impl Applier<'_> {
                 run.trial = Some(deployment);
                 run.cancelled = false; // A pending cancellation came too late.
             })?;
+            if row.epochs.is_some() {
+                self.record_restore(key, row, &task, self.at);
+            }
             self.follow_restore(key, row, &run, true);
             self.resume_workload(key, deployment);
             return Some(());
@@ -590,7 +606,8 @@ impl Applier<'_> {
             row.points
                 .retain(|point| !dropped.contains(&point.snapshot));
             record_usability(row, &task, phase, &findings);
-            crate::backups::record_wal_verification(row, &task, phase, &findings);
+            record_read(row, &run, phase, &findings);
+            crate::backups::record_wal_verification(self.state, key, row, &run, phase, &findings);
         } else {
             row.points.drain(..excess);
         }
@@ -629,7 +646,6 @@ impl Applier<'_> {
             BackupTask::Restore {
                 snapshot,
                 in_place: true,
-                until,
                 ..
             } if phase == BackupPhase::Succeeded || previous_phase == BackupPhase::Starting => {
                 // The workload may have written data since the start phase began.
@@ -638,7 +654,7 @@ impl Applier<'_> {
                 } else {
                     self.at
                 };
-                self.record_rewind(key, row, snapshot, *until, at);
+                self.record_restore(key, row, &task, at);
                 if phase == BackupPhase::Succeeded {
                     self.end_planned_restore(key, row, snapshot);
                     row.partial_at

@@ -113,7 +113,7 @@ impl Applier<'_> {
         if row.live().all(|run| run.number != before.number) {
             let previous = row.replaced_primary.take();
             if previous.is_some_and(|previous| previous != node) {
-                let at = row.rewinds.last().map_or(self.at, |rewind| rewind.at);
+                let at = row.last_restore().map_or(self.at, |rewind| rewind.at);
                 record_change(
                     row,
                     PrimaryChange {

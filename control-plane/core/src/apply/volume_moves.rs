@@ -70,7 +70,7 @@ impl Applier<'_> {
                 for user in moved {
                     self.move_local_data_with(&user, row.from, row.to);
                 }
-                self.record_move_restores(&row);
+                self.record_move(key, &row);
                 self.record_lost_node(key, &row);
                 self.put_move(key, row, VolumeMovePhase::Starting)
             }

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
-use optimus_common::backup::Finding;
 
-use super::{corruption, destination_of, node_for_repository, open_failures, point_of};
-use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupTask, PlannedRestore, RecoveryPoint, State,
-};
+use super::planner::Condition;
+use super::{corruption, destination_of, node_for_repository, open_failures};
+use crate::state::{BackupRow, PlannedRestore, RecoveryPoint, State};
 
 /// Returns the same backup in the other destinations whose node is up.
 pub fn copies<'a>(
@@ -29,46 +27,11 @@ pub fn is_reachable(state: &State, point: &RecoveryPoint) -> bool {
         .is_some_and(|node| node.up)
 }
 
-/// Returns whether a backup's repository is corrupt, or the last attempt to read the backup failed.
-pub fn is_damaged(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    point: &RecoveryPoint,
-) -> bool {
-    last_read_found(row, point, &[Finding::Unreadable, Finding::CorruptWal])
-        || corruption::find(state, key, point).is_some()
-}
-
-/// Returns whether the last restore or restore test of a backup failed with one of these findings.
-pub(crate) fn last_read_found(
-    row: &BackupRow,
-    point: &RecoveryPoint,
-    findings: &[Finding],
-) -> bool {
-    failed_read(row, point)
-        .is_some_and(|run| findings.iter().any(|finding| run.has_found(*finding)))
-}
-
-/// Returns the last restore or restore test of a backup, if it failed.
-pub(crate) fn failed_read<'a>(
-    row: &'a BackupRow,
-    point: &RecoveryPoint,
-) -> Option<&'a Arc<BackupRun>> {
-    let last_read = row.runs.iter().rfind(|run| {
-        matches!(
-            run.task,
-            BackupTask::Restore { .. } | BackupTask::Drill { .. }
-        ) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
-            && point_of(row, &run.task).is_some_and(|read| read.snapshot == point.snapshot)
-    });
-    last_read.filter(|run| run.phase == BackupPhase::Failed)
-}
-
 /// Returns the ID of an undamaged copy if the backup is damaged, and otherwise the backup's own.
 fn intact_id<'a>(state: &'a State, key: &WorkloadKey, snapshot: &'a str) -> &'a str {
     let copy = state.backups.get(key).and_then(|row| {
-        let is_damaged = |point: &RecoveryPoint| is_damaged(state, key, row, point);
+        let is_damaged =
+            |point: &RecoveryPoint| Condition::of(state, key, row, point) != Condition::Sound;
         let point = row
             .known_point(snapshot)
             .filter(|point| is_damaged(point))?;

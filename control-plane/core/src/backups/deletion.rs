@@ -117,10 +117,11 @@ pub fn deletion_warnings(
     if remaining.is_empty() && !deleted.is_empty() {
         return vec![format!("{key} cannot be restored until its next backup")];
     }
+    let history = row.history();
     let wal_start = |points: &[&Arc<RecoveryPoint>]| {
         points
             .iter()
-            .filter(|point| point.continuous && !row.is_rewound(point, Timestamp(u64::MAX)))
+            .filter(|point| point.continuous && !history.is_abandoned(point, Timestamp::MAX))
             .map(|point| point.at)
             .min()
     };

@@ -80,7 +80,7 @@ pub(crate) use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
-    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, is_sqlite_elsewhere, replay_limit,
+    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, is_sqlite_elsewhere,
     request_backup_after_failed_move, request_backup_for_chain, request_base_backup,
     wal_archive_config,
 };
@@ -408,6 +408,10 @@ fn due_retention_task(
             snapshots = densest_snapshots(&row.points, excess);
             snapshots.retain(|id| Some(id.as_str()) != drilled);
         }
+        if !snapshots.is_empty() {
+            let needed = planner::backups_to_keep(state, key, row, destination.map(String::as_str));
+            snapshots.retain(|id| !needed.contains(&id.as_str()));
+        }
         // A run that waits for a node would block the next backups.
         let first = snapshots
             .iter()
@@ -691,7 +695,7 @@ pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<Rec
         BackupTask::Check {
             secondary_destination,
             ..
-        } => (row.newest_in(secondary_destination.as_deref())).map(|newest| row.wal_base(newest)),
+        } => planner::backup_to_verify(row, secondary_destination.as_deref()),
         BackupTask::Copy { to } => snapshots_to_copy(row, to).first().and_then(by_id),
     }
 }

@@ -117,7 +117,7 @@ pub fn check_restore(
     until: Option<Timestamp>,
 ) -> Result<(), PrimaryChangeError> {
     let is_undone = |change: &PrimaryChange| {
-        row.rewinds.iter().any(|rewind| {
+        row.restores().any(|rewind| {
             Some(rewind.at) <= until && rewind.to < change.at && change.at <= rewind.at
         })
     };

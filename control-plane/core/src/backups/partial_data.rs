@@ -65,7 +65,7 @@ pub(crate) fn follow_found_backup(row: &mut BackupRow, known_until: Option<Times
     let at = newest.reported_at;
     if !row.suspect.contains(newest.original()) {
         record_complete_data(row, at);
-    } else if row.rewinds.iter().all(|restore| restore.at < at) {
+    } else if row.restores().all(|restore| restore.at < at) {
         row.partial_at = Some(at);
     }
 }

@@ -149,7 +149,7 @@ impl<'a> Removals<'a> {
                         .iter()
                         .any(|point| point.volumes.contains(volume))
             })
-            .filter_map(|(_, row)| row.rewinds.last())
+            .filter_map(|(_, row)| row.last_restore())
             .filter(|rewind| rewind.at > at)
             .max_by_key(|rewind| rewind.at);
         let is_decided = match restore {

@@ -111,8 +111,7 @@ pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
 fn ended_on_lost_node(row: &BackupRow, run: &BackupRun) -> bool {
     let was_moved = row.lost_node.is_some()
         && row
-            .rewinds
-            .last()
+            .last_restore()
             .is_some_and(|restore| run.since <= restore.at);
     was_moved
         || row

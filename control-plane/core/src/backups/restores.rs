@@ -242,9 +242,14 @@ pub fn restores_before_hold(state: &State) -> Vec<(WorkloadKey, u64)> {
 
 /// Warns that the WAL follows a restore by the other cluster, which this cluster's user may not know of.
 fn describe_rewind(row: &BackupRow, point: &RecoveryPoint, at: Timestamp) -> Option<String> {
-    let rewind = (row.rewinds.iter()).rfind(|rewind| point.at < rewind.at && rewind.at <= at)?;
-    let is_skipped = |later: &&Arc<RecoveryPoint>| later.at > point.at && row.is_rewound(later, at);
-    let newer = row.current_points().rfind(is_skipped).map(|later| {
+    let rewind = row
+        .restores()
+        .rfind(|rewind| point.at < rewind.at && rewind.at <= at)?;
+    let history = row.history();
+    let is_skipped = |later: &&Arc<RecoveryPoint>| {
+        later.at > point.at && row.is_selectable(later) && history.is_abandoned(later, at)
+    };
+    let newer = row.points.iter().rfind(is_skipped).map(|later| {
         format!(
             "; `--backup {:.8}` restores the later backup of {}",
             later.snapshot, later.at
@@ -267,7 +272,7 @@ fn was_node_lost(state: &State, key: &WorkloadKey, at: Timestamp) -> bool {
         .backups
         .get(key)
         .into_iter()
-        .flat_map(|row| &row.rewinds);
+        .flat_map(|row| row.restores());
     node.is_none_or(|node| !node.up) || restores.any(|restore| restore.to > at)
 }
 

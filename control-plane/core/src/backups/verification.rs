@@ -115,7 +115,7 @@ pub(super) fn schedule_verification(
             let chosen = next.map(|(destination, newest)| {
                 sample_older_point(row, *destination, id.0.as_u128())
                     .filter(|point| !super::drift::has_drifted(state, key, point))
-                    .unwrap_or(row.wal_base(newest))
+                    .unwrap_or(row.current_in_repository(newest))
             });
             decision.steps.extend(chosen.map(|point| {
                 request_step(BackupTask::Drill {

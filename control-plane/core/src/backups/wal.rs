@@ -1,7 +1,5 @@
 //! Continuous backups: which workloads archive a write-ahead log (WAL), and to which destinations.
 
-use std::sync::Arc;
-
 use optimus_common::backoff::Backoff;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::{BackupPolicy, ContinuousDatabase};
@@ -9,8 +7,7 @@ use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{destinations, point_of, policy, zero_if_future};
 use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature, RecoveryPoint, Rewind,
-    State, Trigger,
+    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature, State, Trigger,
 };
 
 /// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
@@ -91,29 +88,12 @@ pub fn is_sqlite_elsewhere(state: &State, key: &WorkloadKey, node: NodeId) -> bo
 /// Returns whether the WAL has a gap before `begins` and no base backup has been made since, so that no backup can be
 /// replayed to the present.
 pub fn has_wal_gap(row: &BackupRow, begins: Timestamp) -> bool {
-    let newest = row
-        .points
-        .iter()
-        .filter(|point| point.continuous)
-        .map(|point| row.wal_base(point).at)
-        .max();
+    let history = row.history();
+    let bases = || row.points.iter().filter(|point| point.continuous);
+    let current = bases().filter(|point| !history.is_abandoned(point, Timestamp::MAX));
+    let newest =
+        (current.map(|point| point.at).max()).or_else(|| bases().map(|point| point.at).max());
     newest.is_some_and(|newest| newest < begins)
-}
-
-/// Returns the latest restore since `point` that the WAL cannot be replayed past. The archive of SQLite does not record
-/// a restore, so a replay to its `to` gives the most recent data: that which the workload had at its `at`.
-pub fn replay_limit(state: &State, key: &WorkloadKey, point: &RecoveryPoint) -> Option<Rewind> {
-    policy(state, key)
-        .filter(|(_, policy)| policy.continuous == Some(ContinuousDatabase::Sqlite))?;
-    let row = state.backups.get(key)?;
-    let is_later = |restore: &Rewind| point.continuous && restore.at >= point.reported_at;
-    let mut undone = (row.runs.iter())
-        .filter(|run| run.undo.is_some())
-        .map(|run| Rewind {
-            to: run.created_at,
-            at: run.created_at,
-        });
-    (row.rewinds.last().copied().filter(is_later)).or_else(|| undone.find(is_later))
 }
 
 /// Requests a new base backup after a WAL gap.
@@ -132,7 +112,7 @@ pub fn request_base_backup(
         // The automatic first backup may have run before the application created its database.
         let was_first = run.number == 1 && run.trigger == Trigger::Schedule;
         // A restore or a move always leaves a gap in a SQLite archive, so its first automatic backup is not delayed.
-        let is_first_since_restore = row.rewinds.last().is_some_and(|restore| {
+        let is_first_since_restore = row.last_restore().is_some_and(|restore| {
             let mut backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
             backups.all(|run| run.trigger != Trigger::Schedule || run.created_at < restore.at)
         });
@@ -154,7 +134,7 @@ pub fn request_backup_for_chain(
 ) -> Option<BackupStep> {
     let backups = || row.runs.iter().filter(|run| run.task == BackupTask::Backup);
     let age = |run: &BackupRun| now.since(zero_if_future(run.created_at, now));
-    let restored_at = row.rewinds.last().map(|restore| restore.at);
+    let restored_at = row.last_restore().map(|restore| restore.at);
     let mut recent = backups().filter(|run| {
         run.trigger == Trigger::Schedule
             && Some(run.created_at) >= restored_at
@@ -191,24 +171,13 @@ pub(super) fn unbroken_since(row: &BackupRow, policy: &BackupPolicy) -> Timestam
     let elsewhere = row.originals().rfind(|point| point.to != policy.to);
     let restored_at = elsewhere
         .filter(|point| point.continuous)
-        .and(row.rewinds.last().map(|rewind| rewind.at));
+        .and(row.last_restore().map(|rewind| rewind.at));
     let times = [
         resumed_at,
         elsewhere.map(|point| point.reported_at),
         restored_at,
     ];
     times.into_iter().flatten().max().unwrap_or_default()
-}
-
-/// Returns the backups from `since` on, without those that a restore has removed from the history of the WAL.
-pub(super) fn base_backups(
-    row: &BackupRow,
-    since: Timestamp,
-) -> impl Iterator<Item = &Arc<RecoveryPoint>> {
-    row.current_points().filter(move |point| {
-        point.reported_at >= since
-            && !(point.continuous && row.is_rewound(point, Timestamp(u64::MAX)))
-    })
 }
 
 /// Returns when to start the first backup of a workload that must not wait for its schedule: a database, or a service with
@@ -229,7 +198,9 @@ pub(super) fn first_backup_due(
         return None;
     }
     let resumed_at = zero_if_future(unbroken_since(row, policy), now);
-    let has_base = base_backups(row, resumed_at)
+    let has_base = row
+        .current_points()
+        .filter(|point| point.reported_at >= resumed_at)
         .any(|point| (point.continuous || !is_continuous) && point.to == policy.to);
     let is_ready = crate::standby::serving_allocs(state, key)
         .any(|alloc| alloc.release == release.number && alloc.is_ready());
@@ -241,7 +212,7 @@ pub(super) fn first_backup_due(
             && run.created_at >= zero_if_future(release.created_at, now).max(resumed_at)
     });
     // After a restore across the removal of a volume, an earlier backup was of other data.
-    let replaced_at = row.rewinds.last().map(|rewind| rewind.at);
+    let replaced_at = row.last_restore().map(|rewind| rewind.at);
     let attempt =
         attempt.filter(|run| row.removed_volumes.is_empty() || Some(run.since) > replaced_at);
     Some(attempt.map_or(now, |run| {

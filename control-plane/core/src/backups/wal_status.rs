@@ -3,14 +3,15 @@
 use optimus_common::backup::{
     ArchivedWal, BackupOperation, Finding, Findings, UnarchivedChanges, WalBacklog,
 };
+use optimus_common::injected_bugs::is_injected;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
-use super::wal::{base_backups, unbroken_since};
-use super::{point_of, policy};
+use super::wal::unbroken_since;
+use super::{planner, point_of, policy};
 use crate::state::{
-    BACKUP_MESSAGE_MAX, BackupPhase, BackupRow, BackupStep, BackupTask, Feature, RecoveryPoint,
-    State, WalLag, WalStatus,
+    BACKUP_MESSAGE_MAX, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature,
+    RecoveryPoint, State, WalLag, WalStatus,
 };
 
 /// A change reaches a healthy destination within this time.
@@ -47,8 +48,9 @@ pub fn wal_targets(state: &State, key: &WorkloadKey, row: &BackupRow) -> Vec<Wal
             true => unbroken_since(row, policy),
             false => Timestamp(0),
         };
-        let base_backup = base_backups(row, since)
-            .filter(|point| point.continuous && point.to == to)
+        let base_backup = row
+            .current_points()
+            .filter(|point| point.reported_at >= since && point.continuous && point.to == to)
             .map(|point| point.at)
             .max();
         WalTarget { to, base_backup }
@@ -121,11 +123,14 @@ pub fn update_wal_status(
 
 /// Records whether a task could read the WAL after its backup. Shipping more WAL does not close a gap.
 pub fn record_wal_verification(
+    state: &State,
+    key: &WorkloadKey,
     row: &mut BackupRow,
-    task: &BackupTask,
+    run: &BackupRun,
     phase: BackupPhase,
     findings: &Findings,
 ) {
+    let task = &run.task;
     let points = &row.points;
     row.broken_wal
         .retain(|id| points.iter().any(|point| point.snapshot == *id));
@@ -138,8 +143,13 @@ pub fn record_wal_verification(
         true => &[Finding::WalGap, Finding::NoWalKey, Finding::CorruptWal][..],
         false => &[Finding::CorruptWal],
     };
-    if phase == BackupPhase::Succeeded && is_verification {
-        row.broken_wal.remove(&point.snapshot);
+    if is_verification && (phase == BackupPhase::Succeeded || is_injected("failed-check-passes")) {
+        let has_skipped_wal = row.epochs.is_some()
+            && matches!(task, BackupTask::Check { .. })
+            && planner::replay_until(state, key, row, &point, run.created_at) != run.created_at;
+        if !has_skipped_wal {
+            row.broken_wal.remove(&point.snapshot);
+        }
     } else if phase != BackupPhase::Succeeded && causes.iter().any(|cause| findings.contains(cause))
     {
         record_broken_wal(row, &point);
@@ -176,7 +186,7 @@ fn status_if_broken(row: &BackupRow, to: Option<&str>) -> Option<WalStatus> {
     let newest = points
         .rev()
         .find(|point| point.continuous && point.to.as_deref() == to)?;
-    let newest = row.wal_base(newest);
+    let newest = row.current_in_repository(newest);
     row.broken_wal
         .contains(&newest.snapshot)
         .then(|| WalStatus {

@@ -1,9 +1,13 @@
 //! The results of backup runs, as the leader proposes them and as decisions read them.
 
 use optimus_common::backup::{Finding, Findings, WalReplayEnd};
+use optimus_common::injected_bugs::is_injected;
 use serde::{Deserialize, Serialize};
 
-use super::{BackupRun, DrillRecord, Feature, RecoveryPoint, RepositoryUsageRecord, State};
+use super::{
+    BackupRow, BackupRun, DrillRecord, Feature, RecoveryPoint, RepositoryUsageRecord, State,
+    legacy_backups,
+};
 
 pub type BackupResult = Result<BackupOutcome, RunFailure>;
 
@@ -107,5 +111,23 @@ impl BackupRun {
     /// Returns where the run's replay of the WAL ended.
     pub fn reached(&self) -> Option<WalReplayEnd> {
         (self.replay_end.clone()).or_else(|| WalReplayEnd::from_message(&self.message))
+    }
+}
+
+/// A restore or a drill that failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedRead {
+    /// The number of the run.
+    pub run: u64,
+    pub findings: Findings,
+}
+
+impl BackupRow {
+    /// Returns the last restore or drill of a snapshot, if it failed.
+    pub fn failed_read(&self, point: &RecoveryPoint) -> Option<FailedRead> {
+        match self.epochs.is_some() && !is_injected("failed-reads-from-runs") {
+            true => self.failed_reads.get(&point.snapshot).cloned(),
+            false => legacy_backups::failed_reads(self).remove(&point.snapshot),
+        }
     }
 }

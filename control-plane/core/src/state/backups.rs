@@ -58,7 +58,14 @@ pub struct BackupRow {
     /// The last known usage of each repository; at most [`REPOSITORIES_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<Arc<RepositoryUsageRecord>>,
-    /// In-place restores, oldest first.
+    /// The history of the data, oldest first. Read it with [`Self::history`], because it is `None` until the row's first
+    /// change at cluster version 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epochs: Option<Vec<super::Epoch>>,
+    /// With `epochs`: the snapshots whose last restore or drill failed. Read it with [`Self::failed_read`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failed_reads: BTreeMap<String, super::FailedRead>,
+    /// Without `epochs`: the in-place restores, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewinds: Vec<Rewind>,
     /// The time at which each backed-up volume was last removed.
@@ -183,8 +190,7 @@ pub struct RepositoryUsageRecord {
     pub at: Timestamp,
 }
 
-/// An in-place restore to an earlier time. Backups made between `to` and `at` are not part of the current data's
-/// history.
+/// An in-place restore at the time `at`, to the data of the time `to`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewind {
     pub to: Timestamp,
@@ -644,20 +650,6 @@ impl BackupRow {
         let ids = self.points.iter().map(|point| point.original());
         ids.collect::<BTreeSet<_>>().len()
     }
-    /// Returns the newest point at or before `at` that is in the history of the data at that time. An original is
-    /// preferred over its copies.
-    pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
-        let before = self.points.iter().filter(|point| {
-            point.at <= at && !self.is_rewound(point, at) && self.is_selectable(point)
-        });
-        before.max_by_key(|point| (point.at, point.copy_of.is_none()))
-    }
-    /// Returns whether a restore before `at` removed the point from the data's history.
-    pub fn is_rewound(&self, point: &RecoveryPoint, at: Timestamp) -> bool {
-        self.rewinds
-            .iter()
-            .any(|r| r.at <= at && point.at > r.to && point.reported_at <= r.at)
-    }
     /// Returns whether the point is on the disk of the lost node or of a former primary. No automatic task uses it,
     /// because a run that waits for that node would block the next backups.
     pub fn is_left_behind(&self, point: &RecoveryPoint) -> bool {
@@ -687,17 +679,6 @@ impl BackupRow {
             .iter()
             .rev()
             .find(|point| point.copy_destination() == copies_in)
-    }
-    /// Returns the backup that the current WAL continues in the repository whose newest backup is `newest`. After a restore
-    /// to an earlier time, that is an older one.
-    pub fn wal_base<'a>(&'a self, newest: &'a Arc<RecoveryPoint>) -> &'a Arc<RecoveryPoint> {
-        let is_current = |point: &RecoveryPoint| !self.is_rewound(point, Timestamp(u64::MAX));
-        if !newest.continuous || is_current(newest) {
-            return newest;
-        }
-        (self.points.iter())
-            .rfind(|point| point.continuous && point.same_repository(newest) && is_current(point))
-            .unwrap_or(newest)
     }
     /// Finds a point by a unique ID prefix of at least 6 characters.
     pub fn point_by_prefix(&self, id: &str) -> Option<&Arc<RecoveryPoint>> {

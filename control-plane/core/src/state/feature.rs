@@ -211,6 +211,8 @@ features! {
     Layers = 9;
     /// Backup runs have typed results.
     TypedBackupResults = 9;
+    /// The history of a workload's data is stored as epochs, and failed reads outlast their runs.
+    DataHistory = 9;
     /// A pair records that its standby cannot reach a primary that runs.
     UnreachablePrimary = 9;
 

@@ -21,6 +21,7 @@ pub(crate) mod claims;
 mod cluster;
 pub mod command;
 mod council;
+mod data_history;
 mod database_upgrades;
 mod databases;
 mod decode;
@@ -96,6 +97,7 @@ pub use command::{
     JobRunRequest, NewLimits, NodeChange, Placement, Plan, Proposal, RunStep, ServerFacts,
 };
 pub use council::*;
+pub use data_history::*;
 pub use database_upgrades::*;
 pub use databases::*;
 pub use deployments::*;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use optimus_common::{Name, Span, Timestamp};
 
-use super::{BackupRow, RecoveryPoint};
+use super::{BackupRow, Epoch, EpochCause, RecoveryPoint};
 
 /// Retention keeps the last backup of a removed volume for at least this long after the removal.
 const LAST_BACKUP_KEPT: Span = Span::secs(30 * 24 * 3600);
@@ -56,58 +56,22 @@ impl BackupRow {
                 || (has_dump && at.since(*removed) < LAST_BACKUP_KEPT)
         });
         row.removed_volumes.insert(volume.clone(), at);
+        row.begin_epoch(Epoch::new(at, vec![volume.clone()], EpochCause::Removed));
         row.kept_files
             .retain(|(name, _)| row.removed_volumes.contains_key(name));
         Some(row)
     }
 
     /// Returns whether the point is attached and awaits its restore. A volume that is removed meanwhile never had its data.
-    fn is_unrestored(&self, point: &RecoveryPoint) -> bool {
+    pub(super) fn is_unrestored(&self, point: &RecoveryPoint) -> bool {
         self.awaits_restore() && self.is_attached(point)
-    }
-
-    /// Returns whether a point belongs to the data that a volume had at `at`, as far as its last removal decides that.
-    pub fn covers_volume(&self, point: &RecoveryPoint, volume: &Name, at: Timestamp) -> bool {
-        let Some(mut since) = self
-            .removed_volumes
-            .get(volume)
-            .copied()
-            .filter(|removed| *removed < at && !self.is_unrestored(point))
-        else {
-            return true;
-        };
-        // A restore from before the removal replaces the data again, and so does a restore from before that restore.
-        let mut restored = None;
-        for rewind in &self.rewinds {
-            if rewind.to <= since && (since..=at).contains(&rewind.at) {
-                since = rewind.at;
-                restored = Some(rewind.to);
-            }
-        }
-        point.taken_at() > since || (restored == Some(point.at) && !point.continuous)
-    }
-
-    /// Like [`Self::covers_volume`], for all volumes of the point.
-    pub fn covers(&self, point: &RecoveryPoint, at: Timestamp) -> bool {
-        point
-            .volumes
-            .iter()
-            .all(|volume| self.covers_volume(point, volume, at))
-    }
-
-    /// Returns the backups of the current volumes, oldest first.
-    pub fn current_points(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
-        self.points
-            .iter()
-            .filter(|point| self.is_selectable(point) && self.covers(point, Timestamp(u64::MAX)))
     }
 
     /// Returns the backups of the data as it was at `at`, newest first.
     fn history_at(&self, at: Timestamp) -> impl Iterator<Item = &Arc<RecoveryPoint>> {
-        self.points
-            .iter()
-            .rev()
-            .filter(move |point| point.taken_at() <= at && !self.is_rewound(point, at))
+        let history = self.history();
+        (self.points.iter().rev())
+            .filter(move |point| point.taken_at() <= at && !history.is_abandoned(point, at))
     }
 
     fn last_before_removal(&self, volume: &Name, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {

@@ -86,7 +86,7 @@ fn assert_awaits_restore(row: &BackupRow, now: Timestamp) {
     assert_eq!(row.current_points().next_back().unwrap().snapshot, "old-10");
     let point = row.point_before(now).unwrap();
     assert_eq!(point.snapshot, "old-10");
-    assert!(row.covers(point, now));
+    assert_eq!(row.history().lineage(point, now), Lineage::Ancestor);
     assert_eq!(row.describe_removal(point), None);
 }
 

@@ -627,7 +627,7 @@ fn point_in_time_selection_respects_rewinds() {
         into: None,
         on: None,
     });
-    assert_eq!(harness.row().rewinds.len(), 1);
+    assert_eq!(harness.row().restores().count(), 1);
     let base_hour = |hours: u64| {
         harness
             .row()
@@ -675,14 +675,14 @@ fn restore_is_undone_if_workload_does_not_start() {
         let restores = harness.count_tasks(|task| matches!(task, BackupTask::Restore { .. }));
         if starts {
             assert_eq!(
-                (run.phase, restores, harness.row().rewinds.len()),
+                (run.phase, restores, harness.row().restores().count()),
                 (BackupPhase::Succeeded, 1, 1),
                 "{phases:?}"
             );
         } else {
             assert!(phases.contains(&BackupPhase::Starting), "{phases:?}");
             assert_eq!(
-                (run.phase, restores, harness.row().rewinds.len()),
+                (run.phase, restores, harness.row().restores().count()),
                 (BackupPhase::Failed, 2, 0),
                 "the restore must be reverted: {phases:?}"
             );
@@ -814,7 +814,7 @@ fn slow_starting_database_keeps_restored_data() {
     assert_eq!(
         (
             harness.row().run(2).unwrap().phase,
-            harness.row().rewinds.len()
+            harness.row().restores().count()
         ),
         (BackupPhase::Succeeded, 1)
     );

@@ -37,6 +37,7 @@ mod council;
 mod crash_loops;
 mod crons;
 mod daemons_and_jobs;
+mod data_history;
 mod database_defaults;
 mod databases;
 mod deployment_alerts;

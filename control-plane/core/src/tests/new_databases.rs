@@ -114,7 +114,7 @@ fn database_exists_only_after_its_data_and_succeeds_only_when_ready() {
         .map(|key| key.name.as_str())
         .collect();
     assert_eq!(volumes, ["db-data", "old-data"]);
-    assert_eq!(world.row().rewinds, []);
+    assert_eq!(world.row().last_restore(), None);
 }
 
 #[test]

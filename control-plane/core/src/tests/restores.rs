@@ -301,7 +301,12 @@ fn backup_that_a_restore_abandoned_is_no_base_for_the_wal() {
         reported_at: at,
         ..RecoveryPoint::clone(&first)
     }));
-    row.rewinds.push(Rewind { to: first.at, at });
+    let (backup, until) = (first.reported_at, first.at);
+    row.begin_epoch(Epoch::new(
+        at,
+        vec![],
+        EpochCause::Restored { backup, until },
+    ));
     let named = backups::Deletion {
         ids: [first.snapshot.clone()].into(),
         keeps_copies: false,

@@ -210,7 +210,8 @@ impl<'a> FailoverCandidate<'a> {
             at: self.node.changed_at,
         };
         let is_untried = |volume: &VolumeKey| {
-            plan_recovery(state, volume, outage, None).is_some_and(|backup| !backup.has_failed)
+            plan_recovery(state, volume, outage, None)
+                .is_some_and(|backup| backup.failed_run.is_none())
         };
         context
             .run()

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use optimus_common::injected_bugs::is_injected;
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::spec::Kind;
 use optimus_common::units::Bytes;
@@ -329,6 +330,8 @@ fn select_backups(
                 state.volume_node_name(from)
             ));
         }
+        let warnings = candidate.warnings.iter();
+        losses.extend(warnings.map(|warning| format!("Warning: {}.", warning.describe(point))));
         match selected
             .iter_mut()
             .find(|(other, _)| other.point.snapshot == point.snapshot)
@@ -399,6 +402,10 @@ pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option
             planner::complete_until(state, owner, row, point, Outage { node, at })
         }
     };
-    let accepted = accepted.min(until);
+    let accepted = if is_injected("gap-accepted") {
+        point.at
+    } else {
+        accepted.min(until)
+    };
     (accepted > point.at && state.supports(Feature::RetentionTerms)).then_some(accepted)
 }

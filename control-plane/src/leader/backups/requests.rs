@@ -58,6 +58,8 @@ pub fn request_for_run(
             .filter(|point| point.continuous)
             .map(|point| wanted.unwrap_or(point.at))
     };
+    let wal_end = (row.zip(point.as_ref()))
+        .map(|(row, point)| backups::planner::replay_until(state, key, row, point, run.created_at));
     let operation = match &run.task {
         BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => {
             let frozen = dump.is_empty()
@@ -159,10 +161,8 @@ pub fn request_for_run(
                     .collect(),
                 wal: point
                     .as_ref()
-                    .filter(|point| point.continuous)
-                    .filter(|point| row.is_some_and(|row| !row.is_rewound(point, run.created_at)))
-                    // The automatic backup that follows such a restore leads to the present.
-                    .filter(|point| backups::replay_limit(state, key, point).is_none())
+                    // Otherwise an automatic backup follows, which leads to the present.
+                    .filter(|point| point.continuous && wal_end == Some(run.created_at))
                     .map(|point| (point.snapshot.clone(), run.created_at)),
                 read_wal_since: row.zip(point.as_ref()).and_then(|(row, point)| {
                     backups::wal_to_read_since(row, point, part.filter(|_| reads_data))
@@ -241,16 +241,9 @@ pub fn request_for_run(
                 .and_then(|policy| policy.restore_test.clone())
                 .unwrap_or_default();
             let check = argv(drill.check.as_ref());
-            // Replay all available WAL, so that the drill verifies it too. The WAL since a restore does not continue a
-            // backup that the restore abandoned.
-            let abandoned = point
-                .as_ref()
-                .filter(|point| row.is_some_and(|row| row.is_rewound(point, run.created_at)));
-            let limit = (point.as_ref()).and_then(|point| backups::replay_limit(state, key, point));
-            let latest = limit.map_or(run.created_at, |restore| restore.to);
             BackupOperation::Drill(DrillParams {
                 snapshot: snapshot.clone(),
-                until: until(Some(abandoned.map_or(latest, |point| point.at))),
+                until: until(wal_end),
                 check,
                 timeout: drill.within,
             })

@@ -1,8 +1,213 @@
-//! Answers "which backup?" for every caller.
+//! Answers "which backup?" for every caller, from the [`History`] of the data and the [`Condition`] of each backup.
+//!
+//! | Caller | Function |
+//! |---|---|
+//! | Restore and its preview | [`plan_restore`] |
+//! | Move, failover, impact of a lost node | [`plan_recovery`] |
+//! | Check, drill | [`backup_to_verify`], [`replay_until`] |
+//! | Retention | `backups_to_keep` |
 
 mod recovery;
 mod restore;
 
+use std::sync::Arc;
+
+use optimus_common::backup::Finding;
+use optimus_common::injected_bugs::is_injected;
+use optimus_common::spec::ContinuousDatabase;
+use optimus_common::{Timestamp, WorkloadKey};
 pub(crate) use recovery::complete_until;
 pub use recovery::{Candidate, Outage, plan_recovery};
 pub use restore::{Refusal, RestorePlan, describe_removal, find_backup, plan_restore, replays_wal};
+
+use super::{corruption, policy};
+use crate::state::{BackupRow, EpochCause, History, RecoveryPoint, Rewind, State, VolumeKey};
+
+/// What reads have shown about a backup in one destination, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Condition {
+    /// Nothing is known against it.
+    Sound,
+    /// Its repository has corrupt data, which it may share.
+    InCorruptRepository,
+    /// It can be restored only without its WAL.
+    CorruptWal,
+    /// Its last read failed because of its destination.
+    Unreadable,
+}
+
+/// What a user must know about a selected backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Warning {
+    /// No backup is an ancestor, so an abandoned one was selected.
+    Abandoned,
+    /// A newer backup is not used. `is_inferred` is set if that rests on an incomplete record of a restore.
+    Skipped {
+        snapshot: String,
+        at: Timestamp,
+        is_inferred: bool,
+    },
+    Adopted(Timestamp),
+    Suspect,
+    Damaged,
+}
+
+impl Condition {
+    pub fn of(state: &State, key: &WorkloadKey, row: &BackupRow, point: &RecoveryPoint) -> Self {
+        use Finding::{CorruptData, CorruptWal, NoRepository, Unreadable};
+        let found = row
+            .failed_read(point)
+            .map(|read| read.findings)
+            .unwrap_or_default();
+        if !found.is_disjoint(&[CorruptData, Unreadable, NoRepository].into()) {
+            Condition::Unreadable
+        } else if found.contains(&CorruptWal) {
+            Condition::CorruptWal
+        } else if corruption::find(state, key, point).is_some()
+            && !is_injected("corruption-ignored")
+        {
+            Condition::InCorruptRepository
+        } else {
+            Condition::Sound
+        }
+    }
+}
+
+impl Warning {
+    pub fn describe(&self, point: &RecoveryPoint) -> String {
+        let backup = format!("backup {:.8}", point.snapshot);
+        match self {
+            Warning::Abandoned => {
+                format!("the current data does not descend from {backup}, or from any other backup")
+            }
+            Warning::Skipped {
+                snapshot,
+                at,
+                is_inferred,
+            } => {
+                let doubt = match is_inferred {
+                    true => {
+                        "; the record of that restore is incomplete, so check which backup has your data"
+                    }
+                    false => "",
+                };
+                format!(
+                    "the newer backup {snapshot:.8} of {at} is not used, because a restore has abandoned it{doubt}"
+                )
+            }
+            Warning::Adopted(at) => format!(
+                "the data may not descend from {backup}, because a move adopted other files at {at}"
+            ),
+            Warning::Suspect => {
+                format!(
+                    "{backup} was taken while a restore was incomplete, so it may have partial or mixed data"
+                )
+            }
+            Warning::Damaged => format!(
+                "{backup} may not restore, because an earlier read found its destination damaged"
+            ),
+        }
+    }
+}
+
+/// Returns the doubts about `point` as the backup of the data at `at`. `newest` is the backup that a user would expect.
+fn history_warnings(
+    history: &History<'_>,
+    point: &RecoveryPoint,
+    newest: Option<&RecoveryPoint>,
+    at: Timestamp,
+) -> Vec<Warning> {
+    if history.is_abandoned(point, at) {
+        return vec![Warning::Abandoned];
+    }
+    let path = history.epochs_since(point, at);
+    let adoption = path.iter().find(|epoch| epoch.cause == EpochCause::Adopted);
+    let skipped = newest
+        .filter(|newest| newest.at > point.at && history.is_abandoned(newest, at))
+        .map(|newest| Warning::Skipped {
+            snapshot: newest.original().to_owned(),
+            at: newest.at,
+            is_inferred: path.iter().any(|epoch| epoch.is_inferred),
+        });
+    (adoption
+        .map(|epoch| Warning::Adopted(epoch.began))
+        .into_iter())
+    .chain(skipped)
+    .collect()
+}
+
+/// Returns the first restore since `point` that the WAL cannot be replayed past. The archive of SQLite does not record
+/// a restore, so a replay to its `to` gives the most recent data: that which the workload had at its `at`.
+fn replay_limit(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    point: &RecoveryPoint,
+) -> Option<Rewind> {
+    policy(state, key).filter(|(_, policy)| {
+        point.continuous && policy.continuous == Some(ContinuousDatabase::Sqlite)
+    })?;
+    let history = row.history();
+    let epochs = history.epochs_since(point, Timestamp::MAX).into_iter();
+    let limits = epochs.filter_map(|epoch| match epoch.cause {
+        EpochCause::Restored { until, .. } => Some(Rewind {
+            to: until,
+            at: epoch.began,
+        }),
+        EpochCause::Undone { until } => Some(Rewind {
+            to: until,
+            at: until,
+        }),
+        EpochCause::Adopted | EpochCause::Removed => None,
+    });
+    limits.min_by_key(|limit| limit.at)
+}
+
+/// Returns the time up to which the WAL continues `point`. That is `now` if it leads to the present.
+pub fn replay_until(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    point: &RecoveryPoint,
+    now: Timestamp,
+) -> Timestamp {
+    match row.history().is_abandoned(point, now) {
+        true => point.at,
+        false => replay_limit(state, key, row, point).map_or(now, |limit| limit.to),
+    }
+}
+
+/// Returns the backup that a check or a drill reads in the primary destination, or in the secondary one `copies_in`.
+pub fn backup_to_verify<'a>(
+    row: &'a BackupRow,
+    copies_in: Option<&str>,
+) -> Option<&'a Arc<RecoveryPoint>> {
+    Some(row.current_in_repository(row.newest_in(copies_in)?))
+}
+
+/// Returns the snapshots that a restore or a move would select among the originals, or among the copies in `copies_in`.
+pub(super) fn backups_to_keep<'a>(
+    state: &State,
+    key: &WorkloadKey,
+    row: &'a BackupRow,
+    copies_in: Option<&str>,
+) -> Vec<&'a str> {
+    let is_there = |point: &&Arc<RecoveryPoint>| {
+        point.copy_destination() == copies_in && !is_injected("retention-ignores-history")
+    };
+    let mut kept = Vec::from_iter(row.current_points().rfind(is_there));
+    let newest = row.newest_in(copies_in).into_iter();
+    for name in newest.flat_map(|point| point.volumes.clone()) {
+        let (project, environment) = (key.project.clone(), key.environment.clone());
+        let volume = VolumeKey {
+            project,
+            environment,
+            name,
+        };
+        let history = History::of_volume(state, row, &volume);
+        kept.extend(recovery::ancestors(row, &history, &volume).find(is_there));
+    }
+    kept.into_iter()
+        .map(|point| point.snapshot.as_str())
+        .collect()
+}

@@ -1,16 +1,15 @@
-//! Finds the backup from which the volume of a lost node is restored, and estimates how recent its data is.
+//! Selects the backup from which the volume of a lost node is restored, and estimates how recent its data is.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use optimus_common::backup::Finding;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
-use crate::backups;
-use crate::backups::alternatives::{failed_read, last_read_found};
+use super::{Condition, Warning, history_warnings, replay_limit, replay_until};
 use crate::backups::pairs::is_up;
-use crate::state::{BackupRow, RecoveryPoint, State, VolumeKey};
+use crate::backups::{policy, repository_host, wal_complete_until};
+use crate::state::{BackupRow, History, RecoveryPoint, State, VolumeKey};
 
 /// Destinations whose recovery points differ by no more than this are equally good.
 const SAME_DATA_MARGIN: Span = Span::secs(60);
@@ -23,23 +22,18 @@ pub struct Outage {
 }
 
 /// A backup that restores a volume.
+#[derive(Debug)]
 pub struct Candidate<'a> {
     pub owner: &'a WorkloadKey,
-    pub point: Arc<RecoveryPoint>,
+    pub point: &'a Arc<RecoveryPoint>,
     /// The backup and its WAL have all changes up to this time.
     pub complete_until: Timestamp,
     /// The time up to which the WAL may be replayed. `None` restores the backup alone.
     pub replay_until: Option<Timestamp>,
-    /// The last attempt to read the backup failed.
-    pub has_failed: bool,
-}
-
-/// Returns whether any node can read a backup without the node `lost`.
-fn is_reachable(state: &State, point: &RecoveryPoint, lost: NodeId) -> bool {
-    match backups::repository_host(state, point.to.as_deref()) {
-        Some(host) => host.is_ok_and(|host| host != lost && is_up(state, host)),
-        None => !BackupDestination::is_local(point.to.as_deref()),
-    }
+    pub condition: Condition,
+    /// The number of the run that last read the backup, if it failed.
+    pub failed_run: Option<u64>,
+    pub warnings: Vec<Warning>,
 }
 
 /// Returns the backup with the most recent data of a volume after an outage, among those that `target` can read. Without a
@@ -51,110 +45,114 @@ pub fn plan_recovery<'a>(
     target: Option<NodeId>,
 ) -> Option<Candidate<'a>> {
     let is_local = |point: &RecoveryPoint| BackupDestination::is_local(point.to.as_deref());
-    let is_readable = |point: &RecoveryPoint| {
-        is_reachable(state, point, outage.node) || (is_local(point) && Some(point.node) == target)
+    let is_readable = |point: &RecoveryPoint| match repository_host(state, point.to.as_deref()) {
+        Some(host) => host.is_ok_and(|host| host != outage.node && is_up(state, host)),
+        None => !is_local(point) || Some(point.node) == target,
     };
     // A directory of the lost node is the last resort. It works if the target has mounted the same disk or share.
-    let is_in_directory = |point: &RecoveryPoint| point.to.is_some() && is_local(point);
-    latest_backup(state, volume, outage, &is_readable)
-        .or_else(|| target.and_then(|_| latest_backup(state, volume, outage, &is_in_directory)))
+    let is_in_directory =
+        |point: &RecoveryPoint| target.is_some() && point.to.is_some() && is_local(point);
+    let best = |is_usable: &dyn Fn(&RecoveryPoint) -> bool| {
+        let candidates = (state.backups_beside(volume)).filter_map(|(owner, row)| {
+            select(candidates(state, owner, row, volume, outage, is_usable))
+        });
+        // A WAL that is still being archived continues past any other backup.
+        candidates.max_by_key(|found| {
+            (
+                found.point.continuous && is_archiving(state, found.owner),
+                found.point.at,
+            )
+        })
+    };
+    best(&is_readable).or_else(|| best(&is_in_directory))
 }
 
-/// Returns the usable backup with the most recent data of a volume.
-fn latest_backup<'a>(
-    state: &'a State,
+/// Returns the backups that a volume's data descends from, newest first.
+pub(super) fn ancestors<'a>(
+    row: &'a BackupRow,
+    history: &History<'_>,
     volume: &VolumeKey,
-    outage: Outage,
-    is_usable: &dyn Fn(&RecoveryPoint) -> bool,
-) -> Option<Candidate<'a>> {
-    let rows = state
-        .backups
-        .iter()
-        .filter(|(key, _)| key.project == volume.project && key.environment == volume.environment);
-    let candidates = rows.filter_map(|(owner, row)| {
-        let has_volume = |point: &RecoveryPoint| {
-            point.volumes.contains(&volume.name)
-                && row.covers_volume(point, &volume.name, Timestamp(u64::MAX))
-        };
-        let backups = newest_per_repository(row, has_volume, is_usable)
-            .into_iter()
-            .map(|point| Candidate {
-                owner,
-                complete_until: complete_until(state, owner, row, &point, outage),
-                replay_until: replay_until(state, owner, &point, Timestamp(u64::MAX)),
-                has_failed: failed_read(row, &point).is_some(),
-                point,
-            });
-        select_destination(row, backups.collect())
-    });
-    // A WAL that is still being archived continues past any other backup.
-    candidates.max_by_key(|backup| {
-        (
-            backup.point.continuous && is_archiving(state, backup.owner),
-            backup.point.at,
-        )
+) -> impl Iterator<Item = &'a Arc<RecoveryPoint>> {
+    row.points.iter().rev().filter(|point| {
+        point.volumes.contains(&volume.name)
+            && row.is_selectable(point)
+            && history.is_current(point)
     })
 }
 
-/// Selects the backup with the most recent data. After a failed restore, it tries another destination that has about the
-/// same data, or any other if the backup is known to be unusable.
-fn select_destination<'a>(
-    row: &BackupRow,
-    mut backups: Vec<Candidate<'a>>,
-) -> Option<Candidate<'a>> {
-    let is_unusable = |backup: &Candidate<'_>| {
-        last_read_found(
-            row,
-            &backup.point,
-            &[
-                Finding::CorruptData,
-                Finding::Unreadable,
-                Finding::NoRepository,
-            ],
-        )
+/// Returns the newest ancestor in each usable repository of a workload. The status of the WAL describes only those.
+fn candidates<'a>(
+    state: &State,
+    owner: &'a WorkloadKey,
+    row: &'a BackupRow,
+    volume: &VolumeKey,
+    outage: Outage,
+    is_usable: &dyn Fn(&RecoveryPoint) -> bool,
+) -> Vec<Candidate<'a>> {
+    let Some(newest) = (row.points.iter()).rfind(|point| point.volumes.contains(&volume.name))
+    else {
+        return vec![];
     };
-    if !backups.iter().all(is_unusable) {
-        backups.retain(|backup| !is_unusable(backup));
+    let history = History::of_volume(state, row, volume);
+    let mut points: Vec<&Arc<RecoveryPoint>> = vec![];
+    for point in ancestors(row, &history, volume) {
+        if !points.iter().any(|other| other.same_repository(point)) {
+            points.push(point);
+        }
     }
-    let latest = backups.iter().map(|backup| backup.complete_until).max()?;
-    backups.retain(|backup| backup.complete_until + SAME_DATA_MARGIN >= latest);
-    backups.into_iter().max_by_key(|backup| {
+    let candidate = |point: &'a Arc<RecoveryPoint>| {
+        let condition = Condition::of(state, owner, row, point);
+        let mut warnings = history_warnings(&history, point, Some(newest), Timestamp::MAX);
+        warnings.extend(
+            row.suspect
+                .contains(point.original())
+                .then_some(Warning::Suspect),
+        );
+        warnings.extend((condition != Condition::Sound).then_some(Warning::Damaged));
+        // Unlike a gap, a corrupt file fails the whole replay.
+        let replays = point.continuous && condition != Condition::CorruptWal;
+        Candidate {
+            owner,
+            point,
+            complete_until: complete_until(state, owner, row, point, outage),
+            replay_until: replays.then(|| replay_until(state, owner, row, point, Timestamp::MAX)),
+            condition,
+            failed_run: row.failed_read(point).map(|read| read.run),
+            warnings,
+        }
+    };
+    points
+        .into_iter()
+        .filter(|point| is_usable(point))
+        .map(candidate)
+        .collect()
+}
+
+/// Selects the most recent data. Among destinations that have about the same, it prefers one that has not failed.
+fn select(mut candidates: Vec<Candidate<'_>>) -> Option<Candidate<'_>> {
+    let is_readable = |found: &Candidate<'_>| found.condition != Condition::Unreadable;
+    if candidates.iter().any(is_readable) {
+        candidates.retain(is_readable);
+    }
+    let latest = candidates.iter().map(|found| found.complete_until).max()?;
+    candidates.retain(|found| found.complete_until + SAME_DATA_MARGIN >= latest);
+    candidates.into_iter().max_by_key(|found| {
         (
-            !last_read_found(row, &backup.point, &[Finding::CorruptWal]),
-            Reverse(failed_read(row, &backup.point).map(|run| run.number)),
-            backup.complete_until,
-            backup.point.at,
-            backup.point.copy_of.is_none(),
+            found.condition != Condition::CorruptWal,
+            Reverse(found.failed_run),
+            Reverse(found.condition),
+            found.complete_until,
+            found.point.at,
+            found.point.copy_of.is_none(),
         )
     })
 }
 
 fn is_archiving(state: &State, key: &WorkloadKey) -> bool {
-    backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some())
+    policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some())
 }
 
-/// Returns the newest point of each usable repository that is in the history of the current data.
-fn newest_per_repository(
-    row: &BackupRow,
-    has_volume: impl Fn(&RecoveryPoint) -> bool,
-    is_usable: &dyn Fn(&RecoveryPoint) -> bool,
-) -> Vec<Arc<RecoveryPoint>> {
-    let mut newest: Vec<Arc<RecoveryPoint>> = vec![];
-    let points = row
-        .points
-        .iter()
-        .filter(|point| has_volume(point) && !row.is_rewound(point, Timestamp(u64::MAX)));
-    for point in points {
-        match newest.iter_mut().find(|other| other.same_repository(point)) {
-            Some(other) if other.at <= point.at => *other = point.clone(),
-            Some(_) => {}
-            None => newest.push(point.clone()),
-        }
-    }
-    newest.retain(|point| is_usable(point));
-    newest
-}
-
+/// Returns the time up to which a backup and its WAL are known to have all changes.
 pub(crate) fn complete_until(
     state: &State,
     owner: &WorkloadKey,
@@ -162,32 +160,15 @@ pub(crate) fn complete_until(
     point: &RecoveryPoint,
     outage: Outage,
 ) -> Timestamp {
-    // A backup cannot be newer than the time it was reported, regardless of its node's clock.
-    let backup_at = point.at.min(point.reported_at);
     // The status of a directory describes the lost node's own.
     let is_other_directory =
         BackupDestination::is_local(point.to.as_deref()) && point.node != outage.node;
     let is_broken = row.broken_wal.contains(&point.snapshot);
     if !point.continuous || !is_archiving(state, owner) || is_other_directory || is_broken {
-        return backup_at;
+        return point.taken_at();
     }
-    let archived_until = backups::wal_complete_until(row, point.to.as_deref(), outage.at);
-    backups::replay_limit(state, owner, point)
-        .map_or(archived_until, |restore| restore.at.min(archived_until))
-        .max(backup_at)
-}
-
-/// Returns the time to which a move replays the WAL of `point`. `None` restores the backup alone.
-fn replay_until(
-    state: &State,
-    owner: &WorkloadKey,
-    point: &RecoveryPoint,
-    now: Timestamp,
-) -> Option<Timestamp> {
-    let row = state.backups.get(owner).filter(|_| point.continuous)?;
-    // Unlike a gap, a corrupt file fails the whole replay.
-    if last_read_found(row, point, &[Finding::CorruptWal]) {
-        return None;
-    }
-    Some(backups::replay_limit(state, owner, point).map_or(now, |restore| restore.to))
+    let archived_until = wal_complete_until(row, point.to.as_deref(), outage.at);
+    replay_limit(state, owner, row, point)
+        .map_or(archived_until, |limit| limit.at.min(archived_until))
+        .max(point.taken_at())
 }

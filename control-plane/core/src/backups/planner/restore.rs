@@ -5,13 +5,14 @@ use std::sync::Arc;
 use optimus_api_types::v1::RestoreRequest;
 use optimus_common::{Timestamp, WorkloadKey};
 
+use super::{Condition, Warning, history_warnings};
 use crate::backups::drift::{self, DriftError};
 use crate::backups::pairs::{PrimaryChangeError, check_restore};
 use crate::backups::{
     AmbiguousRestore, Removals, alternatives, incomplete_load_before, last_sound_backup, rescan,
     versions,
 };
-use crate::state::{BackupRow, RecoveryPoint, State};
+use crate::state::{BackupRow, Lineage, RecoveryPoint, State};
 
 #[derive(Debug)]
 pub struct RestorePlan<'a> {
@@ -20,6 +21,7 @@ pub struct RestorePlan<'a> {
     pub copies: Vec<&'a Arc<RecoveryPoint>>,
     /// Why the backup can only be previewed, and the commands to choose from.
     pub ambiguity: Option<(AmbiguousRestore, String)>,
+    pub warnings: Vec<Warning>,
 }
 
 /// Why no backup fits a request.
@@ -76,11 +78,12 @@ pub fn plan_restore<'a>(
     now: Timestamp,
 ) -> Result<RestorePlan<'a>, Refusal> {
     let row = (state.backups.get(key)).ok_or_else(|| Refusal::NoBackups(key.clone()))?;
-    let plan = match &request.backup {
+    let mut plan = match &request.backup {
         Some(id) => RestorePlan {
             point: select_named(row, key, id, request.at)?,
             copies: vec![],
             ambiguity: None,
+            warnings: vec![],
         },
         None => select_unnamed(state, key, row, request, now)?,
     };
@@ -90,7 +93,10 @@ pub fn plan_restore<'a>(
     if request.backup.is_none()
         && !request.beside
         && crate::databases::release(state, key).is_some()
-        && !row.covers(point, request.at.unwrap_or(Timestamp(u64::MAX)))
+        && row
+            .history()
+            .lineage(point, request.at.unwrap_or(Timestamp::MAX))
+            != Lineage::Ancestor
         && let Some(choices) = describe_removal(state, key, point)
     {
         let key = key.clone();
@@ -99,6 +105,9 @@ pub fn plan_restore<'a>(
     check_restore(state, row, point, request.at)?;
     if let Some(at) = request.at.filter(|_| replays_wal(request)) {
         drift::check_archiving(state, key, point, at)?;
+    }
+    if plan.ambiguity.is_none() && row.suspect.contains(point.original()) {
+        plan.warnings.push(Warning::Suspect);
     }
     Ok(plan)
 }
@@ -147,6 +156,7 @@ fn select_unnamed<'a>(
     if let Some(unread) = unread.find(|unread| unread.is_pending()) {
         return Err(Refusal::Unread(Box::new(unread)));
     }
+    let last = row.points.iter().rfind(|point| row.is_selectable(point));
     let newest = match request.at {
         Some(at) => row
             .point_before(at)
@@ -155,9 +165,14 @@ fn select_unnamed<'a>(
                 at,
                 oldest: row.points.first().map(|point| point.at),
             })?,
-        None => (row.current_points().next_back())
-            .or(row.points.last())
-            .ok_or_else(|| Refusal::NoBackups(key.clone()))?,
+        // The data that attached backups will replace has no history with them.
+        None => (row
+            .current_points()
+            .next_back()
+            .filter(|_| !row.awaits_restore()))
+        .or(last)
+        .or(row.points.last())
+        .ok_or_else(|| Refusal::NoBackups(key.clone()))?,
     };
     let incomplete = incomplete_restore(state, key, row, newest, request, now);
     let removals = Removals::new(state, key, row, newest, now);
@@ -174,7 +189,9 @@ fn select_unnamed<'a>(
         .chain(alternatives::copies(state, row, backup)))
     .filter(|point| check_restore(state, row, point, request.at).is_ok())
     .collect();
-    copies.sort_by_key(|point| alternatives::is_damaged(state, key, row, point));
+    copies.sort_by_key(|point| Condition::of(state, key, row, point));
+    let expected = last.filter(|_| request.at.is_none()).map(|point| &**point);
+    let at = request.at.unwrap_or(Timestamp::MAX);
     Ok(RestorePlan {
         point: if copies.is_empty() {
             backup
@@ -182,6 +199,7 @@ fn select_unnamed<'a>(
             copies.remove(0)
         },
         copies,
+        warnings: history_warnings(&row.history(), backup, expected, at),
         ambiguity: incomplete.or_else(|| selected.err().map(|error| (error, removals.choices()))),
     })
 }
