@@ -28,6 +28,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 
+pub use agents::Behaviour;
 pub use parse::{Args, Mismatch, Section};
 pub use print::print;
 pub use steps::{Setting, StepDef, Vocabulary, list as list_words};

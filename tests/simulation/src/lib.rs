@@ -15,6 +15,7 @@
 
 pub mod client;
 pub mod clock;
+pub mod data;
 pub mod disk;
 pub mod entropy;
 pub mod faults;

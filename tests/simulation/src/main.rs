@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::{Parser, Subcommand};
+use optimus_simulation::data;
 use optimus_simulation::injected_bugs::{BUGS, recorded, regressions};
 use optimus_simulation::run::{self, Outcome};
 use optimus_simulation::runner::{Runner, Summary};
@@ -63,6 +64,18 @@ enum Command {
         #[arg(long)]
         recorded: bool,
     },
+    /// Simulate backups, restores and moves, and print a short script for each violation.
+    Data {
+        /// Inclusive range of seeds, such as `1..2000`.
+        #[arg(long)]
+        seeds: String,
+        /// Inject this bug (unavailable in release builds).
+        #[arg(long)]
+        planted: Option<String>,
+        /// Stop at the first violation.
+        #[arg(long)]
+        until_found: bool,
+    },
     /// Run the seeds that have exposed real bugs.
     ReplayRegressions {
         #[arg(long, default_value_t = 2)]
@@ -80,17 +93,13 @@ fn main() -> anyhow::Result<ExitCode> {
             planted,
             until_found,
         } => {
-            let (first, last) = seeds
-                .split_once("..")
-                .and_then(|(a, b)| Some((a.parse().ok()?, b.parse::<u64>().ok()?)))
-                .context("--seeds is not of the form A..B")?;
             let runner = Runner {
                 time_limit: time_limit.map(Duration::from_secs),
                 planted,
                 until_found,
                 ..Runner::new(binary, jobs)
             };
-            let summary = runner.run_many(first..last + 1, |o| {
+            let summary = runner.run_many(parse_seeds(&seeds)?, |o| {
                 print_violations(o, runner.planted.as_deref())
             })?;
             print_summary(&summary);
@@ -102,7 +111,8 @@ fn main() -> anyhow::Result<ExitCode> {
             json,
             planted,
         } => {
-            inject_bug(planted.as_deref())?;
+            let known: Vec<&str> = BUGS.iter().map(|(name, _)| *name).collect();
+            inject_bug(planted.as_deref(), &known)?;
             let outcome = run::run(seed, trace)?;
             if json {
                 println!("{}", serde_json::to_string(&outcome)?);
@@ -130,6 +140,15 @@ fn main() -> anyhow::Result<ExitCode> {
             jobs,
             recorded: false,
         } => search_injected_bugs(binary, name, jobs)?,
+        Command::Data {
+            seeds,
+            planted,
+            until_found,
+        } => {
+            let known: Vec<&str> = data::BUGS.iter().map(|(name, _)| *name).collect();
+            inject_bug(planted.as_deref(), &known)?;
+            simulate_data(parse_seeds(&seeds)?, until_found)
+        }
         Command::ReplayRegressions { jobs } => {
             let known = regressions();
             let summary = Runner::new(binary, jobs).run_many(
@@ -161,12 +180,37 @@ fn main() -> anyhow::Result<ExitCode> {
     })
 }
 
-fn inject_bug(name: Option<&str>) -> anyhow::Result<()> {
+fn parse_seeds(text: &str) -> anyhow::Result<std::ops::Range<u64>> {
+    text.split_once("..")
+        .and_then(|(first, last)| Some(first.parse().ok()?..last.parse::<u64>().ok()? + 1))
+        .context("--seeds is not of the form A..B")
+}
+
+/// Returns whether all seeds pass.
+fn simulate_data(seeds: std::ops::Range<u64>, until_found: bool) -> bool {
+    let (mut passed, mut failed) = (0, 0);
+    for seed in seeds {
+        let script = data::Script::generate(seed, data::STEPS);
+        let Some(violation) = data::run(&script).violation else {
+            passed += 1;
+            continue;
+        };
+        failed += 1;
+        println!("seed {seed}: {}", data::explain(script, violation));
+        if until_found {
+            break;
+        }
+    }
+    println!("{passed} seeds passed, {failed} failed");
+    failed == 0
+}
+
+fn inject_bug(name: Option<&str>, known: &[&str]) -> anyhow::Result<()> {
     let Some(name) = name else { return Ok(()) };
-    if !BUGS.iter().any(|(known, _)| *known == name) {
+    if !known.contains(&name) {
         bail!(
             "no planted bug is called `{name}`; there are: {}",
-            BUGS.iter().map(|(n, _)| *n).collect::<Vec<_>>().join(", ")
+            known.join(", ")
         );
     }
     if !optimus_common::injected_bugs::inject_bug(name) {

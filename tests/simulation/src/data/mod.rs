@@ -1,0 +1,66 @@
+//! A simulation of the history of a workload's data: backups, restores, moves, retention, damage and lost nodes.
+//!
+//! It runs the real state machine, reconciler, backup scheduler and planner, and the leader's conversion of runs to
+//! requests and of events to results. The agents are a model in which a volume is a list of numbered rows. After each
+//! action, the [`Invariant`]s compare what the planner would restore with the rows that the workload really has.
+
+mod actions;
+mod cluster;
+mod invariants;
+mod script;
+mod storage;
+
+use std::collections::BTreeSet;
+
+pub use invariants::{Invariant, Violation};
+pub use script::{Action, Destination, Goal, Script, Setup};
+
+/// The number of actions that a seed generates.
+pub const STEPS: usize = 40;
+
+/// The bugs that can be planted in the planner, each with the invariant that it violates.
+pub const BUGS: &[(&str, Invariant)] = &[
+    ("each-restore-abandons", Invariant::Ancestor),
+    ("restore-abandons-all-volumes", Invariant::Ancestor),
+    ("corruption-ignored", Invariant::Ancestor),
+    ("gap-accepted", Invariant::AnnouncedLoss),
+    ("failed-check-passes", Invariant::Evidence),
+    ("retention-ignores-history", Invariant::Retention),
+    ("failed-reads-from-runs", Invariant::RunHistory),
+];
+
+#[derive(Debug)]
+pub struct Outcome {
+    pub violation: Option<Violation>,
+    /// The situations that occurred.
+    pub reached: BTreeSet<&'static str>,
+}
+
+/// Runs a script to its end or its first violation.
+pub fn run(script: &Script) -> Outcome {
+    let mut cluster = cluster::Cluster::new(script.setup);
+    for action in &script.actions {
+        cluster.perform(*action);
+        cluster.check();
+        if cluster.violation.is_some() {
+            break;
+        }
+    }
+    Outcome {
+        violation: cluster.violation,
+        reached: cluster.reached,
+    }
+}
+
+/// Describes a violation together with a short script that violates the same invariant.
+pub fn explain(script: Script, violation: Violation) -> String {
+    let invariant = violation.invariant;
+    let violate = |script: &Script| {
+        run(script)
+            .violation
+            .filter(|found| found.invariant == invariant)
+    };
+    let short = script.shrink(|script| violate(script).is_some());
+    let detail = violate(&short).unwrap_or(violation).detail;
+    format!("{invariant:?}: {detail}\n{short}")
+}
