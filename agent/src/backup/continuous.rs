@@ -21,14 +21,12 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::OwnedMutexGuard;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::Backups;
 use super::wal_gaps::archived_files;
-use super::wal_shipping::{last_wal_write, timestamp};
+use super::wal_shipping::{RESTART_DELAY, last_wal_write};
+use super::{Backups, timestamp};
 use crate::data_dir::wal_inbox;
 use crate::runtime::Runtime;
 
-/// Delay before a failed worker is restarted.
-pub(super) const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// Time that a stopping worker gets to archive the remaining changes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -10,8 +10,8 @@ use optimus_common::backup::{BackupOperation, BackupRequest};
 use optimus_common::wal::{CONFIRMED_FILE, ENCRYPTED_SUFFIX, POSITION_FILE, SqliteSegment};
 
 use super::Backups;
+use super::timestamp;
 use super::wal_gaps::archived_files;
-use super::wal_shipping::timestamp;
 
 impl Backups {
     pub(super) async fn discard_stale_wal(&self, request: &BackupRequest) {

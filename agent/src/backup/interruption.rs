@@ -12,7 +12,7 @@ use optimus_common::wal::POSITION_FILE;
 use optimus_common::{Timestamp, WorkloadKey};
 
 use super::Backups;
-use super::wal_shipping::timestamp;
+use super::timestamp;
 
 /// Directory in the agent's backup directory. The modification time of a workload's file is the last time at which it
 /// had unarchived changes.

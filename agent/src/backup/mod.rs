@@ -123,6 +123,11 @@ fn failed(kind: FailureKind, message: impl Into<String>) -> BackupEvent {
     BackupEvent::Failed(BackupFailure::new(kind, message))
 }
 
+fn timestamp(at: std::time::SystemTime) -> optimus_common::Timestamp {
+    let since_epoch = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    optimus_common::Timestamp(u64::try_from(since_epoch.as_millis()).unwrap_or(0))
+}
+
 /// Like [`failed`], for a failure that shows something about the data.
 fn found(finding: Finding, kind: FailureKind, message: impl Into<String>) -> BackupEvent {
     BackupEvent::Failed(BackupFailure::new(kind, message).with(finding))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use optimus_common::Timestamp;
 use optimus_common::backup::{ArchivedWal, BackupRequest};
@@ -16,7 +16,10 @@ use optimus_host::files::write_atomic;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::wal_shipping::{LOCAL_RETENTION, timestamp};
+use super::timestamp;
+
+/// Shipped files stay on this node for this long, so that a restore to a recent time needs no network.
+pub(super) const LOCAL_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The file in the archive directory that holds its [`ScanRecord`]. It is not part of the archive.
 const SCAN_RECORD_FILE: &str = ".seen";

@@ -25,15 +25,17 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::continuous::RESTART_DELAY;
 use super::gap_check::SHIPPING_DELAY;
 use super::repositories::Tunnels;
-use super::{Backups, Requester, archive_settings, failed, restore_markers, standby, wal_gaps};
+use super::wal_gaps::LOCAL_RETENTION;
+use super::{
+    Backups, Requester, archive_settings, failed, restore_markers, standby, timestamp, wal_gaps,
+};
 use crate::data_dir::wal_inbox;
 use crate::runtime::Runtime;
 
-/// Shipped files stay on this node for this long, so that a restore to a recent time needs no network.
-pub(super) const LOCAL_RETENTION: Duration = Duration::from_secs(24 * 3600);
+/// Delay before a failed worker is restarted.
+pub(super) const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// Interval at which older files are removed. The mtime of `TRIM_STAMP` records the last time.
 const TRIM_INTERVAL: Duration = Duration::from_secs(3600);
 const TRIM_STAMP: &str = ".cleared";
@@ -52,17 +54,6 @@ pub(super) struct ShipperHandle {
     latest_request: watch::Sender<(BackupRequest, WalDestination)>,
     /// Changes that have not reached the destination, or `None` if it is up to date.
     unshipped: Arc<Mutex<Option<UnarchivedChanges>>>,
-}
-
-pub(super) fn timestamp(at: SystemTime) -> Timestamp {
-    Timestamp(
-        u64::try_from(
-            at.duration_since(UNIX_EPOCH)
-                .unwrap_or_default()
-                .as_millis(),
-        )
-        .unwrap_or(0),
-    )
 }
 
 impl Backups {

@@ -13,11 +13,12 @@ use super::{Restic, to_timestamp};
 use crate::restore;
 use crate::sqlite;
 use crate::sqlite::recovery::{note_lost_files, note_unarchived};
+use crate::wal::data_dir::{CONTROL, DEPTH_MAX, VERSION, system_identifier};
 use crate::wal::extent::BackupExtent;
 use crate::wal::plan::{BaseBackup, ReplayPlan, Segment};
 use crate::wal::preview::preview;
 use crate::wal::records::SegmentHeader;
-use crate::wal::recovery::{self, CONTROL, DEPTH_MAX, VERSION};
+use crate::wal::recovery::{self};
 use crate::wal::verify::is_damage;
 use crate::wal::{WalArchive, set_recipient};
 
@@ -161,7 +162,7 @@ fn detect_database<S: IndexedFull>(
                 && let Ok(control) = restore::find_node(repository, tree, CONTROL)
             {
                 return Ok(first_blob(repository, &control)
-                    .and_then(|control| recovery::system_identifier(&control))
+                    .and_then(|control| system_identifier(&control))
                     .map(|system| DatabaseKind::Postgres(system, tree)));
             }
             let is_database = |node: &Node| {

@@ -21,11 +21,11 @@ use optimus_common::wal::{
 use rustix::fs::OFlags;
 use sha2::{Digest as _, Sha256};
 
+use super::data_dir::{CONTROL, RECOVERY_SIGNAL, find_data_dirs, read_file, system_identifier};
 use super::history::last_promotion;
 use super::instance::{Role, role};
 use super::plan::Segment;
 use super::records::{SEGMENT_HEADER_LEN, SegmentHeader};
-use super::recovery::{CONTROL, RECOVERY_SIGNAL, find_data_dirs, system_identifier};
 use super::{recipient, seal};
 use crate::source::{SourceRoot, fd_path};
 use crate::storage::{WalFile, wal_files};
@@ -185,14 +185,6 @@ pub(super) fn current_segment(root: &SourceRoot, data: &Path) -> io::Result<Opti
         }
     }
     Ok(newest.map(|(_, name)| name))
-}
-
-pub(super) fn read_file(root: &SourceRoot, path: &Path) -> io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    root.open(path, OFlags::RDONLY | OFlags::NONBLOCK)?
-        .take(FILE_MAX)
-        .read_to_end(&mut content)?;
-    Ok(content)
 }
 
 fn time(at: SystemTime) -> Timestamp {
@@ -383,7 +375,7 @@ mod tests {
         for dir in [&status, &data.join("global")] {
             fs::create_dir_all(dir).unwrap();
         }
-        fs::write(data.join(crate::wal::recovery::VERSION), "16").unwrap();
+        fs::write(data.join(crate::wal::data_dir::VERSION), "16").unwrap();
         fs::write(data.join(CONTROL), 7u64.to_le_bytes()).unwrap();
         let name = |number: u64| format!("0000000100000000{number:08X}");
         // The last one is a recycled segment.

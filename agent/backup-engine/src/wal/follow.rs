@@ -19,10 +19,10 @@ use optimus_common::wal::{DELTA_INFIX, ENCRYPTED_SUFFIX, RECIPIENT, UNFINISHED_I
 use optimus_host::speedup::shorten;
 use rustix::fs::OFlags;
 
-use super::collect::{collect_pending, collect_ready, current_segment, last_part_time, read_file};
+use super::collect::{collect_pending, collect_ready, current_segment, last_part_time};
+use super::data_dir::{CONTROL, find_data_dirs, read_file, system_identifier};
 use super::instance::{Role, role};
 use super::records::{PAGE_SIZE, SEGMENT_HEADER_LEN, SegmentHeader, page_position};
-use super::recovery::{CONTROL, find_data_dirs, system_identifier};
 use super::{recipient, seal};
 use crate::clock::{Clock, wall_time};
 use crate::source::SourceRoot;
@@ -332,7 +332,8 @@ mod tests {
 
     use super::*;
     use crate::clock::testing::FakeClock;
-    use crate::wal::recovery::{RECOVERY_SIGNAL, VERSION, assemble_segment};
+    use crate::wal::data_dir::{RECOVERY_SIGNAL, VERSION};
+    use crate::wal::recovery::assemble_segment;
     use crate::wal::{WalArchive, WalKey, set_recipient};
 
     const SIZE: u64 = 1 << 20;

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 
 use optimus_common::backup::RepositoryStorage;
 
-use super::collect::read_file;
-use super::history::history_name;
-use super::recovery::{
-    CONTROL, RECOVERY_SIGNAL, find_data_dirs, newest_segment, system_identifier,
+use super::data_dir::{
+    CONTROL, RECOVERY_SIGNAL, find_data_dirs, newest_segment, read_file, system_identifier,
 };
+use super::history::history_name;
 use super::recovery_files::RecoveryFiles;
 use super::recovery_settings::{self, NO_HOT_STANDBY, RESTORE_DIR};
 use super::{ArchivedFile, WalArchive};

@@ -7,12 +7,12 @@ use std::path::Path;
 use optimus_common::time::Timestamp;
 use optimus_common::wal::{ENCRYPTED_SUFFIX, complete_file_name};
 
-use super::collect::{current_segment, read_file};
+use super::collect::current_segment;
+use super::data_dir::{CONTROL, read_file, system_identifier};
 use super::extent::{SEGMENT_SIZE, SEGMENTS_PER_GROUP, segment_name};
 use super::history::{Promotion, history_name, last_promotion};
 use super::instance::{Role, role};
 use super::online::DATA_DIR;
-use super::recovery::{CONTROL, system_identifier};
 use crate::source::SourceRoot;
 use crate::storage::WalFile;
 

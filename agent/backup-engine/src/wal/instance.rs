@@ -2,11 +2,8 @@
 
 use std::path::Path;
 
-use super::collect::read_file;
+use super::data_dir::{FORMAT_FILE, read_file};
 use crate::source::SourceRoot;
-
-/// Exists in the data directory of a managed database.
-const FORMAT_FILE: &str = "optimus-format";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -37,13 +34,4 @@ pub(super) fn role(volume: &SourceRoot, data: &Path) -> Role {
     } else {
         Role::Standby
     }
-}
-
-/// Returns whether a directory is one in which a managed database builds, keeps or discards a copy of its data.
-pub(super) fn is_scratch_dir(dir: &Path) -> bool {
-    let name = dir.file_name().unwrap_or_default().to_string_lossy();
-    let is_of_upgrade = name.starts_with("data-") || name.ends_with(".tmp");
-    (name == "data.new" || name == "data.old" || is_of_upgrade)
-        && (dir.with_file_name("role").is_file()
-            || dir.with_file_name("data").join(FORMAT_FILE).is_file())
 }

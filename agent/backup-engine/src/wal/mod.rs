@@ -5,6 +5,7 @@
 //! ([`KEY_TAG`]). Anyone who can restore those backups can read the archive, but the host's disk alone is not enough.
 
 pub mod collect;
+pub(crate) mod data_dir;
 pub mod extent;
 pub mod follow;
 pub(crate) mod fork;

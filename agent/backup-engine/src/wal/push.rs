@@ -9,7 +9,7 @@ use std::time::Duration;
 use optimus_common::wal::{LINE_MAX, WAL_CHUNK_MAX, WalOffer, WalResponse};
 use sha2::{Digest as _, Sha256};
 
-use super::recovery::{CONTROL, system_identifier};
+use super::data_dir::{CONTROL, system_identifier};
 use super::seal;
 
 /// Read and write timeout. The agent may have to wait for its disk.

@@ -15,30 +15,22 @@ use std::path::{Path, PathBuf};
 use optimus_common::backup::WalReplayEnd;
 use optimus_common::time::Timestamp;
 
-use super::collect::read_file;
+use super::data_dir::{
+    CONTROL, RECOVERY_SIGNAL, find_data_dirs, newest_segment, read_file, system_identifier,
+};
 use super::extent::BackupExtent;
-use super::instance::is_scratch_dir;
-use super::plan::{BaseBackup, ReplayPlan, Segment};
-use super::records::{PAGE_SIZE, SegmentHeader, page_position};
+use super::plan::{BaseBackup, ReplayPlan};
+use super::records::{PAGE_SIZE, page_position};
 use super::recovery_files::RecoveryFiles;
 use super::recovery_settings::{self, NO_HOT_STANDBY, RESTORE_DIR};
 use super::stop_point::Scan;
 use super::{ArchivedFile, WalArchive, WalKey};
 use crate::source::SourceRoot;
 
-/// Exists until the server has started its new timeline.
-pub(super) const RECOVERY_SIGNAL: &str = "recovery.signal";
 /// A data directory that has both of these files has a prepared recovery.
 pub(crate) const PREPARED_FILES: [&str; 2] =
     [RECOVERY_SIGNAL, recovery_settings::RECOVERY_SETTINGS];
-/// Lists the paths of the tablespaces that a prepared recovery will create, each followed by a zero byte.
-pub const NEW_TABLESPACES: &str = "optimus_wal/tablespaces";
 const LOCK: &str = "postmaster.pid";
-/// A directory that has this file and [`VERSION`] is a data directory.
-pub const CONTROL: &str = "global/pg_control";
-pub const VERSION: &str = "PG_VERSION";
-/// Maximum depth of a data directory in a volume.
-pub const DEPTH_MAX: usize = 4;
 /// Number of a backup's own segments that are searched for an unfinished drop.
 const BACKUP_SEGMENTS_MAX: usize = 8;
 
@@ -72,66 +64,6 @@ pub(super) fn assemble_segment(
         }
     }
     Ok(())
-}
-
-/// Reads the system identifier from the start of `global/pg_control`.
-pub fn system_identifier(control: &[u8]) -> Option<u64> {
-    Some(u64::from_le_bytes(*control.first_chunk()?))
-}
-
-/// Finds the PostgreSQL data directories below `dir`.
-pub(super) fn find_data_dirs(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
-    if dir.join(VERSION).is_file() && dir.join(CONTROL).is_file() {
-        return Ok(vec![dir.to_owned()]);
-    }
-    let mut found = Vec::new();
-    if depth < DEPTH_MAX {
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() && !is_scratch_dir(&entry.path()) {
-                found.extend(find_data_dirs(&entry.path(), depth + 1)?);
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// Returns the segment that the server was writing at backup time, and the segment size.
-pub(super) fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
-    let dir = data.join("pg_wal");
-    if !fs::symlink_metadata(&dir)?.is_dir() {
-        return Err(io::Error::other(
-            "pg_wal is a symlink, and its target is not part of the backup",
-        ));
-    }
-    let mut newest = None;
-    for entry in fs::read_dir(&dir)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let mut head = [0; 40];
-        if name.len() != 24 || File::open(entry.path())?.read_exact(&mut head).is_err() {
-            continue;
-        }
-        let Some(head) = SegmentHeader::read(&head) else {
-            continue;
-        };
-        let Some(segment) = name
-            .to_str()
-            .and_then(|name| Segment::parse_if_written(name, head))
-        else {
-            continue;
-        };
-        if head.page_size as usize != PAGE_SIZE {
-            return Err(io::Error::other(format!(
-                "unsupported WAL page size of {} bytes",
-                head.page_size
-            )));
-        }
-        if newest.is_none_or(|(current, _)| segment > current) {
-            newest = Some((segment, head.size));
-        }
-    }
-    newest.ok_or_else(|| io::Error::other("no WAL segments found in pg_wal"))
 }
 
 /// Scans the last segments in the backup's own `pg_wal`.
@@ -243,6 +175,7 @@ mod tests {
     use optimus_common::wal::ENCRYPTED_SUFFIX;
 
     use super::*;
+    use crate::wal::data_dir::VERSION;
     use crate::wal::recovery_settings::SETTINGS;
     use crate::wal::seal;
 

@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::Path;
 
 use super::ArchivedFile;
-use super::recovery::{NEW_TABLESPACES, RECOVERY_SIGNAL};
+use super::data_dir::{NEW_TABLESPACES, RECOVERY_SIGNAL};
 use super::recovery_settings::{self, RECOVERY_SETTINGS, RESTORE_DIR, SETTINGS};
 
 pub(super) struct RecoveryFiles<'a> {

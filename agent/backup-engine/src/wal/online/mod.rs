@@ -20,9 +20,9 @@ use serde::de::IgnoredAny;
 
 use self::session::Session;
 use super::WalKey;
+use super::data_dir::{CONTROL, system_identifier};
 use super::extent::{BackupExtent, EXTENT_FILE, LABEL_FILE, SEGMENT_SIZE, segment_name};
 use super::records::SegmentHeader;
-use super::recovery::{CONTROL, system_identifier};
 use crate::clock::wall_time;
 use crate::source::{Counters, SourceRoot, fd_path};
 
