@@ -17,6 +17,7 @@ mod external_data;
 mod fetch;
 mod former_host;
 mod freeze;
+mod gap_check;
 mod handover;
 mod inspect;
 mod interruption;
@@ -48,8 +49,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::backup::{
-    BackupEvent, BackupFailure, BackupOperation, BackupRequest, CopyParams, FailureKind, Progress,
-    WorkerJob, WorkerTask,
+    BackupEvent, BackupFailure, BackupOperation, BackupRequest, CopyParams, FailureKind, Finding,
+    Progress, WorkerJob, WorkerTask,
 };
 use optimus_common::spec::backup::directory;
 use optimus_common::{Name, RunId, WorkloadKey};
@@ -120,6 +121,16 @@ pub struct BackupContext {
 
 fn failed(kind: FailureKind, message: impl Into<String>) -> BackupEvent {
     BackupEvent::Failed(BackupFailure::new(kind, message))
+}
+
+fn timestamp(at: std::time::SystemTime) -> optimus_common::Timestamp {
+    let since_epoch = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    optimus_common::Timestamp(u64::try_from(since_epoch.as_millis()).unwrap_or(0))
+}
+
+/// Like [`failed`], for a failure that shows something about the data.
+fn found(finding: Finding, kind: FailureKind, message: impl Into<String>) -> BackupEvent {
+    BackupEvent::Failed(BackupFailure::new(kind, message).with(finding))
 }
 
 /// Connects an operation to its requester: carries progress events and cancellation.

@@ -891,6 +891,25 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "backup_end_failed",
+            backup(BackupStep::End {
+                number: 1,
+                outcome: Err("the disk is full".into()),
+                start: None,
+            }),
+        ),
+        (
+            "backup_end_findings",
+            backup(BackupStep::End {
+                number: 1,
+                outcome: Err(optimus_core::state::RunFailure {
+                    message: "pack 1 is damaged".into(),
+                    findings: [optimus_common::backup::Finding::CorruptData].into(),
+                }),
+                start: None,
+            }),
+        ),
+        (
             "backup_cancel",
             backup(BackupStep::Cancel {
                 number: 1,
@@ -1293,6 +1312,11 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         has_async_commits: true,
         has_unlogged_tables: true,
         has_unsynced_slots: false,
+        primary_unreachable: false,
+    };
+    let unreachable = PairHealth {
+        primary_unreachable: true,
+        ..PairHealth::default()
     };
     let request = |request| PairChange::Request(Some(request));
     let others = [
@@ -1302,6 +1326,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
             request(PairRequest::ReleaseStandby),
         ),
         ("database_pair_health", PairChange::Health(health)),
+        ("database_pair_unreachable", PairChange::Health(unreachable)),
         ("database_pair_dissolve", PairChange::Dissolve),
     ];
     transitions

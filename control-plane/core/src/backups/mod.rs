@@ -16,6 +16,7 @@ pub mod new_database;
 mod overlaps;
 mod pairs;
 mod partial_data;
+pub mod planner;
 mod recovery_key;
 mod removals;
 mod replication;
@@ -57,7 +58,7 @@ pub use failures::open_failures;
 pub(crate) use failures::{destination_of, open_failure, open_run_numbers};
 pub use overlaps::Overlap;
 pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
-pub use pairs::check_restore;
+pub use pairs::{PrimaryChangeError, check_restore};
 pub(crate) use pairs::{is_outdated_node, is_paired, replaces_data};
 pub(crate) use partial_data::{
     follow_found_backup, found_incomplete_restore, mark_suspect, record_complete_data,
@@ -79,7 +80,7 @@ pub(crate) use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
-    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, is_sqlite_elsewhere, replay_limit,
+    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, is_sqlite_elsewhere,
     request_backup_after_failed_move, request_backup_for_chain, request_base_backup,
     wal_archive_config,
 };
@@ -407,6 +408,10 @@ fn due_retention_task(
             snapshots = densest_snapshots(&row.points, excess);
             snapshots.retain(|id| Some(id.as_str()) != drilled);
         }
+        if !snapshots.is_empty() {
+            let needed = planner::backups_to_keep(state, key, row, destination.map(String::as_str));
+            snapshots.retain(|id| !needed.contains(&id.as_str()));
+        }
         // A run that waits for a node would block the next backups.
         let first = snapshots
             .iter()
@@ -440,7 +445,7 @@ fn advance_run(
             key.clone(),
             BackupStep::End {
                 number,
-                outcome: Err(error),
+                outcome: Err(error.into()),
                 start: run.stopped.then(&mut *new_id),
             },
         )
@@ -575,6 +580,7 @@ fn advance_run(
                         "{}; but the workload did not start with the restored data: {error}",
                         run.message
                     )
+                    .into()
                 });
                 decision.steps.push((
                     key.clone(),
@@ -689,7 +695,7 @@ pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<Rec
         BackupTask::Check {
             secondary_destination,
             ..
-        } => (row.newest_in(secondary_destination.as_deref())).map(|newest| row.wal_base(newest)),
+        } => planner::backup_to_verify(row, secondary_destination.as_deref()),
         BackupTask::Copy { to } => snapshots_to_copy(row, to).first().and_then(by_id),
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use optimus_common::backup::NOT_MOUNTED;
+use optimus_common::backup::Finding;
 use optimus_common::spec::BackupPolicy;
 use optimus_common::{NodeId, Span, Timestamp};
 
@@ -111,8 +111,7 @@ pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
 fn ended_on_lost_node(row: &BackupRow, run: &BackupRun) -> bool {
     let was_moved = row.lost_node.is_some()
         && row
-            .rewinds
-            .last()
+            .last_restore()
             .is_some_and(|restore| run.since <= restore.at);
     was_moved
         || row
@@ -133,7 +132,7 @@ fn has_manual_backup_after(row: &BackupRow, attempt: &BackupRun) -> bool {
 /// and that node has no copies.
 pub(super) fn fallback_node(state: &State, row: &BackupRow, to: &str) -> Option<NodeId> {
     let tried = failed_attempt(row, to)
-        .filter(|run| run.message.contains(NOT_MOUNTED))?
+        .filter(|run| run.has_found(Finding::NotMounted))?
         .node?;
     let host = repository_host(state, missing(row, to).next()?.to.as_deref())?.ok()?;
     let has_copies_elsewhere = newest(row, to).is_some_and(|copy| copy.node != host);

@@ -211,6 +211,12 @@ features! {
     Layers = 9;
     /// Changes are stored, one planner answers every rollback, and receivers can announce deploys.
     Changes = 9;
+    /// Backup runs have typed results.
+    TypedBackupResults = 9;
+    /// The history of a workload's data is stored as epochs, and failed reads outlast their runs.
+    DataHistory = 9;
+    /// A pair records that its standby cannot reach a primary that runs.
+    UnreachablePrimary = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

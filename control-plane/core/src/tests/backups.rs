@@ -121,12 +121,12 @@ impl BackupHarness {
         panic!("backup scheduling never became idle");
     }
 
-    fn outcome(&self, run: &BackupRun) -> Result<BackupOutcome, String> {
+    fn outcome(&self, run: &BackupRun) -> BackupResult {
         if self.fails {
             return Err(self.error.into());
         }
         if let Some(why) = &run.undo {
-            return Err(format!("it did not start: {why}"));
+            return Err(format!("it did not start: {why}").into());
         }
         let at = self.world.now + self.clock_ahead;
         let node = run.node.unwrap();
@@ -627,7 +627,7 @@ fn point_in_time_selection_respects_rewinds() {
         into: None,
         on: None,
     });
-    assert_eq!(harness.row().rewinds.len(), 1);
+    assert_eq!(harness.row().restores().count(), 1);
     let base_hour = |hours: u64| {
         harness
             .row()
@@ -675,14 +675,14 @@ fn restore_is_undone_if_workload_does_not_start() {
         let restores = harness.count_tasks(|task| matches!(task, BackupTask::Restore { .. }));
         if starts {
             assert_eq!(
-                (run.phase, restores, harness.row().rewinds.len()),
+                (run.phase, restores, harness.row().restores().count()),
                 (BackupPhase::Succeeded, 1, 1),
                 "{phases:?}"
             );
         } else {
             assert!(phases.contains(&BackupPhase::Starting), "{phases:?}");
             assert_eq!(
-                (run.phase, restores, harness.row().rewinds.len()),
+                (run.phase, restores, harness.row().restores().count()),
                 (BackupPhase::Failed, 2, 0),
                 "the restore must be reverted: {phases:?}"
             );
@@ -814,7 +814,7 @@ fn slow_starting_database_keeps_restored_data() {
     assert_eq!(
         (
             harness.row().run(2).unwrap().phase,
-            harness.row().rewinds.len()
+            harness.row().restores().count()
         ),
         (BackupPhase::Succeeded, 1)
     );
@@ -891,7 +891,7 @@ fn directory_backups_run_on_the_owning_node() {
     else {
         panic!("expected the backup to fail for lack of a single node")
     };
-    assert!(why.contains("several nodes"), "{why}");
+    assert!(why.message.contains("several nodes"), "{why}");
 }
 
 #[test]

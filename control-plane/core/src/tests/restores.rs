@@ -155,7 +155,7 @@ fn restore_fails_if_its_volume_is_unmounted_during_the_fetch() {
     world.deploy("db", spec());
     let step = backups::step_after_fetch(&world.state, &key("db"), 2).unwrap();
     assert!(
-        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.contains("no longer mounts")),
+        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.message.contains("no longer mounts")),
         "{step:?}"
     );
 }
@@ -169,7 +169,7 @@ fn restore_does_not_cancel_a_rollout_that_began_during_the_fetch() {
     world.deploy("db", changed);
     let step = backups::step_after_fetch(&world.state, &key("db"), 2).unwrap();
     assert!(
-        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.contains("is in progress")),
+        matches!(&step, BackupStep::End { outcome: Err(error), .. } if error.message.contains("is in progress")),
         "{step:?}"
     );
 }
@@ -301,7 +301,12 @@ fn backup_that_a_restore_abandoned_is_no_base_for_the_wal() {
         reported_at: at,
         ..RecoveryPoint::clone(&first)
     }));
-    row.rewinds.push(Rewind { to: first.at, at });
+    let (backup, until) = (first.reported_at, first.at);
+    row.begin_epoch(Epoch::new(
+        at,
+        vec![],
+        EpochCause::Restored { backup, until },
+    ));
     let named = backups::Deletion {
         ids: [first.snapshot.clone()].into(),
         keeps_copies: false,

@@ -9,13 +9,11 @@ mod adoption;
 mod drains;
 mod failover;
 mod plan;
-mod recovery;
 mod status;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::backup::WalReplayEnd;
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::spec::Kind;
 use optimus_common::{AllocId, DeploymentId, NodeId, RunId, Span, Timestamp, WorkloadKey};
@@ -30,9 +28,7 @@ use crate::state::{
 pub use adoption::check_outdated_files;
 pub use drains::{blocks_drain, remaining_volumes};
 pub use failover::{FailoverCandidate, FailoverRefusal, begin_failover};
-pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, plan_move};
-pub use recovery::must_reach;
-pub(crate) use recovery::surviving_backup;
+pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, must_reach, plan_move};
 pub use status::status;
 
 /// A move fails when a node that it needs has been down for this long, so that its workloads do not stay stopped.
@@ -266,10 +262,9 @@ impl MoveContext<'_> {
         }
         let restore = self.run().filter(|run| run.phase == BackupPhase::Succeeded);
         match restore.zip(failover.must_reach) {
-            Some((run, time)) if WalReplayEnd::has_gap_before(&run.message, time) => Err(format!(
-                "the restored data does not meet the RPO: {}",
-                run.message
-            )),
+            Some((run, time)) if run.reached().is_some_and(|end| end.has_gap_before(time)) => Err(
+                format!("the restored data does not meet the RPO: {}", run.message),
+            ),
             _ => Ok(()),
         }
     }
@@ -384,7 +379,7 @@ impl MoveContext<'_> {
                 .live()
                 .filter(|run| run.node == Some(row.from) || is_ahead(run))
             {
-                let outcome = Err(format!("volume {key} is being moved off its lost node"));
+                let outcome = Err(format!("volume {key} is being moved off its lost node").into());
                 let start = run.stopped.then(|| DeploymentId(new_id()));
                 commands.push(Command::Backup {
                     key: owner.clone(),

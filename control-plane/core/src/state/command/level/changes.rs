@@ -116,6 +116,9 @@ impl Gated for BackupStep {
                 phase: crate::state::BackupPhase::Fetching,
                 ..
             } => Feature::FetchFirst,
+            Self::End { outcome, .. } if crate::state::is_typed(outcome) => {
+                Feature::TypedBackupResults
+            }
             Self::Arm { .. }
             | Self::Due { .. }
             | Self::EnterPhase { .. }
@@ -436,6 +439,7 @@ impl Gated for DatabaseChange {
 impl Gated for PairChange {
     fn feature(&self) -> Feature {
         match self {
+            Self::Health(health) if health.primary_unreachable => Feature::UnreachablePrimary,
             Self::Health(health) if health.has_unsynced_slots => Feature::DatabaseCare,
             Self::Health(_) | Self::Dissolve => Feature::Databases,
             Self::Transition(transition) => transition.feature(),
