@@ -134,7 +134,7 @@ impl Cluster {
         let id = &point.snapshot;
         self.require(
             Invariant::Ancestor,
-            self.is_ancestor(&point, &head, names),
+            self.is_ancestor(point, &head, names),
             || format!("a move of {name} would restore {id}, which is no ancestor"),
         );
         let has_gap = self.storage.known_gaps.contains(id);
