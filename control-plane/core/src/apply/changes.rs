@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_api_types::pipelines::is_pipeline_job;
+use optimus_common::model::pipelines::is_pipeline_job;
 
 use super::*;
 use crate::deployments::rollback::release_before;

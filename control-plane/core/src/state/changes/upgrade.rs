@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_api_types::pipelines::is_pipeline_job;
 use optimus_common::Timestamp;
+use optimus_common::model::pipelines::is_pipeline_job;
 use optimus_common::spec::overrides::Cause;
 
 use super::{Change, ChangeKind, MemberOutcome, NewMember};
