@@ -135,6 +135,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("purge_logs", Command("logs")),
     ("list_releases", Command("releases")),
     ("get_release", Command("releases")),
+    ("list_changes", Command("history")),
     ("list_deployments", Command("deployments")),
     ("get_deployment", Command("deployments show")),
     ("list_builds", Command("builds")),
