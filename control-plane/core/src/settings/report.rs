@@ -414,11 +414,8 @@ pub fn cancelled_rollout(state: &State, before: &Workload) -> Option<String> {
         .workload(key)
         .filter(|row| row.stopped && row.release != before.release)?
         .release;
-    let plan = rollback::plan_deploy(state, state.workload(key)?, false);
-    let ahead: Vec<&str> = (plan.others.iter())
-        .filter(|step| plan.has_returned && step.target.is_ok())
-        .map(|step| step.key.workload.as_str())
-        .collect();
+    let ahead = rollback::ahead_of(state, state.workload(key)?);
+    let ahead: Vec<&str> = ahead.iter().map(|key| key.workload.as_str()).collect();
     let mut text = format!(
         "cancels the rollout of release {}, so release {next} will start",
         before.release

@@ -63,10 +63,16 @@ fn commands_report_every_service_that_returns() {
     run("set api memory=96M");
     assert_eq!(deploy(&cluster, "6", sound).0, 0);
     let output = run("abort web");
-    assert!(
-        output.contains("api still runs the code of an earlier deploy"),
-        "{output}"
-    );
+    assert!(output.contains("also rolls back api"), "{output}");
+    // `web` never finished deploy 5, so `api` leaves that one too.
+    let code = |release: u64| {
+        let path = format!("api /v1/projects/shop/envs/dev/workloads/api/releases/{release}");
+        let release: serde_json::Value = serde_json::from_str(&run(&path)).unwrap();
+        assert!(release["spec"]["artifact"].is_string(), "{release}");
+        release["spec"]["artifact"].clone()
+    };
+    let [api, web] = releases(&cluster);
+    assert_eq!((code(api), web), (code(1), 1));
 
     for stop in ["stop web", "stack stop shop/dev"] {
         assert_eq!(deploy(&cluster, stop, sound).0, 0);

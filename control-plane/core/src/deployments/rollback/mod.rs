@@ -55,9 +55,7 @@ pub fn plan_deploy(state: &State, workload: &Workload, keeps_settings: bool) -> 
     let key = &workload.key;
     let state = &*state.with_changes(|it| *it == EnvironmentKey::for_workload(key));
     let current = state.unit_of(key, workload.release);
-    let mut rest = Planner::new(state, key, workload.release, Initiator::User);
-    rest.undo_if(|unit, outcome| Some(unit) > current && outcome != MemberOutcome::Held);
-    let plan = rest.finish();
+    let plan = plan_rest(state, workload);
     let remains =
         |step: &Step| step.target.is_ok() && !state.pending_rollbacks.contains_key(&step.key);
     if plan.others.iter().any(remains) {
@@ -82,6 +80,23 @@ pub fn plan_deploy(state: &State, workload: &Workload, keeps_settings: bool) -> 
         next = to.and_then(|to| state.unit_of(key, to));
     }
     planner.finish()
+}
+
+/// Plans the rollback of the deploys that a workload has already left.
+fn plan_rest(state: &State, workload: &Workload) -> Plan {
+    let current = state.unit_of(&workload.key, workload.release);
+    let mut rest = Planner::new(state, &workload.key, workload.release, Initiator::User);
+    rest.undo_if(|unit, outcome| Some(unit) > current && outcome != MemberOutcome::Held);
+    rest.finish()
+}
+
+/// Returns the workloads, running or stopped, that still have the code of a deploy that `workload` has left.
+pub(crate) fn ahead_of(state: &State, workload: &Workload) -> Vec<WorkloadKey> {
+    let state = &*state.with_changes(|it| *it == EnvironmentKey::for_workload(&workload.key));
+    (plan_rest(state, workload).others.into_iter())
+        .filter(|step| matches!(step.target, Ok(_) | Err(LeftAlone::Stopped)))
+        .map(|step| step.key)
+        .collect()
 }
 
 /// Plans the consequences of a failed, aborted or rejected `release`. Its workload returns to `to`, or else stays as it is.
