@@ -21,16 +21,16 @@ stop = { grace = "1s" }
 
 const MIGRATION: &str = "[job.migrate]\nrun = \"exit 3\"\ncpu = 0.05\n";
 
-// The test's own thread blocks while it waits, so the endpoint needs worker threads.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_push_is_one_row_one_problem_and_one_message() {
-    let fixture = tokio::task::block_in_place(Fixture::start_with_plain_git);
+#[test]
+fn failed_push_is_one_row_one_problem_and_one_message() {
+    let fixture = Fixture::start_with_plain_git();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     let chat = Arc::new(Endpoint::default());
     chat.is_open.store(true, Ordering::SeqCst);
-    let url = chat
-        .clone()
-        .serve(fixture.ingress.network().client().into())
-        .await;
+    let url = runtime.block_on(
+        chat.clone()
+            .serve(fixture.ingress.network().client().into()),
+    );
     let url_flag = format!("--url-file={}", fixture.ingress.write("url", &url));
     fixture.cli(&[
         "notifications",
@@ -52,14 +52,13 @@ async fn failed_push_is_one_row_one_problem_and_one_message() {
     };
     let good = fixture.commit_app("one", &[SERVICE, WORKER, STAGING]);
     fixture.cli(&["repo", "connect", &fixture.host.url, "--poll", "2s"]);
-    let main = super::support::main_branch();
-    fixture.wait_for_status(fixture.run_of(&main, &good), PipelineStatus::Succeeded);
+    fixture.wait_for_status(fixture.push(&good), PipelineStatus::Succeeded);
     let live = format!("{} \"Release one\"", &good[..7]);
     let announced = format!("[INFO] shop/staging: {live} by {AUTHOR} is live");
     assert!(messages(1)[0].starts_with(&announced), "{:?}", messages(1));
 
     let bad = fixture.commit_version("crashing");
-    fixture.wait_for_status(fixture.run_of(&main, &bad), PipelineStatus::Failed);
+    fixture.wait_for_status(fixture.push(&bad), PipelineStatus::Failed);
     wait_for("the alerts of the deployment and of the run", || {
         let alerts = fixture.cli(&["alerts", "--json"]).stdout;
         (alerts.contains("deployment-failed") && alerts.contains("pipeline-failed")).then_some(())
@@ -102,7 +101,7 @@ async fn failed_push_is_one_row_one_problem_and_one_message() {
         let commit = fixture
             .host
             .commit(message, &[("optimus.toml", &file), ("version", "two")]);
-        fixture.wait_for_status(fixture.run_of(&main, &commit), PipelineStatus::Failed);
+        fixture.wait_for_status(fixture.push(&commit), PipelineStatus::Failed);
         let text = messages(count).remove(count - 1);
         let expected = format!("{} \"{message}\" by {AUTHOR} failed, and ", &commit[..7]);
         assert!(
