@@ -1,9 +1,9 @@
-//! Requests a deployed site's home page as a visitor would.
+//! Requests a deployed site with the host name that visitors send.
 
-use optimus_api_types::first_visit::{BODY_MAX, TIMEOUT, USER_AGENT, judge};
+use optimus_api_types::first_visit::{BODY_MAX, TIMEOUT, USER_AGENT, judge, may_refuse};
 use optimus_api_types::v1::Workload;
-use reqwest::Url;
 use reqwest::header::HOST;
+use reqwest::{Method, Url};
 
 use super::{Session, deploy_check};
 use crate::ui::error::{Exit, Failure};
@@ -56,14 +56,28 @@ async fn visit(url: &Url, replica: Option<Url>) -> reqwest::Result<(u16, Vec<u8>
         .redirect(reqwest::redirect::Policy::none())
         .timeout(TIMEOUT)
         .user_agent(USER_AGENT);
-    let request = match replica {
+    let mut target = replica.clone().unwrap_or_else(|| url.clone());
+    let base = target.path().trim_end_matches('/').to_owned();
+    target.set_path(&format!("{base}/{USER_AGENT}"));
+    let mut response = if replica.is_some() {
         // A replica speaks plain HTTP, so the host's trusted certificates need not be loaded.
-        Some(replica) => (client.tls_certs_only([]).build()?.get(replica))
-            .header(HOST, url.authority())
-            .header("x-forwarded-proto", url.scheme()),
-        None => client.build()?.get(url.clone()),
+        let client = client.tls_certs_only([]).build()?;
+        let send = |method| {
+            (client.request(method, target.clone()))
+                .header(HOST, url.authority())
+                .header("x-forwarded-proto", url.scheme())
+                .send()
+        };
+        let head = send(Method::HEAD).await?;
+        if may_refuse(head.status().as_u16()) {
+            send(Method::GET).await?
+        } else {
+            head
+        }
+    } else {
+        // The ingress would count a 501 for `HEAD` against the release.
+        client.build()?.get(target).send().await?
     };
-    let mut response = request.send().await?;
     let mut body = Vec::new();
     while response.status().is_client_error()
         && body.len() < BODY_MAX

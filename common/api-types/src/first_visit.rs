@@ -1,5 +1,8 @@
-//! Judges the response to one request for a deployed site's home page. A health check can pass while the program refuses
-//! every visitor, because it does not know the site's host name.
+//! Judges a deployed site's response to its own host name. A health check can pass while the program refuses every
+//! visitor, because it does not know that name.
+//!
+//! The request must not change data. Its path is therefore [`USER_AGENT`], and a replica gets `GET` only after it has
+//! refused `HEAD`.
 
 use std::time::Duration;
 
@@ -50,9 +53,14 @@ pub fn judge(workload: &Workload, host: &str, status: u16, body: &[u8]) -> Optio
     })
 }
 
+/// Returns whether a refusal can have this status.
+pub fn may_refuse(status: u16) -> bool {
+    matches!(status, 400 | 403)
+}
+
 fn refuses_host(status: u16, body: &[u8]) -> bool {
     let body = String::from_utf8_lossy(body).to_lowercase();
-    matches!(status, 400 | 403) && REFUSALS.iter().any(|phrase| body.contains(phrase))
+    may_refuse(status) && REFUSALS.iter().any(|phrase| body.contains(phrase))
 }
 
 #[cfg(test)]

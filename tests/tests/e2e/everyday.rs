@@ -109,6 +109,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_response(200 if is_allowed else 400)
         self.end_headers()
         self.wfile.write(b"ok" if is_allowed else b"Invalid host header")
+    do_HEAD = do_GET
 http.server.HTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 "#;
 

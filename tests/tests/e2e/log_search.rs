@@ -31,7 +31,7 @@ def show_order(id):
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         status = 200
-        if self.path != "/healthz":
+        if self.path.startswith(("/users/", "/orders/")):
             _, kind, id = self.path.split("/")
             level = "warn" if id == "13" else "info"
             print(json.dumps({"level": level, "msg": "loading", kind: id, "request_id": self.headers["X-Request-Id"]}))
