@@ -112,7 +112,9 @@ impl World {
                 .filter(|step| matches!(step, Transition::Promote { .. }))
                 .or(transition);
         }
-        let health = leader.monitor.health(pair, conditions, now);
+        let mut health = leader.monitor.health(pair, conditions, now);
+        // Only a forced promotion reads this, and none is modelled.
+        health.primary_unreachable = false;
         let health = (health != pair.health).then_some(PairChange::Health(health));
         for change in health
             .into_iter()
