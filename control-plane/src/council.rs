@@ -10,11 +10,11 @@ use optimus_api_types::council::CouncilRound;
 use optimus_common::gauge::Gauge;
 use optimus_common::model::council::CouncilSubject;
 use optimus_common::{Span, Timestamp, WorkloadKey};
-use optimus_core::council::{self, Changes, Sources};
-use optimus_core::diagnosis::urgency;
 use optimus_core::observation::Measured;
-use optimus_core::problems::Health;
 use optimus_core::state::{Command, State};
+use optimus_insight::council::{self, Changes, Sources};
+use optimus_insight::diagnosis::urgency;
+use optimus_insight::problems::Health;
 
 use crate::agent_calls::AgentCalls;
 use crate::diagnosis::diagnose;

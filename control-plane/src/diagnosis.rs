@@ -1,4 +1,4 @@
-//! Collects logs and metrics from the agents, and passes them to the rules in [`optimus_core::diagnosis`].
+//! Collects logs and metrics from the agents, and passes them to the rules in [`optimus_insight::diagnosis`].
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,8 +11,8 @@ use optimus_common::model::diagnosis::Finding;
 use optimus_common::protocol::{LogLine, LogRequest};
 use optimus_common::usage::HistoryRequest;
 use optimus_common::{AllocId, NodeId, Span, Timestamp, WorkloadKey};
-use optimus_core::diagnosis::{self, Case, RECENT, Replica, Series};
 use optimus_core::state::State;
+use optimus_insight::diagnosis::{self, Case, RECENT, Replica, Series};
 
 use crate::agent_calls::{AgentCallError, AgentCalls};
 use crate::telemetry::Telemetry;

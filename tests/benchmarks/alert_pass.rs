@@ -6,11 +6,11 @@
 mod steady_cluster;
 
 use optimus_common::gauge::{Gauge, Gauges};
-use optimus_core::alerts::AlertEvaluator;
-use optimus_core::impact;
 use optimus_core::observation::{OBSERVATION_INTERVAL, Observation};
-use optimus_core::problems::Health;
-use optimus_core::view::{self, SummaryCache};
+use optimus_insight::alerts::AlertEvaluator;
+use optimus_insight::impact;
+use optimus_insight::problems::Health;
+use optimus_insight::view::{self, SummaryCache};
 
 fn main() {
     let mut args = std::env::args().skip(1).map(|a| a.parse::<u32>().unwrap());

@@ -5,7 +5,7 @@ use optimus_common::model::alerts::Alert;
 use optimus_common::{Span, Timestamp};
 
 /// Describes an alert that is still firing, because its condition has not been clear for long enough.
-pub(crate) fn recovering(alert: Alert) -> Alert {
+pub fn recovering(alert: Alert) -> Alert {
     Alert {
         summary: format!("recovering; {}", earlier(&alert.summary)),
         next_step: "none; the alert resolves once its condition has stayed clear".to_owned(),

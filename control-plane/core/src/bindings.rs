@@ -84,7 +84,7 @@ pub(crate) fn bind(
 }
 
 /// Returns a service whose public URL is no longer the one in the release's variables, with its current URL.
-pub(crate) fn outdated_url<'r>(state: &State, release: &'r Release) -> Option<(&'r Name, String)> {
+pub fn outdated_url<'r>(state: &State, release: &'r Release) -> Option<(&'r Name, String)> {
     release
         .spec
         .bindings

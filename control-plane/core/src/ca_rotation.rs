@@ -163,7 +163,7 @@ pub(crate) fn explain_abort(state: &State, pending: &PendingMembers) -> String {
 }
 
 /// Returns the display names of nodes.
-pub(crate) fn node_names(state: &State, nodes: &[NodeId]) -> Vec<String> {
+pub fn node_names(state: &State, nodes: &[NodeId]) -> Vec<String> {
     nodes
         .iter()
         .map(|id| {

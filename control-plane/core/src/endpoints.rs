@@ -75,7 +75,7 @@ pub fn unready<'s>(state: &'s State, key: &'s WorkloadKey) -> Vec<&'s Alloc> {
 }
 
 /// Returns whether a replica has a host port or an exposed port, or is reachable on all ports.
-pub(crate) fn has_ports(state: &State, alloc: &Alloc) -> bool {
+pub fn has_ports(state: &State, alloc: &Alloc) -> bool {
     let exposes = || {
         state
             .release(&alloc.key, alloc.release)
@@ -164,7 +164,7 @@ fn is_live(router: &RouterRow, now: Timestamp) -> bool {
 }
 
 /// Returns whether every live router has acknowledged the workload's current endpoints.
-pub(crate) fn acknowledged(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
+pub fn acknowledged(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
     let generation = state.routes.get(key).copied().unwrap_or(0);
     live_routers(state, now).all(|row| row.generation >= generation)
 }

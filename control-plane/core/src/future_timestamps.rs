@@ -26,7 +26,7 @@ const WAIT_START_SKEW_MAX: Span = Span::secs(30);
 
 /// Returns when a wait that began at `since` ends. A start time from a wrong clock may be hours ahead; such a wait ends
 /// now.
-pub(crate) fn wait_ends_at(since: Timestamp, wait: Span, now: Timestamp) -> Timestamp {
+pub fn wait_ends_at(since: Timestamp, wait: Span, now: Timestamp) -> Timestamp {
     if since > now + WAIT_START_SKEW_MAX {
         now
     } else {

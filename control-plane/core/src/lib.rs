@@ -8,42 +8,39 @@
 //! 1. [`access`] and `future_timestamps` define basic types and rules.
 //! 2. [`state`] holds the tables, commands and events, with their queries and predicates.
 //! 3. [`scheduler`], [`deployments`], [`jobs`], [`drain`] and the other feature modules make decisions.
-//! 4. [`reconciler`] combines those decisions into the next batch of changes, and [`problems`] derives what is failing.
-//! 5. [`apply`] turns commands into state, and [`view`] turns state into API types.
-//! 6. [`dry_run`] and [`impact`] run the reconciler and `apply` on a copy of the state.
+//! 4. [`reconciler`] combines those decisions into the next batch of changes.
+//! 5. [`apply`] turns commands into state.
+//! 6. [`dry_run`] runs the reconciler and `apply` on a copy of the state.
+//!
+//! `optimus-insight` explains the state to users. The tests of both crates' decisions are in `tests/decisions`.
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod access;
-mod alert_rules;
-mod alert_text;
-pub mod alerts;
+pub mod alert_text;
 pub mod apply;
 pub mod autoscaler;
 pub mod backups;
-mod bindings;
+pub mod bindings;
 pub mod build_variables;
 pub mod builds;
 pub mod ca_rotation;
-pub mod council;
+pub mod crash_loops;
 pub mod databases;
 pub mod deployments;
-pub mod diagnosis;
 pub mod drain;
 pub mod dry_run;
 pub mod endpoints;
-mod future_timestamps;
+pub mod future_timestamps;
 pub mod grants;
+pub mod healing;
 pub mod image_declarations;
-pub mod impact;
 pub mod ingress;
 pub mod jobs;
-pub mod notifications;
 pub mod observation;
 pub mod one_offs;
 pub mod pipelines;
 pub mod previews;
-pub mod problems;
 pub mod reconciler;
 pub mod recorded_images;
 pub mod replication;
@@ -57,9 +54,5 @@ pub mod standby;
 pub mod state;
 pub mod state_compare;
 pub mod state_diff;
-pub mod view;
 pub mod volume_continuity;
 pub mod volume_moves;
-
-#[cfg(test)]
-mod tests;

@@ -73,7 +73,7 @@ pub(crate) fn for_restart(mut spec: Arc<WorkloadSpec>) -> Arc<WorkloadSpec> {
 }
 
 /// Returns the spec of `release` for an agent, which must know whether a later release has another image of the tag.
-pub(crate) fn for_agent(
+pub fn for_agent(
     state: &State,
     release: &Release,
     mut spec: Arc<WorkloadSpec>,

@@ -9,11 +9,11 @@ use crate::state::{HandoverCause, Pair, PairPhase, PairRequest, State, Transitio
 /// Number of servers that keep a quorum when any one host is lost.
 const SERVERS_MIN: usize = 3;
 
-pub(crate) const ASYNC_COMMITS: &str = "a database or role has a `synchronous_commit` that does not wait for the standby, so a failover can lose its last commits";
-pub(crate) const UNLOGGED_TABLES: &str =
+pub const ASYNC_COMMITS: &str = "a database or role has a `synchronous_commit` that does not wait for the standby, so a failover can lose its last commits";
+pub const UNLOGGED_TABLES: &str =
     "unlogged tables are not replicated, so a switchover or a failover will empty them";
 
-pub(crate) const UNSYNCED_SLOTS: &str =
+pub const UNSYNCED_SLOTS: &str =
     "the standby lacks a logical replication slot, so a switchover or a failover will lose it";
 
 /// The pair of a database that should be running.
@@ -39,7 +39,7 @@ impl<'a> Replication<'a> {
     }
 
     /// Returns the name of the standby's node, or why no standby runs.
-    pub(crate) fn running_standby(&self) -> Result<String, String> {
+    pub fn running_standby(&self) -> Result<String, String> {
         let instance = self.pair.standby.ok_or("no standby has been placed")?;
         let name = self.state.volume_node_name(instance.node);
         let is_running = standby::alloc_of(self.state, self.key, Role::Standby)
@@ -70,7 +70,7 @@ impl<'a> Replication<'a> {
         })
     }
 
-    pub(crate) fn primary_hosts_server(&self) -> bool {
+    pub fn primary_hosts_server(&self) -> bool {
         let servers = self.state.servers.values();
         servers
             .flat_map(|server| self.state.nodes_of_server(server))
@@ -78,7 +78,7 @@ impl<'a> Replication<'a> {
     }
 
     /// Describes a control plane that can lose its quorum together with the primary.
-    pub(crate) fn too_few_servers(&self) -> Option<String> {
+    pub fn too_few_servers(&self) -> Option<String> {
         let count = self
             .state
             .servers

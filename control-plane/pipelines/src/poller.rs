@@ -14,13 +14,13 @@ use optimus_control_plane::git::hosts::{HostApi, PullRequest};
 use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
 use optimus_control_plane::store::Store;
-use optimus_core::notifications::text::one_line;
 use optimus_core::pipelines::authority::is_untrusted_author;
 use optimus_core::pipelines::poll_cursor::{self, BRANCHES, Heads, PULL_REQUESTS, PollPlan, TAGS};
 use optimus_core::state::{
     ApplyResult, Command, NewPipelineRun, PIPELINE_TEXT_MAX, POLLED_REFS_MAX, PipelineChange,
     Repository,
 };
+use optimus_insight::notifications::text::one_line;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::deps::PipelineDeps;

@@ -11,10 +11,10 @@ use optimus_control_plane::git::hosts::{CommitState, CommitStatus};
 use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
 use optimus_control_plane::store::Store;
-use optimus_core::notifications::text::one_line;
 use optimus_core::state::{
     ApplyResult, Command, PIPELINE_TEXT_MAX, PipelineChange, PipelineRun, Repository, State,
 };
+use optimus_insight::notifications::text::one_line;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::deps::PipelineDeps;

@@ -445,7 +445,7 @@ pub fn view(state: &State, report: &ClusterReport) -> Option<ClusterView> {
     warnings.extend(recovery_hold_warning(state));
     warnings.extend(crate::recovery::volumes::warnings(state));
     let lost =
-        optimus_core::problems::lost_artifacts(state).filter(|_| state.is_in_recovery_hold());
+        optimus_insight::problems::lost_artifacts(state).filter(|_| state.is_in_recovery_hold());
     warnings.extend(lost.map(|problem| problem.summary));
     Some(ClusterView {
         cluster: cluster.id,

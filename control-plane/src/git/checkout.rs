@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use optimus_common::Bytes;
 use optimus_common::artifact::Digest;
-use optimus_core::notifications::text::one_line;
 use optimus_host::bundle::{self, PackError, PackOptions};
 use optimus_host::telemetry::ErrorChain;
+use optimus_insight::notifications::text::one_line;
 
 use super::lfs::POINTER_SIZES;
 use super::work_tree::{self, Omissions};

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use optimus_core::notifications::text::one_line;
+use optimus_insight::notifications::text::one_line;
 use reqwest::{Response, Url};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use optimus_core::notifications::text::one_line;
 use optimus_core::state::PipelineRun;
+use optimus_insight::notifications::text::one_line;
 use tokio::time::Instant;
 
 use super::checkout::ENTRIES_MAX;

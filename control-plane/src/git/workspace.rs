@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use optimus_common::Bytes;
-use optimus_core::notifications::text::one_line;
+use optimus_insight::notifications::text::one_line;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;

@@ -1,11 +1,11 @@
-//! Evaluates the alert rules and commits the changes. [`optimus_core::alerts`] makes the decisions.
+//! Evaluates the alert rules and commits the changes. [`optimus_insight::alerts`] makes the decisions.
 
 use std::time::Duration;
 
-use optimus_core::alerts::{AlertEvaluator, STEPS_MAX};
 use optimus_core::observation::OBSERVATION_INTERVAL;
 use optimus_core::state::{AlertChange, ApplyResult, Command};
 use optimus_host::speedup::shorten;
+use optimus_insight::alerts::{AlertEvaluator, STEPS_MAX};
 
 use super::driver::{LeaderTask, NextPass, Wake};
 use crate::store::Store;

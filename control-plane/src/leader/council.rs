@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use optimus_common::model::council::{CouncilSubject, RecommendationStatus};
 use optimus_common::{DeploymentId, WorkloadKey};
-use optimus_core::council::{self, Sources, healing};
-use optimus_core::diagnosis::{Suspicion, urgency};
-use optimus_core::problems::Health;
+use optimus_core::healing;
 use optimus_core::state::{
     Actor, Applicant, ApplyResult, COUNCIL_NAME, Command, CouncilChange, Feature, Proposal, State,
 };
 use optimus_host::speedup::shorten;
+use optimus_insight::council::{self, Sources};
+use optimus_insight::diagnosis::{Suspicion, urgency};
+use optimus_insight::problems::Health;
 
 use super::driver::{LeaderTask, NextPass, Wake};
 use crate::agent_calls::AgentCalls;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use optimus_common::{Span, Timestamp, WorkloadKey};
-use optimus_core::alerts::log_searches;
 use optimus_core::observation::{LogFindings, LogSearch, NewError};
 use optimus_core::state::{EnvironmentKey, State};
+use optimus_insight::alerts::log_searches;
 use optimus_log_text::Filter;
 use optimus_logs::{ErrorScan, ListRequest, Query};
 

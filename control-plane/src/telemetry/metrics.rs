@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use optimus_common::protocol::Phase;
+use optimus_core::backups;
 use optimus_core::replication::Replication;
 use optimus_core::state::{PairPhase, State};
-use optimus_core::{backups, view};
 use optimus_host::spawn;
+use optimus_insight::view;
 use prometheus::{
     Encoder, GaugeVec, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec, Opts, TextEncoder,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use optimus_api_types::v1::DeploymentPhase;
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::ScenarioRun;
 use super::parse::{self, Mismatch, Section};

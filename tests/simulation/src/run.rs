@@ -393,7 +393,7 @@ fn unsettled(
         return Some(Box::new(move || {
             let why = state
                 .workload(&deployment.key)
-                .map(|w| optimus_core::view::explain_workload(&state, w, now));
+                .map(|w| optimus_insight::view::explain_workload(&state, w, now));
             let why = why
                 .map(|w| {
                     format!(
@@ -422,7 +422,7 @@ fn unsettled(
         .values()
         .filter(|w| !is_blocked_by_release_command(&state, w))
     {
-        let workload_view = optimus_core::view::workload(&state, workload, now);
+        let workload_view = optimus_insight::view::workload(&state, workload, now);
         // There must be no replicas beyond the desired number either.
         let wanted = workload_view.copies_wanted;
         let ready = state
@@ -435,7 +435,7 @@ fn unsettled(
             return Some(Box::new(move || {
                 let replicas = describe_allocs(&state, &workload.key);
                 let explained =
-                    optimus_core::view::explain_workload(&state, &workload, now).summary;
+                    optimus_insight::view::explain_workload(&state, &workload, now).summary;
                 format!(
                     "{} has {ready} of {wanted} copies ready: {explained}; {replicas:?}",
                     workload.key

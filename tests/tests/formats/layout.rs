@@ -58,8 +58,9 @@ fn assert_no_dependency_on(package: &str, banned: &[&str]) {
 
 #[test]
 fn core_has_no_io_dependencies() {
+    // It depends on `optimus-core`.
     assert_no_dependency_on(
-        "optimus-core",
+        "optimus-insight",
         &[
             "tokio",
             "quinn",
@@ -246,8 +247,8 @@ fn replicated_state_imports_no_rest_type() {
     let mut importers = production_code(&src, &src);
     importers.retain(|_, code| code.contains("optimus_api_types"));
     assert!(
-        importers.contains_key("view/workloads.rs"),
-        "the views' imports were not found"
+        importers.contains_key("endpoints.rs"),
+        "the imports of REST types were not found"
     );
     importers.retain(|path, _| {
         guarded

@@ -11,7 +11,7 @@ use optimus_common::Timestamp;
 use optimus_core::shared_writers;
 use optimus_core::state::command::CommandError;
 use optimus_core::state::{ApplyResult, Command, Proposal, State};
-use optimus_core::view::OperationRow;
+use optimus_insight::view::OperationRow;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 

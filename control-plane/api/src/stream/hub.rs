@@ -12,7 +12,7 @@ use optimus_control_plane::store::Store;
 use optimus_control_plane::telemetry::Telemetry;
 use optimus_core::state::State;
 use optimus_core::state_diff::{self, ChangedObject};
-use optimus_core::view::SummaryCache;
+use optimus_insight::view::SummaryCache;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts};
 use tokio::sync::{Notify, watch};

@@ -9,10 +9,10 @@ use optimus_common::Timestamp;
 use optimus_common::workload_text::to_marked_json;
 use optimus_control_plane::store::ConsensusStatus;
 use optimus_control_plane::telemetry::Telemetry;
-use optimus_core::problems::Health;
 use optimus_core::state::{State, Workload};
 use optimus_core::state_diff::ChangedObject;
-use optimus_core::view::{self, SummaryCache};
+use optimus_insight::problems::Health;
+use optimus_insight::view::{self, SummaryCache};
 use serde::Serialize;
 
 use super::channel::Channel;

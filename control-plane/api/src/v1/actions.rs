@@ -7,7 +7,7 @@ use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::settings;
 use optimus_core::state::{Command, NewLimits, REPLICAS_MAX, State};
-use optimus_core::view::{self, OperationRow};
+use optimus_insight::view::{self, OperationRow};
 
 use crate::json;
 use crate::problem::ApiError;

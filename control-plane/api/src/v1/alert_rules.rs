@@ -6,8 +6,8 @@ use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::Name;
 use optimus_common::alert::AlertRuleSpec;
 use optimus_common::workload_text::HIDDEN;
-use optimus_core::alerts;
 use optimus_core::state::{AlertChange, Command, State};
+use optimus_insight::alerts;
 use serde::Deserialize;
 use utoipa::IntoParams;
 

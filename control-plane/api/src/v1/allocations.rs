@@ -8,7 +8,7 @@ use optimus_api_types::v1::{Allocation, Explanation, Page};
 use optimus_common::protocol::{ONE_OFF_SLOT, Phase, RELEASE_SLOT};
 use optimus_common::{AllocId, Name, NodeId, WorkloadKey};
 use optimus_core::state::{Alloc, State};
-use optimus_core::view;
+use optimus_insight::view;
 use serde::Serialize;
 
 use super::problems::with_health;

@@ -29,7 +29,7 @@ use optimus_core::backups::{
 use optimus_core::state::{
     self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger,
 };
-use optimus_core::view::{self, OperationRow};
+use optimus_insight::view::{self, OperationRow};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use utoipa::IntoParams;

@@ -10,7 +10,7 @@ use optimus_common::protocol::{BuildLogRequest, LogLine};
 use optimus_common::{BuildId, Reason};
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_core::state::{self, BuildStep, Command, State};
-use optimus_core::view;
+use optimus_insight::view;
 use serde::Deserialize;
 use tokio::time::Instant;
 use utoipa::IntoParams;

@@ -3,8 +3,8 @@
 use axum::response::Response;
 use optimus_api_types::v1::{Certificate, Page, RemoveResponse, SetCertificateRequest};
 use optimus_core::state::{Command, IngressChange, StoredCertificate};
-use optimus_core::view;
 use optimus_host::tls::ServerCertificate;
+use optimus_insight::view;
 use zeroize::Zeroizing;
 
 use super::{ListQuery, settings};

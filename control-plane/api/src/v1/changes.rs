@@ -6,7 +6,7 @@ use axum::response::Response;
 use optimus_api_types::v1::{Change, Page};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_core::state::EnvironmentKey;
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::reads;
 use crate::problem::ApiError;

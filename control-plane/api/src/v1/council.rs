@@ -6,8 +6,8 @@ use optimus_api_types::council::{
 };
 use optimus_common::{NodeId, Span};
 use optimus_control_plane::council::{all_subjects, read_sources, run_round};
-use optimus_core::council::outlook;
 use optimus_core::state::{Command, CommandError, CouncilChange, EnvironmentKey, Feature, State};
+use optimus_insight::council::outlook;
 use tokio::sync::Mutex;
 
 use super::actions::read_empty_body;

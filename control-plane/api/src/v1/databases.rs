@@ -8,11 +8,12 @@ use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::spec::SecretGenerator;
 use optimus_common::spec::database::{command, password_secret};
 use optimus_common::{DeploymentId, WorkloadKey};
+use optimus_core::databases;
 use optimus_core::replication::Replication;
 use optimus_core::state::{
     ApplyResult, Command, DatabaseChange, PairChange, PairRequest, SecretKey, State,
 };
-use optimus_core::{databases, view};
+use optimus_insight::view;
 
 use super::actions::{commit_action_with, read_empty_body};
 use super::attach::call_agent;

@@ -15,8 +15,8 @@ use optimus_core::state::{
     ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, State,
     VolumeKey,
 };
-use optimus_core::view::{self, OperationRow};
 use optimus_core::{settings, volume_continuity};
+use optimus_insight::view::{self, OperationRow};
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 

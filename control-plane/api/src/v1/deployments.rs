@@ -8,7 +8,7 @@ use optimus_api_types::pipelines::is_pipeline_job;
 use optimus_api_types::v1::{Deployment, DeploymentPhase, Page};
 use optimus_common::{DeploymentId, Name, Timestamp, WorkloadKey};
 use optimus_core::state::{self, State};
-use optimus_core::view;
+use optimus_insight::view;
 use serde::Serialize;
 
 use super::{WatchQuery, reads};

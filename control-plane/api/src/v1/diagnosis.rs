@@ -8,9 +8,9 @@ use optimus_api_types::diagnosis::{Diagnosis, DiagnosisList};
 use optimus_common::{Name, WorkloadKey};
 use optimus_control_plane::diagnosis::diagnose_with_logs;
 use optimus_core::access::Scope;
-use optimus_core::diagnosis::{Suspicion, name_missing_variable, suspicion};
-use optimus_core::problems::Health;
 use optimus_core::state::State;
+use optimus_insight::diagnosis::{Suspicion, name_missing_variable, suspicion};
+use optimus_insight::problems::Health;
 
 use super::{reads, workloads};
 use crate::auth::Permission;

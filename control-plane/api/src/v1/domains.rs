@@ -6,10 +6,11 @@ use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use optimus_api_types::v1::{Domain, IngressView, Page, UpdateIngressRequest};
+use optimus_core::ingress;
 use optimus_core::state::{
     Command, CommandError, IngressChange, IngressError, SecretScope, State, WrappedDataKey,
 };
-use optimus_core::{ingress, view};
+use optimus_insight::view;
 use zeroize::Zeroizing;
 
 use super::{ReadQuery, ScopedQuery, actions, settings};

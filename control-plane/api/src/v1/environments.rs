@@ -19,7 +19,7 @@ use optimus_core::state::{
     ApplyResult, Command, CommandError, DeployItem, EnvironmentKey, Quota, QuotaKey, Release,
     ReleaseOriginRecord, State, Workload,
 };
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::plan::{self, differences};
 use super::{ReadQuery, ScopedQuery, actions, deploy, reads};
@@ -447,7 +447,7 @@ fn source_failure(state: &State, row: &Workload, release: &Release) -> Option<St
         let failure = optimus_core::pipelines::outcome::promoted_job_failure(state, judged)?;
         Some(format!("is failing: {failure}"))
     };
-    optimus_core::problems::release_failure(state, judged).or_else(job_failure)
+    optimus_insight::problems::release_failure(state, judged).or_else(job_failure)
 }
 
 /// Collects the requested releases from the source environment and adapts them to the target.

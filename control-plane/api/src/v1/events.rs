@@ -11,7 +11,7 @@ use optimus_control_plane::filter::Filter;
 use optimus_control_plane::store::Store;
 use optimus_core::grants::event_scope;
 use optimus_core::state::{self, EVENTS_KEPT, State};
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::reads;
 use crate::auth::{Permission, Principal, Scope};

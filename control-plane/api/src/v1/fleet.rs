@@ -3,7 +3,7 @@
 use axum::response::Response;
 use optimus_api_types::usage::MetricHistory;
 use optimus_api_types::v1::{FleetSummary, GroupBy, WorkloadGroupSummary};
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::problems::with_health;
 use super::{ReadQuery, reads};

@@ -13,10 +13,10 @@ use optimus_common::reason::code;
 use optimus_common::spec::{
     Container, Driver, ImageDeclarations, Kind, ProjectSpec, PullPolicy, WorkloadSpec,
 };
-use optimus_core::diagnosis::pull_fix;
 use optimus_core::image_declarations::inspecting_nodes;
 use optimus_core::recorded_images::is_leftover;
 use optimus_core::state::{Feature, SecretKey, State};
+use optimus_insight::diagnosis::pull_fix;
 
 use crate::problem::ApiError;
 use crate::request::context::{Ctx, Freshness};

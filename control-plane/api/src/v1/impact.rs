@@ -3,7 +3,7 @@
 use axum::response::Response;
 use optimus_api_types::v1::ImpactReport;
 use optimus_common::Name;
-use optimus_core::impact;
+use optimus_insight::impact;
 
 use super::reads;
 use crate::listing::paging::run_blocking;

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use optimus_api_types::v1::{Job, JobRun, Page, RunRequest, RunResponse};
 use optimus_common::{RunId, WorkloadKey};
 use optimus_core::state::{self, Command, JobRunRequest, State};
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::workloads::parse_key;
 use super::{ListQuery, ReadQuery, ScopedQuery, WatchQuery, actions};

@@ -4,7 +4,7 @@ use axum::response::Response;
 use optimus_api_types::v1::{DatabaseOffers, DeployRequest, NeedsResponse};
 use optimus_common::WorkloadKey;
 use optimus_common::spec::database::Engine;
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::ReadQuery;
 use super::deploy::{apply_environment_defaults, validate_request};

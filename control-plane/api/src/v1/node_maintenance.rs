@@ -10,8 +10,9 @@ use optimus_api_types::v1::{
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use optimus_common::{Name, NodeId, Span, Timestamp};
+use optimus_core::drain;
 use optimus_core::state::{Absence, Command, Feature, NODE_LABELS_MAX, NodeChange, State};
-use optimus_core::{drain, view};
+use optimus_insight::view;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use axum::response::Response;
 use optimus_api_types::v1::{ActionResponse, Node, Page};
 use optimus_common::NodeId;
 use optimus_core::state::{self, Command, State};
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::{ListQuery, ReadQuery, actions};
 use crate::problem::ApiError;

@@ -5,7 +5,7 @@ use axum::response::Response;
 use optimus_api_types::v1::{Operation, OperationState, Page};
 use optimus_common::{DeploymentId, Timestamp};
 use optimus_core::state::{BackupStep, Command, DeploymentAction, ObjectRef, State};
-use optimus_core::view::{self, OperationRow};
+use optimus_insight::view::{self, OperationRow};
 
 use super::{ScopedQuery, WatchQuery, actions};
 use crate::auth::{Permission, Scope};

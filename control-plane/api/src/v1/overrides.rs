@@ -16,8 +16,8 @@ use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::state::command::CommandError;
 use optimus_core::state::{ApplyResult, Command, Release, State};
-use optimus_core::view::{self, OperationRow};
 use optimus_core::{dry_run, settings};
+use optimus_insight::view::{self, OperationRow};
 use serde::Deserialize;
 use utoipa::IntoParams;
 

@@ -12,7 +12,7 @@ use optimus_api_types::providers::{IdentityIssuerRequest, IdentityProviderReques
 use optimus_api_types::v1::{PoolSettings, QuotaLimits, VolumeRequest};
 use optimus_core::state::access::IdentityProviderRow;
 use optimus_core::state::{ObjectRef, Quota, State};
-use optimus_core::view;
+use optimus_insight::view;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;

@@ -12,7 +12,7 @@ use optimus_api_types::v1::Page;
 use optimus_common::Name;
 use optimus_control_plane::git::is_ref_name;
 use optimus_core::state::{self, Command, NewPipelineRun, PipelineChange, State};
-use optimus_core::view;
+use optimus_insight::view;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -12,9 +12,10 @@ use optimus_common::{DeploymentId, Name, Reason, Timestamp, WorkloadKey};
 use optimus_core::dry_run::{
     DeployPlan, PlannedAction, PlannedChangeKind, WorkloadDryRun, plan_deploy,
 };
+use optimus_core::settings;
 use optimus_core::state::State;
 use optimus_core::state::command::DeployItem;
-use optimus_core::{settings, view};
+use optimus_insight::view;
 use serde::Serialize;
 use serde_json::Value;
 

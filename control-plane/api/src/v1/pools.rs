@@ -3,7 +3,7 @@
 use axum::response::Response;
 use optimus_api_types::v1::{Page, Pool, PoolSettings, RemoveResponse};
 use optimus_core::state::{self, Command};
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::settings::{commit_removal, commit_update, read_body};
 use super::{ListQuery, ReadQuery};

@@ -6,7 +6,7 @@ use axum::response::Response;
 use optimus_api_types::pipelines::Preview;
 use optimus_api_types::v1::Page;
 use optimus_common::Name;
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::ScopedQuery;
 use crate::problem::ApiError;

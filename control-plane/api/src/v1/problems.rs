@@ -4,9 +4,9 @@ use axum::response::Response;
 use optimus_api_types::alerts::AlertScope;
 use optimus_api_types::problems::ProblemList;
 use optimus_common::Name;
-use optimus_core::problems::Health;
 use optimus_core::state::State;
-use optimus_core::view;
+use optimus_insight::problems::Health;
+use optimus_insight::view;
 
 use super::alerts::may_view;
 use super::reads;

@@ -161,7 +161,7 @@ async fn prepare<'c>(
         .secrets_in(&key)
         .map(|(name, _)| name.clone())
         .collect();
-    let storage = optimus_core::view::stack(&state, &key)
+    let storage = optimus_insight::view::stack(&state, &key)
         .map(|stack| stack.storage())
         .unwrap_or_default();
     let workloads = state

@@ -4,7 +4,7 @@ use axum::response::Response;
 use optimus_api_types::environments::Project;
 use optimus_api_types::v1::Page;
 use optimus_core::state::EnvironmentKey;
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::{ListQuery, ReadQuery};
 use crate::problem::ApiError;

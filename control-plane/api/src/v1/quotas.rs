@@ -6,7 +6,7 @@ use axum::response::Response;
 use optimus_api_types::v1::{Page, Quota, QuotaLimits, RemoveResponse};
 use optimus_common::Name;
 use optimus_core::state::{self, Command, QuotaKey};
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::settings::{commit_removal, commit_update, read_body};
 use super::{ReadQuery, ScopedQuery};

@@ -14,7 +14,7 @@ use optimus_core::state::{
     Applicant, Command, CommandError, CouncilChange, CouncilError, RecommendationKey,
     RecommendationRow, State,
 };
-use optimus_core::{council, view};
+use optimus_insight::{council, view};
 
 use super::deployment_actions::REASON_MAX;
 use super::settings::read_body;

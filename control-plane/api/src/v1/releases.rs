@@ -4,7 +4,8 @@ use axum::response::Response;
 use optimus_api_types::releases::Release;
 use optimus_api_types::v1::{Page, SpecChange};
 use optimus_common::spec::{self, ParseContext, PromotedSpec, WorkloadSpec};
-use optimus_core::{state, view};
+use optimus_core::state;
+use optimus_insight::view;
 
 use super::plan::differences;
 use super::{ListQuery, ReadQuery, deploy, workloads};

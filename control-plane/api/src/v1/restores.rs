@@ -11,7 +11,7 @@ use optimus_core::backups::drift::{self, DriftError};
 use optimus_core::backups::planner::{self, Refusal, RestorePlan, plan_restore, replays_wal};
 use optimus_core::backups::{Removals, alternatives, rescan};
 use optimus_core::state::{self, BackupTask, CommandError, State};
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::backups::{backup_row, call_agent_on, request_run_for};
 use super::restore_as;

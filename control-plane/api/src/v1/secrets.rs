@@ -9,7 +9,7 @@ use optimus_common::{DeploymentId, Name};
 use optimus_core::state::{
     ApplyResult, Command, CommandError, Deployment, SecretKey, SecretScope, State,
 };
-use optimus_core::view;
+use optimus_insight::view;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use zeroize::Zeroizing;

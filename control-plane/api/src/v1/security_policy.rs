@@ -3,7 +3,7 @@
 use axum::response::Response;
 use optimus_api_types::security_policy::{SecurityPolicy, SecurityPolicyStatus};
 use optimus_core::state::Command;
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::ReadQuery;
 use super::settings::{commit_update, read_body};

@@ -6,9 +6,10 @@ use optimus_api_types::v1::{
 };
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::backups::Overlap;
+use optimus_core::settings;
 use optimus_core::stacks::{self, StackAction};
 use optimus_core::state::{Command, EnvironmentKey, Feature, State};
-use optimus_core::{settings, view};
+use optimus_insight::view;
 
 use super::backups::{backup_row, find_point};
 use super::environments::{environment_key, environment_scope, not_found_error};

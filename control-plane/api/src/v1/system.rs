@@ -5,7 +5,7 @@ use axum::response::Response;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
 use optimus_api_types::v1::{ClusterStatus, Version};
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::ReadQuery;
 use super::problems::with_health;

@@ -4,8 +4,8 @@ use axum::response::Response;
 use optimus_api_types::v1::{Volume, VolumeMoveRequest};
 use optimus_common::{RunId, Span};
 use optimus_core::state::{Command, CommandError, State, VolumeKey, VolumeMoveStep};
-use optimus_core::view;
 use optimus_core::volume_moves::{self, DEFAULT_DEADLINE, MoveRefusal, MoveRequest};
+use optimus_insight::view;
 
 use super::actions;
 use super::settings::read_body;

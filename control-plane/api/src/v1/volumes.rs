@@ -10,8 +10,9 @@ use optimus_api_types::v1::{Page, RemoveResponse, Volume, VolumeRequest};
 use optimus_common::protocol::VolumeDeleteRequest;
 use optimus_common::{Name, NodeId, RunId};
 use optimus_control_plane::agent_calls::AgentCallError;
+use optimus_core::databases;
 use optimus_core::state::{self, Command, VolumeKey};
-use optimus_core::{databases, view};
+use optimus_insight::view;
 use serde::Deserialize;
 use utoipa::IntoParams;
 

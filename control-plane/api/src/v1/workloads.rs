@@ -7,7 +7,7 @@ use axum::response::Response;
 use optimus_api_types::v1::{Explanation, Page, Workload, WorkloadPhase};
 use optimus_common::{Name, Span, Timestamp, WorkloadId, WorkloadKey};
 use optimus_core::state::{self, EnvironmentKey, ObjectRef, State};
-use optimus_core::view::{self, WorkloadSummary};
+use optimus_insight::view::{self, WorkloadSummary};
 use serde::{Serialize, Serializer};
 
 use super::problems::with_health;

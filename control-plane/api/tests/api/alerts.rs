@@ -1,8 +1,8 @@
 //! Alerts, alert rules and silences: validation, and who may see and change them.
 
 use optimus_common::Span;
-use optimus_core::alerts::AlertEvaluator;
 use optimus_core::state::Command;
+use optimus_insight::alerts::AlertEvaluator;
 use serde_json::{Value, json};
 
 use crate::support::{TestResponse, TestServer, project};

@@ -1,4 +1,4 @@
-//! Applies changes to alerts, alert rules and silences. The leader decides alerts in [`crate::alerts`].
+//! Applies changes to alerts, alert rules and silences. The leader decides alerts in `optimus_insight::alerts`.
 
 use optimus_common::Name;
 use optimus_common::alert::AlertRuleSpec;

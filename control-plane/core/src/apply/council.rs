@@ -8,7 +8,7 @@ use optimus_common::model::council::{
 
 use super::deployments::DeploymentParams;
 use super::*;
-use crate::council::healing::{self, RATE_WINDOW};
+use crate::healing::{self, RATE_WINDOW};
 
 fn refused(error: CouncilError) -> ApplyResult {
     ApplyResult::Refused(CommandError::Council(error))

@@ -4,7 +4,7 @@ use optimus_common::model::alerts::Alert;
 use optimus_common::model::notifications::{DroppedMessages, ReceiverKind};
 
 use super::*;
-use crate::notifications::announced_alerts;
+use crate::state::announced_alerts;
 use crate::state::audit::truncate_utf8;
 
 impl Applier<'_> {

@@ -23,8 +23,8 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 use self::capacity::Capacity;
 use self::demand::Demand;
 use self::warm_up::{WarmUps, kept_replicas};
+use crate::crash_loops::crash_loop;
 use crate::observation::{OBSERVATION_INTERVAL, Observation};
-use crate::problems::crash_loop;
 use crate::state::{AutoscaleChange, AutoscaleStep, State, Workload, is_node_reachable};
 
 /// Maximum number of changes from one pass. The others are decided again in the next.

@@ -41,12 +41,7 @@ fn intact_id<'a>(state: &'a State, key: &WorkloadKey, snapshot: &'a str) -> &'a 
 }
 
 /// Returns why the copies in a secondary destination cannot be trusted.
-pub(crate) fn damage_in(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    to: &str,
-) -> Option<String> {
+pub fn damage_in(state: &State, key: &WorkloadKey, row: &BackupRow, to: &str) -> Option<String> {
     let mut failures = open_failures(state, key, row).into_iter();
     match failures.find(|run| destination_of(row, run) == Some(to)) {
         Some(run) => Some(run.message.clone()),

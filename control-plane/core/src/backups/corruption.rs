@@ -12,7 +12,7 @@ use crate::state::{
     RecoveryPoint, SecretScope, State,
 };
 
-pub(crate) const SUMMARY: &str =
+pub const SUMMARY: &str =
     "the backups may not restore: their repository has corrupt data, which new backups reuse";
 
 /// Maximum number of entries per environment. The oldest is dropped first.
@@ -32,7 +32,7 @@ pub fn find<'s>(
 }
 
 /// Returns a backup in a corrupt repository that has the workload's newest backup, or will get its next one.
-pub(crate) fn in_use<'r>(
+pub fn in_use<'r>(
     state: &State,
     key: &WorkloadKey,
     row: &'r BackupRow,

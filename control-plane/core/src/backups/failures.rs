@@ -11,7 +11,7 @@ use super::{point_of, policy};
 use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, State, VerificationRecord};
 
 /// Returns the secondary destination that a check has read, or that a drill has failed on.
-pub(crate) fn destination_of<'a>(row: &'a BackupRow, run: &'a BackupRun) -> Option<&'a str> {
+pub fn destination_of<'a>(row: &'a BackupRow, run: &'a BackupRun) -> Option<&'a str> {
     match &run.task {
         BackupTask::Check {
             secondary_destination,
@@ -56,7 +56,7 @@ pub fn open_failures<'a>(
 }
 
 /// Returns the newest open failure of a kind of task.
-pub(crate) fn open_failure<'a>(
+pub fn open_failure<'a>(
     state: &State,
     key: &WorkloadKey,
     row: &'a BackupRow,

@@ -54,21 +54,25 @@ pub use destinations::{
     authorize_repository_access, is_local_only, node_for_replay_preview, node_for_repository,
     node_named, repository_host,
 };
+pub use failures::destination_of;
+pub use failures::open_failure;
 pub use failures::open_failures;
-pub(crate) use failures::{destination_of, open_failure, open_run_numbers};
+pub(crate) use failures::open_run_numbers;
 pub use overlaps::Overlap;
 pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
+pub use pairs::replaces_data;
 pub use pairs::{PrimaryChangeError, check_restore};
-pub(crate) use pairs::{is_outdated_node, is_paired, replaces_data};
-pub(crate) use partial_data::{
-    follow_found_backup, found_incomplete_restore, mark_suspect, record_complete_data,
-};
+pub(crate) use pairs::{is_outdated_node, is_paired};
+pub use partial_data::found_incomplete_restore;
+pub(crate) use partial_data::{follow_found_backup, mark_suspect, record_complete_data};
 pub use partial_data::{has_incomplete_restore, has_partial_data, last_sound_backup};
 pub use recovery_key::{RepositoryId, UsedRepository, used_repositories};
 pub use removals::{AmbiguousRestore, Removals};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
-pub(crate) use restores::{incomplete_load, restore_status, yields_to_restore};
+pub use restores::incomplete_load;
+pub use restores::restore_status;
+pub(crate) use restores::yields_to_restore;
 pub use restores::{
     incomplete_load_before, outdated_agent_warning, restore_losses, restores_before_hold,
     step_after_fetch,
@@ -76,7 +80,7 @@ pub use restores::{
 pub(crate) use retention::densest_snapshots;
 use retention::expired_snapshots;
 use schedule::BackupSchedule;
-pub(crate) use schedule::next_start;
+pub use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{

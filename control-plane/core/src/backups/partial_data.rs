@@ -15,7 +15,7 @@ pub(super) fn recent_incomplete_load(row: &BackupRow, now: Timestamp) -> Option<
 }
 
 /// Returns the time of a suspect backup that a restored cluster state did not know, unless that has been resolved.
-pub(crate) fn found_incomplete_restore(row: &BackupRow, now: Timestamp) -> Option<Timestamp> {
+pub fn found_incomplete_restore(row: &BackupRow, now: Timestamp) -> Option<Timestamp> {
     (row.partial_at).filter(|at| now.since(*at) < RESTORE_ABANDONED_AFTER)
 }
 

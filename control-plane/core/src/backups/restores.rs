@@ -144,7 +144,7 @@ pub fn incomplete_load_before<'a>(
 }
 
 /// Returns the last restore that changed data, among those whose end `counts`, if its load broke off.
-pub(crate) fn incomplete_load(
+pub fn incomplete_load(
     row: &BackupRow,
     counts: impl Fn(Timestamp) -> bool,
 ) -> Option<&Arc<BackupRun>> {
@@ -156,7 +156,7 @@ pub(crate) fn incomplete_load(
 }
 
 /// Describes what a run waits for, or what a restore is doing before it changes anything.
-pub(crate) fn restore_status(state: &State, key: &WorkloadKey, run: &BackupRun) -> Option<String> {
+pub fn restore_status(state: &State, key: &WorkloadKey, run: &BackupRun) -> Option<String> {
     let wait_for_node = |node: NodeId| {
         let node = state.nodes.get(&node).filter(|node| !node.up)?;
         Some(format!("node {} is down", node.facts.name))

@@ -105,7 +105,7 @@ impl<'a> BackupSchedule<'a> {
 }
 
 /// Returns when the next scheduled backup starts, including its jitter.
-pub(crate) fn next_start(
+pub fn next_start(
     state: &State,
     key: &WorkloadKey,
     row: &BackupRow,

@@ -66,7 +66,7 @@ pub fn owner_of(volume: &VolumeKey) -> Option<WorkloadKey> {
 }
 
 /// Returns the node of a database's volume. With a standby, that is the primary's.
-pub(crate) fn volume_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
+pub fn volume_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
     Some(state.volumes.get(&VolumeKey::of_database(key)?)?.node)
 }
 
@@ -93,7 +93,7 @@ fn started_format(state: &State, key: &WorkloadKey) -> Option<DataFormat> {
 
 /// Returns the format of the data in a database's volume. It is unknown until the database is ready, so that a wrong
 /// version or driver can still be corrected. The replica checks the data itself too.
-pub(crate) fn data_format(state: &State, key: &WorkloadKey) -> Option<DataFormat> {
+pub fn data_format(state: &State, key: &WorkloadKey) -> Option<DataFormat> {
     let before_upgrade = upgrade::in_progress(state, key)
         .and_then(|upgrade| Some(&*state.release(key, upgrade.release)?.spec));
     let format = before_upgrade

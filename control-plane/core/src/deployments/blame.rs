@@ -12,7 +12,7 @@ use crate::state::{
 };
 
 /// The request counts of this time after a deployment may still include responses of the previous release.
-pub(crate) const COUNTS_SETTLE: Span = Span::secs(30);
+pub const COUNTS_SETTLE: Span = Span::secs(30);
 /// The time that a proxy's report may take.
 const REPORT_DELAY: Span = Span::secs(3);
 /// A dependency stays the suspect for this long if its client fails its very first requests.
@@ -20,7 +20,7 @@ const SUSPECTED_FOR: Span = Span::secs(300);
 
 /// The way in which a release fails.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// Its replicas crash or fail their checks.
     Replicas { since: Option<Timestamp> },
     /// Its own request counts show that it has failed since its first request, and that its baseline did not.
@@ -31,7 +31,7 @@ pub(crate) enum Failure {
 
 /// The change that a failure began with.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Blame {
+pub enum Blame {
     /// The failure began with the release.
     Release { baseline: u64 },
     /// The baseline did not fail, but the failure may have begun later than the release.
@@ -49,7 +49,7 @@ pub(crate) enum Blame {
 }
 
 /// Attributes the failure of a workload's release.
-pub(crate) fn blame(
+pub fn blame(
     state: &State,
     key: &WorkloadKey,
     release: u64,
@@ -85,7 +85,7 @@ pub(crate) fn blame(
 
 /// Returns the newest deployment that replaced a different release with this one. A release that a failed rollout has
 /// restored with newer settings has none of its own, so that of its original counts.
-pub(crate) fn last_change<'s>(
+pub fn last_change<'s>(
     state: &'s State,
     key: &'s WorkloadKey,
     release: u64,
@@ -98,7 +98,7 @@ pub(crate) fn last_change<'s>(
 
 /// Returns the deployments of the services that `release` may use, and that the same command changed. Each is as much a
 /// suspect as the release.
-pub(crate) fn changed_beside<'s>(
+pub fn changed_beside<'s>(
     state: &'s State,
     key: &'s WorkloadKey,
     release: u64,
@@ -127,7 +127,7 @@ pub(crate) fn changed_beside<'s>(
 /// Returns a service that `client` may use and whose release took over after `good_at`, when the client last served a
 /// request, with the release to return to. This is weaker evidence than [`Blame::Dependency`], and holds when the client's
 /// own failures or an outage have hidden the moment at which the service broke.
-pub(crate) fn untried_dependency<'s>(
+pub fn untried_dependency<'s>(
     state: &'s State,
     client: &'s Release,
     good_at: Timestamp,

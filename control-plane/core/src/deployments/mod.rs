@@ -18,37 +18,38 @@
 //! deployment that is done can still be rolled back for a few minutes; see [`watch`].
 
 pub mod analysis;
-pub(crate) mod blame;
+pub mod blame;
 mod dependencies;
 mod error_watch;
-pub(crate) mod gates;
+pub mod gates;
 pub(crate) mod lapses;
 pub mod migrations;
 mod not_found;
 mod preflight;
 mod proportion;
-pub(crate) mod readiness;
+pub mod readiness;
 mod release_step;
 mod responses;
 pub(crate) mod restore;
 pub mod rollback;
 #[cfg(test)]
 mod simulation;
-pub(crate) mod startup;
+pub mod startup;
 mod step;
 pub mod watch;
 
 pub(crate) use dependencies::{awaited_dependency, has_dependency_outage};
 pub use error_watch::ErrorWatch;
+pub use preflight::failed_precondition;
 pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
 pub(crate) use preflight::{
-    NEVER_FITS_GRACE, PrefetchStatus, failed_precondition, never_fits, prefetch_renewal_at,
-    prefetch_status,
+    NEVER_FITS_GRACE, PrefetchStatus, never_fits, prefetch_renewal_at, prefetch_status,
 };
 pub use release_step::RELEASE_STEP_MARGIN;
+pub use release_step::ReleaseCommandGate;
+pub use release_step::release_command_gate;
 pub(crate) use release_step::{
-    ReleaseCommandGate, awaits_release_command, needs_release_command, owes_release_command,
-    release_command_gate,
+    awaits_release_command, needs_release_command, owes_release_command,
 };
 pub(crate) use step::{RolloutDiagnosis, RolloutObservation, StepDecision, next_step};
 
@@ -83,7 +84,7 @@ pub(crate) fn failed_too_often(state: &State, deployment: &Deployment, slot: u32
 }
 
 /// Returns the progress deadline of a deployment. Time spent fetching the image or artifact does not count against it.
-pub(crate) fn deadline_at(state: &State, deployment: &Deployment) -> Timestamp {
+pub fn deadline_at(state: &State, deployment: &Deployment) -> Timestamp {
     deployment.progress_at
         + deployment.deadline
         + fetch_time(state, deployment)

@@ -165,7 +165,7 @@ pub(super) fn secret_missing(state: &State, release: &Release) -> Option<Reason>
 }
 
 /// Returns a precondition that has failed for good, so that waiting for it is pointless.
-pub(crate) fn failed_precondition(state: &State, release: &Release) -> Option<Reason> {
+pub fn failed_precondition(state: &State, release: &Release) -> Option<Reason> {
     match release.override_conflict() {
         Some(conflict) => Some(Reason::Missing {
             what: format!("{conflict}; see `optimus overrides {}`", release.key),

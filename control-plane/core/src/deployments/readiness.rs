@@ -19,12 +19,12 @@ pub(super) fn failed_check(alloc: &Alloc) -> Option<&str> {
 }
 
 /// Returns the status code in the result of an HTTP check, such as `HTTP 404: Not Found`.
-pub(crate) fn http_status(result: &str) -> Option<u16> {
+pub fn http_status(result: &str) -> Option<u16> {
     result.strip_prefix("HTTP ")?.get(..3)?.parse().ok()
 }
 
 /// Returns the longest time after the start in which a check that never passes reaches its verdict.
-pub(crate) fn time_to_verdict(probe: &Probe) -> Span {
+pub fn time_to_verdict(probe: &Probe) -> Span {
     let attempt = probe.interval.0.saturating_add(probe.timeout.0);
     Span(
         probe

@@ -17,7 +17,7 @@ pub const RELEASE_STEP_MARGIN: Span = Span::secs(60);
 
 /// Whether the release command allows a deployment to proceed.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum ReleaseCommandGate {
+pub enum ReleaseCommandGate {
     /// There is no command, or it has succeeded.
     Open,
     /// The command must be placed now.
@@ -73,7 +73,7 @@ pub(crate) fn awaits_release_command(
         && release.is_some_and(|r| needs_release_command(workload, r, newest.trigger))
 }
 
-pub(crate) fn release_command_gate(
+pub fn release_command_gate(
     state: &State,
     workload: &Workload,
     deployment: &Deployment,

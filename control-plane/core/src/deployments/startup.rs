@@ -101,7 +101,7 @@ fn replicas<'a>(
 }
 
 /// Returns when the ready replicas will have stayed up for long enough, or `None` if there is nothing to check.
-pub(crate) fn ends_at(state: &State, deployment: &Deployment, now: Timestamp) -> Option<Timestamp> {
+pub fn ends_at(state: &State, deployment: &Deployment, now: Timestamp) -> Option<Timestamp> {
     shortened_end(state, deployment, 1, now)
 }
 

@@ -62,7 +62,7 @@ pub(super) fn allows_rollback(state: &State, deployment: &Deployment) -> bool {
 }
 
 /// Returns the cause of the crash that `new` reports, if it reports one that `old` did not.
-pub(crate) fn new_crash(old: Option<&AllocStatus>, new: &AllocStatus) -> Option<Reason> {
+pub fn new_crash(old: Option<&AllocStatus>, new: &AllocStatus) -> Option<Reason> {
     let exit = new
         .last_exit
         .as_ref()
@@ -91,11 +91,7 @@ fn crash_cause(exit: &Exit) -> Option<Reason> {
 
 /// Returns the release to roll back to, if enough replicas of a watched deployment are crash-looping: half of them and
 /// at least two, or the only one.
-pub(crate) fn rollback_target(
-    state: &State,
-    deployment: &Deployment,
-    now: Timestamp,
-) -> Option<u64> {
+pub fn rollback_target(state: &State, deployment: &Deployment, now: Timestamp) -> Option<u64> {
     let target = state.workload(&deployment.key)?.release;
     let is_replica = |a: &&Arc<Alloc>| {
         a.run && state.are_equivalent(&a.key, a.release, target) && !a.is_release_step()

@@ -25,11 +25,11 @@ use crate::standby::{self, Role};
 use crate::state::{Alloc, Command, Drain, Node, State, Workload};
 use crate::volume_moves;
 
-pub(crate) use pinned::is_pinned;
+pub use pinned::is_pinned;
 pub use pinned::pinned_replicas;
 pub use preview::{DrainEffect, DrainSimulation, PreviewedReplica, preview, preview_reboot};
 pub use quorum::quorum_warning;
-pub(crate) use rebalance::spreading_move;
+pub use rebalance::spreading_move;
 pub use rebalance::{ProposedMove, rebalance};
 
 /// Maximum number of allocations marked or stopped in one batch.

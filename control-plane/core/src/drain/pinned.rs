@@ -9,12 +9,7 @@ use crate::scheduler::colocation::Colocation;
 use crate::state::{Alloc, Node, PairPhase, State, VolumeKey};
 
 /// Returns whether a workload can run only on `node`, because its data is there or no other node meets its constraints.
-pub(crate) fn is_pinned(
-    state: &State,
-    key: &WorkloadKey,
-    spec: &WorkloadSpec,
-    node: &Node,
-) -> bool {
+pub fn is_pinned(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, node: &Node) -> bool {
     let has_volume = VolumeKey::all_of(key, spec)
         .filter_map(|volume| state.volumes.get(&volume))
         .any(|volume| volume.node == node.id);

@@ -53,11 +53,7 @@ pub fn rebalance(state: &State, now: Timestamp, limit: usize) -> Vec<ProposedMov
 }
 
 /// Returns the move with which rebalancing would separate replicas of `workload` that share a node.
-pub(crate) fn spreading_move(
-    state: &State,
-    workload: &Workload,
-    now: Timestamp,
-) -> Option<ProposedMove> {
+pub fn spreading_move(state: &State, workload: &Workload, now: Timestamp) -> Option<ProposedMove> {
     Simulation::new(state, std::iter::once(workload), now).find_colocated_move()
 }
 

@@ -21,7 +21,7 @@ const RESERVE_DIVISOR: u32 = 5;
 const REGISTRY_LABELS: [&str; 9] = ["ac", "co", "com", "edu", "gov", "ne", "net", "or", "org"];
 
 /// The budget of the registered domain that contains the base domain.
-pub(crate) struct CertificateBudget<'s> {
+pub struct CertificateBudget<'s> {
     ingress: &'s Ingress,
     pub usage: CertificateUsage,
 }

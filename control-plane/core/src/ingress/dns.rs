@@ -15,11 +15,11 @@ use crate::state::{DnsDrift, DnsRecord, IngressSettings, Node, State};
 /// The node label with the addresses to publish, separated by commas.
 pub const PUBLIC_ADDRESS_LABEL: &str = "public-address";
 /// A new leader changes nothing for this long. It exceeds a node's lease, so each node has reconnected or is down.
-pub(crate) const SETTLE_PERIOD: Duration = Duration::from_secs(8);
+pub const SETTLE_PERIOD: Duration = Duration::from_secs(8);
 /// A node must be healthy for this long before it is added.
-pub(crate) const STABLE_PERIOD: Duration = Duration::from_secs(30);
+pub const STABLE_PERIOD: Duration = Duration::from_secs(30);
 /// A published node keeps its records for this long while its proxy fails, so that a restart changes nothing.
-pub(crate) const PROXY_GRACE: Duration = Duration::from_secs(10);
+pub const PROXY_GRACE: Duration = Duration::from_secs(10);
 /// Maximum number of nodes in one name's records. Further nodes replace those that fail.
 const PUBLISHED_NODES_MAX: usize = 16;
 /// Maximum number of addresses in a node's label.
@@ -86,7 +86,7 @@ fn is_in_service(state: &State, node: &Node) -> bool {
 }
 
 /// Returns whether an ingress node can serve visitors. Its ports may be closed because the cluster has no route yet.
-pub(crate) fn is_healthy(state: &State, node: &Node) -> bool {
+pub fn is_healthy(state: &State, node: &Node) -> bool {
     let has_working_proxy = node.facts.proxy.as_ref().is_some_and(|proxy| {
         proxy.problems.is_empty() || (proxy.http_port.is_some() && proxy.https_port.is_some())
     });
@@ -330,7 +330,7 @@ pub fn watched_names(state: &State) -> Vec<String> {
 
 /// Returns whether challenge records are created below the base domain's wildcard. While one exists, the wildcard no
 /// longer matches the other default URLs of its project (RFC 4592, section 2.2.2).
-pub(crate) fn challenges_hide_default_urls(settings: &IngressSettings) -> bool {
+pub fn challenges_hide_default_urls(settings: &IngressSettings) -> bool {
     settings.acme.enabled
         && settings.acme.challenge == AcmeChallengeType::Dns01
         && settings.base_domain.is_some()

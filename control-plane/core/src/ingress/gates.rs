@@ -47,7 +47,7 @@ pub fn gate_of(state: &State, key: &WorkloadKey) -> Option<Gate> {
 }
 
 /// Returns the names of the ways in which a workload's visitors authenticate.
-pub(crate) fn auth_methods(state: &State, key: &WorkloadKey) -> Vec<String> {
+pub fn auth_methods(state: &State, key: &WorkloadKey) -> Vec<String> {
     let gate = gate_of(state, key).unwrap_or_default();
     let methods = [
         gate.login.then_some("login"),
@@ -57,7 +57,7 @@ pub(crate) fn auth_methods(state: &State, key: &WorkloadKey) -> Vec<String> {
 }
 
 /// Returns whether the workload's environment or repository connection requires login.
-pub(crate) fn is_login_required(state: &State, key: &WorkloadKey) -> bool {
+pub fn is_login_required(state: &State, key: &WorkloadKey) -> bool {
     state.rules_of(key).is_some_and(|rules| rules.require_login)
         || (has_private_previews(state, &key.project)
             && state

@@ -1,7 +1,7 @@
 //! Ingress decisions: which workload serves a route, which certificate serves a host, and which URLs result.
 
 mod acme_settings;
-pub(crate) mod budget;
+pub mod budget;
 mod certificates;
 mod conflicts;
 mod default_hosts;
@@ -26,7 +26,7 @@ pub(crate) use conflicts::{check_deploy, check_settings};
 pub use dns_settings::update_dns_records;
 pub(crate) use ports::check_ports;
 pub use rotation::is_out_of_service;
-pub(crate) use routes::is_alias;
+pub use routes::is_alias;
 pub use routes::{
     has_route, host_routes, hosts, published_ports_of, redirects_of, route_rivals, routes_of,
 };

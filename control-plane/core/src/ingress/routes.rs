@@ -170,7 +170,7 @@ pub fn hosts(state: &State) -> BTreeMap<String, Option<WorkloadKey>> {
 }
 
 /// Returns whether a host is a nested default host that is routed only so that links keep working with flat URLs.
-pub(crate) fn is_alias(state: &State, host: &str) -> bool {
+pub fn is_alias(state: &State, host: &str) -> bool {
     let settings = &state.ingress.settings;
     let (label, parent) = split_host(host);
     settings.flat_urls

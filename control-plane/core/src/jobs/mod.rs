@@ -89,7 +89,7 @@ pub(crate) fn decide(
 
 /// Returns why a job cannot start runs: its deployment has not started, or failed before starting, and a precondition
 /// of the release is not met.
-pub(crate) fn unmet_precondition(
+pub fn unmet_precondition(
     state: &State,
     workload: &Workload,
     release: &Release,
@@ -181,7 +181,7 @@ fn retry_delay(release: &Release, failures: u32) -> Span {
 }
 
 /// Returns the time of a run's pending retry, if any. The delay never exceeds the release's maximum.
-pub(crate) fn retry_at(run: &JobRun, release: &Release, now: Timestamp) -> Option<Timestamp> {
+pub fn retry_at(run: &JobRun, release: &Release, now: Timestamp) -> Option<Timestamp> {
     run.retry_at
         .filter(|at| zero_if_future(*at, now + release.spec.restart.delay_max) > now)
 }

@@ -31,7 +31,8 @@ pub use daemons::daemon_parallelism;
 pub use desired::{OpenSecret, desired_allocs, encode_desired};
 pub use job_allocs::JOB_ENDED_ALLOCS_KEPT;
 pub use steady_state::WorkloadTracker;
-pub(crate) use target::{replicas_for_step, stops_before_moving};
+pub use target::replicas_for_step;
+pub use target::stops_before_moving;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -113,8 +114,8 @@ pub fn reconcile_incremental(
     new_id: &mut dyn FnMut() -> AllocId,
 ) -> ReconcileOutcome {
     let due = tracker.due_workloads(state, now);
-    #[cfg(test)]
-    for workload in tracker.waiting().filter_map(|key| state.workload(key)) {
+    let to_check = tracker.waiting().take_while(|_| tracker.checks_itself);
+    for workload in to_check.filter_map(|key| state.workload(key)) {
         let mut nil_id = || AllocId(uuid::Uuid::nil());
         let mut pass = ReconcilePass {
             state,
@@ -217,7 +218,7 @@ pub fn reconcile_some(
 }
 
 /// Like [`reconcile_with`], but only for the given workloads, and without drains and moves. Used for simulations.
-pub(crate) fn reconcile_selected<'k>(
+pub fn reconcile_selected<'k>(
     state: &State,
     keys: impl Iterator<Item = &'k WorkloadKey>,
     leader_observations: &LeaderObservations,

@@ -31,6 +31,7 @@ pub struct WorkloadTracker {
     pub(super) nodes_faulty: bool,
     /// The state of the previous pass, which the next pass diffs against.
     last_state: Option<Arc<State>>,
+    pub(super) checks_itself: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -41,8 +42,16 @@ struct Wait {
 }
 
 impl WorkloadTracker {
+    /// Creates a tracker for tests. Every pass also examines the workloads that it skips, and panics if one needs work.
+    pub fn self_checking() -> Self {
+        Self {
+            checks_itself: true,
+            ..Self::default()
+        }
+    }
+
     /// Returns the workloads to reconcile now, in key order.
-    pub(crate) fn due_workloads<'a>(
+    pub fn due_workloads<'a>(
         &mut self,
         state: &'a Arc<State>,
         now: Timestamp,
@@ -85,13 +94,13 @@ impl WorkloadTracker {
                 false => self.keys.remove(&key),
             };
         }
-        #[cfg(test)]
         assert!(
-            self.keys.iter().eq(state
-                .workloads
-                .values()
-                .filter(|w| !is_steady(state, w))
-                .map(|w| &w.key)),
+            !self.checks_itself
+                || self.keys.iter().eq(state
+                    .workloads
+                    .values()
+                    .filter(|w| !is_steady(state, w))
+                    .map(|w| &w.key)),
             "a change was missed"
         );
         self.waiting.retain(|_, Wait { since, wake_at }| {
@@ -106,7 +115,7 @@ impl WorkloadTracker {
             .collect()
     }
 
-    pub(crate) fn begin_workload(&mut self, key: &WorkloadKey) {
+    pub fn begin_workload(&mut self, key: &WorkloadKey) {
         self.current = Some(key.clone());
     }
 
@@ -138,8 +147,7 @@ impl WorkloadTracker {
         self.waiting.values().filter_map(|wait| wait.wake_at).min()
     }
 
-    #[cfg(test)]
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = &WorkloadKey> {
+    pub fn waiting(&self) -> impl Iterator<Item = &WorkloadKey> {
         self.waiting.keys()
     }
 }

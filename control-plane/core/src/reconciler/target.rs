@@ -19,7 +19,7 @@ pub(super) struct UpdateBudget {
 }
 
 /// Returns whether a replica that moves to another node stops before its replacement starts.
-pub(crate) fn stops_before_moving(state: &State, workload: &Workload) -> bool {
+pub fn stops_before_moving(state: &State, workload: &Workload) -> bool {
     let release = state.release(&workload.key, workload.release);
     release.is_some_and(|release| UpdateBudget::new(state, workload, release).surge == 0)
 }
@@ -199,11 +199,7 @@ fn max_running_replicas(
 }
 
 /// Returns how many replicas of its release a deployment requires at its current step.
-pub(crate) fn replicas_for_step(
-    state: &State,
-    workload: &Workload,
-    deployment: &Deployment,
-) -> u32 {
+pub fn replicas_for_step(state: &State, workload: &Workload, deployment: &Deployment) -> u32 {
     let canary = deployment.strategy == Strategy::Canary && deployment.keeps_old();
     match state.release(&workload.key, deployment.release) {
         Some(release) if canary => release

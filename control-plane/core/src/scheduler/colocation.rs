@@ -12,7 +12,7 @@ const NODES_SHOWN: usize = 5;
 
 /// The nodes that one more replica of a workload may use. The default allows all.
 #[derive(Debug, Default)]
-pub(crate) struct Colocation {
+pub struct Colocation {
     ties: Vec<Tie>,
     /// The workloads whose node the next placement decides, starting with this one. Empty if it is already decided.
     pub(super) undecided: Vec<WorkloadKey>,
@@ -22,7 +22,7 @@ pub(crate) struct Colocation {
 
 /// Something that a replica needs on its node.
 #[derive(Debug)]
-pub(crate) struct Tie {
+pub struct Tie {
     /// A noun phrase, such as `host path /srv/shop`.
     pub what: String,
     pub node: NodeId,
@@ -253,7 +253,7 @@ pub(crate) fn shares_network(state: &State, key: &WorkloadKey, spec: &WorkloadSp
 }
 
 /// Returns the node of a workload's newest replica that is meant to stay.
-pub(crate) fn current_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
+pub fn current_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
     state
         .allocs_of(key)
         .filter(|alloc| alloc.run && !alloc.is_leaving() && !alloc.is_command())

@@ -26,7 +26,7 @@ pub fn allocated_resources(state: &State, node: NodeId) -> AllocatedResources {
 }
 
 /// Returns a node's allocatable CPU, memory and disk, excluding what is reserved for the host.
-pub(crate) fn capacity(node: &Node) -> (u64, u64, u64) {
+pub fn capacity(node: &Node) -> (u64, u64, u64) {
     let facts = &node.facts;
     let host_reserved = &node.facts.reserved;
     (

@@ -33,7 +33,7 @@ pub(super) fn check(
 }
 
 /// Returns the port of a replica on `node` that the ingress is waiting for, and will take when the replica restarts.
-pub(crate) fn contested(state: &State, node: &Node, spec: &WorkloadSpec) -> Option<u16> {
+pub fn contested(state: &State, node: &Node, spec: &WorkloadSpec) -> Option<u16> {
     let proxy = node.facts.proxy.as_ref()?;
     let is_awaited = |port: &u16| {
         proxy.configured_ports.contains(port)

@@ -11,14 +11,14 @@
 //! ```
 
 mod batch;
-pub(crate) mod colocation;
+pub mod colocation;
 mod conditions;
 mod constraint;
 mod device;
 mod explain;
 mod failed_checks;
 mod fit;
-pub(crate) mod ingress_ports;
+pub mod ingress_ports;
 mod needs;
 mod packages;
 mod preempt;
@@ -44,6 +44,7 @@ pub use view::{NodeEvaluation, PlacementRequest, SchedulerView};
 pub(crate) use conditions::{avoids_node_faults, check_conditions, check_disk, is_node_fault};
 pub(crate) use constraint::{affinity_weight, installed_versions};
 pub(crate) use failed_checks::{could_ever_fit, decisive_failure, may_find_toolchains};
-pub(crate) use fit::capacity;
-pub(crate) use needs::{Gap, Needs, runs_containers, unmet_build_need};
-pub(crate) use packages::packaged_series;
+pub use fit::capacity;
+pub use needs::unmet_build_need;
+pub(crate) use needs::{Gap, Needs, runs_containers};
+pub use packages::packaged_series;

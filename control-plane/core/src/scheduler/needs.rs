@@ -45,7 +45,7 @@ pub fn unmet_need(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> Opti
     unmet_build_need(state, key, spec).or_else(|| unmet_run_need(state, key, spec))
 }
 
-pub(crate) fn unmet_build_need(
+pub fn unmet_build_need(
     state: &State,
     key: &WorkloadKey,
     spec: &WorkloadSpec,

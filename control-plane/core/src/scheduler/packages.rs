@@ -24,7 +24,7 @@ fn apt_install(node: &Node, packages: &str) -> Option<String> {
 }
 
 /// Returns the series of a tool in the node's distribution, such as `10.11`.
-pub(crate) fn packaged_series(node: &Node, tool: &str) -> Option<&'static str> {
+pub fn packaged_series(node: &Node, tool: &str) -> Option<&'static str> {
     let os = (attribute(node, "os.name"), attribute(node, "os.version"));
     let (_, _, mariadb, php) = RELEASES
         .into_iter()

@@ -28,10 +28,14 @@ mod transitions;
 pub use messages::{Action, Instruction, Link, PendingCommit, Report, Role};
 pub use monitor::{Conditions, Isolated, Monitor, PROBE_TIMEOUT};
 use optimus_common::{NodeId, WorkloadKey};
-pub(crate) use prediction::next_pair_step;
+pub use prediction::next_pair_step;
+pub use queries::down_primary_slot;
+pub use queries::has_pair;
+pub use queries::is_primary_up;
+pub use queries::node_of;
+pub use queries::role_of;
 pub(crate) use queries::{
-    accepts_clients, can_take_over, down_primary_slot, has_had_pair, has_pair, is_primary_in_doubt,
-    is_primary_up, is_settled, node_of, role_of, serving_allocs,
+    accepts_clients, can_take_over, has_had_pair, is_primary_in_doubt, is_settled, serving_allocs,
 };
 pub use queries::{alloc_of, is_active, is_standby};
 

@@ -9,7 +9,7 @@ use crate::state::{
 };
 
 /// Returns the transition that the leader makes next if a pair's ready instances comply.
-pub(crate) fn next_pair_step(state: &State, key: &WorkloadKey) -> Option<Command> {
+pub fn next_pair_step(state: &State, key: &WorkloadKey) -> Option<Command> {
     let pair = state.pair(key)?;
     let is_ready = |role| {
         alloc_of(state, key, role)

@@ -10,7 +10,7 @@ use super::Role;
 use crate::state::{Alloc, PairPhase, State, VolumeKey};
 
 /// Returns whether a workload runs as a primary and a standby. The standby need not be placed yet.
-pub(crate) fn has_pair(state: &State, key: &WorkloadKey) -> bool {
+pub fn has_pair(state: &State, key: &WorkloadKey) -> bool {
     state.pair(key).is_some()
 }
 
@@ -30,7 +30,7 @@ pub fn is_active(state: &State, key: &WorkloadKey) -> bool {
 }
 
 /// Returns the node of the instance with this role.
-pub(crate) fn node_of(state: &State, key: &WorkloadKey, role: Role) -> Option<NodeId> {
+pub fn node_of(state: &State, key: &WorkloadKey, role: Role) -> Option<NodeId> {
     Some(state.pair(key)?.instance(role)?.node)
 }
 
@@ -44,7 +44,7 @@ pub fn alloc_of<'s>(state: &'s State, key: &WorkloadKey, role: Role) -> Option<&
 }
 
 /// Returns the role of an allocation, or `None` unless it is a replica of a pair.
-pub(crate) fn role_of(state: &State, alloc: &Alloc) -> Option<Role> {
+pub fn role_of(state: &State, alloc: &Alloc) -> Option<Role> {
     let pair = state.pair(&alloc.key).filter(|_| !alloc.is_command())?;
     Some(match pair.primary.node == alloc.node {
         true => Role::Primary,
@@ -78,13 +78,13 @@ pub(crate) fn accepts_clients<'s>(
 }
 
 /// Returns whether a pair's primary has started and is not down, or `None` if the workload has no pair.
-pub(crate) fn is_primary_up(state: &State, key: &WorkloadKey) -> Option<bool> {
+pub fn is_primary_up(state: &State, key: &WorkloadKey) -> Option<bool> {
     let pair = state.pair(key)?;
     Some(pair.phase != PairPhase::Starting && !pair.health.primary_down)
 }
 
 /// Returns the slot of a primary that is down. The leader notices this before the health check does.
-pub(crate) fn down_primary_slot(state: &State, key: &WorkloadKey) -> Option<u32> {
+pub fn down_primary_slot(state: &State, key: &WorkloadKey) -> Option<u32> {
     let pair = state.pair(key)?;
     pair.health.primary_down.then_some(pair.primary.slot)
 }

@@ -164,6 +164,6 @@ impl Alloc {
 }
 
 /// Returns whether the allocation's node is up.
-pub(crate) fn is_node_reachable(state: &State, alloc: &Alloc) -> bool {
+pub fn is_node_reachable(state: &State, alloc: &Alloc) -> bool {
     state.nodes.get(&alloc.node).is_some_and(|n| n.up)
 }

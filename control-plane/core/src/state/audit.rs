@@ -172,7 +172,7 @@ impl Audit {
 }
 
 /// Truncates a text to at most `max_bytes`, at a character boundary.
-pub(crate) fn truncate_utf8(text: &mut String, max_bytes: usize) {
+pub fn truncate_utf8(text: &mut String, max_bytes: usize) {
     if text.len() > max_bytes {
         let end = (0..=max_bytes)
             .rev()

@@ -221,7 +221,7 @@ impl State {
     }
 
     /// Returns the build that a held deployment waits for, or `None` if its release needs no build or is already built.
-    pub(crate) fn awaited_build(&self, held: &Deployment) -> Option<&Arc<Build>> {
+    pub fn awaited_build(&self, held: &Deployment) -> Option<&Arc<Build>> {
         self.release(&held.key, held.release)
             .filter(|release| is_unbuilt(&release.spec))?;
         self.builds.get(&held.build?)

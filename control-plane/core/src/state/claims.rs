@@ -11,7 +11,7 @@ use super::{Release, State, Workload};
 
 /// A route or published port, which only one workload can serve.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Claim {
+pub enum Claim {
     /// The host is split after its first label, so that the hosts which a wildcard matches are adjacent.
     Route {
         parent: String,
@@ -52,7 +52,7 @@ pub(crate) fn split_host(host: &str) -> (&str, &str) {
 
 /// The role of a release whose claims count. If two workloads have one claim, the earlier role gets the traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ClaimRole {
+pub enum ClaimRole {
     Target,
     /// The release that the target is replacing, and that a rollback would restore.
     Previous,
@@ -61,7 +61,7 @@ pub(crate) enum ClaimRole {
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct ClaimIndex {
+pub struct ClaimIndex {
     claimants: OrdMap<Claim, OrdSet<WorkloadKey>>,
     /// Workloads without claims have no entry.
     claims: OrdMap<WorkloadKey, BTreeSet<Claim>>,
@@ -98,7 +98,7 @@ impl ClaimIndex {
 
 impl State {
     /// Returns the releases whose routes and published ports belong to a workload, in the order of their roles.
-    pub(crate) fn claiming_releases<'s>(
+    pub fn claiming_releases<'s>(
         &'s self,
         workload: &'s Workload,
     ) -> impl Iterator<Item = (ClaimRole, &'s Arc<Release>)> + 's {
@@ -193,7 +193,7 @@ impl State {
     }
 
     /// Returns the workloads that have a domain or a published port.
-    pub(crate) fn claiming_workloads(&self) -> impl Iterator<Item = &Arc<Workload>> {
+    pub fn claiming_workloads(&self) -> impl Iterator<Item = &Arc<Workload>> {
         self.indexes
             .claims
             .claims

@@ -80,7 +80,7 @@ impl State {
 
     /// Returns the nodes on a server's host: those with its address, or else those with its name. The address comes
     /// first because hosts from one image often share a name.
-    pub(crate) fn nodes_of_server(&self, server: &ServerRow) -> Vec<&Node> {
+    pub fn nodes_of_server(&self, server: &ServerRow) -> Vec<&Node> {
         let nodes = || self.nodes.values().map(|node| &**node);
         let host = server.host();
         let at_address: Vec<&Node> = nodes()

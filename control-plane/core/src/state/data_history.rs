@@ -67,7 +67,7 @@ pub struct History<'a> {
 }
 
 impl Epoch {
-    pub(crate) fn new(began: Timestamp, volumes: Vec<Name>, cause: EpochCause) -> Epoch {
+    pub fn new(began: Timestamp, volumes: Vec<Name>, cause: EpochCause) -> Epoch {
         Epoch {
             began,
             volumes,
@@ -278,7 +278,7 @@ impl BackupRow {
     }
 
     /// Records an epoch, unless the row has it already or does not store its history yet.
-    pub(crate) fn begin_epoch(&mut self, epoch: Epoch) {
+    pub fn begin_epoch(&mut self, epoch: Epoch) {
         let Some(epochs) = self
             .epochs
             .as_mut()

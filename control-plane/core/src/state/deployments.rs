@@ -155,7 +155,7 @@ impl Deployment {
     }
 
     /// Returns the release that `reason` is about. The failure of a rollback replaces the failure that caused it.
-    pub(crate) fn release_of_reason(&self) -> u64 {
+    pub fn release_of_reason(&self) -> u64 {
         let has_failed_rollback =
             self.phase == DeploymentPhase::Failed && self.rollback_began_at().is_some();
         (self.from_release.filter(|_| has_failed_rollback)).unwrap_or(self.release)
@@ -213,7 +213,7 @@ pub struct Pause {
 }
 
 /// Returns whether replicas of the previous release may still be placed.
-pub(crate) fn keeps_previous_release(workload: &Workload, newest: &Deployment) -> bool {
+pub fn keeps_previous_release(workload: &Workload, newest: &Deployment) -> bool {
     let left_in_place =
         newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
     newest.from_release.is_some() && (newest.phase.is_forward() || left_in_place)

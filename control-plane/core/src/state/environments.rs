@@ -75,10 +75,7 @@ impl State {
     }
 
     /// Returns the deployment that was requested last or, if that only overtook a held one, the held one.
-    pub(crate) fn last_deployment<'s>(
-        &'s self,
-        key: &'s WorkloadKey,
-    ) -> Option<&'s Arc<Deployment>> {
+    pub fn last_deployment<'s>(&'s self, key: &'s WorkloadKey) -> Option<&'s Arc<Deployment>> {
         let mut history = self.deployments_of(key).rev();
         let last = history.next()?;
         if !matches!(last.phase, Succeeded | Superseded) {

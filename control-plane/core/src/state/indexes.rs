@@ -18,7 +18,7 @@ use super::{
 };
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Indexes {
+pub struct Indexes {
     /// Each workload's allocations, ordered by slot and then by age, since IDs sort by creation time.
     pub copies: OrdMap<WorkloadKey, OrdSet<(u32, AllocId)>>,
     pub on_node: OrdMap<NodeId, OrdSet<AllocId>>,
@@ -193,7 +193,7 @@ impl State {
     }
 
     /// Returns a node's allocated resources, or `None` if it has none.
-    pub(crate) fn allocated_on(&self, node: NodeId) -> Option<&Arc<AllocatedResources>> {
+    pub fn allocated_on(&self, node: NodeId) -> Option<&Arc<AllocatedResources>> {
         self.indexes.taken.get(&node)
     }
 
@@ -281,7 +281,7 @@ impl State {
     }
 
     /// Modifies an allocation. Every change must go through here to keep the resource indexes correct.
-    pub(crate) fn change_alloc(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc)) {
+    pub fn change_alloc(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc)) {
         let Some(row) = self.allocs.get_mut(&id) else {
             return;
         };
@@ -335,7 +335,7 @@ impl State {
         }
     }
 
-    pub(crate) fn insert_node(&mut self, node: Node) {
+    pub fn insert_node(&mut self, node: Node) {
         let id = node.id;
         let was_up = self.is_node_up(node.id);
         self.nodes.insert(id, Arc::new(node));
@@ -357,7 +357,7 @@ impl State {
     }
 
     /// Returns the HTTP and HTTPS ports for URLs: those of the first node that listens, preferring one that is up.
-    pub(crate) fn ingress_ports(&self) -> (Option<u16>, Option<u16>) {
+    pub fn ingress_ports(&self) -> (Option<u16>, Option<u16>) {
         let nodes = || {
             self.indexes
                 .listening

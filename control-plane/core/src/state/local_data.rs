@@ -175,7 +175,7 @@ impl State {
     }
 
     /// Returns the other workloads of the environment that can be tied, with their target specs.
-    pub(crate) fn tiable_neighbours<'s>(
+    pub fn tiable_neighbours<'s>(
         &'s self,
         key: &'s WorkloadKey,
     ) -> impl Iterator<Item = (&'s WorkloadKey, &'s WorkloadSpec)> + 's {

@@ -86,7 +86,7 @@ impl Node {
         self.maintenance_until(now).is_some()
     }
     /// Returns whether the node may be down without an alert. A drain that announced no time sets no limit.
-    pub(crate) fn may_be_down(&self, now: Timestamp) -> bool {
+    pub fn may_be_down(&self, now: Timestamp) -> bool {
         let is_unlimited = self.drain.as_ref().is_some_and(|d| d.absence.is_none());
         self.is_in_maintenance(now) || (self.is_drained() && is_unlimited)
     }

@@ -8,7 +8,7 @@ use optimus_common::model::notifications::{DroppedMessages, ReceiverSettings, Re
 use optimus_common::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{SecretKey, SecretScope, SecretVersion, WrappedDataKey};
+use super::{SecretKey, SecretScope, SecretVersion, State, WrappedDataKey};
 
 pub const RECEIVERS_MAX: usize = 50;
 
@@ -45,7 +45,7 @@ impl Receiver {
     }
 
     /// Returns whether the receiver gets the transition `number`, which led to `alert`.
-    pub(crate) fn accepts(&self, number: u64, alert: &Alert) -> bool {
+    pub fn accepts(&self, number: u64, alert: &Alert) -> bool {
         let is_routed = self.rerouted_after.is_none_or(|last| number > last) && self.wants(alert);
         is_routed
             || (alert.state == AlertState::Resolved && self.owed_resolutions.contains(&alert.id))
@@ -107,4 +107,18 @@ pub enum ReceiverChange {
         progress: ReceiverProgress,
         result: Option<DeliveryResult>,
     },
+}
+
+/// Returns the active alerts of a receiver that have had a transition.
+pub fn announced_alerts<'a>(
+    state: &'a State,
+    receiver: &'a Receiver,
+) -> impl Iterator<Item = &'a Alert> {
+    let announced = state
+        .alerts
+        .active
+        .values()
+        .filter(|row| row.announced.is_some())
+        .map(|row| &row.alert);
+    announced.filter(|alert| alert.state != AlertState::Pending && receiver.wants(alert))
 }

@@ -63,7 +63,7 @@ impl Release {
         Layers::new(&self.spec, self.overrides.as_deref())
     }
 
-    pub(crate) fn cause(&self) -> Cause {
+    pub fn cause(&self) -> Cause {
         self.overrides
             .as_ref()
             .map_or(Cause::File, |overrides| overrides.cause)
@@ -82,7 +82,7 @@ impl Release {
 
 impl State {
     /// Returns the target release or, if no release has been admitted yet, the newest one.
-    pub(crate) fn configured_release(&self, key: &WorkloadKey) -> Option<&Arc<Release>> {
+    pub fn configured_release(&self, key: &WorkloadKey) -> Option<&Arc<Release>> {
         let workload = self.workload(key)?;
         let target = self.release(key, workload.release)?;
         if target.held && workload.deployment.is_none() {
@@ -93,7 +93,7 @@ impl State {
 
     /// Returns the release that waits for its build, an approval or the end of a freeze. A held rollback does not
     /// count, because it restores its release exactly.
-    pub(crate) fn pending_release(&self, key: &WorkloadKey) -> Option<&Arc<Release>> {
+    pub fn pending_release(&self, key: &WorkloadKey) -> Option<&Arc<Release>> {
         let held = self.held_deployment(self.workload(key)?)?;
         self.release(key, held.release)
             .filter(|_| held.trigger != DeploymentTrigger::Rollback)

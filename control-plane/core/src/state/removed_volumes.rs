@@ -37,7 +37,7 @@ impl RecoveryPoint {
 impl BackupRow {
     /// Returns the row after the removal of a volume, or `None` if no backup can have that volume. `was_mounted` decides
     /// that for dumps.
-    pub(crate) fn with_removed_volume(
+    pub fn with_removed_volume(
         &self,
         volume: &Name,
         at: Timestamp,

@@ -159,11 +159,7 @@ impl State {
     }
 
     /// Reports another workload that keeps the spec off one of its volumes until a user acts.
-    pub(crate) fn volume_conflict_reason(
-        &self,
-        key: &WorkloadKey,
-        spec: &WorkloadSpec,
-    ) -> Option<Reason> {
+    pub fn volume_conflict_reason(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Option<Reason> {
         let what = VolumeKey::all_of(key, spec).find_map(|volume| {
             let name = &volume.name;
             let conflicts = |other: &WorkloadSpec| {

@@ -35,7 +35,7 @@ impl VolumeKey {
     }
 
     /// Returns the volume that holds the data of the database `key`.
-    pub(crate) fn of_database(key: &WorkloadKey) -> Option<VolumeKey> {
+    pub fn of_database(key: &WorkloadKey) -> Option<VolumeKey> {
         Some(VolumeKey {
             project: key.project.clone(),
             environment: key.environment.clone(),

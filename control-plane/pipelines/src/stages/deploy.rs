@@ -9,7 +9,8 @@ use optimus_core::pipelines::outcome::late_failure;
 use optimus_core::state::{
     ApplyResult, Deployment, DeploymentTrigger, Release, SecretKey, StageRecord, StageStep, State,
 };
-use optimus_core::{ingress, problems, settings, view};
+use optimus_core::{ingress, settings};
+use optimus_insight::{problems, view};
 
 use super::context::{Stage, StageError, StageResult};
 use super::{deploy_jobs, first_visit, job_spec, rollback, source, unsaved_files};

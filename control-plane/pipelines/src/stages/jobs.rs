@@ -14,7 +14,8 @@ use optimus_core::pipelines::runs_with_expired_jobs;
 use optimus_core::state::{
     PipelineChange, PipelineRun, SecretKey, StageRecord, StageStep, State, Workload, is_unbuilt,
 };
-use optimus_core::{build_variables, endpoints, ingress, view};
+use optimus_core::{build_variables, endpoints, ingress};
+use optimus_insight::view;
 
 use super::context::{self, Stage, StageError, StageResult, job_environment};
 use super::{deploy, job_spec, site_access, source};

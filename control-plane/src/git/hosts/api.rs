@@ -3,7 +3,7 @@
 use http::Method;
 use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
-use optimus_core::notifications::text::one_line;
+use optimus_insight::notifications::text::one_line;
 use serde_json::{Value, json};
 
 use super::PullRequest;

@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
-use optimus_core::notifications::text::one_line;
+use optimus_insight::notifications::text::one_line;
 use ring::hmac;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};

@@ -1,7 +1,7 @@
 //! Reads pull requests and merge requests from webhook payloads and API responses.
 
 use optimus_common::model::pipelines::GitHostKind;
-use optimus_core::notifications::text::one_line;
+use optimus_insight::notifications::text::one_line;
 use serde_json::Value;
 
 use crate::git::is_commit_id;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::header::{ACCEPT, AUTHORIZATION, LINK, RETRY_AFTER};
 use http::{HeaderValue, Method, StatusCode};
 use optimus_common::model::pipelines::GitHostKind;
-use optimus_core::notifications::text::one_line;
+use optimus_insight::notifications::text::one_line;
 use reqwest::{Client, redirect};
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use optimus_common::model::alerts::Alert;
 use optimus_common::{ClusterId, Span, Timestamp};
-use optimus_core::notifications::text;
+use optimus_insight::notifications::text;
 use reqwest::Url;
 use serde_json::{Value, json};
 

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use optimus_common::Name;
 use optimus_common::model::notifications::{HEARTBEAT_INTERVAL_DEFAULT, ReceiverKind};
-use optimus_core::notifications::announced_alerts;
-use optimus_core::notifications::queue::{Next, Notification, Queue};
+use optimus_core::state::announced_alerts;
 use optimus_core::state::{
     Command, DeliveryResult, Receiver, ReceiverChange, ReceiverProgress, State, WEBHOOK_ERROR_MAX,
 };
+use optimus_insight::notifications::queue::{Next, Notification, Queue};
 
 use self::send::Delivery;
 use super::delivery::outcome::{BACKOFF_MIN, DeliveryError};
@@ -248,7 +248,8 @@ async fn back_off(
     delivery.backoff = error.backoff(delivery.backoff);
     delivery.not_before = store.env.clock.monotonic() + delivery.backoff;
     // Shorten the reason as it will be stored, so that an unchanged one is recognised.
-    let reason = optimus_core::notifications::text::one_line(&error.to_string(), WEBHOOK_ERROR_MAX);
+    let reason =
+        optimus_insight::notifications::text::one_line(&error.to_string(), WEBHOOK_ERROR_MAX);
     if row
         .failing
         .as_ref()

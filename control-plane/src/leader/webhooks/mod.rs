@@ -15,7 +15,7 @@ use optimus_api_types::v1::Event;
 use optimus_common::model::webhooks::WebhookFormat;
 use optimus_common::{Name, workload_text};
 use optimus_core::state::{Command, EVENTS_KEPT, Feature, State, Webhook, WebhookChange};
-use optimus_core::view;
+use optimus_insight::view;
 
 pub use send::{WebhookSender, host};
 

@@ -11,8 +11,8 @@ use optimus_api_types::webhooks::{WebhookBody, WebhookRequest};
 use optimus_common::model::webhooks::WebhookFormat;
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Timestamp};
-use optimus_core::notifications::text::{DISCORD_MAX, defuse_mentions, one_line};
 use optimus_core::state::{SecretKey, SecretVersion, State, Webhook};
+use optimus_insight::notifications::text::{DISCORD_MAX, defuse_mentions, one_line};
 use reqwest::{Client, RequestBuilder, Url, redirect};
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,11 @@
 //! Stopped backups, and the facts that the checks of stored changes need.
 
 use optimus_common::{DeploymentId, RunId};
+use optimus_core::backups;
 use optimus_core::state::{
     BackupOutcome, BackupStep, BackupTask, Command, Feature, Proposal, State, Trigger,
 };
-use optimus_core::{backups, view};
+use optimus_insight::view;
 use uuid::Uuid;
 
 use super::commands::{program, rollback_action};

@@ -6,12 +6,12 @@ use optimus_common::gauge::{Gauge, Gauges};
 use optimus_common::protocol::Phase;
 use optimus_common::routing::RequestCounts;
 use optimus_common::{AllocId, Span, Timestamp};
-use optimus_core::alerts::AlertEvaluator;
 use optimus_core::deployments::{ErrorWatch, LeaderObservations};
 use optimus_core::observation::{OBSERVATION_INTERVAL, Observation};
 use optimus_core::reconciler::{self, WorkloadTracker};
 use optimus_core::request_failures::{RequestWindows, Responses};
 use optimus_core::state::{Command, Plan};
+use optimus_insight::alerts::AlertEvaluator;
 
 use super::{Bug, FastDriver, NODE, key, next_id};
 use crate::model::App;

@@ -1,10 +1,10 @@
 //! Reads from the state what the CLI and the application would show to a user.
 
 use optimus_common::model::deployments::DeploymentPhase;
-use optimus_core::diagnosis::{self, Case};
-use optimus_core::problems::Health;
 use optimus_core::routing_table;
 use optimus_core::state::{AlertSubject, Deployment, RunPhase};
+use optimus_insight::diagnosis::{self, Case};
+use optimus_insight::problems::Health;
 
 use super::commands::program;
 use super::{FastDriver, START, key};

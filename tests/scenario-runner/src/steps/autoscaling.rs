@@ -3,8 +3,9 @@
 use anyhow::{Context, bail};
 use optimus_common::gauge::Finite;
 use optimus_common::spec::{Autoscale, ScaleSchedule, WorkloadSpec};
+use optimus_core::autoscaler;
 use optimus_core::state::Command;
-use optimus_core::{autoscaler, view};
+use optimus_insight::view;
 
 use super::super::load::Load;
 use super::super::parse::expect_contains;

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use optimus_api_types::v1::Deployment;
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::super::parse::{expect_contains, expect_eq};
 use super::super::world::{World, key};

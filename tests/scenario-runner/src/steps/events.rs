@@ -1,7 +1,7 @@
 //! Steps that check recorded events.
 
 use anyhow::ensure;
-use optimus_core::view;
+use optimus_insight::view;
 
 use super::super::parse::expect_eq;
 use super::super::world::World;

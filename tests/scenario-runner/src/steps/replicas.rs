@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, ensure};
-use optimus_core::{reconciler, view};
+use optimus_core::reconciler;
+use optimus_insight::view;
 
 use super::super::parse::{expect_contains, expect_eq};
 use super::super::world::{key, parse_slot};

@@ -7,8 +7,9 @@ use anyhow::{Context, bail};
 use optimus_common::ids::RequestId;
 use optimus_common::spec::*;
 use optimus_common::{Bytes, DeploymentId, Millicores, Name, Span};
+use optimus_core::reconciler;
 use optimus_core::state::{Command, DeployItem, Proposal};
-use optimus_core::{reconciler, view};
+use optimus_insight::view;
 use uuid::Uuid;
 
 use super::super::parse::{expect_contains, expect_eq};
@@ -234,7 +235,7 @@ const STEPS: &[StepDef] = &[
         help: "the one line about the whole cluster",
         run: |world, args| {
             let status = view::status(
-                &optimus_core::problems::Health::new(&world.state, None, world.now),
+                &optimus_insight::problems::Health::new(&world.state, None, world.now),
                 None,
                 0,
                 1,

@@ -1,5 +1,5 @@
 //! I9: no plan reduces the serving replicas of a service below its required minimum. The rule is that of
-//! `core/src/tests/rollouts.rs`, where a plan is applied to the state it was computed from. Here the state can change
+//! `tests/decisions/src/rollouts.rs`, where a plan is applied to the state it was computed from. Here the state can change
 //! in between.
 
 use std::collections::{BTreeMap, BTreeSet};

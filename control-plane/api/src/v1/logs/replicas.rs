@@ -17,7 +17,7 @@ use optimus_common::{AllocId, Timestamp};
 use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls};
 use optimus_control_plane::store::Store;
 use optimus_core::state::Alloc;
-use optimus_core::view;
+use optimus_insight::view;
 use optimus_logs::SourceId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};

@@ -15,12 +15,13 @@ use optimus_control_plane::git::hosts::HostApi;
 use optimus_control_plane::git::{
     DeployKey, Git, GitError, Remote, RemoteUrl, generate_webhook_secret,
 };
+use optimus_core::ingress;
 use optimus_core::pipelines::authority::{excluded_branch_warning, widened_access};
 use optimus_core::state::{
     ApplyResult, Command, EnvironmentKey, PipelineChange, Repository, RepositoryCredentials,
     RepositorySecret, SecretVersion, State, WrappedDataKey,
 };
-use optimus_core::{ingress, view};
+use optimus_insight::view;
 use tokio::time::Instant;
 
 use super::{

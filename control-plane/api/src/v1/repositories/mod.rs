@@ -15,7 +15,7 @@ use optimus_common::Name;
 use optimus_common::reason::code;
 use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_core::state::{self, Command, PipelineChange, State};
-use optimus_core::view;
+use optimus_insight::view;
 use serde::Deserialize;
 use tokio::time::Instant;
 use utoipa::IntoParams;

@@ -16,7 +16,7 @@ use optimus_common::backup::Finding;
 use optimus_common::injected_bugs::is_injected;
 use optimus_common::spec::ContinuousDatabase;
 use optimus_common::{Timestamp, WorkloadKey};
-pub(crate) use recovery::complete_until;
+pub use recovery::complete_until;
 pub use recovery::{Candidate, Outage, plan_recovery};
 pub use restore::{Refusal, RestorePlan, describe_removal, find_backup, plan_restore, replays_wal};
 

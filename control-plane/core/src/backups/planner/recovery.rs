@@ -153,7 +153,7 @@ fn is_archiving(state: &State, key: &WorkloadKey) -> bool {
 }
 
 /// Returns the time up to which a backup and its WAL are known to have all changes.
-pub(crate) fn complete_until(
+pub fn complete_until(
     state: &State,
     owner: &WorkloadKey,
     row: &BackupRow,

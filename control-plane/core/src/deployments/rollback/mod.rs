@@ -13,8 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use optimus_common::spec::Kind;
 use optimus_common::{Reason, WorkloadKey};
 
+pub(crate) use self::report::held_with;
+pub use self::report::not_returned_with;
 pub use self::report::partly_deployed;
-pub(crate) use self::report::{held_with, not_returned_with, returned_with, rolled_back_with};
+pub use self::report::returned_with;
+pub use self::report::rolled_back_with;
 pub(crate) use self::targets::{
     Symptom, earlier_baseline, previous_release, release_before, rollout_fallback,
 };

@@ -26,7 +26,7 @@ fn awaits_backup(state: &State, key: &WorkloadKey) -> bool {
 }
 
 /// Returns the workloads that a failed or aborted deployment takes along.
-pub(crate) fn rolled_back_with<'s>(state: &'s State, deployment: &'s Deployment) -> Vec<&'s str> {
+pub fn rolled_back_with<'s>(state: &'s State, deployment: &'s Deployment) -> Vec<&'s str> {
     followers(state, deployment)
         .filter(|(_, follower)| follower.left_alone.is_none())
         .map(|(row, _)| row.key.workload.as_str())
@@ -34,7 +34,7 @@ pub(crate) fn rolled_back_with<'s>(state: &'s State, deployment: &'s Deployment)
 }
 
 /// Returns those of [`rolled_back_with`] that have returned, or are on their way.
-pub(crate) fn returned_with<'s>(state: &'s State, deployment: &'s Deployment) -> Vec<&'s str> {
+pub fn returned_with<'s>(state: &'s State, deployment: &'s Deployment) -> Vec<&'s str> {
     followers(state, deployment)
         .filter(|(row, follower)| {
             follower.left_alone.is_none() && delay(state, row, *follower).is_none()
@@ -44,7 +44,7 @@ pub(crate) fn returned_with<'s>(state: &'s State, deployment: &'s Deployment) ->
 }
 
 /// Describes each workload that has not returned with a failed or aborted deployment.
-pub(crate) fn not_returned_with(state: &State, deployment: &Deployment) -> Vec<String> {
+pub fn not_returned_with(state: &State, deployment: &Deployment) -> Vec<String> {
     let notes = followers(state, deployment).filter_map(|(row, follower)| {
         let name = &row.key.workload;
         let Some(reason) = follower.left_alone else {

@@ -276,7 +276,7 @@ impl State {
     }
 
     /// Returns whether the current code of two workloads was deployed for each other.
-    pub(crate) fn are_deployed_together(&self, one: &WorkloadKey, other: &WorkloadKey) -> bool {
+    pub fn are_deployed_together(&self, one: &WorkloadKey, other: &WorkloadKey) -> bool {
         let member = |key: &WorkloadKey| {
             let unit = self.unit_of(key, self.workload(key)?.release)?;
             Some((unit, self.member(key, unit)))

@@ -9,7 +9,7 @@ use crate::state::{JobRun, RunPhase, State};
 
 impl State {
     /// Returns the failed run of a job's release that runs on deploy, unless another run of it has succeeded.
-    pub(crate) fn failed_deploy_run<'s>(
+    pub fn failed_deploy_run<'s>(
         &'s self,
         key: &'s WorkloadKey,
         release: u64,
@@ -22,7 +22,7 @@ impl State {
     }
 
     /// Returns whether a member failed on its own, and did not just follow another or a user's request.
-    pub(crate) fn is_at_fault(&self, key: &WorkloadKey, member: &Member) -> bool {
+    pub fn is_at_fault(&self, key: &WorkloadKey, member: &Member) -> bool {
         use MemberOutcome::{Failed, RolledBack, RollingBack};
         let is_rejected =
             (self.release_record(key, member.after)).is_some_and(|it| it.is_rejected());
@@ -36,7 +36,7 @@ impl State {
     }
 
     /// Returns whether a release has what a member changed: the code of a deploy, or the values of an edit or a rotation.
-    pub(crate) fn is_in_effect(&self, key: &WorkloadKey, member: &Member, release: u64) -> bool {
+    pub fn is_in_effect(&self, key: &WorkloadKey, member: &Member, release: u64) -> bool {
         let has_values = || {
             let before = self.release(key, member.before?)?;
             let (after, now) = (

@@ -69,7 +69,7 @@ impl Change {
 
 impl State {
     /// Says that a change has failed in a workload, and what is live. A job is never live, so a service stands in for it.
-    pub(crate) fn describe_failure(&self, failed: &WorkloadKey, number: u64) -> Option<String> {
+    pub fn describe_failure(&self, failed: &WorkloadKey, number: u64) -> Option<String> {
         let is_job = |key: &WorkloadKey| self.job(key).is_some();
         let mut others = self
             .members(&EnvironmentKey::for_workload(failed), number)
@@ -102,7 +102,7 @@ impl State {
 
 impl PipelineRun {
     /// Describes a run that failed although none of its workloads did.
-    pub(crate) fn alerted_failure(&self, has_deployed: bool) -> Option<AlertedChange> {
+    pub fn alerted_failure(&self, has_deployed: bool) -> Option<AlertedChange> {
         let commit = self.commit.as_ref()?;
         let (what, author) = (commit_label(commit), quote(&commit.author));
         let outcome = if has_deployed {
@@ -118,7 +118,7 @@ impl PipelineRun {
 }
 
 impl EnvironmentKey {
-    pub(crate) fn alerted_change(&self, number: u64, text: &str) -> AlertedChange {
+    pub fn alerted_change(&self, number: u64, text: &str) -> AlertedChange {
         AlertedChange {
             id: format!("{}/{}#{number}", self.project, self.environment),
             title: format!("{}/{}: {text}", self.project, self.environment),

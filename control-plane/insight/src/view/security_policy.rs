@@ -1,0 +1,46 @@
+//! Lists the workloads that violate their project's security policy.
+
+use std::collections::BTreeSet;
+
+use optimus_api_types::security_policy::{SecurityPolicyStatus, SecurityViolation};
+use optimus_common::Name;
+use optimus_core::state::{PolicyViolation, State};
+
+/// Maximum number of violations listed.
+const VIOLATIONS_MAX: usize = 1000;
+
+/// Returns a project's policy, with the violations of each release that is current or still has a replica.
+pub fn security_policy(state: &State, project: &Name) -> SecurityPolicyStatus {
+    let mut violations = Vec::new();
+    for row in state
+        .workloads
+        .values()
+        .filter(|row| row.key.project == *project)
+    {
+        let live = state.allocs_of(&row.key).filter(|alloc| !alloc.has_ended());
+        let numbers: BTreeSet<u64> = live
+            .map(|alloc| alloc.release)
+            .chain([row.release])
+            .collect();
+        for release in numbers
+            .into_iter()
+            .filter_map(|number| state.release(&row.key, number))
+        {
+            let found = state.policy_violations(project, &release.spec);
+            violations.extend(found.into_iter().map(|violation| SecurityViolation {
+                key: row.key.clone(),
+                release: release.number,
+                confirmed: violation != PolicyViolation::UnverifiedUser,
+                message: violation.to_string(),
+            }));
+        }
+    }
+    let violations_total = violations.len() as u32;
+    violations.truncate(VIOLATIONS_MAX);
+    SecurityPolicyStatus {
+        project: project.clone(),
+        policy: state.security_policy(project),
+        violations,
+        violations_total,
+    }
+}

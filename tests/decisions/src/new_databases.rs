@@ -1,0 +1,196 @@
+//! Restores that create a database: it never starts without its data, and success means that it runs.
+
+use optimus_common::RunId;
+use optimus_common::spec::database::RESTORE_AS_ATTRIBUTE;
+use optimus_common::spec::{ParseContext, parse_toml};
+use optimus_core::backups::{self, new_database};
+
+use super::backup_destinations::host;
+use super::databases::{deploy, support_databases};
+use super::overrides::{as_user, protect};
+use super::*;
+
+const SOURCE: &str = "[database.db]\nengine = 'postgres'\nversion = 17\n";
+const COPY: &str = "[database.old]\nengine = 'postgres'\nversion = 17\n";
+
+/// Runs `db` with a backup, and has `ana` request a restore as `old`. Returns when the agent is working on it.
+fn restoring() -> (World, Arc<BackupRun>) {
+    let mut world = World::new(1);
+    support_databases(&mut world, 0, &["process"]);
+    deploy(&mut world, SOURCE).unwrap();
+    world.settle_backups(|_| false);
+    let context = ParseContext {
+        default_project: Some(key("old").project),
+        base_dir: "/".into(),
+        environment: Some(key("old").environment),
+    };
+    let mut parsed = parse_toml("", COPY, &context).unwrap().spec.workloads;
+    let step = BackupStep::RestoreAs {
+        id: RunId(world.next_id()),
+        task: BackupTask::Restore {
+            snapshot: world.row().points[0].snapshot.clone(),
+            paths: vec![],
+            in_place: false,
+            until: None,
+            into: None,
+            on: None,
+        },
+        database: NewDatabase {
+            key: key("old"),
+            spec: Arc::new(parsed.remove(&key("old").workload).unwrap()),
+            deployment: DeploymentId(world.next_id()),
+            requested_by: None,
+        },
+    };
+    let command = Command::Backup {
+        key: key("db"),
+        step,
+    };
+    assert_eq!(world.state.secrets_to_generate(&command).len(), 1);
+    world.state.assume_generated_secrets(&command, world.now);
+    let result = as_user(&mut world, "ana", command);
+    assert!(matches!(result, ApplyResult::Done { .. }), "{result:?}");
+    decide(&mut world);
+    let run = world.row().runs.last().unwrap().clone();
+    assert_eq!(run.phase, BackupPhase::Working);
+    (world, run)
+}
+
+fn decide(world: &mut World) {
+    for (key, step) in backups::decide(&world.state, world.now, &mut || DeploymentId(id(9))).steps {
+        world.apply(Command::Backup { key, step });
+    }
+}
+
+fn report(world: &mut World, run: &BackupRun, outcome: BackupResult) {
+    let step = BackupStep::End {
+        number: run.number,
+        outcome,
+        start: None,
+    };
+    world.apply(Command::Backup {
+        key: key("db"),
+        step,
+    });
+}
+
+fn after(world: &mut World, seconds: u64, run: &BackupRun) -> Arc<BackupRun> {
+    world.run(seconds);
+    decide(world);
+    world.row().run(run.number).unwrap().clone()
+}
+
+#[test]
+fn database_exists_only_after_its_data_and_succeeds_only_when_ready() {
+    let (mut world, run) = restoring();
+    assert!(world.state.workload(&key("old")).is_none());
+    assert!(
+        deploy(&mut world, COPY)
+            .unwrap_err()
+            .contains("a restore is creating")
+    );
+
+    // The second report comes from a leader that missed the acknowledgement.
+    for _ in 0..2 {
+        report(&mut world, &run, Ok(BackupOutcome::default()));
+        assert_eq!(
+            world.row().run(run.number).unwrap().phase,
+            BackupPhase::Starting
+        );
+    }
+    world.request_backup();
+    decide(&mut world);
+    assert_eq!(
+        world.row().runs.last().unwrap().phase,
+        BackupPhase::Working,
+        "the source must not wait"
+    );
+
+    assert_eq!(after(&mut world, 30, &run).phase, BackupPhase::Succeeded);
+    let volumes: Vec<_> = world
+        .state
+        .volumes
+        .keys()
+        .map(|key| key.name.as_str())
+        .collect();
+    assert_eq!(volumes, ["db-data", "old-data"]);
+    assert_eq!(world.row().last_restore(), None);
+}
+
+#[test]
+fn failed_restore_creates_nothing() {
+    let (mut world, run) = restoring();
+    report(&mut world, &run, Err("the disk is full".into()));
+    assert_eq!(after(&mut world, 30, &run).phase, BackupPhase::Failed);
+    assert!(new_database::check_name(&world.state, &key("old")).is_ok());
+}
+
+#[test]
+fn database_that_does_not_start_fails_the_restore() {
+    let (mut world, run) = restoring();
+    world.behaviour.insert(1, Behaviour::Crashes);
+    report(&mut world, &run, Ok(BackupOutcome::default()));
+    let ended = after(&mut world, 700, &run);
+    assert_eq!(ended.phase, BackupPhase::Failed);
+    assert!(ended.message.contains("did not start"), "{ended:?}");
+}
+
+#[test]
+fn protected_environment_holds_the_database_for_another_approver() {
+    let (mut world, run) = restoring();
+    protect(&mut world, true);
+    report(&mut world, &run, Ok(BackupOutcome::default()));
+    let ended = after(&mut world, 30, &run);
+    assert!(ended.message.contains("is not running yet"), "{ended:?}");
+    for (user, replicas) in [("ana", 0), ("bo", 1)] {
+        let command = Command::ControlDeployment {
+            key: key("old"),
+            action: DeploymentAction::Approve { by: user.into() },
+            reason: None,
+            deployment: DeploymentId(world.next_id()),
+        };
+        as_user(&mut world, user, command);
+        world.run(30);
+        assert_eq!(world.ready("old"), replicas, "{user}");
+    }
+}
+
+#[test]
+fn older_agent_never_gets_the_request() {
+    let (mut world, run) = restoring();
+    assert!(new_database::volume_for_agent(&world.state, &run, host(0)).is_err());
+    let mut facts = world.state.nodes[&host(0)].facts.clone();
+    facts
+        .attributes
+        .insert(RESTORE_AS_ATTRIBUTE.into(), "1".into());
+    world.apply(Command::NodeUp {
+        node: host(0),
+        facts,
+    });
+    let volume = new_database::volume_for_agent(&world.state, &run, host(0));
+    assert_eq!(volume, Ok(Name::new("old-data").ok()));
+}
+
+#[test]
+fn data_of_another_version_is_kept_for_a_matching_database() {
+    let restore = |version: u32| {
+        let (mut world, run) = restoring();
+        let outcome = BackupOutcome {
+            message: format!("as old-data in /volumes (written by postgres {version})"),
+            ..BackupOutcome::default()
+        };
+        report(&mut world, &run, Ok(outcome));
+        let run = world.row().run(run.number).unwrap().clone();
+        (world, run)
+    };
+    assert_eq!(restore(17).1.phase, BackupPhase::Starting);
+
+    let (mut world, run) = restore(15);
+    assert_eq!(run.phase, BackupPhase::Failed);
+    let command = "optimus db create old --engine postgres --version 15";
+    assert!(run.message.contains(command), "{}", run.message);
+    assert!(world.state.workload(&key("old")).is_none());
+    let volume = VolumeKey::of_database(&key("old")).unwrap();
+    assert!(world.state.volumes.contains_key(&volume));
+    deploy(&mut world, &COPY.replace("17", "15")).unwrap();
+}
