@@ -104,6 +104,10 @@ fn check(sandbox: &Sandbox, number: usize, case: &Case) -> Result<(), String> {
     let (code, mut rows) = deploy(&case.file);
     // This progress line appears only if no other case has uploaded the same files.
     rows.retain(|row| !row.starts_with("uploaded "));
+    // A busy server causes this notice, which takes two rows.
+    while let Some(first) = rows.iter().position(|row| row.contains(" to respond to ")) {
+        rows.drain(first..first + 2);
+    }
     // Replicas that keep crashing would slow the other cases down.
     for workload in ["web", "worker", "beat"] {
         if case.file.contains(&format!("[service.{workload}]")) {
