@@ -1,17 +1,18 @@
 #!/usr/bin/env python3
-"""Checks that a database backup and the WAL of a release restore to a point in time after an upgrade.
+"""Checks that a database backup and the WAL of a release restore to a point in time after an upgrade, and on a new cluster.
 
   old_backups.py RELEASED BINARIES
 """
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 sys.dont_write_bytecode = True
 import crm  # noqa: E402
-from hosts import Host, sandbox, until  # noqa: E402
+from hosts import ROOT, Host, sandbox, until  # noqa: E402
 
 DATABASE = "crm/prod/db"
 PREVIEW = f"{crm.ENVIRONMENT}/workloads/db:preview-restore"
@@ -60,17 +61,30 @@ def check_released_cli(host: Host, released: Path, time: str, rows: str) -> None
     assert read_rows(host) == rows
 
 
+def start_cluster(hosts: list[Host], binaries: Path) -> Host:
+    host = Host(len(hosts) + 1, binaries)
+    hosts.append(host)
+    host.start("server")
+    crm.configure_agent(host)
+    host.start("agent", "--join", host.cli("nodes", "join-token").strip())
+    until("the node is up", lambda: host.is_up(host.name))
+    return host
+
+
+def copy_backups(host: Host) -> Path:
+    """Copies the node's repositories, with all WAL up to now."""
+    segment = sql(host, "select pg_walfile_name(pg_switch_wal())")
+    until("the WAL is archived", lambda: sql(host, "select last_archived_wal from pg_stat_archiver") >= segment)
+    return Path(shutil.copytree(host.dir / "agent/backups", ROOT / "offsite"))
+
+
 def main() -> None:
     if len(sys.argv) != 3:
         sys.exit(__doc__)
     released, binaries = (Path(arg).resolve() for arg in sys.argv[1:])
     with sandbox(binaries) as hosts:
-        host = Host(1, released)
-        hosts.append(host)
-        host.start("server")
-        crm.configure_agent(host)
-        host.start("agent", "--join", host.cli("nodes", "join-token").strip())
-        until("the node is up", lambda: host.is_up(host.name))
+        host = start_cluster(hosts, released)
+        recovery_key = host.cli("backup", "keys", "create")
         create_database(host)
         host.cli("backup", "run", DATABASE)
         sql(host, "create database reports")
@@ -82,6 +96,7 @@ def main() -> None:
         sql(host, "insert into events values (3)", "reports")
         second = moment(host)
         sql(host, "drop database reports")
+        offsite = copy_backups(host)
 
         host.install(binaries)
         for role in ("server", "agent"):
@@ -93,6 +108,12 @@ def main() -> None:
         print("the release's backup restores to a point in time")
         check_released_cli(host, released, second, "1 3")
         print("the release's CLI recovers a removed database")
+
+        new = start_cluster(hosts, binaries)
+        new.cli("backup", "attach", offsite, "--node", new.name, stdin=recovery_key)
+        create_database(new)
+        expect_restore(new, second, "1 3")
+        print("the release's backup restores to a point in time on a new cluster")
 
 
 main()
