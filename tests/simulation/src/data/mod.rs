@@ -34,19 +34,36 @@ pub struct Outcome {
     pub violation: Option<Violation>,
     /// The situations that occurred.
     pub reached: BTreeSet<&'static str>,
+    /// The `Write` actions whose rows are in the first volume at the end. The first has the number 1.
+    pub writes: Vec<u32>,
+    /// The name of the node that has the volumes at the end.
+    pub node: String,
 }
 
 /// Runs a script to its end or its first violation.
 pub fn run(script: &Script) -> Outcome {
     let mut cluster = cluster::Cluster::new(script.setup);
+    let mut written = vec![];
     for action in &script.actions {
+        written.extend((*action == Action::Write).then(|| cluster.storage.counter + 1));
         cluster.perform(*action);
         cluster.check();
         if cluster.violation.is_some() {
             break;
         }
     }
+    let head = cluster.head();
+    let rows = storage::rows_of(&head, &cluster.storage.names[0]);
+    let kept = (1..)
+        .zip(written)
+        .filter(|(_, number)| rows.iter().any(|row| row.number == *number));
     Outcome {
+        writes: kept.map(|(write, _)| write).collect(),
+        node: cluster
+            .world
+            .state
+            .volume_node_name(cluster.node())
+            .to_string(),
         violation: cluster.violation,
         reached: cluster.reached,
     }

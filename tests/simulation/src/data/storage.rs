@@ -50,7 +50,7 @@ pub struct Storage {
     pub known_corrupt: BTreeSet<Repository>,
     /// The snapshots after which a read has found a gap, until a read of their WAL succeeds.
     pub known_gaps: BTreeSet<String>,
-    counter: u32,
+    pub counter: u32,
 }
 
 pub fn repository(node: NodeId, to: Option<&String>) -> Repository {

@@ -28,25 +28,6 @@ fn move_at_a_gap_changes_nothing_and_then_uses_the_intact_copy() {
 }
 
 #[test]
-fn move_announces_a_gap_in_every_destination_before_it_loses_data() {
-    let mut cluster = Cluster::start("");
-    let lost = cluster.archive_rows_and_wait();
-    cluster.lose_host();
-    for file in lost {
-        fs::remove_file(file).unwrap();
-        cluster.run(MOVE).expect(1);
-    }
-    let moved = cluster.run(MOVE).expect(0).stderr;
-    assert!(moved.contains("which has a gap"), "{moved}");
-    let result = moved.lines().last().unwrap();
-    assert!(
-        result.contains("the data of db is from") && result.contains("a gap in its WAL"),
-        "{moved}"
-    );
-    assert_eq!(cluster.rows(), "1");
-}
-
-#[test]
 fn move_passes_over_a_corrupt_file_by_way_of_the_copy() {
     let mut cluster = Cluster::start("");
     let [in_vault, _] = cluster.archive_row();
@@ -55,19 +36,6 @@ fn move_passes_over_a_corrupt_file_by_way_of_the_copy() {
     cluster.run(MOVE).expect(1);
     cluster.run(MOVE).expect(0);
     assert_eq!(cluster.rows(), "1");
-}
-
-#[test]
-fn failover_at_a_gap_continues_with_the_intact_copy() {
-    let mut cluster = Cluster::start(", rpo = '1m', failover_after = '10s'");
-    let [first, _] = cluster.archive_row();
-    cluster.archive_row();
-    // The backup alone must no longer meet the RPO.
-    std::thread::sleep(std::time::Duration::from_secs(60));
-    fs::remove_file(first).unwrap();
-    cluster.lose_host();
-    cluster.wait_for_failover();
-    assert_eq!(cluster.rows(), "2");
 }
 
 #[test]
@@ -370,24 +338,6 @@ fn move_back_ignores_what_a_stale_replica_has_archived_on_that_node() {
 }
 
 #[test]
-fn gap_after_a_move_does_not_lead_to_a_backup_from_before_it() {
-    let mut cluster = Cluster::start("");
-    let lost = cluster.lose_host();
-    let started_at = cluster::now();
-    cluster.run(MOVE).expect(0);
-    cluster.host = "new";
-    cluster.back_up_after_start(started_at);
-    cluster.bring_back(lost);
-    let [in_vault, _] = cluster.archive_rows_and_wait();
-    cluster.lose_host();
-    fs::remove_file(in_vault).unwrap();
-    let command = "volume move shop/prod/data --to old --from-backup --yes";
-    cluster.run(command).expect(1);
-    cluster.run(command).expect(0);
-    assert_eq!(cluster.sql("old", "select count(*) from notes"), "1");
-}
-
-#[test]
 fn database_that_returns_to_a_node_does_not_continue_its_old_file() {
     for flag in ["", "--adopt"] {
         let mut cluster = Cluster::start("");
@@ -406,20 +356,6 @@ fn database_that_returns_to_a_node_does_not_continue_its_old_file() {
             );
         }
     }
-}
-
-#[test]
-fn gap_that_a_move_found_is_followed_by_a_backup_when_the_node_returns() {
-    let mut cluster = Cluster::start("");
-    let [in_vault, _] = cluster.archive_row();
-    let lost = cluster.lose_host();
-    fs::write(in_vault, "corrupt").unwrap();
-    cluster.run(MOVE).expect(1);
-    cluster.bring_back(lost);
-    wait_for("the primary destination to be up to date", || {
-        let item = &cluster.run("backup --json").expect(0).json()["items"][0];
-        (item["wal_destinations"][0]["up_to_date"] == true).then_some(())
-    });
 }
 
 #[test]

@@ -3,10 +3,11 @@
 //! `scripts/test simulation` also replays the recorded seeds of the injected bugs.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::{BTreeMap, BTreeSet};
+mod data;
+
+use std::collections::BTreeMap;
 use std::process::Command;
 
-use optimus_simulation::data::{self, Action, Destination, Goal, Script, Setup};
 use optimus_simulation::injected_bugs::{BUGS, recorded, regressions};
 use optimus_simulation::invariants::Checks;
 use optimus_simulation::runner::Runner;
@@ -16,8 +17,6 @@ use optimus_simulation::standby::{self, Violation};
 const SEEDS: u64 = 4;
 /// The model of a database with a standby is cheaper, and runs this many times as many seeds.
 const STANDBY_SEED_FACTOR: u64 = 100;
-/// The same factor for the history of data.
-const DATA_SEED_FACTOR: u64 = 50;
 /// The number of seeds in which to search for the replacement of an outdated one.
 const STANDBY_SEARCH_MAX: u64 = 100_000;
 const SIMULATE: &str = env!("CARGO_BIN_EXE_simulate");
@@ -229,85 +228,4 @@ fn standby_checks_detect_each_removed_rule() {
         outdated.is_empty(),
         "record these seeds in src/standby/rules.rs: {outdated:?}"
     );
-}
-
-/// Runs a script of the data simulation, and returns the situations that it reached.
-fn assert_passes(script: Script) -> BTreeSet<&'static str> {
-    let outcome = data::run(&script);
-    match outcome.violation {
-        Some(violation) => panic!("{}", data::explain(script, violation)),
-        None => outcome.reached,
-    }
-}
-
-#[test]
-fn data_seeds_keep_the_planners_invariants() {
-    let scripts =
-        (1..=seed_count() * DATA_SEED_FACTOR).map(|seed| Script::generate(seed, data::STEPS));
-    let reached: BTreeSet<&str> = scripts.flat_map(assert_passes).collect();
-    assert_eq!(
-        Vec::from_iter(reached),
-        [
-            "adoption",
-            "failover",
-            "known gap",
-            "move from a backup",
-            "move from a node",
-            "move refused for a gap",
-            "removal",
-            "retention",
-            "undone restore"
-        ]
-    );
-}
-
-#[test]
-fn data_of_a_lost_node_is_the_backup_that_was_restored_last() {
-    use Action::{Backup, LoseNode, Restore};
-    let setup = Setup {
-        wal: None,
-        is_remote: true,
-        has_failover: false,
-    };
-    let actions = vec![
-        Backup,
-        Backup,
-        Restore(Goal::Backup(1)),
-        Restore(Goal::Backup(0)),
-        LoseNode(1),
-    ];
-    assert!(assert_passes(Script { setup, actions }).contains("move from a backup"));
-}
-
-#[test]
-fn data_check_that_cannot_finish_leaves_a_known_gap_open() {
-    use Action::{BrokenCheck, Check, LoseWal, Write};
-    let setup = Setup {
-        wal: Some(optimus_common::spec::ContinuousDatabase::Postgres),
-        is_remote: false,
-        has_failover: false,
-    };
-    let bucket = Destination::Bucket;
-    let actions = vec![Write, LoseWal(bucket), Check(bucket), BrokenCheck(bucket)];
-    assert!(assert_passes(Script { setup, actions }).contains("known gap"));
-}
-
-#[test]
-fn data_simulation_finds_each_planted_bug() {
-    for (bug, invariant) in data::BUGS {
-        let args = [
-            "data",
-            "--seeds",
-            "1..500",
-            "--until-found",
-            "--planted",
-            bug,
-        ];
-        let output = Command::new(SIMULATE).args(args).output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            text.contains(&format!(": {invariant:?}: ")),
-            "{bug}: {text}"
-        );
-    }
 }
