@@ -222,6 +222,7 @@ impl Backups {
                         restored.location = place;
                         if let Some(reason) = collect_error {
                             restored.location += &format!("; {WAL_NOT_COLLECTED}: {reason}");
+                            restored.findings.insert(Finding::WalNotCollected);
                         }
                         if let Some(until) = until.as_ref().filter(|_| *in_place && !is_move) {
                             self.record_restore_in_wal(request, *until);

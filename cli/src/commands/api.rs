@@ -228,6 +228,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("diff_environments", Command("env diff")),
     ("promote_releases", Command("promote")),
     ("get_stack", Command("stack rm")),
+    ("get_stack_restore_plan", Command("stack restore")),
     ("stop_stack", Command("stack stop")),
     ("start_stack", Command("stack start")),
     ("restart_stack", Command("stack restart")),

@@ -264,17 +264,17 @@ impl WalReplayEnd {
         self.missing.as_deref().filter(|_| latest < Some(until))
     }
 
-    /// Returns whether this preview promised more than a restore delivered. `result` is the message of the restore.
-    pub fn exceeds_result(&self, result: &str) -> bool {
-        let lacks_pending = self.pending.is_some() && result.contains(super::WAL_NOT_COLLECTED);
-        let is_short = Self::from_message(result).is_some_and(|delivered| {
+    /// Returns whether this preview promised more than a restore delivered.
+    pub fn exceeds(&self, delivered: Option<&Self>, findings: &Findings) -> bool {
+        let lacks_pending = self.pending.is_some() && findings.contains(&Finding::WalNotCollected);
+        let is_short = delivered.is_some_and(|delivered| {
             let has_new_gap = self.missing.is_none() && delivered.missing.is_some();
             has_new_gap || delivered.last < self.last
         });
         lacks_pending || is_short
     }
 
-    /// Reads the last change and the gap from the message of a restore. Clients and older runs have only that text.
+    /// Reads the last change and the gap from the message of a restore. Older servers and runs have only that text.
     pub fn from_message(result: &str) -> Option<Self> {
         let after = |phrase| Some(result.split_once(phrase)?.1);
         let last = after(LAST_CHANGE).and_then(|rest| {
@@ -406,6 +406,10 @@ mod tests {
             last: last.map(Timestamp),
             ..WalReplayEnd::default()
         };
+        let exceeds = |previewed: &WalReplayEnd, result: &str| {
+            let findings = Finding::of_result(&Findings::new(), result);
+            previewed.exceeds(WalReplayEnd::from_message(result).as_ref(), &findings)
+        };
         for (previewed, delivered, is_short) in [
             (Some(5001), Some(5000), true),
             (Some(5001), None, true),
@@ -414,19 +418,19 @@ mod tests {
             (None, None, false),
         ] {
             let result = format!("3 files, 1 MiB: in place; {}", end(delivered));
-            assert_eq!(end(previewed).exceeds_result(&result), is_short, "{result}");
+            assert_eq!(exceeds(&end(previewed), &result), is_short, "{result}");
         }
         let pending = WalReplayEnd {
             pending: Some(Timestamp(1)),
             ..WalReplayEnd::default()
         };
-        assert!(pending.exceeds_result(crate::backup::WAL_NOT_COLLECTED));
-        assert!(!pending.exceeds_result(NO_CHANGES));
+        assert!(exceeds(&pending, crate::backup::WAL_NOT_COLLECTED));
+        assert!(!exceeds(&pending, NO_CHANGES));
         let gap = WalReplayEnd {
             missing: Some("5".into()),
             ..end(Some(5000))
         };
-        assert!(end(Some(5000)).exceeds_result(&gap.to_string()));
-        assert!(!gap.exceeds_result(&gap.to_string()));
+        assert!(exceeds(&end(Some(5000)), &gap.to_string()));
+        assert!(!exceeds(&gap, &gap.to_string()));
     }
 }

@@ -1,12 +1,13 @@
-//! What a backup operation has found out about the data. Decisions read these types, and never the text of a result.
+//! The typed findings of backup operations. Decisions read these types, and never the text of a result.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CORRUPT_BACKUP, CORRUPT_REPOSITORY, CORRUPT_WAL, NO_DATABASE, NO_REPOSITORY, NO_WAL_KEY,
-    NOT_MOUNTED, NOTHING_TO_ADOPT, PARTLY_LOADED, UNREADABLE_BACKUP, WAL_GAP,
+    CORRUPT_BACKUP, CORRUPT_REPOSITORY, CORRUPT_WAL, MAY_NOT_RESTORE, NO_DATABASE, NO_REPOSITORY,
+    NO_WAL_KEY, NOT_MOUNTED, NOTHING_TO_ADOPT, PARTLY_LOADED, UNREADABLE_BACKUP, WAL_GAP,
+    WAL_NOT_COLLECTED,
 };
 
 pub type Findings = BTreeSet<Finding>;
@@ -36,6 +37,12 @@ pub enum Finding {
     NotMounted,
     /// An adoption has found no files.
     NothingToAdopt,
+    /// A new backup is in a corrupt repository, whose data it may share.
+    MayNotRestore,
+    /// A restore lacks the changes that the database had not archived yet.
+    WalNotCollected,
+    /// A new database has its data, but its deployment waits for an approval or a window.
+    NotRunning,
     /// The operation could not finish, and proves neither damage nor its absence. This also stands for the findings of
     /// a newer agent.
     #[serde(other)]
@@ -43,7 +50,7 @@ pub enum Finding {
 }
 
 impl Finding {
-    const PHRASES: [(Finding, &str); 11] = [
+    const PHRASES: [(Finding, &str); 14] = [
         (Finding::CorruptRepository, CORRUPT_REPOSITORY),
         (Finding::CorruptData, CORRUPT_BACKUP),
         (Finding::CorruptWal, CORRUPT_WAL),
@@ -55,6 +62,9 @@ impl Finding {
         (Finding::NoWalKey, NO_WAL_KEY),
         (Finding::NotMounted, NOT_MOUNTED),
         (Finding::NothingToAdopt, NOTHING_TO_ADOPT),
+        (Finding::MayNotRestore, MAY_NOT_RESTORE),
+        (Finding::WalNotCollected, WAL_NOT_COLLECTED),
+        (Finding::NotRunning, "has its data, but is not running yet"),
     ];
 
     /// Returns the findings that a message names, each with its offset. Older agents and stored runs have only that text.

@@ -284,6 +284,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::environments => diff_environments, View, Normal),
             route!(v1::environments => promote_releases, Deploy, Normal),
             route!(v1::stacks => get_stack, View, Normal),
+            route!(v1::stacks => get_stack_restore_plan, Backup, Normal),
             route!(v1::stacks => stop_stack, Stop, Normal),
             route!(v1::stacks => start_stack, Restart, Normal),
             route!(v1::stacks => restart_stack, Restart, Normal),

@@ -88,9 +88,9 @@ async fn authorize_and_connect(
             .map_err(|error| retryable(error.to_string()))?;
         host = authorize_repository_access(&state, workload, *run, requester, to);
     }
-    let host = host.map_err(|message| PeerRejection {
+    let host = host.map_err(|error| PeerRejection {
         code: code::FORBIDDEN.code.into(),
-        message,
+        message: error.to_string(),
     })?;
     let (send, receive, permit) = connect(shared, host)
         .await

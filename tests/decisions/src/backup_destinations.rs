@@ -21,7 +21,7 @@ pub(super) fn host(n: u128) -> NodeId {
     NodeId(id(100 + n))
 }
 
-fn name(text: &str) -> Name {
+pub(super) fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 

@@ -1,9 +1,9 @@
 //! The parts of the planner that the simulation of data does not reach: older clusters, shared volumes, clocks and limits.
 
 use optimus_common::RunId;
-use optimus_core::backups::planner::{Outage, Warning, plan_recovery};
+use optimus_core::backups::planner::{Outage, Warning, plan_recovery, plan_stack_restore};
 
-use super::backup_destinations::{host, world_with};
+use super::backup_destinations::{host, name, world_with};
 use super::*;
 
 /// Returns a cluster whose stopped workload has two backups on `host-2`, with their IDs.
@@ -126,4 +126,54 @@ fn abandoned_backup_stays_abandoned_when_its_epoch_is_dropped() {
     }
     assert!(row.epochs.as_ref().unwrap().len() <= 500);
     assert!(!row.history().is_current(row.points.last().unwrap()));
+}
+
+/// Returns the workload and the paths of each step of a stack restore, after `db` has been given a removed sibling.
+fn stack_steps(mounted: &[&str], of_db: &[&str], of_removed: &[&str]) -> Vec<String> {
+    let (mut world, _) = backed_up_twice(9);
+    let names = |list: &[&str]| Vec::from_iter(list.iter().map(|volume| name(volume)));
+    let mut spec = WorkloadSpec::clone(
+        &optimus_core::backups::policy(&world.state, &key("db"))
+            .unwrap()
+            .0
+            .spec,
+    );
+    spec.placement.volumes = names(mounted);
+    let deployed = world.deploy("db", spec);
+    assert!(!matches!(deployed, ApplyResult::Refused(_)), "{deployed:?}");
+    let row = world.row();
+    for (workload, volumes, later) in [("db", of_db, 0), ("removed", of_removed, 10)] {
+        let mut row = BackupRow::clone(&row);
+        for point in row.points.iter_mut().map(Arc::make_mut) {
+            point.volumes = names(volumes);
+            point.at = point.at + Span::secs(later);
+        }
+        world.state.backups.insert(key(workload), Arc::new(row));
+    }
+    let stack = EnvironmentKey {
+        project: name("shop"),
+        environment: name("dev"),
+    };
+    let plan = plan_stack_restore(&world.state, &stack, None, world.now).unwrap();
+    let steps = plan.steps.iter();
+    steps
+        .map(|step| format!("{} {:?}", step.workload, step.paths))
+        .collect()
+}
+
+#[test]
+fn stack_restore_prefers_the_owner_to_the_newer_backup_of_a_removed_workload() {
+    assert_eq!(stack_steps(&["data"], &["data"], &["data"]), ["db []"]);
+    assert_eq!(
+        stack_steps(&["data", "files"], &["data"], &["data", "files"]),
+        [r#"removed ["/data", "/files"]"#, "db []"]
+    );
+}
+
+#[test]
+fn stack_restore_leaves_out_the_volumes_that_nothing_mounts() {
+    assert_eq!(
+        stack_steps(&["data", "files"], &["data", "old"], &["files", "old"]),
+        [r#"removed ["/files"]"#, "db []"]
+    );
 }

@@ -16,8 +16,8 @@ pub use args::{Args, AttachArgs, BackupCommand, EXAMPLES, KeysCommand};
 pub use format::format_size;
 pub use keys::KEY_PATH;
 pub(super) use {
-    args::parse_point_in_time, preview::last_sound_time, preview::preview_restore,
-    restore::check_replay, wait::wait_for_result, wait::wait_for_run,
+    args::parse_point_in_time, preview::preview_restore, restore::check_replay,
+    wait::wait_for_result, wait::wait_for_run,
 };
 
 use optimus_api_types::v1::{

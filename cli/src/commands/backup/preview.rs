@@ -1,8 +1,8 @@
 //! Previews a restore, and finds an alternative if the selected backup cannot be used.
 
-use optimus_api_types::v1::{Page, RecoveryPoint, RestorePreview, RestoreRequest};
-use optimus_common::backup::{CORRUPT_BACKUP, CORRUPT_WAL, UNREADABLE_BACKUP};
-use optimus_common::{Timestamp, WorkloadKey};
+use optimus_api_types::v1::{BackupRun, Page, RecoveryPoint, RestorePreview, RestoreRequest};
+use optimus_common::WorkloadKey;
+use optimus_common::backup::Finding::{CorruptData, CorruptWal, Unreadable};
 
 use crate::client::{Session, target};
 use crate::ui::error::{Exit, Failure};
@@ -44,16 +44,16 @@ pub async fn preview_restore(
         .hint(hint))
 }
 
-/// Returns what to restore instead, if a restore failed with `error` because it could not read `backup`.
+/// Returns what to restore instead, if a restore failed because it could not read `backup`.
 pub(super) async fn advise_other_backup(
     session: &Session,
     key: &WorkloadKey,
     backup: &RecoveryPoint,
-    error: &str,
+    run: &BackupRun,
 ) -> Option<String> {
-    if ![CORRUPT_BACKUP, CORRUPT_WAL, UNREADABLE_BACKUP]
+    if ![CorruptData, CorruptWal, Unreadable]
         .iter()
-        .any(|cause| error.contains(cause))
+        .any(|cause| run.has_found(*cause))
     {
         return None;
     }
@@ -66,27 +66,4 @@ pub(super) async fn advise_other_backup(
         ),
         None => format!("`optimus backup ls {key}` lists the other backups"),
     })
-}
-
-/// Returns the time of the last backup of these workloads before the incomplete restore.
-pub async fn last_sound_time(
-    session: &Session,
-    workloads: &[&WorkloadKey],
-) -> Result<Option<Timestamp>, Failure> {
-    let (mut sound, mut suspect) = (Vec::new(), Vec::new());
-    for key in workloads {
-        let backups = list_backups(session, key).await?;
-        let newest_first = backups.iter();
-        let trailing = newest_first.clone().take_while(|point| point.suspect);
-        suspect.extend(trailing.map(|point| point.at));
-        sound.extend(
-            newest_first
-                .filter(|point| !point.suspect)
-                .map(|point| point.at),
-        );
-    }
-    let first_suspect = suspect.into_iter().min();
-    Ok((sound.into_iter())
-        .filter(|at| Some(*at) < first_suspect)
-        .max())
 }

@@ -107,17 +107,17 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
             key.project
         ));
     }
-    check_replay(&key, reached.as_ref(), result.as_deref())
+    check_replay(&key, reached.as_ref(), result.as_ref())
 }
 
 /// Fails if the `result` of a restore lacks changes that its preview has promised.
 pub fn check_replay(
     key: &WorkloadKey,
     reached: Option<&WalReplayEnd>,
-    result: Option<&str>,
+    result: Option<&optimus_api_types::v1::BackupRun>,
 ) -> Result<(), Failure> {
     match reached.zip(result) {
-        Some((previewed, result)) if previewed.exceeds_result(result) => Err(
+        Some((previewed, result)) if result.falls_short_of(previewed) => Err(
             Failure::new(Exit::Failed, format!("the restore of {key} ended earlier than previewed"))
                 .because(format!("the preview was: {previewed}"))
                 .hint("check the restored data before you restore again: a restore deletes the data that was replaced over a day ago"),

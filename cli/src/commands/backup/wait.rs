@@ -7,7 +7,7 @@ use optimus_api_types::v1::{
     BackupPhase, BackupProgress, BackupRun, BackupRunResponse, BackupTask,
 };
 use optimus_common::WorkloadKey;
-use optimus_common::backup::MAY_NOT_RESTORE;
+use optimus_common::backup::Finding;
 
 use super::format::{format_progress, task_label};
 use super::preview::advise_other_backup;
@@ -75,8 +75,8 @@ pub async fn wait_for_run(
     response: BackupRunResponse,
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
-    let message = wait_for_result(session, key, response, wait).await?;
-    match message.is_some_and(|message| message.starts_with(MAY_NOT_RESTORE)) {
+    let run = wait_for_result(session, key, response, wait).await?;
+    match run.is_some_and(|run| run.has_found(Finding::MayNotRestore)) {
         true => Err(
             Failure::new(Exit::Failed, format!("the backup of {key} may not restore"))
                 .because("its repository has corrupt data, which new backups reuse")
@@ -86,13 +86,13 @@ pub async fn wait_for_run(
     }
 }
 
-/// Like [`wait_for_run`], but returns the run's message, unless the user chose not to wait.
+/// Like [`wait_for_run`], but returns the ended run, unless the user chose not to wait.
 pub async fn wait_for_result(
     session: &Session,
     key: &WorkloadKey,
     response: BackupRunResponse,
     wait: &WaitArgs,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<BackupRun>, Failure> {
     let terminal = session.terminal;
     let BackupRunResponse {
         mut run,
@@ -174,7 +174,7 @@ pub async fn wait_for_result(
                 "done in {duration}: {}",
                 escape_control(&run.message)
             ));
-            Ok(Some(run.message))
+            Ok(Some(run))
         }
         BackupPhase::Cancelled => Err(Failure::new(
             Exit::Conflict,
@@ -185,7 +185,7 @@ pub async fn wait_for_result(
                 Failure::new(Exit::Failed, format!("the {name} failed after {duration}"))
                     .because(escape_control(&run.message));
             if let Some(backup) = backup.filter(|_| run.task == BackupTask::Restore) {
-                failure.hint = advise_other_backup(session, key, &backup, &run.message).await;
+                failure.hint = advise_other_backup(session, key, &backup, &run).await;
             }
             Err(failure)
         }

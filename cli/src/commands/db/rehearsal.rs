@@ -6,6 +6,7 @@ use optimus_api_types::v1::{
     ActionResponse, BackupRunResponse, Database, DatabaseUpgradePhase, RemoveResponse,
     RestoreRequest, UpgradeDatabaseRequest, Workload, WorkloadPhase,
 };
+use optimus_common::backup::Finding;
 use optimus_common::{Name, WorkloadKey};
 
 use super::fetch;
@@ -94,9 +95,9 @@ async fn restore(
         timeout: Some(upgrader.limit().into()),
     };
     let result = wait_for_result(session, key, response.value, &wait).await?;
-    match result.filter(|message| message.contains("is not running yet")) {
+    match result.filter(|run| run.has_found(Finding::NotRunning)) {
         Some(held) => Err(Failure::new(Exit::Conflict, &upgrader.headline)
-            .because(escape_control(&held))
+            .because(escape_control(&held.message))
             .hint(format!(
                 "run this command again once {copy} is running; {SKIP}"
             ))),

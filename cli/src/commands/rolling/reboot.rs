@@ -7,7 +7,7 @@ use optimus_api_types::v1::{
     BackupPhase, BackupRun, BackupRunResponse, CreateBackupRequest, Database, DrainPreview,
     DrainRequest, IngressView, Node, RebalanceRequest, RebalanceResponse, Volume, WorkloadBackups,
 };
-use optimus_common::backup::MAY_NOT_RESTORE;
+use optimus_common::backup::Finding;
 use optimus_common::{NodeId, Span};
 
 use super::hosts::{self, Host};
@@ -422,7 +422,7 @@ async fn back_up(run: &Run<'_>, host: &Host) -> Result<(), Failure> {
             })
         });
         let backup = ended.await?;
-        if backup.phase != BackupPhase::Succeeded || backup.message.starts_with(MAY_NOT_RESTORE) {
+        if backup.phase != BackupPhase::Succeeded || backup.has_found(Finding::MayNotRestore) {
             let failure = Failure::new(Exit::Failed, format!("{what} failed"));
             return Err(failure.because(backup.message));
         }

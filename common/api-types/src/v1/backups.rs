@@ -1,6 +1,6 @@
 //! API types for backing up and restoring workload data.
 
-use optimus_common::backup::{SnapshotEntry, WalReplayEnd};
+use optimus_common::backup::{Finding, Findings, SnapshotEntry, WalReplayEnd};
 use optimus_common::ids::{Name, NodeId, WorkloadKey};
 pub use optimus_common::model::backups::*;
 use optimus_common::spec::BackupPolicy;
@@ -195,6 +195,29 @@ pub struct BackupRun {
     pub ended_at: Option<Timestamp>,
     /// The result, or the reason for failure.
     pub message: String,
+    /// Facts about the data, such as `corrupt_data`, `unreadable`, `wal_gap` or `may_not_restore`.
+    #[serde(default, skip_serializing_if = "Findings::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub findings: Findings,
+    /// The point that a restore's replay of the WAL reached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reached: Option<WalReplayEnd>,
+}
+
+impl BackupRun {
+    /// Also works for the runs of an older server, which sends only the message.
+    pub fn has_found(&self, finding: Finding) -> bool {
+        Finding::of_result(&self.findings, &self.message).contains(&finding)
+    }
+
+    /// Returns whether this restore delivered less than its preview promised.
+    pub fn falls_short_of(&self, previewed: &WalReplayEnd) -> bool {
+        let reached = (self.reached.clone()).or_else(|| WalReplayEnd::from_message(&self.message));
+        previewed.exceeds(
+            reached.as_ref(),
+            &Finding::of_result(&self.findings, &self.message),
+        )
+    }
 }
 
 /// The progress of a backup operation. Empty while the operation is waiting and after it ends.

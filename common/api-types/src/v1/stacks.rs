@@ -115,3 +115,27 @@ pub struct StackActionResponse {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
+
+/// The steps that together restore the data of a stack.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StackRestorePlan {
+    /// The steps in order. Of several backups of one volume, the last is the most trustworthy.
+    pub steps: Vec<StackRestoreStep>,
+    /// Set if the newest backups were taken during an incomplete restore: the time of the last backup before them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_incomplete_restore: Option<Timestamp>,
+}
+
+/// An in-place restore of one workload's backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StackRestoreStep {
+    pub workload: Name,
+    /// The volumes that the step replaces.
+    pub volumes: Vec<Name>,
+    /// The `paths` of the restore request.
+    pub paths: Vec<String>,
+    /// The workload no longer exists, and another one has its volumes.
+    pub removed: bool,
+    /// The backup is a dump, which only a running replica can load.
+    pub dump: bool,
+}

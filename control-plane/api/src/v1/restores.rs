@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::response::Response;
 use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
 use optimus_common::WorkloadKey;
-use optimus_common::backup::{BackupOperation, BackupTaskOutput, NOT_MOUNTED, RESTORE_WILL_FAIL};
+use optimus_common::backup::{BackupOperation, BackupTaskOutput, Finding, RESTORE_WILL_FAIL};
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_core::backups::drift::{self, DriftError};
 use optimus_core::backups::planner::{self, Refusal, RestorePlan, plan_restore, replays_wal};
@@ -205,7 +205,7 @@ async fn read_backup_or_copy(
     let archives_there = optimus_core::backups::policy(state, key)
         .is_some_and(|(_, policy)| policy.continuous.is_some() && policy.to == point.to);
     if let Err(error) = &result
-        && error.detail.contains(NOT_MOUNTED)
+        && Finding::in_message(&error.detail).any(|(found, _)| found == Finding::NotMounted)
         && archives_there
         && point.continuous
         && !request.beside

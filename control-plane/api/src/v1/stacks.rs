@@ -2,10 +2,11 @@
 
 use axum::response::Response;
 use optimus_api_types::v1::{
-    PlannedRestore, Stack, StackActionResponse, StartStackRequest, StopStackRequest,
+    PlannedRestore, Stack, StackActionResponse, StackRestorePlan, StartStackRequest,
+    StopStackRequest,
 };
-use optimus_common::{DeploymentId, WorkloadKey};
-use optimus_core::backups::Overlap;
+use optimus_common::{DeploymentId, Timestamp, WorkloadKey};
+use optimus_core::backups::{Overlap, planner};
 use optimus_core::settings;
 use optimus_core::stacks::{self, StackAction};
 use optimus_core::state::{Command, EnvironmentKey, Feature, State};
@@ -33,6 +34,28 @@ pub(crate) async fn get_stack(ctx: Ctx) -> Result<Response, ApiError> {
     let key = environment_key(&ctx)?;
     let state = ctx.read(query.fresh()).await?;
     ctx.object(&state, &find(&state, &key)?)
+}
+
+#[derive(Debug, serde::Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RestorePlanQuery {
+    /// The point in time to restore. Without it, the plan uses the newest backups.
+    at: Option<Timestamp>,
+}
+
+/// Get the workloads whose backups restore the data of an environment. Preview and restore each step with its `paths`.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/stack/restore-plan", tag = "backups", operation_id = "get_stack_restore_plan",
+    params(RestorePlanQuery), responses((status = 200, body = StackRestorePlan)))]
+pub(crate) async fn get_stack_restore_plan(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: RestorePlanQuery = ctx.query()?;
+    let key = environment_key(&ctx)?;
+    let state = ctx
+        .read(crate::request::context::Freshness::default())
+        .await?;
+    find(&state, &key)?;
+    let plan = planner::plan_stack_restore(&state, &key, query.at, ctx.store().env.clock.now())?;
+    ctx.json(state.index, &plan)
 }
 
 /// Stop all workloads of an environment. A protected environment also requires the `approve` permission.

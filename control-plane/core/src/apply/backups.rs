@@ -249,7 +249,12 @@ impl Applier<'_> {
                         run.since = at;
                         run.stopped |= phase == BackupPhase::Stopping && was_running;
                         if let Some(Some(Err(why))) = started {
-                            run.undo = Some(why.chars().take(BACKUP_MESSAGE_MAX / 2).collect());
+                            run.undo = Some(
+                                why.to_string()
+                                    .chars()
+                                    .take(BACKUP_MESSAGE_MAX / 2)
+                                    .collect(),
+                            );
                         }
                     }),
                 }
@@ -569,6 +574,8 @@ impl Applier<'_> {
             run.message = message.clone();
             if is_typed {
                 run.findings = findings.clone();
+                run.findings
+                    .extend(reuses_corrupt_data.then_some(Finding::MayNotRestore));
                 run.replay_end = replay_end;
             }
         })?;

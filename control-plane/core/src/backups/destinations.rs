@@ -9,6 +9,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 
 use super::drift::{self, DriftError};
+use super::node_error::NodeError;
 use super::{backup_sources, point_of, policy, uses_dump_command, volumes_of, wal_archive_config};
 use crate::state::{
     BackupPhase, BackupRow, BackupRun, BackupTask, Node, RecoveryPoint, SecretScope, State,
@@ -20,7 +21,7 @@ fn is_named(node: &Node, name_or_id: &str) -> bool {
 }
 
 /// Returns the node with this name or ID. Fails unless there is exactly one.
-pub fn node_named(state: &State, name: &str) -> Result<NodeId, String> {
+pub fn node_named(state: &State, name: &str) -> Result<NodeId, NodeError> {
     let mut found = state
         .nodes
         .iter()
@@ -28,15 +29,13 @@ pub fn node_named(state: &State, name: &str) -> Result<NodeId, String> {
         .map(|(id, _)| *id);
     match (found.next(), found.next()) {
         (Some(one), None) => Ok(one),
-        (None, _) => Err(format!("backup destination node {name} not found")),
-        _ => Err(format!(
-            "several nodes are named {name}; remove the old node, or use an ID from `optimus nodes`"
-        )),
+        (None, _) => Err(NodeError::UnknownName(name.to_owned())),
+        _ => Err(NodeError::AmbiguousName(name.to_owned())),
     }
 }
 
 /// Returns the node that hosts the repository, if the destination `to` is a node.
-pub fn repository_host(state: &State, to: Option<&str>) -> Option<Result<NodeId, String>> {
+pub fn repository_host(state: &State, to: Option<&str>) -> Option<Result<NodeId, NodeError>> {
     match BackupDestination::parse(to?) {
         Ok(BackupDestination::Node(name)) => Some(node_named(state, &name)),
         _ => None,
@@ -63,7 +62,7 @@ pub fn is_local_only(state: &State, key: &WorkloadKey, row: &BackupRow) -> bool 
 }
 
 /// Selects a node to work on the repository of a recovery point, for tasks that do not need a particular node.
-pub fn node_for_repository(state: &State, point: &RecoveryPoint) -> Result<NodeId, String> {
+pub fn node_for_repository(state: &State, point: &RecoveryPoint) -> Result<NodeId, NodeError> {
     node_for_destination(state, point.to.as_deref(), point.node)
 }
 
@@ -73,7 +72,7 @@ pub fn node_for_replay_preview(
     state: &State,
     key: &WorkloadKey,
     point: &RecoveryPoint,
-) -> Result<NodeId, String> {
+) -> Result<NodeId, NodeError> {
     let reader = node_for_repository(state, point)?;
     let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.up);
     let archive = (state.backups.get(key)).and_then(|row| wal_archive_config(state, key, row));
@@ -92,7 +91,7 @@ pub(super) fn node_for_destination(
     state: &State,
     to: Option<&str>,
     writer: NodeId,
-) -> Result<NodeId, String> {
+) -> Result<NodeId, NodeError> {
     if let Some(host) = repository_host(state, to) {
         return host;
     }
@@ -154,19 +153,16 @@ fn running_replica_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
 }
 
 /// Returns the node that has the host directories of a workload without volumes.
-fn directory_node(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
+fn directory_node(state: &State, key: &WorkloadKey) -> Result<NodeId, NodeError> {
     let mut nodes = state
         .allocs_of(key)
         .filter(|alloc| alloc.run && alloc.phase() == Phase::Running)
         .map(|alloc| alloc.node);
     let first = nodes
         .next()
-        .ok_or_else(|| format!("cannot locate the directories of {key}: no replica is running"))?;
+        .ok_or_else(|| NodeError::DirectoriesWithoutReplica(key.clone()))?;
     if nodes.any(|node| node != first) {
-        return Err(format!(
-            "replicas of {key} run on several nodes, each with its own directories; pin the workload to one node: constraints = \
-             [\"node.name = host-1\"]"
-        ));
+        return Err(NodeError::DirectoriesOnSeveralNodes(key.clone()));
     }
     Ok(first)
 }
@@ -177,56 +173,62 @@ pub(super) fn select_node(
     key: &WorkloadKey,
     row: &BackupRow,
     task: &BackupTask,
-) -> Result<NodeId, String> {
+) -> Result<NodeId, NodeError> {
     if let BackupTask::BackupDirectories { node, .. } | BackupTask::Transfer { node, .. } = task {
         return Ok(*node);
     }
     if *task == BackupTask::Backup {
         if uses_dump_command(state, key) {
-            return running_replica_node(state, key).ok_or_else(|| {
-                format!("the dump command of {key} needs a running replica, and none is running")
-            });
+            return running_replica_node(state, key)
+                .ok_or_else(|| NodeError::DumpWithoutReplica(key.clone()));
         }
         let mut node = None;
         let (volumes, directories) = backup_sources(state, key, task);
         for name in volumes {
             match (locate_volume(state, key, &name), node) {
-                ((None, volume), _) => return Err(format!("there is no volume {volume}")),
+                ((None, volume), _) => return Err(NodeError::NoSource(volume)),
                 ((Some(volume_host), volume), Some(first_host)) if volume_host != first_host => {
-                    return Err(format!("volume {volume} is on another node"));
+                    return Err(NodeError::SourceElsewhere(volume));
                 }
                 ((Some(volume_host), _), _) => node = Some(volume_host),
             }
         }
         return match node {
             Some(node) => Ok(node),
-            None if directories.is_empty() => Err(format!("{key} has no volumes to back up")),
+            None if directories.is_empty() => Err(NodeError::NoVolumes(key.clone())),
             None => directory_node(state, key),
         };
     }
-    let point = point_of(row, task).ok_or_else(|| format!("no matching backups of {key} found"))?;
+    let point = point_of(row, task).ok_or_else(|| NodeError::NoBackup(key.clone()))?;
     let is_local = BackupDestination::is_local(point.to.as_deref());
     if let BackupTask::Restore { until, .. } = task
         && !task.is_restore_for_move()
     {
-        super::check_restore(state, row, point, *until).map_err(|error| error.to_string())?;
+        super::check_restore(state, row, point, *until)?;
     }
     match task {
-        BackupTask::Restore { on: Some(node), .. } if *node == point.node || point.to.is_some() => Ok(*node),
-        BackupTask::Restore { on: Some(_), .. } => {
-            Err("the backup exists only on the node that created it; set `backup.to` to a destination that other nodes can reach".into())
+        BackupTask::Restore { on: Some(node), .. } if *node == point.node || point.to.is_some() => {
+            Ok(*node)
         }
-        BackupTask::Restore { in_place: true, .. } if uses_dump_command(state, key) => match running_replica_node(state, key) {
-            Some(node) if !is_local || node == point.node => Ok(node),
-            Some(_) => Err(format!("no replica of {key} is running on the node that has the backup; restore with `--to-new-volume`")),
-            None => Err(format!("the restore command of {key} needs a running replica, and none is running; if it cannot start on its data, stop it, move the files aside with `optimus run {key} -- COMMAND`, restart it and retry")),
-        },
-        BackupTask::Restore { in_place: true, paths, .. } => in_place_node(state, key, point, paths),
+        BackupTask::Restore { on: Some(_), .. } => Err(NodeError::LocalBackup),
+        BackupTask::Restore { in_place: true, .. } if uses_dump_command(state, key) => {
+            match running_replica_node(state, key) {
+                Some(node) if !is_local || node == point.node => Ok(node),
+                Some(_) => Err(NodeError::ReplicaElsewhere(key.clone())),
+                None => Err(NodeError::LoadWithoutReplica(key.clone())),
+            }
+        }
+        BackupTask::Restore {
+            in_place: true,
+            paths,
+            ..
+        } => in_place_node(state, key, point, paths),
         BackupTask::Restore { .. } => restore_node(state, key, point, &point.volumes, false),
         // A drill's check runs like a replica, so prefer a node that already has one.
-        BackupTask::Drill { .. } if !is_local => {
-            running_replica_node(state, key).map_or_else(|| restore_node(state, key, point, &point.volumes, false), Ok)
-        }
+        BackupTask::Drill { .. } if !is_local => running_replica_node(state, key).map_or_else(
+            || restore_node(state, key, point, &point.volumes, false),
+            Ok,
+        ),
         BackupTask::Copy { to } if !is_local && BackupDestination::is_local(Some(to)) => {
             Ok(directory_copy_node(state, key, row, point, to))
         }
@@ -317,7 +319,7 @@ pub(super) fn restore_node(
     point: &RecoveryPoint,
     volumes: &[Name],
     in_place: bool,
-) -> Result<NodeId, String> {
+) -> Result<NodeId, NodeError> {
     let first = volumes
         .iter()
         .find_map(|name| locate_volume(state, key, name).0);
@@ -326,10 +328,7 @@ pub(super) fn restore_node(
         _ => node_for_repository(state, point)?,
     };
     if in_place && !point.directories.is_empty() && node != point.node {
-        return Err(
-            "the backup's directories belong to another node; restore with `--to-new-volume`"
-                .into(),
-        );
+        return Err(NodeError::DirectoriesElsewhere);
     }
     for name in volumes.iter().filter(|_| in_place) {
         let (host, volume) = locate_volume(state, key, name);
@@ -338,22 +337,15 @@ pub(super) fn restore_node(
             // The node with the backup becomes the primary.
             Some(_) if super::is_paired(state, key) => {
                 if let Some(host) = state.nodes.get(&node).filter(|host| host.cordoned) {
-                    return Err(format!(
-                        "the backup is on node {}, which is cordoned; uncordon it, or restore with `--to-new-volume`",
-                        host.facts.name
-                    ));
+                    return Err(NodeError::Cordoned(host.facts.name.to_string()));
                 }
             }
             Some(_) => {
-                let name = state.volume_node_name(node);
-                return Err(format!(
-                    "volume {volume} is not on the node that has its backups; run `optimus volume move {volume} --to {name}` first, or restore with `--to-new-volume`"
-                ));
+                let node = state.volume_node_name(node).to_string();
+                return Err(NodeError::TargetElsewhere { volume, node });
             }
             None => {
-                return Err(format!(
-                    "volume {volume} does not exist; create it, or restore with `--to-new-volume`"
-                ));
+                return Err(NodeError::NoTarget(volume));
             }
         }
     }
@@ -366,15 +358,15 @@ fn in_place_node(
     key: &WorkloadKey,
     point: &RecoveryPoint,
     paths: &[String],
-) -> Result<NodeId, String> {
+) -> Result<NodeId, NodeError> {
     // A deploy may have changed the volumes or removed the dump commands since the request.
     if point.is_dump() {
-        return Err(DriftError::Dump.to_string());
+        return Err(DriftError::Dump.into());
     }
     if paths.is_empty()
         && let Some(name) = drift::unmounted_volumes(state, key, point).pop()
     {
-        return Err(DriftError::Unmounted(name).to_string());
+        return Err(DriftError::Unmounted(name).into());
     }
     let volumes = drift::replaced_volumes(point, paths);
     let node = restore_node(state, key, point, &volumes, true)?;
@@ -386,10 +378,10 @@ fn in_place_node(
             .filter(|alloc| !super::shared_volumes::is_stopped_by_restore(state, alloc, name))
             .find(|alloc| alloc.key != *key || (alloc.is_one_off() && alloc.node == node))
         {
-            return Err(format!(
-                "volume {volume} is also in use by {}; stop it first",
-                other.subject()
-            ));
+            return Err(NodeError::TargetInUse {
+                volume: volume.clone(),
+                user: other.subject().to_string(),
+            });
         }
     }
     Ok(node)
@@ -403,7 +395,7 @@ pub fn authorize_repository_access(
     run: RunId,
     requester: NodeId,
     to: &str,
-) -> Result<NodeId, String> {
+) -> Result<NodeId, NodeError> {
     let row = state.backups.get(key);
     let mut live = row
         .into_iter()
@@ -415,9 +407,10 @@ pub fn authorize_repository_access(
         let copied_to =
             matches!(&run.task, BackupTask::Copy { to: destination } if destination == to);
         if destination_of(state, key, row, &run.task).is_none_or(|at| at != to) && !copied_to {
-            return Err(format!(
-                "the backup run of {key} does not use destination {to}"
-            ));
+            return Err(NodeError::UnusedDestination {
+                key: key.clone(),
+                to: to.to_owned(),
+            });
         }
     } else {
         let log = row
@@ -429,11 +422,8 @@ pub fn authorize_repository_access(
                 .chain(&log.handover)
                 .any(|(destination, _)| destination == to)
         }) {
-            return Err(format!(
-                "this node is not currently allowed to access the backups of {key}"
-            ));
+            return Err(NodeError::NoAccess(key.clone()));
         }
     }
-    repository_host(state, Some(to))
-        .ok_or_else(|| format!("{to} is not a destination on another node"))?
+    repository_host(state, Some(to)).ok_or_else(|| NodeError::NotOnNode(to.to_owned()))?
 }

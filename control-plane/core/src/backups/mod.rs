@@ -13,6 +13,7 @@ mod destinations;
 pub mod drift;
 mod failures;
 pub mod new_database;
+mod node_error;
 mod overlaps;
 mod pairs;
 mod partial_data;
@@ -58,6 +59,7 @@ pub use failures::destination_of;
 pub use failures::open_failure;
 pub use failures::open_failures;
 pub(crate) use failures::open_run_numbers;
+pub use node_error::NodeError;
 pub use overlaps::Overlap;
 pub(crate) use overlaps::{is_held_by_backup, restore_of_volume};
 pub use pairs::replaces_data;
@@ -69,7 +71,7 @@ pub use partial_data::{has_incomplete_restore, has_partial_data, last_sound_back
 pub use recovery_key::{RepositoryId, UsedRepository, used_repositories};
 pub use removals::{AmbiguousRestore, Removals};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
-pub use restore_check::{restore_start_result, was_started_during_backup};
+pub use restore_check::{StartFailure, restore_start_result, was_started_during_backup};
 pub use restores::incomplete_load;
 pub use restores::restore_status;
 pub(crate) use restores::yields_to_restore;
@@ -482,7 +484,7 @@ fn advance_run(
             }
             let node = match destinations::select_node(state, key, row, &run.task) {
                 Ok(node) => node,
-                Err(error) => return decision.steps.push(fail(error)),
+                Err(error) => return decision.steps.push(fail(error.into())),
             };
             let host = state.nodes.get(&node);
             if host.is_none() && run.task == BackupTask::Backup {
@@ -577,6 +579,8 @@ fn advance_run(
             (Some(started), _) => {
                 let outcome = started.map(|()| BackupOutcome {
                     message: run.message.clone(),
+                    findings: run.findings.clone(),
+                    replay_end: run.replay_end.clone(),
                     ..BackupOutcome::default()
                 });
                 let outcome = outcome.map_err(|error| {

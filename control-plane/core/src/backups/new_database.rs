@@ -27,7 +27,7 @@ pub enum NewDatabaseError {
     #[error("the backup is not of the database's volume alone; restore it with `--to-new-volume`")]
     OtherContent,
     #[error("{0}")]
-    NoNode(String),
+    NoNode(super::NodeError),
     #[error(
         "node {0} runs an older agent, which cannot restore a backup as a new database; upgrade it"
     )]
@@ -111,7 +111,9 @@ fn check_agent(state: &State, node: NodeId) -> Result<(), NewDatabaseError> {
     match state.nodes.get(&node) {
         Some(node) if node.facts.attributes.contains_key(RESTORE_AS_ATTRIBUTE) => Ok(()),
         Some(_) => Err(NewDatabaseError::OldAgent(name)),
-        None => Err(NewDatabaseError::NoNode(format!("node {name} was removed"))),
+        None => Err(NewDatabaseError::NoNode(super::NodeError::Removed(
+            name.to_string(),
+        ))),
     }
 }
 
@@ -162,13 +164,19 @@ pub(super) fn finish_started(
             decision.wake(zero_if_future(run.since, now) + START_TIMEOUT);
             continue;
         };
+        let is_held = (run.new_database.as_ref())
+            .is_some_and(|new| databases::ready_replica(state, &new.key).is_none());
+        let mut findings = run.findings.clone();
+        findings.extend(is_held.then_some(optimus_common::backup::Finding::NotRunning));
         let outcome = result.map(|status| BackupOutcome {
             message: format!("{status}; {}", run.message),
+            findings,
+            replay_end: run.replay_end.clone(),
             ..BackupOutcome::default()
         });
         let step = BackupStep::End {
             number: run.number,
-            outcome: outcome.map_err(|error| error.to_string().into()),
+            outcome: state.supported_result(outcome.map_err(|error| error.to_string().into())),
             start: None,
         };
         decision.steps.push((source.clone(), step));

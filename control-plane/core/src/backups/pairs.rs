@@ -18,7 +18,7 @@ const HANDOVER_MARGIN: Span = Span::secs(60);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PrimaryChangeError {
     #[error("{0}")]
-    UnknownHost(String),
+    UnknownHost(Box<super::NodeError>),
     #[error(
         "the backup for that time is on node {0}, which is down; start that node, or restore a later backup"
     )]
@@ -130,7 +130,8 @@ pub fn check_restore(
         .iter()
         .filter(|change| change.at >= point.reported_at && !is_undone(change))
     {
-        let host = node_for_repository(state, point).map_err(PrimaryChangeError::UnknownHost)?;
+        let host = node_for_repository(state, point)
+            .map_err(|error| PrimaryChangeError::UnknownHost(error.into()))?;
         let name = state.volume_node_name(host);
         if !is_up(state, host) {
             return Err(PrimaryChangeError::HostDown(name));

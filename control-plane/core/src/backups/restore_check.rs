@@ -5,10 +5,14 @@ use std::sync::Arc;
 
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::Phase;
-use optimus_common::{Timestamp, WorkloadKey};
+use optimus_common::{Reason, Timestamp, WorkloadKey};
 
 use super::{START_TIMEOUT, requires_stop};
 use crate::state::{Alloc, BackupRun, BackupTask, State};
+
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{}", .0.as_ref().map_or("it did not become ready".to_owned(), Reason::to_string))]
+pub struct StartFailure(Option<Reason>);
 
 /// Returns whether the workload started on the restored data: an error with the cause if it failed, or `None` while
 /// undecided.
@@ -17,7 +21,7 @@ pub fn restore_start_result(
     key: &WorkloadKey,
     run: &BackupRun,
     now: Timestamp,
-) -> Option<Result<(), String>> {
+) -> Option<Result<(), StartFailure>> {
     use DeploymentPhase::{
         Cancelled, Failed, Held, RolledBack, RollingBack, Succeeded, Superseded,
     };
@@ -39,12 +43,7 @@ pub fn restore_start_result(
                 .as_ref()
                 .is_some_and(|status| status.restarts > 0)
     };
-    let failure = || {
-        deployment
-            .reason
-            .as_ref()
-            .map_or_else(|| "it did not become ready".to_owned(), ToString::to_string)
-    };
+    let failure = || StartFailure(deployment.reason.clone());
     if replicas.iter().any(fails) {
         return Some(Err(failure())); // Without a health check, a replica is briefly ready after every start.
     }

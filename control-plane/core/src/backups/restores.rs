@@ -53,11 +53,13 @@ pub fn step_after_fetch(state: &State, key: &WorkloadKey, number: u64) -> Option
         .run(number)
         .filter(|run| run.phase == BackupPhase::Fetching)?;
     // A fetch can take hours, so the conditions of the restore are checked again.
-    let selected = select_node(state, key, row, &run.task).and_then(|node| {
-        check_rollouts(state, key, row, run)
-            .map(|()| node)
-            .map_err(|overlap| format!("the workload's data is unchanged: {overlap}"))
-    });
+    let selected = select_node(state, key, row, &run.task)
+        .map_err(String::from)
+        .and_then(|node| {
+            check_rollouts(state, key, row, run)
+                .map(|()| node)
+                .map_err(|overlap| format!("the workload's data is unchanged: {overlap}"))
+        });
     let error = match selected {
         _ if run.cancelled => "cancelled".to_owned(),
         Ok(node) if run.node == Some(node) => {

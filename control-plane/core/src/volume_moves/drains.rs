@@ -6,6 +6,7 @@ use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::{NodeId, RunId, Timestamp};
 use uuid::Uuid;
 
+use super::errors::DrainRefusal;
 use super::plan::{
     DEFAULT_DEADLINE, MoveRequest, check_source, check_target, local_data_left, moving_together,
     plan_move,
@@ -75,24 +76,19 @@ fn select_target(
     from: NodeId,
     drain: &Drain,
     now: Timestamp,
-) -> Result<NodeId, String> {
+) -> Result<NodeId, DrainRefusal> {
     // A retry would stop the workloads again, and probably fail for the same reason.
     if let Some(row) = state
         .volume_moves
         .get(key)
         .filter(|row| row.phase == VolumeMovePhase::Failed && row.started_at >= drain.started_at)
     {
-        return Err(format!(
-            "its move failed: {}; to try again: optimus volume move {key} --to NODE",
-            row.result
-        ));
+        return Err(DrainRefusal::Failed(key.clone(), row.result.clone()));
     }
     let group = moving_together(state, key, from);
-    check_source(state, key, &group, from, VolumeSource::Node).map_err(|refusal| refusal.detail)?;
+    check_source(state, key, &group, from, VolumeSource::Node).map_err(DrainRefusal::Source)?;
     if let Some(left) = local_data_left(state, &group, from) {
-        return Err(format!(
-            "its users would leave {left} behind; copy those files, then run: optimus volume move {key} --to NODE"
-        ));
+        return Err(DrainRefusal::LocalData(key.clone(), left.to_string()));
     }
     let mut targets: Vec<_> = state
         .nodes
@@ -119,10 +115,7 @@ fn select_target(
             Err(why) => first_refusal = first_refusal.or(Some(why)),
         }
     }
-    Err(format!(
-        "no node can take it: {}",
-        first_refusal.as_deref().unwrap_or("there is no other node")
-    ))
+    Err(DrainRefusal::NoTarget(first_refusal.map(Box::new)))
 }
 
 /// Returns whether the node's drain still has volumes to move.
@@ -140,8 +133,7 @@ pub fn remaining_volumes<'a>(
             let why = match state.locking_move(key) {
                 Some(row) => status(state, key, row),
                 None => select_target(state, key, node.id, drain, node.changed_at)
-                    .err()
-                    .unwrap_or_else(|| "is queued to move".into()),
+                    .map_or_else(|why| why.to_string(), |_| "is queued to move".into()),
             };
             (format!("volume {key}"), why)
         })

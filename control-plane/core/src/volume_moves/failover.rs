@@ -14,6 +14,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, RunId, Span, Timestamp, WorkloadKey};
 use uuid::Uuid;
 
+use super::errors::UnfitTarget;
 use super::plan::{
     DEFAULT_DEADLINE, MoveRequest, check_target, local_data_left, moving_together, plan_move,
     unread_repositories,
@@ -354,7 +355,7 @@ impl<'a> FailoverCandidate<'a> {
                 Some(Ok(host)) if !super::is_up(state, host) => {
                     detail = format!("the backup destination {to} is down");
                 }
-                Some(Err(why)) => detail = why,
+                Some(Err(why)) => detail = why.to_string(),
                 _ => {
                     return FailoverRefusal {
                         detail: format!("no backup of volume {} has left {name}", volume.name),
@@ -403,7 +404,7 @@ impl<'a> FailoverCandidate<'a> {
                 .and_then(|()| self.check_capacity(target, now));
             match fits {
                 Ok(()) => return Ok(target.id),
-                Err(why) => first_refusal = first_refusal.or(Some(why)),
+                Err(why) => first_refusal = first_refusal.or(Some(why.to_string())),
             }
         }
         Err(refusal(
@@ -416,7 +417,7 @@ impl<'a> FailoverCandidate<'a> {
     }
 
     /// Checks that the services fit together, and beside those that other moves are bringing to the node.
-    fn check_capacity(&self, target: &Node, now: Timestamp) -> Result<(), String> {
+    fn check_capacity(&self, target: &Node, now: Timestamp) -> Result<(), UnfitTarget> {
         let state = self.state;
         let mut allocated = state
             .allocated_on(target.id)
@@ -450,10 +451,7 @@ impl<'a> FailoverCandidate<'a> {
         {
             scheduler::fits_with(target, &allocated, &release.spec, None, now).map_err(
                 |reason| {
-                    format!(
-                        "{} cannot run on {}: {reason}",
-                        release.key, target.facts.name
-                    )
+                    UnfitTarget::User(release.key.clone(), target.facts.name.to_string(), reason)
                 },
             )?;
             allocated.add(&[], &[], &release.spec);

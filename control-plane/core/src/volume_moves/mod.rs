@@ -7,6 +7,7 @@
 
 mod adoption;
 mod drains;
+mod errors;
 mod failover;
 mod plan;
 mod status;
@@ -27,6 +28,7 @@ use crate::state::{
 
 pub use adoption::check_outdated_files;
 pub use drains::{blocks_drain, remaining_volumes};
+use errors::MoveFailure;
 pub use failover::{FailoverCandidate, FailoverRefusal, begin_failover};
 pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, must_reach, plan_move};
 pub use status::status;
@@ -90,7 +92,7 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Uuid) -
 /// Returns the command that cancels a volume's move, or `None` if the volume is not waiting for one.
 pub fn cancel(state: &State, key: &VolumeKey, new_id: &mut dyn FnMut() -> Uuid) -> Option<Command> {
     let row = state.locking_move(key)?;
-    let step = MoveContext { state, key, row }.fail(CANCELLED.into(), new_id);
+    let step = MoveContext { state, key, row }.fail(MoveFailure::Cancelled, new_id);
     Some(Command::MoveVolume {
         key: key.clone(),
         id: row.id,
@@ -130,13 +132,10 @@ impl MoveContext<'_> {
         now: Timestamp,
         new_id: &mut dyn FnMut() -> Uuid,
         decision: &mut MoveDecision,
-    ) -> Result<Option<VolumeMoveStep>, String> {
+    ) -> Result<Option<VolumeMoveStep>, MoveFailure> {
         let MoveContext { state, key, row } = self;
         if now >= row.deadline {
-            return Err(format!(
-                "its deadline passed while {}",
-                status(state, key, row)
-            ));
+            return Err(MoveFailure::Deadline(status(state, key, row)));
         }
         decision.wake(row.deadline);
         self.check_nodes(now, decision)?;
@@ -159,29 +158,25 @@ impl MoveContext<'_> {
                 self.next_restore()
             }
         } else {
-            let run = self.run().ok_or("its backup run no longer exists")?;
+            let run = self.run().ok_or(MoveFailure::NoRun)?;
             match run.phase {
                 BackupPhase::Succeeded if row.phase == VolumeMovePhase::Copying => {
                     (row.transfer_key(key), Some(self.restore_transfer()?))
                 }
                 BackupPhase::Succeeded => self.next_restore(),
                 BackupPhase::Failed | BackupPhase::Cancelled => {
-                    let what = if row.phase == VolumeMovePhase::Copying {
+                    let step = if row.phase == VolumeMovePhase::Copying {
                         "copying"
                     } else if row.source == VolumeSource::Target {
                         "adopting"
                     } else {
                         "restoring"
                     };
-                    let advice = match row.source == VolumeSource::Backup
-                        && run.phase == BackupPhase::Failed
-                    {
-                        true => {
-                            "; another attempt tries a copy if there is one, and first states how much it would lose"
-                        }
-                        false => "",
-                    };
-                    return Err(format!("{what} the data failed: {}{advice}", run.message));
+                    let message = run.message.clone();
+                    return Err(match (row.source, run.phase) {
+                        (VolumeSource::Backup, BackupPhase::Failed) => MoveFailure::Backup(message),
+                        _ => MoveFailure::Run { step, message },
+                    });
                 }
                 _ => {
                     if run.phase == BackupPhase::Waiting {
@@ -226,7 +221,7 @@ impl MoveContext<'_> {
     }
 
     /// Fails if a node that the move still needs is gone.
-    fn check_nodes(self, now: Timestamp, decision: &mut MoveDecision) -> Result<(), String> {
+    fn check_nodes(self, now: Timestamp, decision: &mut MoveDecision) -> Result<(), MoveFailure> {
         let reads_old_node =
             self.row.source == VolumeSource::Node && self.row.phase != VolumeMovePhase::Restoring;
         for id in std::iter::once(self.row.to).chain(reads_old_node.then_some(self.row.from)) {
@@ -234,14 +229,11 @@ impl MoveContext<'_> {
                 .state
                 .nodes
                 .get(&id)
-                .ok_or_else(|| format!("node {id} was removed"))?;
+                .ok_or(MoveFailure::NodeRemoved(id))?;
             if !node.up {
                 let until = zero_if_future(node.changed_at, now) + NODE_DOWN_MAX;
                 if now >= until {
-                    return Err(format!(
-                        "node {} has been down for {NODE_DOWN_MAX}",
-                        node.facts.name
-                    ));
+                    return Err(MoveFailure::NodeDown(node.facts.name.to_string()));
                 }
                 decision.wake(until);
             }
@@ -250,21 +242,18 @@ impl MoveContext<'_> {
     }
 
     /// Fails a failover that is no longer needed, or that would lose more data than the policy accepts.
-    fn check_failover(self) -> Result<(), String> {
+    fn check_failover(self) -> Result<(), MoveFailure> {
         let Some(failover) = self.row.failover else {
             return Ok(());
         };
         if let Some(node) = self.state.nodes.get(&self.row.from).filter(|node| node.up) {
-            return Err(format!(
-                "{} returned before the failover finished, so no data is lost",
-                node.facts.name
-            ));
+            return Err(MoveFailure::NodeReturned(node.facts.name.to_string()));
         }
         let restore = self.run().filter(|run| run.phase == BackupPhase::Succeeded);
         match restore.zip(failover.must_reach) {
-            Some((run, time)) if run.reached().is_some_and(|end| end.has_gap_before(time)) => Err(
-                format!("the restored data does not meet the RPO: {}", run.message),
-            ),
+            Some((run, time)) if run.reached().is_some_and(|end| end.has_gap_before(time)) => {
+                Err(MoveFailure::Rpo(run.message.clone()))
+            }
             _ => Ok(()),
         }
     }
@@ -330,16 +319,13 @@ impl MoveContext<'_> {
     }
 
     /// Returns the task that restores the temporary backup on the target.
-    fn restore_transfer(self) -> Result<BackupTask, String> {
+    fn restore_transfer(self) -> Result<BackupTask, MoveFailure> {
         let backups = self.state.backups.get(&self.row.transfer_key(self.key));
         let point = backups
             .and_then(|row| row.points.last())
-            .ok_or("its temporary backup was deleted")?;
+            .ok_or(MoveFailure::NoTransfer)?;
         if point.skipped_files > 0 {
-            return Err(format!(
-                "{} of the files could not be read",
-                point.skipped_files
-            ));
+            return Err(MoveFailure::SkippedFiles(point.skipped_files));
         }
         let snapshot = point.snapshot.clone();
         Ok(BackupTask::Restore {
@@ -408,7 +394,8 @@ impl MoveContext<'_> {
 
     /// Returns the step that fails the move. The scheduler avoids a cordoned node, so the step itself restarts the
     /// replicas that the move stopped there.
-    fn fail(self, why: String, new_id: &mut dyn FnMut() -> Uuid) -> VolumeMoveStep {
+    fn fail(self, why: MoveFailure, new_id: &mut dyn FnMut() -> Uuid) -> VolumeMoveStep {
+        let why = why.to_string();
         let state = self.state;
         let node = self.row.from;
         let mut resume = vec![];

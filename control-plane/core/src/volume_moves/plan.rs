@@ -8,6 +8,7 @@ use optimus_common::spec::Kind;
 use optimus_common::units::Bytes;
 use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 
+use super::errors::UnfitTarget;
 use super::{adoption, is_up, users};
 use crate::backups::planner::{self, Candidate, Outage, plan_recovery};
 use crate::backups::rescan::{self, UnreadRepository};
@@ -76,7 +77,7 @@ pub fn plan_move(
     }
     check_source(state, key, &group, from, source)?;
     check_target(state, &group, target, source, now)
-        .or_else(|detail| refuse(detail, "choose another node"))?;
+        .or_else(|why| refuse(why.to_string(), "choose another node"))?;
     let (restores, data_loss) = match source {
         VolumeSource::Node => (vec![], None),
         VolumeSource::Backup => select_backups(state, key, &group, from, to, now)
@@ -232,16 +233,16 @@ pub(super) fn check_target(
     target: &Node,
     source: VolumeSource,
     now: Timestamp,
-) -> Result<(), String> {
-    let name = &target.facts.name;
+) -> Result<(), UnfitTarget> {
+    let name = || target.facts.name.to_string();
     if !target.up || target.cordoned {
-        return Err(format!(
-            "node {name} is {}",
-            if target.up { "cordoned" } else { "down" }
-        ));
+        return Err(if target.up {
+            UnfitTarget::Cordoned(name())
+        } else {
+            UnfitTarget::Down(name())
+        });
     }
-    scheduler::check_disk(state, target)
-        .map_err(|reason| format!("{name} cannot take the data: {reason}"))?;
+    scheduler::check_disk(state, target).map_err(|reason| UnfitTarget::Disk(name(), reason))?;
     let empty = Arc::new(AllocatedResources::default());
     let allocated = state.allocated_on(target.id).unwrap_or(&empty);
     for user in users(state, group.iter().cloned()) {
@@ -252,7 +253,7 @@ pub(super) fn check_target(
             true => scheduler::check_constraints(target, &release.spec),
             false => scheduler::fits_with(target, allocated, &release.spec, None, now),
         };
-        fits.map_err(|reason| format!("{} cannot run on {name}: {reason}", user.key))?;
+        fits.map_err(|reason| UnfitTarget::User(user.key.clone(), name(), reason))?;
     }
     let used = |member: &VolumeKey| {
         let mut reported = state
@@ -267,11 +268,11 @@ pub(super) fn check_target(
     let free = target.facts.disk_free;
     // An agent that cannot measure its disk reports zero.
     if source != VolumeSource::Target && free.0 > 0 && used.0 > free.0 {
-        return Err(format!(
-            "the data takes {}, but {name} has {} free",
-            used.human(),
-            free.human()
-        ));
+        return Err(UnfitTarget::Space {
+            node: name(),
+            used,
+            free,
+        });
     }
     Ok(())
 }

@@ -188,10 +188,12 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
         since: _,
         ended_at,
         message,
-        findings: _,
-        replay_end: _,
+        findings,
+        replay_end,
     } = row;
     api::BackupRun {
+        findings: findings.clone(),
+        reached: replay_end.clone(),
         key: key.clone(),
         number: *number,
         task: task.kind(),

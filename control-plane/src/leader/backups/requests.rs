@@ -452,6 +452,7 @@ fn outcome(
                 warning.map(|text| format!("; {text}")).unwrap_or_default()
             );
             BackupOutcome {
+                findings: done.findings,
                 replay_end: done.replay_end,
                 ..with_message(summary)
             }

@@ -3,12 +3,14 @@
 //! | Caller | Function |
 //! |---|---|
 //! | Restore and its preview | [`plan_restore`] |
+//! | Stack restore | [`plan_stack_restore`] |
 //! | Move, failover, impact of a lost node | [`plan_recovery`] |
 //! | Check, drill | [`backup_to_verify`], [`replay_until`] |
 //! | Retention | `backups_to_keep` |
 
 mod recovery;
 mod restore;
+mod stack;
 
 use std::sync::Arc;
 
@@ -19,11 +21,12 @@ use optimus_common::{Timestamp, WorkloadKey};
 pub use recovery::complete_until;
 pub use recovery::{Candidate, Outage, plan_recovery};
 pub use restore::{Refusal, RestorePlan, describe_removal, find_backup, plan_restore, replays_wal};
+pub use stack::plan_stack_restore;
 
 use super::{corruption, policy};
 use crate::state::{BackupRow, EpochCause, History, RecoveryPoint, Rewind, State, VolumeKey};
 
-/// What reads have shown about a backup in one destination, from best to worst.
+/// The result of all reads of a backup in one destination, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
     /// Nothing is known against it.
@@ -36,7 +39,7 @@ pub enum Condition {
     Unreadable,
 }
 
-/// What a user must know about a selected backup.
+/// A fact about a selected backup that the user must know.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Warning {
     /// No backup is an ancestor, so an abandoned one was selected.

@@ -48,6 +48,8 @@ pub enum Refusal {
     Unread(Box<rescan::UnreadRepository>),
     #[error("the current data of {key} has no backup for that time")]
     RemovedDatabase { key: WorkloadKey, choices: String },
+    #[error("a volume was deleted: {}", .0.join("; "))]
+    RemovedVolumes(Vec<String>),
     #[error(transparent)]
     Version(#[from] versions::RestoreError),
     #[error(transparent)]
@@ -64,6 +66,9 @@ impl Refusal {
             )),
             Refusal::Unread(_) => Some(rescan::RETRY_HINT.to_owned()),
             Refusal::RemovedDatabase { choices, .. } => Some(choices.clone()),
+            Refusal::RemovedVolumes(_) => Some(
+                "choose its data with `--at`: a time before the first deletion, or `--at 0s` for the newest backups".to_owned(),
+            ),
             _ => None,
         }
     }
