@@ -145,13 +145,13 @@ export async function reportFailure(world) {
   keepLogs(world.dir);
 }
 
-/** `prepare` is given the directory of it all before anything runs. */
-export async function start(optimus, examples, prepare = () => {}) {
+/** `prepare` is given the directory of it all before anything runs. `ingress` has the ports to use instead of free ones. */
+export async function start(optimus, examples, prepare = () => {}, ingress = {}) {
   const dir = mkdtempSync(join(tmpdir(), "optimus-console-"));
   prepare(dir);
   const env = { ...process.env, XDG_CONFIG_HOME: join(dir, "config"), XDG_DATA_HOME: join(dir, "data"), HOME: dir, NO_COLOR: "1" };
-  const [api, agent, httpPort] = [await freePort(), await freePort(), await freePort()];
-  const proxy = ["--http-listen", `127.0.0.1:${httpPort}`, "--https-listen", `127.0.0.1:${await freePort()}`, "--tunnel-listen", "127.0.0.1:0"];
+  const [api, agent, httpPort] = [await freePort(), await freePort(), ingress.http ?? (await freePort())];
+  const proxy = ["--http-listen", `127.0.0.1:${httpPort}`, "--https-listen", `127.0.0.1:${ingress.https ?? (await freePort())}`, "--tunnel-listen", "127.0.0.1:0"];
   const ports = `${FIRST_PORT}-${LAST_PORT}`;
   const args = ["dev", "--data-dir", join(dir, "state"), "--api-listen", `127.0.0.1:${api}`, "--agent-listen", `127.0.0.1:${agent}`, "--ports", ports, ...proxy];
   /** Starts `optimus` with its output in NAME.log. A pipe could fill up and block it while `cli` waits. */

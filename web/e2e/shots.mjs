@@ -1,22 +1,18 @@
-// Takes screenshots of the demo fleet: every page in both themes at 1440 and 375 px, or with `--readme` the README's image.
-// With `--readme` and `--only`, one run takes both.
-// Usage: shots.mjs OPTIMUS [DIR] [--only NAME,...] [--readme] [--warm-up SECONDS]
+// Takes screenshots of the demo fleet: every page in both themes at 1440 and 375 px.
+// Usage: shots.mjs OPTIMUS [DIR] [--only NAME,...] [--warm-up SECONDS]
 import { mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { latestDeployment, startDemoFleet } from "./demo/fleet.mjs";
 import { open, PAGES, settled, start } from "./harness.mjs";
 
-const README_IMAGE = fileURLToPath(new URL("../../docs/images/console.png", import.meta.url));
-const README_PAGE = "/?project=shop&environment=prod";
 /** Charts are drawn on a canvas after their data has loaded and after each resize. */
 const REDRAW_MS = 500;
 
 const { values: options, positionals } = parseArgs({
   allowPositionals: true,
-  options: { only: { type: "string" }, readme: { type: "boolean" }, "warm-up": { type: "string" } },
+  options: { only: { type: "string" }, "warm-up": { type: "string" } },
 });
 const [optimus, dir = "shots"] = positionals;
 
@@ -36,12 +32,12 @@ function demoPages(world) {
   ];
 }
 
-async function capture(page, path, { theme, width, fullPage }) {
+async function capture(page, path, theme, width) {
   await page.evaluate((value) => document.documentElement.setAttribute("data-theme", value), theme);
   await page.setViewportSize({ width, height: 900 });
   await sleep(REDRAW_MS);
   mkdirSync(dirname(path), { recursive: true });
-  await page.screenshot({ path, fullPage });
+  await page.screenshot({ path, fullPage: true });
 }
 
 const world = await start(optimus, []);
@@ -51,21 +47,12 @@ try {
   // Charts need five minutes of history to fill their range.
   await sleep(1000 * Number(options["warm-up"] ?? 0));
   const { page } = await open(world);
-  const visit = async (path) => {
+  for (const [name, path] of demoPages(world)) {
+    if (options.only && !options.only.split(",").includes(name)) continue;
     await page.goto(world.origin + path);
     await settled(page);
-  };
-  if (options.readme) {
-    await visit(README_PAGE);
-    await capture(page, README_IMAGE, { theme: "light", width: 1440, fullPage: false });
-  }
-  if (!options.readme || options.only) {
-    for (const [name, path] of demoPages(world)) {
-      if (options.only && !options.only.split(",").includes(name)) continue;
-      await visit(path);
-      for (const theme of ["light", "dark"]) {
-        for (const width of [1440, 375]) await capture(page, join(dir, `${name}-${theme}-${width}.png`), { theme, width, fullPage: true });
-      }
+    for (const theme of ["light", "dark"]) {
+      for (const width of [1440, 375]) await capture(page, join(dir, `${name}-${theme}-${width}.png`), theme, width);
     }
   }
 } finally {

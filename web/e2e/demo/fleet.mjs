@@ -14,7 +14,7 @@ const CANARY = `env.THEME = "autumn"
 update = { strategy = "canary", steps = [{ weight = 5, bake = "20s" }, { weight = 10, bake = "20s" }, { weight = 25, bake = "12h" }, { weight = 50, bake = "1h" }] }`;
 
 /** Runs a CLI command that must succeed, and returns its output. */
-function run(world, args, input = "") {
+export function run(world, args, input = "") {
   const { status, stdout, stderr } = world.cliGiven(input, ...args);
   if (status !== 0) throw new Error(`optimus ${args.join(" ")} failed:\n${stderr}`);
   return stdout.trim();
