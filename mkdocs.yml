@@ -35,6 +35,7 @@ extra:
     guides/diagnosis.md: operations/troubleshooting.md
     guides/load-balancers.md: guides/ingress-failover.md
     guides/notifications.md: guides/alerts.md
+    guides/point-in-time-recovery.md: guides/restore.md
     guides/toolchains.md: guides/building.md
     guides/webhooks.md: guides/alerts.md
     operations/full-disk.md: operations/troubleshooting.md
