@@ -13,6 +13,8 @@ const WHEELS: &str = "/opt/optimus-test/django";
 const INSTALLS: &str = "/opt/optimus-test/databases/installs";
 /// The destination in the guide's commands.
 const EXAMPLE_DESTINATION: &str = "s3://acme/optimus";
+const QUICK_START: &str = "getting-started/first-deploy.md";
+const DOMAIN: &str = "shop.example.com";
 
 /// What survives the loss of the hosts: the bucket, and a directory with the project's source and the recovery key.
 struct Offsite {
@@ -186,32 +188,65 @@ fn upload(cluster: &Sandbox) -> std::path::PathBuf {
     cluster.path("dev/agent/volumes/shop/dev/uploads/photo")
 }
 
+/// Supplies a certificate for the quick start's domain, because a test cannot order one.
+fn supply_certificate(offsite: &Offsite, cluster: &Sandbox) {
+    let script = format!(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={DOMAIN} \
+            -addext subjectAltName=DNS:{DOMAIN} -addext basicConstraints=CA:FALSE -out ~/cert.pem -keyout ~/key.pem
+        optimus domains cert add site --cert ~/cert.pem --key ~/key.pem"
+    );
+    offsite.sh(cluster, &script).expect(0);
+}
+
+/// Runs the quick start's `curl` command against the ingress, and expects the response that the page shows.
+fn expect_documented_response(offsite: &Offsite, cluster: &Sandbox) {
+    let shown = code_block(QUICK_START, "4. Deploy", "console");
+    let (curl, response) = shown.trim().split_once('\n').unwrap();
+    let curl = curl.strip_prefix("$ ").unwrap();
+    let settings = cluster.run(&["domains", "settings", "--json"]).expect(0);
+    let port = &settings.json()["nodes"][0]["https_port"];
+    let request = format!("{curl} --cacert ~/cert.pem --connect-to ::127.0.0.1:{port}");
+    assert_eq!(offsite.sh(cluster, &request).expect(0).stdout, response);
+}
+
+/// Follows the quick start from its second step. The packaging checks run the first step.
+fn follow_quick_start(offsite: &Offsite, cluster: &Sandbox) {
+    let commands = |step| code_block(QUICK_START, step, "sh");
+    let create = commands("2. Create the application").replace("mkdir shop && cd shop", "");
+    let create = format!("export PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}\n{create}\nrm -r .venv");
+    offsite.sh(cluster, &create).expect(0);
+    let project = code_block(QUICK_START, "3. Write the project file", "toml");
+    offsite.write_project(&project);
+    supply_certificate(offsite, cluster);
+    offsite.sh(cluster, &commands("4. Deploy")).expect(0);
+    for step in [
+        "5. Send the backups off the server",
+        "6. Change it, and undo the change",
+    ] {
+        offsite.sh(cluster, &commands(step)).expect(0);
+    }
+    expect_documented_response(offsite, cluster);
+}
+
+/// Gives `web` a volume, and names the bucket in the project file, as the guide to disaster recovery assumes.
+fn add_uploads(offsite: &Offsite, cluster: &Sandbox) {
+    let to = offsite.destination();
+    let web = format!(
+        "[service.web]\nvolumes = [\"uploads\"]\nbackup = {{ schedule = \"0 3 1 1 *\", to = \"{to}\" }}"
+    );
+    let project = code_block(QUICK_START, "3. Write the project file", "toml");
+    let project = project.replace("[service.web]", &web);
+    offsite.write_project(&format!("{project}backup.to = \"{to}\"\n"));
+    offsite.sh(cluster, "optimus deploy").expect(0);
+}
+
 #[test]
 fn django_tutorial_and_its_files_are_recovered_with_the_commands_of_the_guide() {
     assert!(Path::new(WHEELS).is_dir(), "run scripts/setup test");
     let offsite = Offsite::new();
-    let to = offsite.destination();
     let old = new_cluster();
-    let tutorial = "guides/databases.md";
-    let create =
-        code_block(tutorial, "Create the application", "sh").replace("mkdir shop && cd shop", "");
-    offsite
-        .sh(
-            &old,
-            &format!("export PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}\n{create}\nrm -r .venv"),
-        )
-        .expect(0);
-    let project = code_block(tutorial, "Deploy it", "toml").replace(
-        "version = 17",
-        &format!("version = 17, backup.to = \"{to}\""),
-    );
-    offsite.write_project(&format!(
-        "volumes = [\"uploads\"]\nbackup = {{ schedule = \"0 3 1 1 *\", to = \"{to}\" }}\n{project}"
-    ));
-    offsite.store_credentials(&old);
-    offsite.sh(&old, "optimus deploy").expect(0);
-    wait_for_backups(&old, "db", 1);
-    create_user(&old, "ana");
+    follow_quick_start(&offsite, &old);
+    add_uploads(&offsite, &old);
     fs::write(upload(&old), "a photo").unwrap();
     old.run(&["backup", "run", "web"]).expect(0);
 
@@ -223,7 +258,6 @@ fn django_tutorial_and_its_files_are_recovered_with_the_commands_of_the_guide() 
         .expect(0);
     let with_one_user = now(&old);
     create_user(&old, "ben");
-    offsite.create_recovery_key(&old);
     ship_wal(&offsite, &old);
     destroy(old);
 
