@@ -209,8 +209,8 @@ fn expect_documented_response(offsite: &Offsite, cluster: &Sandbox) {
     assert_eq!(offsite.sh(cluster, &request).expect(0).stdout, response);
 }
 
-/// Follows the quick start from its second step. The packaging checks run the first step.
-fn follow_quick_start(offsite: &Offsite, cluster: &Sandbox) {
+/// Follows the quick start from its second step, and returns its project file. The packaging checks run the first step.
+fn follow_quick_start(offsite: &Offsite, cluster: &Sandbox) -> String {
     let commands = |step| code_block(QUICK_START, step, "sh");
     let create = commands("2. Create the application").replace("mkdir shop && cd shop", "");
     let create = format!("export PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}\n{create}\nrm -r .venv");
@@ -219,24 +219,26 @@ fn follow_quick_start(offsite: &Offsite, cluster: &Sandbox) {
     offsite.write_project(&project);
     supply_certificate(offsite, cluster);
     offsite.sh(cluster, &commands("4. Deploy")).expect(0);
-    for step in [
-        "5. Send the backups off the server",
-        "6. Change it, and undo the change",
-    ] {
+    expect_documented_response(offsite, cluster);
+
+    let backups = "5. Send the backups off the server";
+    let to = code_block(QUICK_START, backups, "toml");
+    let project = project + &to.replace(EXAMPLE_DESTINATION, &offsite.destination());
+    offsite.write_project(&project);
+    for step in [backups, "6. Change it, and undo the change"] {
         offsite.sh(cluster, &commands(step)).expect(0);
     }
     expect_documented_response(offsite, cluster);
+    project
 }
 
-/// Gives `web` a volume, and names the bucket in the project file, as the guide to disaster recovery assumes.
-fn add_uploads(offsite: &Offsite, cluster: &Sandbox) {
+/// Gives `web` a volume with backups, as the guide to disaster recovery assumes.
+fn add_uploads(offsite: &Offsite, cluster: &Sandbox, project: &str) {
     let to = offsite.destination();
     let web = format!(
         "[service.web]\nvolumes = [\"uploads\"]\nbackup = {{ schedule = \"0 3 1 1 *\", to = \"{to}\" }}"
     );
-    let project = code_block(QUICK_START, "3. Write the project file", "toml");
-    let project = project.replace("[service.web]", &web);
-    offsite.write_project(&format!("{project}backup.to = \"{to}\"\n"));
+    offsite.write_project(&project.replace("[service.web]", &web));
     offsite.sh(cluster, "optimus deploy").expect(0);
 }
 
@@ -245,8 +247,8 @@ fn django_tutorial_and_its_files_are_recovered_with_the_commands_of_the_guide() 
     assert!(Path::new(WHEELS).is_dir(), "run scripts/setup test");
     let offsite = Offsite::new();
     let old = new_cluster();
-    follow_quick_start(&offsite, &old);
-    add_uploads(&offsite, &old);
+    let project = follow_quick_start(&offsite, &old);
+    add_uploads(&offsite, &old, &project);
     fs::write(upload(&old), "a photo").unwrap();
     old.run(&["backup", "run", "web"]).expect(0);
 
