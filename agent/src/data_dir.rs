@@ -1,4 +1,8 @@
 //! Paths in the agent's data directory that more than one module uses.
+//!
+//! `first-node` has the ID of the first node with this directory, which names the cgroups even after a rejoin. `volume-uses/`
+//! records when each volume last got a new replica here, so that a restored cluster can find moved volumes. `allocs/ID/alloc`
+//! is the sealed allocation, from which a lost ledger is rebuilt.
 
 use std::fs;
 use std::io;

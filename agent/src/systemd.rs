@@ -1,4 +1,12 @@
 //! Queries and commands for the systemd instance that runs the agent.
+//!
+//! `OPTIMUS_WORKLOADS_UNIT` names the unit of the replicas. The kernel caps `memory.low` at each ancestor's value, and systemd
+//! rewrites those at a reload, so the agent sets the sum of the reservations with `systemctl set-property --runtime`. A fixed
+//! `MemoryLow=infinity` would protect all memory of the workloads at the expense of the host's services.
+//!
+//! SIGTERM does not say why a unit is stopping, so the agent reads systemd's job list. It stops the replicas only if
+//! `shutdown.target` is starting or the workloads unit is stopping. An `ExecStop=` command would lack the specs, the WAL socket
+//! and the connection to the servers.
 
 use std::io;
 use std::process::Stdio;

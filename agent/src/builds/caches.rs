@@ -3,6 +3,8 @@
 //! A cache is a series of generations, `KEY/NUMBER`, whose files never change. A build sees the newest through an overlay,
 //! or gets a copy, and adds a generation afterwards. A build that fails or is killed therefore damages no cache. Losing a
 //! cache costs only time.
+//!
+//! Caches are directories and not mounts, because `npm ci` deletes `node_modules` and fails on a mount point.
 
 use std::fs::{self, File, FileTimes};
 use std::io;

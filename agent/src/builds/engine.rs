@@ -3,6 +3,24 @@
 //! Its containers run in a user namespace, so every user in a Dockerfile step, including root, is unprivileged on the
 //! host. It has its own mounts, network and cgroups, and persists only images and build caches. It therefore needs no
 //! clean shutdown and is simply killed.
+//!
+//! - The daemon has its own mount namespace and the restricted build network, so `ADD` with a URL reaches only what a step
+//!   reaches.
+//! - Git is hidden from the daemon. For `ADD` of a repository, BuildKit would run it as the host's root.
+//! - Each project has its own cache directory, because BuildKit reuses a step's layer whatever its cache mounts contained.
+//! - `FROM` images are copied from the node's own engine. One that is referenced by digest gets a tag, because a digest is tied
+//!   to its registry.
+//!
+//! BuildKit is used from Docker Engine 26. In a user namespace, earlier versions unpack archives with unmapped owners
+//! (moby/buildkit#4712). With 20.10.24, the build succeeds, but files from `COPY` are missing from the exported image. Older
+//! engines therefore use the classic builder.
+//!
+//! The built-in frontend is always used, so that no build depends on Docker Hub for it. Other frontends are rejected, because
+//! the agent could not find their base images. Steps cannot use the daemon's network (`networkmode=host`), because they cannot
+//! mount `/sys` in a network namespace that their user namespace does not own.
+//!
+//! `userns-remap` on the node's engine would give all its volumes the wrong owners. A standalone BuildKit, Buildah or the
+//! `docker` CLI would be more programs to install.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

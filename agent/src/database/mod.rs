@@ -1,6 +1,10 @@
 //! The files with which a replica runs a managed database: its script, its settings and its password.
 //!
 //! The script is `common.sh` followed by the engine's file. The control plane and the CLI know only its subcommands.
+//!
+//! Durability cannot be turned off at run time: the health check undoes `CONFIG SET appendonly no`, and `ALTER SYSTEM` has no
+//! effect on `fsync` and `full_page_writes`. Valkey and Redis start with more than `settings.databases` if their data needs it.
+//! Redis loads its bundled modules if its memory limit is at least 128 MiB.
 
 mod settings;
 

@@ -1,4 +1,8 @@
 //! The `hosts` and `resolv.conf` files that are mounted into a run.
+//!
+//! A container's network exists only once the container runs, so its program could connect before the proxy knows it. The agent
+//! holds a write lease (`F_SETLEASE`) on the hosts file during the start. The program's first lookup then blocks in `open`
+//! until the replica is registered, or for about five seconds at most.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions, Permissions};

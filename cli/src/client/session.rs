@@ -1,4 +1,8 @@
 //! The state shared by commands that call the API, and their common requests and waits.
+//!
+//! On a server's host, the CLI uses the admin socket, but only if the admin token beside the socket matches the current
+//! context, because a server of another cluster has a socket at the same path. The socket bypasses the concurrency and rate
+//! limits, so that a flood on loopback cannot lock out root.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Identifies a project file across deploys, so that the cluster knows which workloads it used to declare.
+//!
+//! Only the file that declared a workload can drop it. Workloads from other files, `deploy --image` or a promotion are never
+//! pruned, nor are Compose services that a profile leaves out.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -2,6 +2,21 @@
 //!
 //! Either the server that stored the timestamp had a wrong clock, or this server has one now. The two cases cannot be
 //! distinguished, so nothing waits for such a timestamp, and nothing irreplaceable is discarded because of it.
+//!
+//! | Timestamp | Behaviour when it is far in the future |
+//! |---|---|
+//! | Job schedules | Runs continue from the next scheduled time after now. The high-water mark is kept, so nothing runs twice if the current clock turns out to be behind. |
+//! | Schedules of backups, restore drills, checks and backup replication; a backup run waiting for its node | Treated as unset |
+//! | Back-off after a failed run, the wait for a run's first placement, a port found in use by another program, the rebalancing interval | Treated as elapsed |
+//! | `min_ready`, bake time, a slot's back-off, the wait for routers, a lost node's grace period, builds, release commands | Treated as elapsed. The threshold is 30 s instead of an hour, because most of these waits are short. |
+//! | Deployment deadline | Restarts from now |
+//! | Last contact with routers and subscribers; approved CLI logins | Treated as long ago |
+//! | Idempotency records, unreferenced artifacts | Kept while there is space, then evicted first |
+//! | Recovery points | Kept, but not counted by the retention policy |
+//! | Drain deadline | Kept. The deadline stops replicas that have no replacement, so early is worse than late. Requesting the drain again sets a new deadline. |
+//! | Pending approvals; expiry of sessions, API keys and join tokens | Kept. A user can approve, revoke or remove them. |
+//!
+//! A job that retains few runs may run again for a scheduled time that a wrong clock had triggered early.
 
 use optimus_common::{Span, Timestamp};
 

@@ -4,6 +4,17 @@
 //! worker that finds nothing to do, which costs more than the write itself on a host with few cores. A long computation
 //! on a shared worker would also delay heartbeats. A server therefore runs Raft and QUIC here, and everything else (the
 //! API and the leader's loops) on the main runtime. Blocking work goes to `spawn_blocking` as usual.
+//!
+//! These ways to lower the latency of a single write were rejected:
+//!
+//! - Busy polling on the consensus thread between closely spaced writes. It cost up to 47% more CPU per write and gained at
+//!   most 13% through the API.
+//! - Flushing a single write on the consensus thread. The gain is small, and a slow disk would stall QUIC unless a second
+//!   thread stood by to take over the tasks.
+//! - Thrifty replication, which batches the entries for a follower that the commit does not need. The gain is small, that
+//!   follower lags, and a stall of the other follower then delays commits.
+//! - Other allocators, `SCHED_BATCH` or a single runtime worker. Each gained at most 4%, against 2% noise. Flushing with
+//!   io_uring and giving each server its own core have not been measured.
 
 use std::future::Future;
 

@@ -3,6 +3,9 @@
 //! Only the leader acts, one step at a time, and each pass decides afresh from the current state. A joining server
 //! starts as a learner and becomes a voter once it has caught up. A leaving server loses its vote before its key is
 //! removed.
+//!
+//! A leaving server reports that its data can be deleted only after it has learned of its removal from the log. Silence is not
+//! enough: the leader may be down, and the others may need its vote and data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

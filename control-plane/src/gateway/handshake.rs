@@ -1,5 +1,8 @@
 //! The agent handshake: authenticates the certificate, validates the node's facts and sends the welcome. Also renews
 //! agent certificates.
+//!
+//! A clone that includes the original's memory, name and address looks like a host that lost its network, so the newest session
+//! wins. The probe for a clone delays a host that restarts within its lease by up to 3 s.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,6 +4,19 @@
 //! state changed -> record on disk -> roots of every listener and dialer -> own certificate -> MemberCa (acknowledgement)
 //! ```
 //! This order ensures that a CA that the server has acknowledged is still trusted after a crash.
+//!
+//! Trust never moves backwards. A server that is lagging or replaying its log does not reduce what it or an agent trusts. The
+//! number of an abandoned CA is never reused, because a report about it may still be in flight.
+//!
+//! An agent whose certificate is no longer trusted is authenticated by the public key on record for its node, and may only
+//! renew its certificate. That key is stronger evidence than the signature of a retired and possibly stolen CA. A removed node
+//! has no key on record.
+//!
+//! - Rotation phases are timed by the leaders' monotonic clocks, and the elapsed time is replicated. With wall clocks, a leader
+//!   whose clock is ahead would abandon a rotation immediately.
+//! - A server whose certificate is expired or not yet valid is accepted by its key on record.
+//! - An agent accepts a server certificate that is not yet valid. The server decides whether an agent's certificate has
+//!   expired.
 
 use std::time::Duration;
 

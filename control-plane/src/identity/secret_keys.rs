@@ -5,6 +5,10 @@
 //! root key (a file on each server) --seals--> key of shop/prod (replicated) --seals--> DATABASE_URL, version 3 (replicated)
 //! ```
 //! Rotating the root key therefore reseals no secrets, and one environment's key cannot decrypt another's secrets.
+//!
+//! The state machine rejects a write or a rotation that was prepared with outdated keys. Otherwise an environment key that is
+//! created during a rotation would be lost with the old root key. The idempotency table's digest of a secret is keyed, because
+//! a plain hash of a short value can be brute-forced.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,11 @@
 //!
 //! The tokens are signed with ES256, which Vault, Kubernetes, AWS and Google Cloud accept. They have dedicated keys, so
 //! they grant no access to this API. A new key is published for a day before it signs, because verifiers cache keys.
+//!
+//! - Tokens use ES256, because cloud providers do not accept Ed25519.
+//! - Each audience has its own token file. With a shared token, one audience could impersonate the workload to the other.
+//! - Agents do not request tokens. A desired set contains only the node's own replicas, so a node cannot obtain another node's
+//!   tokens.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

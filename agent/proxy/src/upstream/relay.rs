@@ -1,4 +1,7 @@
 //! Relays between two streams, so that each peer observes the other's data, half-close and reset, in that order.
+//!
+//! The proxy acknowledges and buffers data, so a few more writes to a closed peer succeed before one fails. A peer that is not
+//! reading sees a reset up to 3 seconds later on each node, and a reset that follows a half-close is not passed on.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,14 @@
 //! Keeps a build's secrets out of its log, its output and its caches.
 //!
 //! This guards against mistakes. A build that wants to disclose a secret can encode it, or send it over the network.
+//!
+//! - The environment is part of the cache key. Otherwise a user of staging could choose, through a secret such as an index URL,
+//!   what production later runs. A pipeline's deployments may reuse the build of `ci`, so that they run the tested artifact.
+//! - The build waits for its deployment's approval. It runs unreviewed code, which could send the secrets anywhere.
+//! - Outputs and caches are searched before they are stored. Removing a secret from a file could break the program, so the
+//!   build fails.
+//! - The daemon's data moves into the build's directory, and returns to the caches only after that search. Crash cleanup then
+//!   deletes it.
 
 mod scan;
 #[cfg(test)]

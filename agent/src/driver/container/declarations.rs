@@ -1,4 +1,7 @@
 //! Reads an image's `VOLUME` and `HEALTHCHECK` instructions, and decides what becomes of the paths that nothing mounts.
+//!
+//! A container whose image declares a path that the release does not know is not started. Otherwise the next release would
+//! mount an empty volume over that data.
 
 use bollard::models::{HealthConfig, ImageConfig};
 use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT, RELEASE_SLOT};

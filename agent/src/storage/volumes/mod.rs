@@ -3,6 +3,9 @@
 //! A volume is created on first use and owned by the user of the workload that uses it. It outlives replicas, releases
 //! and agents, and is deleted only on a user's request. Its usage is reported, and limited if the file system supports
 //! it ([`quota`]).
+//!
+//! A process's runner holds a volume's lock until all processes of the run have exited. For a container the agent holds it, and
+//! takes it again after a restart. An in-place restore holds it while it swaps the volumes. A backup takes no lock.
 
 pub(crate) mod last_use;
 pub mod mounts;

@@ -1,4 +1,7 @@
 //! Decides whether a service stops before its replacement starts, as every service does under Docker Compose.
+//!
+//! Stopping first is `max_surge = 0`. For older releases, the reconciler recognises a Compose service by the first line of its
+//! generated project file.
 
 use serde_json::Value;
 

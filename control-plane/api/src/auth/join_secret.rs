@@ -3,6 +3,9 @@
 //! A joining host does not know the cluster CA yet, so it cannot trust the TLS connection and never sends the secret. It
 //! sends an HMAC of a nonce and the time, and receives the token encrypted under a key derived from the secret and that
 //! nonce. Only a holder of the secret can read or produce the response, and the token in it pins the CA.
+//!
+//! All keys are derived with HKDF-SHA256. A server accepts five minutes of clock skew, and rejects the last 4,096 nonces.
+//! Refusals are not authenticated, so a joining host keeps retrying.
 
 use std::fmt;
 

@@ -15,6 +15,9 @@
 //!
 //! Sessions, keys and roles are looked up in the replicated state on every request, so a revocation takes effect as
 //! soon as it reaches a server. [`state_freshness`] ensures that this state is at most five seconds old.
+//!
+//! Each refresh token is derived from the previous one with a key that only servers have, so a lost response can be repeated
+//! without being stored. A repeat is accepted for 30 s, and only while the next token is unused.
 
 pub mod credential;
 pub mod join_secret;

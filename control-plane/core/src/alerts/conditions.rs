@@ -1,4 +1,8 @@
 //! Checks rules against a subject's metrics and its detected [problems](crate::problems).
+//!
+//! A workload that is stopped, scaled to zero or waiting for its first build starts only backup, failover, certificate and
+//! deployment alerts. An abort or a manual rollback raises no alert, and a failed build raises one only if it rolls other
+//! workloads back.
 
 use optimus_api_types::problems::Problem;
 use optimus_common::alert::{AlertRuleSpec, Condition};

@@ -8,6 +8,9 @@
 //! ```
 //! Only these transitions are committed. The timers that delay them are in the leader's memory, so a new leader may
 //! make a transition later, but never repeats or loses one.
+//!
+//! A metric other than a count resolves only when it is 5% of the threshold away from it. Alerts that a dead node causes wait
+//! up to a minute, so that they arrive in one notification with `node-down`.
 
 mod announcements;
 mod conditions;

@@ -1,4 +1,9 @@
 //! Applies the steps of a deployment's lifecycle. [`crate::deployments`] describes the phases.
+//!
+//! - The state machine does not evaluate cron expressions, so it holds every deployment to which a rule could apply. The leader
+//!   then admits the deployment or records why it is held.
+//! - The environment sets the approval timeout, which counts from the end of the last freeze. A deployment that times out is
+//!   cancelled. It has not failed, and nothing is rolled back.
 
 use optimus_common::DeploymentId;
 use optimus_common::spec::Strategy;

@@ -4,6 +4,10 @@
 //! state, history, findings ──► snapshot ──► proposals ──► votes ──► changes ──► healing ──► outcome
 //! ```
 //! [`deliberate`] reads only its snapshot, so a stored recommendation can be replayed.
+//!
+//! A recommendation is tied to a release and not to the workload's revision, because scaling changes the revision without
+//! affecting the evidence. The record of failed actions and of the limits that a user chose is separate from the
+//! recommendations, which are evicted.
 
 mod changes;
 mod facts;

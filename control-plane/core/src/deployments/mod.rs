@@ -16,6 +16,10 @@
 //! The previous release keeps all its replicas until the new one is healthy (canary, blue-green), or as many as
 //! `max_unavailable` requires (rolling). A rollback is a phase of the same deployment and never a new release. A
 //! deployment that is done can still be rolled back for a few minutes; see [`watch`].
+//!
+//! A release cannot skip its strategy. If it is restarted or given new secrets before its promotion, or before its release
+//! command has succeeded, it is deployed again from the start. While both releases are kept, an old replica that dies is
+//! replaced with the old release, and `scale` applies to the old release.
 
 pub mod analysis;
 pub(crate) mod blame;

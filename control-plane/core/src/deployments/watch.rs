@@ -3,6 +3,10 @@
 //!
 //! Crashes are counted in the row of the workload's newest deployment, as agents report them. A release returns to its
 //! baseline, whose own watch then has no baseline, so automatic rollbacks never go further back.
+//!
+//! Of several replicas, at least two must crash or fail their liveness checks. Replicas that keep exiting with 0 count if the
+//! baseline's did not. There is no rollback if a secret of the baseline has been removed. A release that responds only with 404
+//! after a baseline that served requests stays, but never becomes `working`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

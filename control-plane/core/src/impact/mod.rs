@@ -1,5 +1,9 @@
 //! Predicts what the loss of a host would do now. The real reconciler and scheduler run on a copy of the state in which
 //! the host is down. Where the state leaves a doubt, the prediction takes the worse case.
+//!
+//! Pauses are cautious estimates: 5 s for the control plane, 15 s for a PostgreSQL standby, 20 s plus the TTL for DNS, and 10 s
+//! plus its startup for a service. A failover from a backup takes 30 s, `failover_after` and a restore at 10 MiB/s, or at the
+//! speed of a slower restore test.
 
 mod data;
 mod databases;

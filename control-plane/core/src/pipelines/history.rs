@@ -1,4 +1,10 @@
 //! Decisions that compare a run with the other runs of its ref: duplicates, successors and retries.
+//!
+//! - A commit counts as dropped if it is not among its ref's last 50 first parents. A revert is recognised by the message of
+//!   `git revert`, or by a file that has returned to an earlier version. A change that is undone by hand among other edits to
+//!   the same file is not recognised.
+//! - A deployment that waits for a freeze or a build learns of a revert from a webhook or the next poll.
+//! - Polls cover 2,000 refs. Beyond that, tags and then other refs rely on webhooks. The connection's branch is always polled.
 
 use optimus_common::Name;
 use optimus_common::model::pipelines::{PipelineStatus, PipelineTrigger, StageStatus};

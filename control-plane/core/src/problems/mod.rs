@@ -2,6 +2,10 @@
 //!
 //! This is the only place that decides whether something is failing. Alert rules read the detected problems and add a
 //! duration. Every display reads the [merged](merge) list, in which one failure is one entry.
+//!
+//! Listing skips a service whose cached summary rules out a problem. A new detector must therefore be reflected in `is_steady`
+//! or `is_flagged`, or the cluster-wide list misses it. Request windows are in each server's memory, so a restarted server
+//! needs new requests before it agrees with the others.
 
 mod backups;
 mod certificates;

@@ -18,6 +18,10 @@
 //! 5. Only the in-sync copy is promoted. It acknowledges no commit until it is confirmed.
 //!
 //! Only the modules that change or describe a [`Pair`] read it. The others use the functions in `queries`.
+//!
+//! A primary that requested and used up grants would need a second state machine in the agent, so instances only obey
+//! instructions. Both instances belong to one workload, so releases, permissions, logs and backups keep one name. A switchover
+//! is a failover after a last flush, so that one path is tested instead of two.
 
 mod messages;
 mod monitor;

@@ -1,4 +1,8 @@
 //! The state machine of a pair, and each phase's instructions.
+//!
+//! A promotion needs no restart. The upstream is durably removed first, and PostgreSQL stops receiving and replays all flushed
+//! WAL before it opens. A restart would replay from the last checkpoint again. The promoted server waits for a standby that
+//! does not exist until Raft confirms it, so the old primary can be reinstated until then.
 
 use optimus_common::{NodeId, Timestamp};
 

@@ -1,4 +1,21 @@
 //! Decides which overrides a new release has. They are stored with each release, so a rollback restores them.
+//!
+//! No proposer sees the merge of two concurrent requests, or the merge at admission. The leader therefore validates every
+//! release with overrides before it changes a replica, and fails the deployment if they conflict with the file. Admission also
+//! repeats the checks of routes, host owners, maximums and the security policy if the merge has changed.
+//!
+//! A workload has at most one held deployment, which waits for a build, an approval or the end of a freeze.
+//!
+//! | Situation | Result |
+//! |---|---|
+//! | An edit in an environment without approvals or freezes | It starts at once, and the held deployment keeps waiting. It is refused for a job that runs once per release |
+//! | An edit that must wait too | It extends the held release. If that is a pipeline's, or needs approval and is another user's, the edit is refused |
+//! | A deploy while an edit is held | It includes the edit, whose author cannot approve it |
+//! | A held release is admitted | It is merged again. Newer overrides win, and an edit applies to the release that runs by then. A retry keeps its own code |
+//!
+//! - The file's spec includes the environment's default limits, so a new default replaces an override of a limit that the file
+//!   omits.
+//! - A release that an edit overtook runs after that edit, although its number is lower.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -10,6 +10,22 @@
 //! ```
 //! A pre-vote changes no state. A server that cannot hear the leader, or that returns from a partition, therefore
 //! cannot depose a leader that the others still hear.
+//!
+//! Before a permitted request passes, an empty snapshot moves openraft to the candidate's term, so that its own lease no longer
+//! applies. openraft 0.10 makes that unnecessary. Advancing openraft's clock instead would disturb every other timer, and an
+//! empty append could truncate the log. This is safe for these reasons:
+//!
+//! - No read or write depends on the lease. Linearizable reads and commits both need a quorum. The lease only prevents needless
+//!   elections, so bypassing it, by permission or through a wrong clock, causes an ordinary election at an unexpected time.
+//! - Moving to a later term grants no vote. A server that crashes before openraft's own check has a later term on disk, but no
+//!   candidate has counted its vote.
+//! - openraft orders votes by (term, server), and a server never returns to a lower vote. Adopting the candidate's term before
+//!   the log check can cost rival candidates this server's vote in that term. That costs an election round, not safety, and
+//!   happens only when the candidate's log is at least as long as this server's.
+//! - The new leader trusts a voter's reported position only if the voter's last entry came from the same leader as its own last
+//!   entry. In that case it has the entry too. The position alone commits nothing: a commit needs a replicated entry of the new
+//!   term.
+//! - A forged, late or repeated transfer message can at worst cause an election.
 
 pub(crate) mod transfer;
 

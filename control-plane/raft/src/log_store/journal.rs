@@ -16,6 +16,11 @@
 //! previous one is flushed. So a valid record after an invalid one, or one that does not follow redb's last commit,
 //! means that acknowledged data was lost, and startup fails. Corruption of the very last record cannot be detected
 //! here; the [witness](super::witness) detects it. The salt keeps client data from looking like a record.
+//!
+//! - About one in 10,000 small commits waits for a checkpoint, which writes up to 8 MiB.
+//! - Journal entries are held in memory twice, up to 8 MiB each time.
+//! - A build without journal support can open the store only after a clean shutdown. After a crash, its witness check refuses
+//!   the store, and no data is lost.
 
 use optimus_common::disk::{Disk, DiskFile};
 use redb::{Database, ReadableDatabase, ReadableTable};

@@ -10,6 +10,9 @@
 //! a stream carries one call at a time, streams have priorities, and the send window fits them all.
 //!
 //! This module never interprets a request, and never retries one that is not idempotent.
+//!
+//! A reused stream carries one call at a time, and only after a complete response. The caller's membership is checked on every
+//! request.
 
 mod hints;
 mod link;

@@ -2,6 +2,9 @@
 //!
 //! A target is one webhook or one receiver. Each target has at most one request in flight and its own backoff, so one
 //! that is down delays no other. A [`Channel`] decides what to send to its targets, and records the results.
+//!
+//! A receiver that falls more than 5,000 alert changes behind gets all active alerts again, with a notice that some
+//! notifications were lost.
 
 pub mod outcome;
 

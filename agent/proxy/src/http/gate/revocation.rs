@@ -1,4 +1,10 @@
 //! Ends the requests, streams and WebSockets of a visitor whose access is revoked.
+//!
+//! A site token names the session or API key that requested it, and the state index at which it was checked. While any site
+//! requires login, ingress nodes receive the scopes that each credential may view. They refuse a token that this list does not
+//! cover, unless the token is newer than the list. A list of revoked users would be shorter, but it would have to be stored,
+//! and every way of losing access would have to add to it. This list is derived from the access tables. It is sent whole after
+//! each change to them, and holds at most 40,000 scopes.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -7,6 +7,13 @@
 //! ```
 //!
 //! This is not an access check. A connection that arrives unprepared is prepared after it has been accepted.
+//!
+//! Two things must happen before a client's `connect` returns: dialling an outbound destination, so that its refusal reaches
+//! the client, and identifying a caller in the host's network, whose socket has no owner once it is closed. The proxy therefore
+//! holds back the SYN, and resends it with a mark when the work is done. The kernel still runs the connection, so no user-space
+//! TCP stack is needed.
+//!
+//! Preparing after `accept` is also the fallback without `CAP_NET_RAW`, during a handover, and beyond 4,096 waiting handshakes.
 
 mod filter;
 mod packet;

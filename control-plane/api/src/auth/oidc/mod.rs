@@ -8,6 +8,9 @@
 //! A pending login is not stored. State, nonce and verifier are derived from the cookie's seed with a key that all
 //! servers share. Any server can therefore finish a login that another started, and the browser cannot derive these
 //! values itself.
+//!
+//! The provider redirects to the console. A server-side callback was rejected, because it would need a cookie that is sent on
+//! cross-site requests.
 
 mod check;
 mod fetch;

@@ -1,4 +1,7 @@
 //! Applies changes to invitations.
+//!
+//! Only a hash of an invitation's token is stored. A link that was created with an API key ends with that key. Each user can
+//! have 100 pending invitations, and the cluster 500.
 
 use optimus_common::InvitationId;
 

@@ -4,6 +4,12 @@
 //! [`targets`] chooses the release that one workload returns to. This file extends that to a whole deploy: each member
 //! returns to the release that it had before, or is left alone with a reason. If a member thereby passes a deploy that it
 //! never finished, that deploy is undone too. Scales and restarts are never read, so they cannot change an answer.
+//!
+//! - If a rollback keeps a setting, the restored release gets a new number.
+//! - `optimus rollback` without `--all` cancels the rollout of one workload alone. A later `--all` returns the rest of that
+//!   deploy.
+//! - A workload that a backup or a restore has stopped returns afterwards. `--all` starts it at once, which fails that
+//!   operation.
 
 mod report;
 mod targets;
