@@ -7,6 +7,8 @@ INCOMPLETE=$VOLUME/import-incomplete
 PREVIOUS=$VOLUME/before-import.rdb
 # Exists while an import makes writes wait.
 PAUSED=$RUN/paused
+# The last log that had to be repaired, as it was found.
+TORN_LOG=$VOLUME/torn-log.aof
 # Records the number of databases at the last start. The log cannot use more.
 DATABASE_COUNT=$DATA/optimus-databases
 
@@ -26,9 +28,40 @@ initialize() {
   mkdir "$1"
 }
 
-# Undoes an interrupted import, by making the previous data the base of a new log.
+# Prints the size of a file without the zero bytes at its end.
+size_without_zeros() {
+  block=$(($(wc -c <"$1") / 65536))
+  while [ "$block" -gt 0 ] && [ "$(dd if="$1" bs=65536 skip="$block" count=1 2>/dev/null | tr -d '\0' | wc -c)" -eq 0 ]; do
+    block=$((block - 1))
+  done
+  last=$(dd if="$1" bs=65536 skip="$block" count=1 2>/dev/null | od -An -v -tu1 |
+    awk '{ for (i = 1; i <= NF; i++) { n++; if ($i != 0) last = n } } END { print last + 0 }')
+  echo $((block * 65536 + last))
+}
+
+# After a power cut, the log can end in zero bytes, which the server rejects. Without them, it drops an incomplete last
+# command itself. Damage before the end still stops the start, because cutting there would lose later commands.
+repair_torn_log() {
+  name=$(awk '$6 == "i" { name = $2 } END { print name }' "$DATA/appendonlydir/appendonly.aof.manifest" 2>/dev/null) || true
+  log=$DATA/appendonlydir/$name
+  [ -f "$log" ] && [ "$(tail -c 1 "$log" | od -An -tu1 | tr -d ' ')" = 0 ] || return 0
+  intact=$(size_without_zeros "$log")
+  removed=$(($(wc -c <"$log") - intact))
+  write_durably "$TORN_LOG" <"$log" || fail "the append-only file ends in zero bytes, and its repair needs space for a copy; free disk space"
+  dd if=/dev/null of="$log" bs=1 seek="$intact" 2>/dev/null
+  sync "$log"
+  echo "warning: removed $removed zero bytes from the end of the append-only file, as a power cut leaves them;" \
+    "the last writes before it may be lost. The original is ${TORN_LOG##*/} in the volume" >&2
+}
+
 before_start() {
   rm -f "$PAUSED"
+  undo_import
+  repair_torn_log
+}
+
+# Undoes an interrupted import, by making the previous data the base of a new log.
+undo_import() {
   [ -e "$INCOMPLETE" ] || return 0
   [ -s "$PREVIOUS" ] || fail "an import was interrupted, and ${PREVIOUS##*/} is missing from the volume; restore a backup"
   echo "restoring the previous data after an interrupted import"
