@@ -354,7 +354,7 @@ adapt_dump() {
       # After data, psql takes an empty statement for another COPY, and skips the rest of its input.
       if (ends_with_data) print "select;"
       if (is_merged) print "warning: the input has several dumps, which are loaded into one database" > "/dev/stderr"
-      if (!is_dump) print "warning: the input is not from pg_dump, so a truncated file cannot be detected" > "/dev/stderr"
+      if (!is_dump && NR) print "warning: the input is not from pg_dump, so a truncated file cannot be detected" > "/dev/stderr"
     }'
 }
 
@@ -418,6 +418,16 @@ import_hint() {
   esac
 }
 
+archive_to_sql() {
+  pg_restore --create --no-owner --no-privileges -f - 2>"$RUN/restore.log" && converted=0 || converted=$?
+  if grep -q 'unsupported version' "$RUN/restore.log"; then
+    echo "the archive was made by a newer pg_dump than PostgreSQL $VERSION has; dump as plain SQL (pg_dump --format=plain) instead" >&2
+  else
+    cat "$RUN/restore.log" >&2
+  fi
+  return "$converted"
+}
+
 # Loads the input into a separate database, so that a failure changes nothing.
 load_import() {
   # With array_nulls off, which a dump does not reset, a NULL in an array would load as text.
@@ -431,7 +441,7 @@ load_import() {
   # The last statement shows that the input has left no quotation, COPY or transaction open.
   last=$(
     {
-      if [ "$1" = archive ]; then pg_restore --create --no-owner --no-privileges -f -; else cat; fi || : >"$RUN/import.failed"
+      if [ "$1" = archive ]; then archive_to_sql; else cat; fi || : >"$RUN/import.failed"
     } | {
       adapt_dump || : >"$RUN/import.failed"
       printf '%s\n' ';' "select 'committed: ' || (now() = statement_timestamp());"
