@@ -373,7 +373,14 @@ impl Agent {
             ctx.runtime.clone(),
             source,
         );
-        let handlers = handlers::create(&manager, &ctx, Arc::clone(&facts), builds, otlp);
+        let disk = handlers::disk::DiskRequests {
+            data_dir: data_dir.clone(),
+            toolchains_dir: toolchains.external_cache(),
+            artifacts: ctx.artifacts.clone(),
+            builds: Arc::clone(&builds),
+            container: Arc::clone(&container),
+        };
+        let handlers = handlers::create(&manager, &ctx, Arc::clone(&facts), builds, otlp, disk);
         let owners = Arc::clone(&manager);
         backup::wal::listen(
             &data_dir,

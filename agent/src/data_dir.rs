@@ -11,6 +11,14 @@ use optimus_common::{AllocId, WorkloadKey};
 pub const ALLOCS: &str = "allocs";
 /// Directory of the artifact cache.
 pub const ARTIFACTS: &str = "artifacts";
+/// Directory of the repositories of policies that name no destination, as `PROJECT/ENV`.
+pub const BACKUPS: &str = "backups";
+/// Directory of the repositories that this node hosts for other nodes.
+pub const HOSTED_BACKUPS: &str = "kept-backups";
+/// Directory in a repository of [`BACKUPS`] that has each workload's dump from before its last restore.
+pub const PREVIOUS_DUMPS: &str = "before";
+/// Directory of the build caches.
+pub const BUILD_CACHES: &str = "build-caches";
 /// Directory of the proxy's control socket, stored state and logs.
 pub const PROXY: &str = "proxy";
 /// Directory of all volumes.

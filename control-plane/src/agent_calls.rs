@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream};
 use optimus_common::attach::{AttachExit, AttachRequest, channel};
 use optimus_common::backup::{BackupEvent, BackupRequest};
+use optimus_common::model::disk::{DiskTask, DiskUsage};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
     Attach, Blob, BuildLogRequest, BuildRequest, BuildUpdate, ImageInspection, LogChunk,
@@ -116,6 +117,9 @@ pub type BackupCall<'a> =
 
 pub type FetchCall<'a> = Pin<Box<dyn Future<Output = Result<(), AgentCallError>> + Send + 'a>>;
 
+pub type DiskCall<'a> =
+    Pin<Box<dyn Future<Output = Result<DiskUsage, AgentCallError>> + Send + 'a>>;
+
 pub type ImageCall<'a> =
     Pin<Box<dyn Future<Output = Result<ImageInspection, AgentCallError>> + Send + 'a>>;
 
@@ -158,6 +162,8 @@ pub trait AgentCalls: Send + Sync + 'static {
     fn inspect_image(&self, node: NodeId, spec: &WorkloadSpec) -> ImageCall<'_>;
     /// Makes an agent delete a volume and its contents, and returns when it is gone.
     fn erase_volume(&self, node: NodeId, volume: VolumeDeleteRequest) -> FetchCall<'_>;
+    /// Makes an agent measure its disk, or free space on it first. The caller sets the deadline.
+    fn disk(&self, node: NodeId, task: DiskTask) -> DiskCall<'_>;
     /// Starts a build on an agent, or follows one in progress. Dropping the receiver does not cancel the build.
     fn build(&self, node: NodeId, request: BuildRequest) -> BuildCall<'_>;
     /// Streams a build's logs, in the same form as a replica's logs.
@@ -210,6 +216,9 @@ impl AgentCalls for NoAgents {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     fn erase_volume(&self, _node: NodeId, _volume: VolumeDeleteRequest) -> FetchCall<'_> {
+        Box::pin(async { Err(AgentCallError::NotConnected) })
+    }
+    fn disk(&self, _node: NodeId, _task: DiskTask) -> DiskCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     fn build(&self, _node: NodeId, _request: BuildRequest) -> BuildCall<'_> {

@@ -39,6 +39,8 @@ pub trait Engine: Send {
     /// Removes the files of a WAL stored in the repository that backups from `oldest` onwards do not need.
     fn trim_log(&self, name: &str, oldest: Timestamp) -> Result<(), BackupFailure>;
     fn usage(&self) -> Result<RepositoryUsage, BackupFailure>;
+    /// Returns the size of the WAL archive `name` beside the repository.
+    fn wal_bytes(&self, name: &str) -> Result<u64, BackupFailure>;
     /// Copies snapshots to another repository, each one atomically. Skips those that the target already has and those
     /// that this repository lacks.
     fn copy(&self, order: &CopyParams) -> Result<BackupTaskOutput, BackupFailure>;
@@ -57,7 +59,14 @@ pub fn perform(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutpu
 
 fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, BackupFailure> {
     match task {
-        WorkerTask::Backup(request) => engine.backup(request).map(BackupTaskOutput::Backup),
+        WorkerTask::Backup(request) => {
+            let mut created = engine.backup(request)?;
+            if let Some(usage) = created.usage.as_mut().filter(|_| request.wal.is_some()) {
+                let name = request.workload.rsplit('/').next().unwrap_or_default();
+                usage.wal_bytes = engine.wal_bytes(name).unwrap_or(0); // the backup itself has succeeded
+            }
+            Ok(BackupTaskOutput::Backup(created))
+        }
         WorkerTask::Snapshots => engine.snapshots().map(BackupTaskOutput::Snapshots),
         WorkerTask::List { snapshot, path } => engine.list(snapshot, path),
         WorkerTask::Restore(request) => engine.restore(request).map(BackupTaskOutput::Restored),
@@ -77,7 +86,10 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
             }
             Ok(forgotten)
         }
-        WorkerTask::Usage => engine.usage().map(BackupTaskOutput::Usage),
+        WorkerTask::Usage { wal } => Ok(BackupTaskOutput::Usage(RepositoryUsage {
+            wal_bytes: engine.wal_bytes(wal)?,
+            ..engine.usage()?
+        })),
         WorkerTask::Copy(request) => engine.copy(request),
         WorkerTask::StartWal { wal_dir, .. } => engine
             .start_wal(wal_dir)

@@ -57,7 +57,7 @@ pub struct SafetyDump {
 /// anything.
 const RESTORE_ID_FILE: &str = "of";
 /// File that exists from before a load until it has succeeded or has been undone.
-const INCOMPLETE_FILE: &str = "incomplete";
+pub(super) const INCOMPLETE_FILE: &str = "incomplete";
 /// Directory of the dumps from before earlier restores.
 const EARLIER_DIR: &str = "earlier";
 

@@ -32,7 +32,7 @@ impl Backups {
             .local_backups_dir
             .join(project.as_str())
             .join(environment.as_str())
-            .join("before")
+            .join(crate::data_dir::PREVIOUS_DUMPS)
             .join(workload.as_str());
         let safety_dump = dump::SafetyDump::new(safety_dump, request.id);
         let spool = match Spool::new(self.local_backups_dir.join(format!(".load-{}", request.id))) {

@@ -72,6 +72,7 @@ use crate::runtime::Runtime;
 use crate::storage::config_files::ConfigFileRenderer;
 pub use continuous::FollowGuard;
 pub use drill::DrillTarget;
+pub use previous_data::remove as remove_previous_data;
 
 /// Timeout of a pre- or post-backup hook.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(600);
@@ -208,12 +209,12 @@ impl Backups {
         staging::recover_interrupted_swap(volumes_dir, &|key, path| {
             directories::resolve(&directories, data_dir, key, path)
         });
-        let own_dir = data_dir.join("backups");
+        let own_dir = data_dir.join(crate::data_dir::BACKUPS);
         Arc::new(Backups {
             volumes_dir: volumes_dir.to_owned(),
             pending_hooks: post_hook::load_pending(&own_dir),
             local_backups_dir: own_dir,
-            hosted_dir: data_dir.join("kept-backups"),
+            hosted_dir: data_dir.join(crate::data_dir::HOSTED_BACKUPS),
             data_dir: data_dir.to_owned(),
             writer: cgroup_owner.to_owned(),
             directories,
@@ -425,7 +426,9 @@ impl Backups {
                     last: *last,
                 }
             }
-            BackupOperation::Usage => WorkerTask::Usage,
+            BackupOperation::Usage => WorkerTask::Usage {
+                wal: request.workload.workload.to_string(),
+            },
             BackupOperation::Copy {
                 snapshots,
                 to,

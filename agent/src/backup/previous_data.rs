@@ -5,7 +5,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use optimus_common::WorkloadKey;
 use optimus_host::safe_tar::ConfinedDir;
+
+use super::dump::INCOMPLETE_FILE;
+use super::staging::JOURNAL;
+use crate::data_dir::{BACKUPS, PREVIOUS_DUMPS, VOLUMES};
+use crate::storage::volumes::{PRE_RESTORE_PREFIX, mounts};
 
 /// A modification time, in seconds and nanoseconds.
 type Modified = (i64, i64);
@@ -18,6 +24,37 @@ const KEPT_SECONDS: i64 = 24 * 3600;
 const FREE_PERCENT_MIN: u64 = 10;
 /// The number of originals that stay for as long as nothing is written between the restores.
 const REPEATED_ORIGINALS: usize = 2;
+
+/// Deletes all data that the restores of a workload have replaced. Fails, and deletes nothing, if there is none or if
+/// an interrupted restore may have left the only whole copy there. Blocking.
+pub fn remove(data_dir: &Path, key: &WorkloadKey) -> io::Result<()> {
+    let environment = Path::new(key.project.as_str()).join(key.environment.as_str());
+    let prefix = format!("{PRE_RESTORE_PREFIX}{}.", key.workload);
+    let entries = data_dir.join(VOLUMES).join(&environment).read_dir();
+    let mut dirs: Vec<PathBuf> = (entries.into_iter().flatten().flatten())
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+        .map(|entry| entry.path())
+        .collect();
+    let dumps = data_dir
+        .join(BACKUPS)
+        .join(environment)
+        .join(PREVIOUS_DUMPS);
+    dirs.extend(Some(dumps.join(key.workload.as_str())).filter(|dir| dir.exists()));
+    if dirs.is_empty() {
+        let message = format!("{key} has no previous data on this node");
+        return Err(io::Error::new(io::ErrorKind::NotFound, message));
+    }
+    for dir in &dirs {
+        // A volume of that name would be a directory.
+        if dir.join(JOURNAL).exists() || dir.join(INCOMPLETE_FILE).is_file() {
+            let message =
+                format!("the last restore of {key} is incomplete; restore it again first");
+            return Err(io::Error::other(message));
+        }
+        mounts::check_self_contained(dir)?;
+    }
+    dirs.iter().try_for_each(optimus_host::tree::remove)
+}
 
 /// Deletes the directories that `earlier` restores have kept, now that `replaced` holds the data from before the latest.
 /// If nothing was written between the restores, `replaced` is only the copy of a backup, so the originals stay.
@@ -115,6 +152,37 @@ mod tests {
         (ages.iter().copied())
             .filter(|age| path(age).exists())
             .collect()
+    }
+
+    #[test]
+    fn only_the_named_workload_loses_its_previous_data_and_only_after_a_whole_restore() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let env_dir = data_dir.path().join("volumes/shop/prod");
+        let dirs = [
+            ".before-db.1",
+            ".before-db.2",
+            ".before-db-old.1",
+            "db-data",
+        ];
+        for dir in dirs {
+            std::fs::create_dir_all(env_dir.join(dir)).unwrap();
+        }
+        let existing = || dirs.map(|dir| env_dir.join(dir).exists());
+        let [project, environment, workload] =
+            ["shop", "prod", "db"].map(|name| name.parse().unwrap());
+        let key = WorkloadKey {
+            project,
+            environment,
+            workload,
+        };
+        let journal = env_dir.join(dirs[1]).join(JOURNAL);
+        File::create(&journal).unwrap();
+        assert!(remove(data_dir.path(), &key).is_err());
+        assert_eq!(existing(), [true; 4]);
+        std::fs::remove_file(journal).unwrap();
+        remove(data_dir.path(), &key).unwrap();
+        assert_eq!(existing(), [false, false, true, true]);
+        assert!(remove(data_dir.path(), &key).is_err());
     }
 
     #[test]

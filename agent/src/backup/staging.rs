@@ -25,7 +25,7 @@ use crate::storage::volumes::{PRE_RESTORE_PREFIX, mounts};
 
 /// The journal in a staging directory: the inodes that are to leave it or, for a restore alongside, their new names. No
 /// volume can have this name.
-const JOURNAL: &str = ".leaving";
+pub(super) const JOURNAL: &str = ".leaving";
 /// Name prefix of staging directories.
 const STAGING_PREFIX: &str = ".restore-";
 /// Maximum wait for a finished run to release its volume locks. They are checked every `POLL_INTERVAL`.

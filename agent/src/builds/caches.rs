@@ -238,11 +238,11 @@ impl Caches {
             return Ok(());
         }
         *swept_at = Some(Instant::now());
-        self.sweep()
+        self.sweep(BYTES_MAX)
     }
 
-    /// Evicts caches, least recently used first, until the rest are within the size and age limits.
-    fn sweep(&self) -> io::Result<()> {
+    /// Evicts caches, least recently used first, until the rest are within `bytes_max` and the age limit.
+    pub fn sweep(&self, bytes_max: u64) -> io::Result<()> {
         let _guard = self.copying.lock();
         let mounted = Mounted::read()?;
         let images = self.images.try_lock();
@@ -257,7 +257,7 @@ impl Caches {
             total_bytes += crate::storage::artifacts::dir_size(&path);
             let is_used = images.is_err() && path.ends_with(IMAGES) || mounted.uses(&path);
             if !is_used
-                && (total_bytes > BYTES_MAX
+                && (total_bytes > bytes_max
                     || SystemTime::now()
                         .duration_since(used_at)
                         .unwrap_or_default()
@@ -430,7 +430,7 @@ mod tests {
                 .unwrap(),
             first
         );
-        caches.sweep().unwrap();
+        caches.sweep(BYTES_MAX).unwrap();
         assert!(first.is_dir());
     }
 
@@ -441,10 +441,10 @@ mod tests {
         let (images, images_guard) = caches.images().await.unwrap();
         let long_ago = SystemTime::now() - CACHE_TTL;
         File::open(&images).unwrap().set_modified(long_ago).unwrap();
-        caches.sweep().unwrap();
+        caches.sweep(BYTES_MAX).unwrap();
         assert!(images.is_dir());
         drop(images_guard);
-        caches.sweep().unwrap();
+        caches.sweep(BYTES_MAX).unwrap();
         assert!(!images.exists());
     }
 

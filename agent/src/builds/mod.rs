@@ -87,7 +87,7 @@ impl Builds {
         let dir = config.data_dir.join("builds");
         crate::data_dir::make_dir(&dir)?;
         let cgroups = CgroupRoot::open(&config.cgroup_owner).ok(); // the driver has already warned if there are none
-        let caches = Caches::open(&config.data_dir.join("build-caches"))?;
+        let caches = Caches::open(&config.data_dir.join(crate::data_dir::BUILD_CACHES))?;
         let builds = Builds {
             dir,
             cgroups,
@@ -108,6 +108,11 @@ impl Builds {
             sandbox::clear(&build.path());
         }
         Ok(Arc::new(builds))
+    }
+
+    /// Deletes the caches that no build uses. Blocking.
+    pub fn clear_caches(&self) -> io::Result<()> {
+        self.caches.sweep(0)
     }
 
     /// Kills every process of a build and removes its cgroups. Blocking.

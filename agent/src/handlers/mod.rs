@@ -5,6 +5,7 @@
 mod attach;
 pub mod backup;
 mod build;
+pub mod disk;
 pub mod facts;
 mod lease;
 pub mod logs;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use self::attach::AttachRequests;
 use self::backup::BackupRequests;
 use self::build::BuildRequests;
+use self::disk::DiskRequests;
 use self::facts::NodeFacts;
 use self::logs::LogRequests;
 use self::metrics::MetricsRequests;
@@ -41,6 +43,7 @@ pub fn create(
     facts: Arc<NodeFacts>,
     builds: Arc<Builds>,
     otlp: Arc<Exporter>,
+    disk: DiskRequests,
 ) -> Handlers {
     let mut connection_listeners: Vec<Arc<dyn ConnectionListener>> = vec![ctx.backups.clone()];
     if let Some(artifacts) = &ctx.artifacts {
@@ -68,6 +71,7 @@ pub fn create(
         volumes: Arc::new(VolumeRequests {
             volumes_dir: ctx.allocs_dir.with_file_name(VOLUMES),
         }),
+        disk: Arc::new(disk),
         backups: Arc::new(BackupRequests {
             manager: manager.clone(),
             ctx: ctx.clone(),

@@ -8,9 +8,9 @@ use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channe
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
     Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame,
-    BuildUpdateFrame, ImageRequest, ImageResponse, Message, OtlpStatusResponse, PeerRejection,
-    PrefetchRequestFrame, PrefetchResponseFrame, Scrape, ScrapeRequest, StreamChunk,
-    VolumeDeleteResponse,
+    BuildUpdateFrame, DiskRequest, DiskResponse, ImageRequest, ImageResponse, Message,
+    OtlpStatusResponse, PeerRejection, PrefetchRequestFrame, PrefetchResponseFrame, Scrape,
+    ScrapeRequest, StreamChunk, VolumeDeleteResponse,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -106,6 +106,7 @@ pub(super) async fn serve(
             let sent = writer.send(VolumeDeleteResponse { error }).await;
             sent.and_then(|()| writer.finish())
         }
+        Ok(Ok(Some(Message::DiskRequest(request)))) => disk(&handlers, request, &mut writer).await,
         Ok(Ok(Some(_))) => {
             refuse(
                 &mut writer,
@@ -138,6 +139,25 @@ pub(super) async fn refuse(
         })
         .await?;
     writer.finish()
+}
+
+async fn disk(
+    handlers: &Handlers,
+    request: DiskRequest,
+    writer: &mut FrameWriter,
+) -> Result<(), FrameError> {
+    let result = match request.task.decode() {
+        Ok(task) => handlers.disk.disk(task).await,
+        Err(error) => Err(std::io::Error::other(error)),
+    };
+    match result {
+        Ok(usage) => {
+            let usage = Blob::encode(&usage);
+            writer.send(DiskResponse { usage }).await?;
+            writer.finish()
+        }
+        Err(error) => refuse(writer, code::BAD_REQUEST.code, error.to_string()).await,
+    }
 }
 
 /// Serves an attach session: relays input and output, and finally sends the exit status.

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupRequest};
+use optimus_common::model::disk::{DiskTask, DiskUsage};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
     BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, ImageInspection,
@@ -43,6 +44,7 @@ pub struct Handlers {
     pub attach: Arc<dyn AttachHandler>,
     pub prefetch: Arc<dyn PrefetchHandler>,
     pub volumes: Arc<dyn VolumeHandler>,
+    pub disk: Arc<dyn DiskHandler>,
     pub backups: Arc<dyn BackupHandler>,
     pub builds: Arc<dyn BuildHandler>,
     pub connection_listeners: Vec<Arc<dyn ConnectionListener>>,
@@ -170,6 +172,12 @@ pub trait PrefetchHandler: Send + Sync {
 pub trait VolumeHandler: Send + Sync {
     /// Deletes a volume and its contents. The error is a user-facing message.
     fn erase_volume(&self, volume: VolumeDeleteRequest) -> BoxFuture<'_, Result<(), String>>;
+}
+
+/// Measures the node's disk, and frees space on it.
+pub trait DiskHandler: Send + Sync {
+    /// Performs the task, and returns the usage afterwards.
+    fn disk(&self, task: DiskTask) -> BoxFuture<'_, std::io::Result<DiskUsage>>;
 }
 
 /// Runs backup operations and hosts repositories for other nodes.

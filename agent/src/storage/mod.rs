@@ -2,4 +2,5 @@
 
 pub mod artifacts;
 pub mod config_files;
+pub mod disk_usage;
 pub mod volumes;

@@ -164,6 +164,8 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("drain_node", Command("nodes drain")),
     ("preview_drain", Command("nodes drain")),
     ("cancel_drain", Command("nodes uncordon")),
+    ("get_node_disk", Command("nodes disk")),
+    ("prune_node", Command("nodes prune")),
     ("get_impact", Command("nodes impact")),
     ("get_rebalance", Command("rebalance")),
     ("set_rebalance", Command("rebalance")),

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::{Arg, ArgAction, Command};
 
 /// The commands of `--help`, which must fit a terminal of 24 lines.
-const EVERYDAY: [(&str, &str); 16] = [
+const EVERYDAY: [(&str, &str); 17] = [
     (
         "setup",
         "Set up a server; `optimus dev` runs one on this machine",
@@ -23,6 +23,7 @@ const EVERYDAY: [(&str, &str); 16] = [
     ("set", "Change a variable, the replicas or another setting"),
     ("secret", "Set and list secrets"),
     ("db", "Create and manage databases"),
+    ("backup", "Protect data, and restore it"),
     ("domains", "Add and list domains"),
     ("run", "Run a one-off command or a job"),
 ];
@@ -150,7 +151,7 @@ pub fn with_everyday_help(root: Command) -> Command {
     let header = root.get_styles().get_header();
     let literal = root.get_styles().get_literal();
     let mut template =
-        format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{header}Commands:{header:#}\n");
+        format!("{{about}}\n{{usage-heading}} {{usage}}\n\n{header}Commands:{header:#}\n");
     for (name, about) in EVERYDAY {
         let _ = writeln!(template, "  {literal}{name:<8}{literal:#}  {about}");
     }

@@ -442,15 +442,14 @@ fn format_readers(secret: &Secret) -> String {
         Some(_) => reader.workload.to_string(),
         None => format!("{} (pending)", reader.workload),
     };
-    if secret.readers.is_empty() {
-        "-".to_owned()
-    } else {
-        secret
-            .readers
-            .iter()
-            .map(reader)
-            .collect::<Vec<_>>()
-            .join(", ")
+    let backups = secret
+        .backups
+        .iter()
+        .map(|name| format!("{name} (backups)"));
+    let users: Vec<String> = secret.readers.iter().map(reader).chain(backups).collect();
+    match users.is_empty() {
+        true => "-".to_owned(),
+        false => users.join(", "),
     }
 }
 

@@ -34,24 +34,44 @@ pub fn local_time(at: Timestamp) -> String {
         )
 }
 
+/// Like [`local_time`], but exact and with the name of the zone, such as `2026-12-26 06:33:10.25 CET`. `--at` accepts it.
+pub fn zoned_time(at: Timestamp) -> String {
+    let exact = i64::try_from(at.0).ok();
+    match exact.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) {
+        Some(exact) => exact
+            .to_zoned(jiff::tz::TimeZone::system())
+            .strftime("%Y-%m-%d %H:%M:%S%.f %Z")
+            .to_string(),
+        None => at.to_string(),
+    }
+}
+
 /// Replaces the UTC timestamps in a message from the server with local times.
 pub fn with_local_times(message: &str) -> String {
-    let localize = |word: &str| {
+    replace_times(message, local_time)
+}
+
+/// Like [`with_local_times`], in the form of [`zoned_time`].
+pub fn with_zoned_times(message: &str) -> String {
+    replace_times(message, zoned_time)
+}
+
+/// The value of `--at` stays as it is, so that a suggested command can be pasted.
+fn replace_times(message: &str, format: fn(Timestamp) -> String) -> String {
+    let words: Vec<&str> = message.split(' ').collect();
+    let replace = |(index, word): (usize, &&str)| {
         let stamp = word.trim_end_matches([',', ';', ':', '.', ')']);
         let millis = stamp
             .parse::<jiff::Timestamp>()
             .ok()
+            .filter(|_| index == 0 || !words[index - 1].ends_with("--at"))
             .and_then(|at| u64::try_from(at.as_millisecond()).ok());
         millis.map_or_else(
-            || word.to_owned(),
-            |millis| word.replace(stamp, &local_time(Timestamp(millis))),
+            || (*word).to_owned(),
+            |millis| word.replace(stamp, &format(Timestamp(millis))),
         )
     };
-    message
-        .split(' ')
-        .map(localize)
-        .collect::<Vec<_>>()
-        .join(" ")
+    Vec::from_iter(words.iter().enumerate().map(replace)).join(" ")
 }
 
 /// Returns the last 8 hex digits of an id. The first digits are a timestamp, so ids created together share them.

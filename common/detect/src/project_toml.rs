@@ -15,6 +15,9 @@ use super::{
     runtimes,
 };
 
+/// The setting that keeps the WAL of a new PostgreSQL database from filling its disk.
+const WAL_RETENTION: &str = "backup.wal_retention = \"14d\"";
+
 /// Renders a complete project file.
 pub fn project_file(name: &Name, found: &Detected) -> String {
     let title = format!("{}{}", found.title[..1].to_uppercase(), &found.title[1..]);
@@ -70,6 +73,9 @@ pub fn project_file(name: &Name, found: &Detected) -> String {
             because.escape_debug()
         );
         let _ = writeln!(text, "# engine = \"{engine}\"\n# version = {version}");
+        if *engine == Engine::Postgres.facts().name {
+            let _ = writeln!(text, "# {WAL_RETENTION}");
+        }
     }
     text
 }
@@ -85,6 +91,9 @@ fn app_sections(text: &mut String, app: &AppManifest) {
             addon.engine.facts().name,
             quoted(&addon.version)
         );
+        if addon.engine == Engine::Postgres {
+            let _ = writeln!(text, "{WAL_RETENTION}");
+        }
         label(text, app);
     }
     for name in app.generated() {

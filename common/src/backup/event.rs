@@ -331,6 +331,9 @@ pub struct RepositoryUsage {
     /// The size of the data after deduplication and before compression.
     #[serde(default)]
     pub unique_bytes: u64,
+    /// The size of one workload's WAL archive beside the repository. It is not part of `stored_bytes`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub wal_bytes: u64,
 }
 
 /// The error from a failed backup operation.

@@ -170,7 +170,10 @@ pub enum WorkerTask {
         #[serde(default)]
         last: bool,
     },
-    Usage,
+    Usage {
+        /// The name of a WAL archive stored with the snapshots.
+        wal: String,
+    },
     Copy(CopyParams),
     /// Collects WAL files that have not been handed to the agent.
     #[serde(rename = "take")]

@@ -13,6 +13,7 @@ pub mod council;
 mod council_snapshot;
 pub mod deployments;
 pub mod diagnosis;
+pub mod disk;
 pub mod log_purge;
 pub mod notifications;
 pub mod otlp;

@@ -18,6 +18,7 @@ mod backup;
 mod build;
 mod certificates;
 mod desired;
+mod disk;
 mod fingerprint;
 mod image;
 mod join;
@@ -36,6 +37,7 @@ pub use backup::*;
 pub use build::*;
 pub use certificates::*;
 pub use desired::*;
+pub use disk::*;
 pub use fingerprint::*;
 pub use image::*;
 pub use join::*;
@@ -194,6 +196,8 @@ messages! {
         ImageResponse = 101 v 1,
         LogPullRequest = 105 v 1,
         LogPullResponse = 106 v 1,
+        DiskRequest = 120 v 1,
+        DiskResponse = 121 v 1,
     }
 }
 

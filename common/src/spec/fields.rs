@@ -386,6 +386,9 @@ fields! {
     "backup.keep", "a table with last, hourly, daily, weekly, monthly, yearly and within", "the last 3, 7 daily, 4 weekly, 6 monthly", "volumes = [\"data\"]\nbackup = { keep = { last = 3, daily = 14 } }", true,
         "The retention policy. `last` keeps that many of the latest backups. `hourly`, `daily` and so on keep the last backup of \
          that many periods that have one. `within` keeps all backups newer than a duration. The latest backup is never removed.";
+    "backup.wal_retention", "a duration", "none: back to the oldest backup", "volumes = [\"data\"]\nbackup = { continuous = \"sqlite\", wal_retention = \"14d\" }", true,
+        "How far back point-in-time recovery reaches (at least 1d). Older WAL is deleted, also when the value is lowered. Older \
+         backups stay for as long as `backup.keep` says, and restore the moment at which they were taken.";
     "backup.consistency", "frozen, stopped or live", "frozen", "volumes = [\"data\"]\nbackup = { consistency = \"live\" }", true,
         "`frozen` reads everything, then briefly freezes the replicas and rereads what changed, so that the backup is \
          crash-consistent. `stopped` stops the workload first and starts it afterwards, for databases that write to memory-mapped \

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use optimus_common::backup::BackupRequest;
+use optimus_common::model::disk::DiskTask;
 use optimus_common::model::log_purge::LogPurge;
 use optimus_common::protocol::{
     Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildLogRequest, BuildRequest,
-    BuildRequestFrame, BuildUpdateFrame, ImageRequest, LogChunk, LogRequest, LogSearch, Message,
-    OtlpStatusRequest, Ping, PrefetchRequestFrame, PrefetchResponseFrame, SCRAPE_FRAME_MAX,
-    ScrapeRequest, VolumeDeleteRequest, VolumeDeleteResponse,
+    BuildRequestFrame, BuildUpdateFrame, DiskRequest, ImageRequest, LogChunk, LogRequest,
+    LogSearch, Message, OtlpStatusRequest, Ping, PrefetchRequestFrame, PrefetchResponseFrame,
+    SCRAPE_FRAME_MAX, ScrapeRequest, VolumeDeleteRequest, VolumeDeleteResponse,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::HistoryRequest;
@@ -24,8 +25,9 @@ use tokio::sync::mpsc;
 
 use super::{Gateway, Shared, relay};
 use crate::agent_calls::{
-    AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, FetchCall,
-    HistoryCall, ImageCall, LogCall, OtlpCall, RequestCountersCall, ScrapeCall, UsagesCall,
+    AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, DiskCall,
+    FetchCall, HistoryCall, ImageCall, LogCall, OtlpCall, RequestCountersCall, ScrapeCall,
+    UsagesCall,
 };
 use crate::breakers::Downstream;
 use crate::telemetry::cluster_usage::ClusterUsageHistory;
@@ -409,6 +411,27 @@ impl AgentCalls for Gateway {
                 Ok(Some(Message::VolumeDeleteResponse(VolumeDeleteResponse {
                     error: Some(why),
                 }))) => Err(AgentCallError::Refused(why)),
+                Ok(Some(Message::PeerRejection(refused))) => {
+                    Err(AgentCallError::Refused(refused.message))
+                }
+                _ => Err(AgentCallError::NotConnected),
+            }
+        })
+    }
+
+    fn disk(&self, node: NodeId, task: DiskTask) -> DiskCall<'_> {
+        Box::pin(async move {
+            let (send, receive) = open(&self.shared, node).await?;
+            let mut to_agent = FrameWriter::new(send);
+            let task = Blob::encode(&task);
+            let sent = to_agent.send(DiskRequest { task }).await;
+            sent.and_then(|()| to_agent.finish())
+                .map_err(|_| AgentCallError::NotConnected)?;
+            match FrameReader::new(receive, CHUNK_MAX).next().await {
+                Ok(Some(Message::DiskResponse(response))) => {
+                    let usage = response.usage.decode();
+                    usage.map_err(|error| AgentCallError::Refused(error.to_string()))
+                }
                 Ok(Some(Message::PeerRejection(refused))) => {
                     Err(AgentCallError::Refused(refused.message))
                 }

@@ -433,6 +433,7 @@ impl Host {
             attach: Arc::new(Unsupported),
             prefetch: Arc::new(Unsupported),
             volumes: Arc::new(Unsupported),
+            disk: Arc::new(Unsupported),
             backups: Arc::new(Unsupported),
             builds: Arc::new(Unsupported),
             connection_listeners: vec![],

@@ -301,7 +301,12 @@ fn restore_uses_the_copy_while_the_primary_cannot_be_read() {
 fn emptied_secondary_is_not_in_sync_after_a_check() {
     let shop = Shop::start();
     let [repository, aside] = ["secondary/shop", "aside"].map(|name| shop.0.path(name));
-    let is_in_sync = || shop.run("backup").expect(0).stdout.contains("in sync");
+    let is_in_sync = || {
+        shop.run("backup ls --wide")
+            .expect(0)
+            .stdout
+            .contains("in sync")
+    };
     fs::rename(&repository, &aside).unwrap();
     shop.in_secondary("backup check web").expect(1);
     assert!(!is_in_sync() && shop.overview()["copies"][0]["damaged"].is_string());

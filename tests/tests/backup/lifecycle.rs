@@ -558,7 +558,7 @@ fn point_in_time_recovery_restores_changes_made_after_the_backup() {
     sqlite_query(&bank.database(), "drop table transfer");
     let said = bank
         .sandbox
-        .run(&["backup", "restore", "db", "--at", &last, "--yes"])
+        .run(&["backup", "restore", "db", "--at", &last, "--yes", "--json"])
         .expect(0)
         .all();
     assert!(

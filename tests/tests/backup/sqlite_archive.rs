@@ -125,7 +125,7 @@ impl Notes {
 /// Waits until the overview reports a gap in the WAL. An automatic backup is not due within five minutes of a manual one.
 pub(crate) fn wait_for_reported_gap(sandbox: &Sandbox) {
     wait_for_within(Duration::from_secs(90), "the gap to be reported", || {
-        let overview = sandbox.run(&["backup"]).expect(0).stdout;
+        let overview = sandbox.run(&["backup", "ls", "--wide"]).expect(0).stdout;
         overview.contains("the WAL has a gap").then_some(())
     });
 }
@@ -222,7 +222,7 @@ fn restore_refuses_a_time_at_which_changes_could_not_be_archived() {
     wait_for_within(Duration::from_secs(90), "the gap to be noticed", || {
         let listed = notes.run("backup ls db --json").expect(0).json();
         let has_new_backup = listed["items"][0]["at"].as_str().unwrap() > before_gap;
-        let reason = notes.run("backup").expect(0).stdout;
+        let reason = notes.run("backup ls --wide").expect(0).stdout;
         (has_new_backup || reason.contains("the WAL has a gap")).then_some(())
     });
 

@@ -1573,6 +1573,7 @@ fn copied_outcome(node: NodeId) -> BackupOutcome {
         snapshots: 1,
         restored_bytes: 70_000,
         unique_bytes: 900,
+        wal_bytes: 0,
     };
     let repository = Some(RepositoryUsageRecord {
         node,
@@ -2188,6 +2189,20 @@ pub fn messages() -> Vec<(&'static str, Message)> {
                 project: key().project,
                 environment: key().environment,
                 name: Name::new("data").unwrap(),
+            }
+            .into(),
+        ),
+        (
+            "disk_request",
+            DiskRequest {
+                task: Blob::encode(&7),
+            }
+            .into(),
+        ),
+        (
+            "disk_response",
+            DiskResponse {
+                usage: Blob::encode(&7),
             }
             .into(),
         ),

@@ -718,6 +718,11 @@ impl Engine for Restic {
         )
     }
 
+    fn wal_bytes(&self, name: &str) -> Result<u64, BackupFailure> {
+        let files = self.storage.list_wal(name).map_err(storage_failed)?;
+        Ok(files.iter().map(|file| file.size).sum())
+    }
+
     fn copy(&self, request: &CopyParams) -> Result<BackupTaskOutput, BackupFailure> {
         let target = Restic::open_at(&request.to, request.may_create, self.counters.clone())?;
         let _lock = self.lock(false)?;
@@ -798,9 +803,9 @@ impl Engine for Restic {
                 });
             }
         }
+        let name = request.workload.rsplit('/').next().unwrap_or_default();
         if let Some(newest) = newest {
             // The database's node may have only the last day of the WAL. It ships all later files itself.
-            let name = request.workload.rsplit('/').next().unwrap_or_default();
             let done = storage::wal_files::copy(
                 &*self.storage,
                 &*target.storage,
@@ -819,7 +824,10 @@ impl Engine for Restic {
         }
         Ok(BackupTaskOutput::Copied {
             snapshots: copied,
-            usage: target.usage()?,
+            usage: RepositoryUsage {
+                wal_bytes: target.wal_bytes(name).unwrap_or(0), // the copy itself has succeeded
+                ..target.usage()?
+            },
         })
     }
 

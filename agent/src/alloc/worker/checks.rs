@@ -164,6 +164,17 @@ impl Worker {
                 let listening = run_blocking(move || ports::listening(&run.pids()))
                     .await
                     .unwrap_or_default();
+                // A database's check is an internal script, and its port opens only after recovery.
+                let (probe, port) = match &self.spec.database {
+                    Some(database) => {
+                        let title = database.engine.facts().title;
+                        (
+                            format!("{title} is starting or recovering; readiness check"),
+                            None,
+                        )
+                    }
+                    None => (probe, port),
+                };
                 self.health.running_reason = Some(Reason::NotReady {
                     probe,
                     last,

@@ -210,6 +210,12 @@ impl ContainerDriver {
         (is_up || engine.expected()).then_some(is_up)
     }
 
+    /// Returns the directory of the engine's images, if the engine responds.
+    pub fn image_dir(&self) -> Option<PathBuf> {
+        let up = self.shared.engine.connection().ok()?;
+        Some(up.facts.image_dir.clone())
+    }
+
     /// Deletes images that the agent pulled, according to the watermarks. Returns the number deleted.
     pub async fn collect_images(&self, watermarks: ImageGcWatermarks) -> usize {
         self.shared.images.collect(watermarks).await

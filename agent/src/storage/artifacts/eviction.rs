@@ -54,6 +54,13 @@ impl Artifacts {
         Ok(())
     }
 
+    /// Evicts every entry that is not in use.
+    pub fn evict_unused(&self) -> io::Result<()> {
+        let _one_pass_at_a_time = self.swept_at.lock();
+        self.sweep_partial()?;
+        self.evict(Bytes(0))
+    }
+
     /// Evicts unused entries until the rest are within `budget` and the age limit.
     pub(super) fn evict(&self, budget: Bytes) -> io::Result<()> {
         let mut found = Vec::new();

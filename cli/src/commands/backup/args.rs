@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
-use optimus_common::{Name, Span, Timestamp};
+use optimus_common::{Name, Timestamp};
 
+use crate::commands::log_history::TimeArg;
 use crate::flags::{ScopeArgs, WaitArgs};
 use crate::ui::output::now;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus backup                              # List workloads with backups
+  optimus backup                              # Show which data is protected
   optimus backup run db                       # Back up a workload now
   optimus backup ls db                        # List its backups
   optimus backup restore db --at 2h           # Restore to two hours ago
@@ -54,11 +55,16 @@ pub enum BackupCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// List workloads that have backups, or the backups of one workload
-    #[command(after_help = "Examples:\n  optimus backup ls\n  optimus backup ls db")]
+    /// Show which workloads can be restored after the loss of their host, or list the backups of one
+    #[command(
+        after_help = "Examples:\n  optimus backup ls\n  optimus backup ls --wide\n  optimus backup ls db"
+    )]
     Ls {
         /// `db`, `env/db` or `project/env/db`
         workload: Option<String>,
+        /// Also show sizes, schedules, secondary destinations and the state of each WAL archive
+        #[arg(long, conflicts_with = "workload")]
+        wide: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
@@ -147,7 +153,7 @@ pub enum BackupCommand {
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Remove backups and their copies at other destinations; the data is deleted a week later
+    /// Remove backups and their copies at other destinations; the data is deleted a week later, or by `nodes prune`
     #[command(
         after_help = "Examples:\n  optimus backup rm db 4f1a09            # Prompts for confirmation\n  optimus backup rm shop/prod/old --all  # Remove a deleted workload's backups\n  optimus backup rm db 4f1a09 77c0de --yes"
     )]
@@ -245,7 +251,7 @@ pub struct RestoreArgs {
     /// Backup ID or ID prefix; with --at, the copy whose destination provides the WAL
     #[arg(long, value_name = "ID")]
     pub(super) backup: Option<String>,
-    /// Point in time to restore, from the newest backup before it: `2h` (ago), `2026-05-04 12:30`, or RFC 3339
+    /// Point in time to restore, from the newest backup before it: `10 minutes ago`, `14:02`, `2026-05-04 12:30:05 UTC`
     #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
     pub(super) at: Option<Timestamp>,
     /// Restore only this path of the backup (repeatable). Requires --to-new-volume
@@ -262,6 +268,9 @@ pub struct RestoreArgs {
     /// Restore a managed database as a new, running database with this name, and leave the existing one untouched
     #[arg(long = "as", value_name = "NAME")]
     pub(super) new_database: Option<Name>,
+    /// With --as, first delete the database of that name and its data. Its backups stay
+    #[arg(long, requires = "new_database")]
+    pub(super) replace: bool,
     /// Restore into this environment of the project. Requires --as or --to-new-volume
     #[arg(long, value_name = "ENV", requires = "elsewhere")]
     pub(super) into: Option<Name>,
@@ -280,26 +289,18 @@ pub struct RestoreArgs {
     #[arg(long, short)]
     pub(super) yes: bool,
     #[command(flatten)]
-    pub(super) scope: ScopeArgs,
+    pub(in crate::commands) scope: ScopeArgs,
     #[command(flatten)]
     pub(super) wait: WaitArgs,
 }
 
 pub fn parse_point_in_time(text: &str) -> Result<Timestamp, String> {
-    if let Ok(ago) = text.parse::<Span>() {
-        return Ok(now() - ago);
-    }
-    let zoned = || {
-        text.parse::<jiff::civil::DateTime>()
-            .ok()?
-            .to_zoned(jiff::tz::TimeZone::system())
-            .ok()
-            .map(|at| at.timestamp())
-    };
-    let at = text.parse::<jiff::Timestamp>().ok().or_else(zoned);
-    at.and_then(|at| u64::try_from(at.as_millisecond()).ok())
-        .map(Timestamp)
-        .ok_or_else(|| "expected `2h`, `2026-05-04 12:30` or RFC 3339".into())
+    // A day without a time would restore to its midnight.
+    let is_day = ["today", "yesterday"].contains(&text.trim().to_ascii_lowercase().as_str());
+    let time = text.parse::<TimeArg>().ok().filter(|_| !is_day);
+    time.map(|time| time.resolve(now())).ok_or_else(|| {
+        "expected a time such as `2h`, `10 minutes ago`, `14:02`, `yesterday 14:02` or `2026-05-04 12:30:05 UTC`; of other zones than yours and UTC, give the offset".into()
+    })
 }
 
 #[cfg(test)]
@@ -310,7 +311,7 @@ mod tests {
     #[test]
     fn point_in_time_is_absolute_or_relative() {
         let ago = parse_point_in_time("2h").unwrap();
-        assert!(now().since(ago) >= Span::secs(7200));
+        assert!(now().since(ago) >= optimus_common::Span::secs(7200));
         assert_eq!(
             parse_point_in_time("1970-01-01T00:00:05Z"),
             Ok(Timestamp(5000))

@@ -1,12 +1,13 @@
 //! Formats sizes, IDs, destinations and progress for the backup commands.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use optimus_api_types::v1::{BackupProgress, BackupTask};
+use optimus_api_types::v1::{BackupProgress, BackupTask, Protection, ProtectionState};
 use optimus_common::Span;
 use optimus_common::spec::backup::destination::BackupDestination;
 
-use crate::ui::output::pluralize;
+use crate::ui::output::{Paint, Terminal, pluralize};
 
 /// Formats a byte count, such as `12.3 MiB`.
 pub fn format_size(bytes: u64) -> String {
@@ -23,6 +24,39 @@ pub fn format_size(bytes: u64) -> String {
         format!("{bytes} B")
     } else {
         format!("{size:.1} {unit}")
+    }
+}
+
+/// Formats the cells PROTECTED and POSSIBLE LOSS. An older server reports neither.
+pub fn format_protection(protection: Option<Protection>, paint: Paint) -> [String; 2] {
+    let Some(protection) = protection else {
+        return ["-", "-"].map(str::to_owned);
+    };
+    let verdict = match protection.state {
+        ProtectionState::Protected => paint.good("yes"),
+        cause => paint.bad(&format!("no ({})", cause.label())),
+    };
+    // Long periods are rounded up to minutes, and then to hours.
+    let round = |loss: Span| {
+        let units = [(2 * 3_600_000, 3_600_000), (120_000, 60_000)];
+        let unit = units.into_iter().find(|(from, _)| loss.0 > *from);
+        unit.map_or(loss, |(_, unit)| Span(loss.0.div_ceil(unit) * unit))
+    };
+    let loss = protection.possible_loss;
+    [
+        verdict,
+        loss.map_or_else(|| "all data".to_owned(), |loss| round(loss).to_string()),
+    ]
+}
+
+/// Prints each command that unprotected data needs, once.
+pub fn print_next_steps(terminal: &Terminal, all: impl Iterator<Item = Protection>) {
+    let steps: BTreeSet<&str> = all.filter_map(|found| found.state.next_step()).collect();
+    if !steps.is_empty() {
+        terminal.note("Data that is not protected cannot be restored after the loss of its host.");
+    }
+    for step in steps {
+        terminal.note(&format!("  next: {step}"));
     }
 }
 

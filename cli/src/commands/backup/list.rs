@@ -1,15 +1,22 @@
 //! `optimus backup ls` and `show`: list the workloads with backups, a workload's backups, or a backup's files.
 
-use optimus_api_types::v1::{BackupFiles, BackupPhase, Page, RecoveryPoint, WorkloadBackups};
+use std::collections::BTreeSet;
+
+use optimus_api_types::v1::{
+    BackupFiles, BackupPhase, Page, Protection, ProtectionState, RecoveryPoint, Volume,
+    WorkloadBackups,
+};
 use optimus_common::WorkloadKey;
 
-use super::format::{format_destination, format_size, short_id, task_label};
+use super::format::{
+    format_destination, format_protection, format_size, print_next_steps, short_id, task_label,
+};
 use crate::client::{Session, target};
 use crate::ui::error::{Failure, escape_control};
-use crate::ui::format::{ago, local_time};
-use crate::ui::output::{format_age, format_elapsed, now};
+use crate::ui::format::{ago, local_time, with_zoned_times};
+use crate::ui::output::{Paint, format_age, format_elapsed, now};
 
-pub(super) async fn list(session: &Session) -> Result<(), Failure> {
+pub(super) async fn list(session: &Session, wide: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let page: Page<WorkloadBackups> = session
         .client
@@ -19,128 +26,135 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
         terminal.json_document(&page)?;
         return Ok(());
     }
-    if page.items.is_empty() {
+    let mut workloads = page.items;
+    workloads.extend(without_backups(session, &workloads).await);
+    workloads.sort_by(|one, other| one.key.cmp(&other.key));
+    if workloads.is_empty() {
         terminal
             .note("no workload has backups\n  hint: add backup = \"0 3 * * *\" to a project file, or run `optimus backup run WORKLOAD`");
         return Ok(());
     }
-    let now = now();
+    let mut header = vec![
+        "WORKLOAD",
+        "PROTECTED",
+        "POSSIBLE LOSS",
+        "LAST BACKUP",
+        "RESTORE TESTED",
+    ];
+    if wide {
+        header.extend(["BACKUPS", "SIZE", "NEXT", "SECONDARY"]);
+    }
     let paint = terminal.stdout_paint();
-    let row = |backups: &WorkloadBackups| {
-        let (status, message) = match (&backups.last_run, &backups.concern) {
-            (None, None) => ("-".to_owned(), String::new()),
-            (None, Some(concern)) => (paint.bad("warning"), concern.clone()),
-            (Some(run), concern) => match (run.phase, concern) {
-                (BackupPhase::Succeeded, Some(concern)) => (paint.bad("warning"), concern.clone()),
-                (BackupPhase::Succeeded, None)
-                    if backups.copies.iter().any(|secondary| secondary.missing > 0) =>
-                {
-                    (
-                        paint.busy("behind"),
-                        "a secondary destination lacks backups".to_owned(),
-                    )
-                }
-                (BackupPhase::Succeeded, None) if backups.count == 0 => {
-                    (paint.busy("no backup"), String::new())
-                }
-                (BackupPhase::Succeeded, None)
-                    if backups
-                        .newest
-                        .as_ref()
-                        .is_some_and(|point| point.bytes == 0) =>
-                {
-                    (
-                        paint.busy("empty"),
-                        "the latest backup contains no data".to_owned(),
-                    )
-                }
-                (BackupPhase::Succeeded, None) if backups.local_only => (
-                    paint.busy("local only"),
-                    "the backups would be lost with the data's node".to_owned(),
-                ),
-                (BackupPhase::Succeeded, None) => (paint.good("ok"), String::new()),
-                (BackupPhase::Failed, _) => (
-                    paint.bad("failed"),
-                    format!("{} failed: {}", task_label(run.task), run.message),
-                ),
-                (BackupPhase::Cancelled, _) => (
-                    paint.dim("cancelled"),
-                    format!("{} cancelled", task_label(run.task)),
-                ),
-                _ => (
-                    paint.busy("running"),
-                    format!("{} in progress", task_label(run.task)),
-                ),
-            },
-        };
-        vec![
-            backups.key.to_string(),
-            status,
-            backups.count.to_string(),
-            backups
-                .newest
-                .as_ref()
-                .map_or_else(|| "-".into(), |point| ago(point.at, now)),
-            backups
-                .newest
-                .as_ref()
-                .map_or_else(|| "-".into(), |point| format_size(point.bytes)),
-            // Print "never" instead of a dash: an untested backup deserves attention.
-            backups.proved.as_ref().map_or_else(
-                || paint.dim("never"),
-                |proved| format!("{} old", format_age(now.since(proved.of))),
-            ),
-            backups
-                .next_at
-                .map_or_else(|| "-".into(), |at| ago(at, now)),
-            match backups
-                .copies
-                .iter()
-                .map(|secondary| secondary.missing)
-                .max()
-            {
-                None => "-".into(),
-                Some(_) if backups.copies.iter().any(|copies| copies.damaged.is_some()) => {
-                    paint.bad("failing")
-                }
-                Some(0)
-                    if backups
-                        .wal_destinations
-                        .iter()
-                        .skip(1)
-                        .any(|secondary| !secondary.up_to_date) =>
-                {
-                    paint.bad("WAL behind")
-                }
-                Some(0) => paint.good("in sync"),
-                Some(missing)
-                    if backups
-                        .copies
-                        .iter()
-                        .any(|secondary| secondary.failed.is_some()) =>
-                {
-                    paint.bad(&format!("{missing} missing"))
-                }
-                Some(missing) => paint.busy(&format!("{missing} missing")),
-            },
-            escape_control(&message),
-        ]
+    let rows = workloads.iter().map(|backups| {
+        let cells = row(backups, paint).into_iter();
+        cells.take(header.len()).collect()
+    });
+    terminal.table(&header, rows.collect())?;
+    if wide {
+        list_wal_destinations(session, &workloads)?;
+    }
+    for backups in &workloads {
+        if let Some(message) = describe_activity(backups) {
+            let message = with_zoned_times(&escape_control(&message));
+            terminal.line(&format!("{}: {message}", backups.key))?;
+        }
+    }
+    print_next_steps(
+        &terminal,
+        workloads.iter().filter_map(|backups| backups.protection),
+    );
+    Ok(())
+}
+
+/// Returns the users of the volumes that none of the `listed` workloads mounts. The list is useful without them, so an
+/// error is ignored.
+async fn without_backups(session: &Session, listed: &[WorkloadBackups]) -> Vec<WorkloadBackups> {
+    let query = session.scope.query();
+    let volumes = session
+        .client
+        .list::<Volume>("/v1/volumes", &query, "cannot list the volumes")
+        .await;
+    let listed: BTreeSet<&WorkloadKey> = listed.iter().map(|backups| &backups.key).collect();
+    let keys: BTreeSet<WorkloadKey> = (volumes.into_iter().flat_map(|page| page.items))
+        .filter(|volume| !volume.workloads.iter().any(|key| listed.contains(key)))
+        .flat_map(|volume| volume.workloads)
+        .collect();
+    let empty = |key| WorkloadBackups {
+        key,
+        policy: None,
+        next_at: None,
+        count: 0,
+        newest: None,
+        last_run: None,
+        copies: vec![],
+        wal_destinations: vec![],
+        proved: None,
+        concern: None,
+        local_only: false,
+        protection: Some(Protection {
+            state: ProtectionState::NoBackup,
+            possible_loss: None,
+        }),
     };
-    terminal.table(
-        &[
-            "WORKLOAD",
-            "STATUS",
-            "BACKUPS",
-            "LATEST",
-            "SIZE",
-            "TESTED",
-            "NEXT",
-            "SECONDARY",
-            "MESSAGE",
-        ],
-        page.items.iter().map(row).collect(),
-    )?;
-    list_wal_destinations(session, &page.items)
+    keys.into_iter().map(empty).collect()
+}
+
+/// Returns all cells of a row, including those of the wide table.
+fn row(backups: &WorkloadBackups, paint: Paint) -> [String; 9] {
+    let now = now();
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let newest = backups.newest.as_ref();
+    let [protected, loss] = format_protection(backups.protection, paint);
+    [
+        backups.key.to_string(),
+        protected,
+        loss,
+        or_dash(newest.map(|point| ago(point.at, now))),
+        // Print "never" instead of a dash: an untested backup deserves attention.
+        (backups.proved.as_ref()).map_or_else(|| paint.dim("never"), |proved| ago(proved.at, now)),
+        backups.count.to_string(),
+        or_dash(newest.map(|point| format_size(point.bytes))),
+        or_dash(backups.next_at.map(|at| ago(at, now))),
+        or_dash(format_secondary(backups, paint)),
+    ]
+}
+
+fn format_secondary(backups: &WorkloadBackups, paint: Paint) -> Option<String> {
+    let copies = || backups.copies.iter();
+    let is_wal_behind = (backups.wal_destinations.iter().skip(1)).any(|wal| !wal.up_to_date);
+    Some(match copies().map(|copies| copies.missing).max()? {
+        _ if copies().any(|copies| copies.damaged.is_some()) => paint.bad("damaged"),
+        0 if is_wal_behind => paint.bad("WAL behind"),
+        0 => paint.good("in sync"),
+        missing if copies().any(|copies| copies.failed.is_some()) => {
+            paint.bad(&format!("{missing} missing"))
+        }
+        missing => paint.busy(&format!("{missing} missing")),
+    })
+}
+
+/// Describes an operation that is running or did not succeed, or else the workload's problem.
+fn describe_activity(backups: &WorkloadBackups) -> Option<String> {
+    let of_run = backups.last_run.as_ref().and_then(|run| {
+        let task = task_label(run.task);
+        match run.phase {
+            BackupPhase::Succeeded => None,
+            BackupPhase::Failed => Some(format!("{task} failed: {}", run.message)),
+            BackupPhase::Cancelled => Some(format!("{task} cancelled")),
+            _ => Some(format!("{task} in progress")),
+        }
+    });
+    let failed_copy = backups
+        .copies
+        .iter()
+        .find_map(|copies| copies.failed.as_ref());
+    let is_empty = (backups.newest.as_ref()).is_some_and(|point| point.bytes == 0);
+    of_run
+        .or_else(|| backups.concern.clone())
+        .or_else(|| {
+            failed_copy.map(|error| format!("a secondary destination lacks backups: {error}"))
+        })
+        .or_else(|| is_empty.then(|| "the latest backup contains no data".to_owned()))
 }
 
 /// Prints the recovery point of each destination of the continuous backups.
@@ -156,7 +170,7 @@ fn list_wal_destinations(session: &Session, workloads: &[WorkloadBackups]) -> Re
             .map_or("local", |point| point.node_name.as_str());
         for destination in &backups.wal_destinations {
             let (status, recovery_point) = match destination.recovery_point {
-                _ if destination.up_to_date => (paint.good("ok"), "now".to_owned()),
+                _ if destination.up_to_date => (paint.good("in sync"), "now".to_owned()),
                 Some(at) => (
                     paint.bad("behind"),
                     format!("{} ({})", local_time(at), ago(at, now)),

@@ -16,8 +16,9 @@ pub use args::{Args, AttachArgs, BackupCommand, EXAMPLES, KeysCommand};
 pub use format::format_size;
 pub use keys::KEY_PATH;
 pub(super) use {
-    args::parse_point_in_time, preview::last_sound_time, preview::preview_restore,
-    restore::check_replay, wait::wait_for_result, wait::wait_for_run,
+    args::RestoreArgs, args::parse_point_in_time, format::format_protection,
+    format::print_next_steps, preview::last_sound_time, preview::preview_restore,
+    restore::check_replay, restore::restore, rm::remove, wait::wait_for_result, wait::wait_for_run,
 };
 
 use optimus_api_types::v1::{
@@ -26,13 +27,10 @@ use optimus_api_types::v1::{
 };
 use optimus_common::{Name, WorkloadKey};
 
-use self::args::RestoreArgs;
 use self::cancel::cancel;
 use self::get::download;
 use self::keys::{rotate_key, show_recovery_key};
 use self::list::{list, list_files, list_recovery_points};
-use self::restore::restore;
-use self::rm::remove;
 use self::usage::{list_repositories, show_usage};
 use super::scale::resolve_workload_for;
 use crate::client::deploy_check::fetch_problems;
@@ -63,7 +61,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
-        None | Some(BackupCommand::Ls { workload: None, .. }) => list(&session).await,
+        None => list(&session, false).await,
+        Some(BackupCommand::Ls {
+            workload: None,
+            wide,
+            ..
+        }) => list(&session, *wide).await,
         Some(BackupCommand::Ls {
             workload: Some(workload),
             ..

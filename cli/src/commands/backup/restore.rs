@@ -9,13 +9,24 @@ use super::format::{format_destination, format_size, short_id};
 use super::resolve_backup_workload;
 use super::wait::wait_for_result;
 use crate::client::{Session, target};
+use crate::commands::db;
 use crate::ui::change_report;
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure, escape_control};
-use crate::ui::format::{ago, local_time};
+use crate::ui::format::{ago, with_zoned_times, zoned_time};
 use crate::ui::output::{now, pluralize};
 
-pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
+pub async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
+    let restored = Box::pin(preview_and_restore(session, args)).await;
+    restored.map_err(|mut failure| {
+        for text in failure.causes.iter_mut().chain(&mut failure.hint) {
+            *text = with_zoned_times(text);
+        }
+        failure
+    })
+}
+
+async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
     let key = resolve_backup_workload(session, &args.workload, "backup restore").await?;
     let workload_path = target::path(&key);
@@ -29,15 +40,54 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         into: args.into.clone(),
         on: args.on.clone(),
     };
-    let skip_prompt = args.yes || args.beside || args.new_database.is_some() || args.dry_run;
-    let warning = format!(
-        "This will stop {key} and replace its data with the backup. Services that share its volumes will stop and restart too. The current data is kept for a day, and then until the next restore."
-    );
+    let new_database = args.new_database.clone().map(|workload| WorkloadKey {
+        project: key.project.clone(),
+        environment: args.into.as_ref().unwrap_or(&key.environment).clone(),
+        workload,
+    });
+    let replaced = match new_database.as_ref().filter(|_| args.replace) {
+        Some(target) => find_replaced(session, &key, target).await?,
+        None => None,
+    };
+    let is_harmless = args.beside || (new_database.is_some() && replaced.is_none());
+    let skip_prompt = args.yes || is_harmless || args.dry_run;
+    let warning = match replaced {
+        Some(target) => format!(
+            "This will permanently delete database {target} with its data, and create it again from the backup of {key}."
+        ),
+        None => format!(
+            "This will stop {key} and replace its data with the backup. Services that share its volumes will stop and restart too. The current data is kept for a day, and then until the next restore."
+        ),
+    };
     // Without a terminal, refuse before the preview. On a terminal, the prompt comes after it.
     if !(terminal.stdin_tty && terminal.stderr_tty) {
         confirm_required(&terminal, skip_prompt, &warning)?;
     }
-    let planned = super::preview_restore(session, &key, &request).await?;
+    let planned = match (
+        super::preview_restore(session, &key, &request).await,
+        &new_database,
+    ) {
+        // The name is still taken, so only the backup can be checked.
+        (Err(failure), _) if failure.exit == Exit::Conflict && replaced.is_some() => {
+            db::fetch(session, &key).await?;
+            let beside = RestoreRequest {
+                beside: true,
+                new_database: None,
+                ..request.clone()
+            };
+            super::preview_restore(session, &key, &beside).await?
+        }
+        (Err(failure), Some(target))
+            if failure.exit == Exit::Conflict
+                && *target != key
+                && db::fetch(session, target).await.is_ok() =>
+        {
+            return Err(failure.hint(format!(
+                "to delete {target} and restore it again, pass --replace"
+            )));
+        }
+        (planned, _) => planned?,
+    };
     if args.dry_run && terminal.json {
         terminal.json_document(&planned)?;
         return Ok(());
@@ -54,7 +104,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         "{}, {}, as of {} ({})",
         pluralize(*files, "file", "files"),
         format_size(*bytes),
-        local_time(backup.at),
+        zoned_time(backup.at),
         ago(backup.at, now())
     );
     terminal.note(&format!(
@@ -66,7 +116,9 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         ))
     ));
     if let Some(reached) = reached {
-        terminal.note(&format!("the WAL will be replayed on top of it: {reached}"));
+        terminal.note(&with_zoned_times(&format!(
+            "the WAL will be replayed on top of it: {reached}"
+        )));
         if reached.missing.is_some() {
             terminal
                 .note("warning: the WAL has a gap, so the restore cannot reach the requested time");
@@ -75,7 +127,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         terminal.note("point-in-time recovery is available after this backup\n  hint: pass --at \"2026-05-04 12:30\", or --at 0s for the latest state");
     }
     for warning in removal.iter().chain(loses) {
-        change_report::warn(&terminal, warning);
+        change_report::warn(&terminal, &with_zoned_times(warning));
     }
     if args.dry_run {
         return Ok(());
@@ -90,6 +142,10 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     } else if !will_fail && backup.copy_of.is_some() {
         request.backup = Some(backup.id.clone());
     }
+    if let Some(target) = replaced.filter(|_| !will_fail) {
+        terminal.note(&format!("deleting {target}"));
+        db::delete_with_data(session, target).await?;
+    }
     let response = session
         .client
         .post::<BackupRunResponse>(
@@ -100,14 +156,26 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         .await?
         .value;
     let result = wait_for_result(session, &key, response, &args.wait).await?;
-    if let Some(name) = args.new_database.as_ref().filter(|_| result.is_some()) {
-        let environment = args.into.as_ref().unwrap_or(&key.environment);
-        terminal.note(&format!(
-            "To open it: optimus db shell {}/{environment}/{name}",
-            key.project
-        ));
+    if let Some(target) = new_database.as_ref().filter(|_| result.is_some()) {
+        terminal.note(&format!("To open it: optimus db shell {target}"));
+        terminal.note(&format!("To delete it: optimus db rm {target} --backups"));
     }
     check_replay(&key, reached.as_ref(), result.as_deref())
+}
+
+/// Returns `target` if that database, or the volume of a removed one, must be deleted before the restore.
+async fn find_replaced<'a>(
+    session: &Session,
+    source: &WorkloadKey,
+    target: &'a WorkloadKey,
+) -> Result<Option<&'a WorkloadKey>, Failure> {
+    if target == source {
+        return Err(
+            Failure::usage(format!("cannot replace {source} by its own copy"))
+                .hint("to restore it in place, omit --as and --replace"),
+        );
+    }
+    Ok(db::has_data(session, target).await?.then_some(target))
 }
 
 /// Fails if the `result` of a restore lacks changes that its preview has promised.

@@ -9,7 +9,7 @@ use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::pluralize;
 
 /// Removes backups, after showing what would be lost.
-pub(super) async fn remove(
+pub async fn remove(
     session: &Session,
     key: &WorkloadKey,
     mut request: RemoveBackupsRequest,
@@ -56,7 +56,7 @@ pub(super) async fn remove(
         terminal.json_document(&response)?;
     }
     terminal.note(&format!(
-        "removed {count_text} of {key} from {extent}; the storage is freed after a week"
+        "removed {count_text} of {key} from {extent}; the storage is freed after a week, or on the node's own disk by `optimus nodes prune`"
     ));
     Ok(())
 }

@@ -25,6 +25,7 @@ pub(super) async fn show_usage(session: &Session, key: &WorkloadKey) -> Result<(
         backups,
         restored_bytes,
         unique_bytes,
+        wal_bytes,
     } = usage;
     let ratio = format_ratio(restored_bytes, stored_bytes);
     terminal.paragraph(&format!(
@@ -32,6 +33,12 @@ pub(super) async fn show_usage(session: &Session, key: &WorkloadKey) -> Result<(
         format_size(stored_bytes),
         pluralize(backups, "backup", "backups")
     ))?;
+    if wal_bytes > 0 {
+        terminal.paragraph(&format!(
+            "WAL archive    {} in addition",
+            format_size(wal_bytes)
+        ))?;
+    }
     terminal.paragraph(&format!(
         "original size  {} ({ratio}x the stored size)",
         format_size(restored_bytes)
@@ -71,6 +78,7 @@ pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> 
             )),
             row.backups.to_string(),
             format_size(row.stored_bytes),
+            format_size(row.wal_bytes),
             format_size(row.restored_bytes),
             format_ratio(row.restored_bytes, row.unique_bytes),
             format_ratio(row.unique_bytes, row.stored_bytes),
@@ -81,10 +89,12 @@ pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> 
         "LOCATION",
         "BACKUPS",
         "STORED",
+        "WAL",
         "ORIGINAL",
         "DEDUP RATIO",
         "COMPRESSION",
     ];
     terminal.table(&headers, page.items.iter().map(row).collect())?;
+    terminal.note("The sizes are those at the last backup. `optimus backup usage WORKLOAD` measures them now.");
     Ok(())
 }

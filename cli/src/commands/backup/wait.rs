@@ -14,6 +14,7 @@ use super::preview::advise_other_backup;
 use crate::client::{Session, target};
 use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::format::with_zoned_times;
 use crate::ui::output::{format_elapsed, now};
 use crate::ui::wait::WaitNotice;
 
@@ -137,7 +138,7 @@ pub async fn wait_for_result(
                 change = Box::pin(next_change(session, &run_path, index, &name));
             }
             _ = ticks.tick() => {
-                let detail = if run.message.is_empty() { String::new() } else { format!(": {}", escape_control(&run.message)) };
+                let detail = if run.message.is_empty() { String::new() } else { format!(": {}", with_zoned_times(&escape_control(&run.message))) };
                 let waiting = format!("waiting for the {name}{detail}");
                 let Some(spinner) = &spinner else {
                     notice.report(&waiting);
@@ -172,7 +173,7 @@ pub async fn wait_for_result(
         BackupPhase::Succeeded => {
             terminal.note(&format!(
                 "done in {duration}: {}",
-                escape_control(&run.message)
+                with_zoned_times(&escape_control(&run.message))
             ));
             Ok(Some(run.message))
         }

@@ -2,6 +2,7 @@
 
 mod create;
 mod rehearsal;
+mod rm;
 mod rotate;
 mod standby;
 mod transfer;
@@ -12,6 +13,8 @@ use optimus_api_types::v1::{Database, DatabaseUrl};
 use optimus_common::spec::database::command;
 use optimus_common::{Bytes, Name, WorkloadKey};
 
+pub(super) use self::rm::{delete_with_data, has_data};
+use super::backup::{self, RestoreArgs, format_protection, print_next_steps};
 use super::exec::{self, Start, TerminalArgs};
 use super::scale::resolve_workload_for;
 use crate::client::Session;
@@ -20,13 +23,14 @@ use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::change_report;
 use crate::ui::error::Failure;
 use crate::ui::format::ago;
-use crate::ui::output::{Terminal, now};
+use crate::ui::output::{Paint, Terminal, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus db                                # List databases
   optimus db shell db                       # Open the engine's client
   optimus db dump db --file shop.sql
   optimus db import db shop.sql
+  optimus db restore db --at 14:02
   optimus db rotate-password db
   optimus db upgrade db --to 18
   optimus db switchover db                  # Make the standby the primary";
@@ -42,7 +46,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// List databases with their size, connections and recovery point
+    /// List databases with their size, connections, recovery point and protection
     #[command(after_help = "Examples:\n  optimus db ls --env prod")]
     Ls(ScopeArgs),
     /// Create a database without a project file
@@ -77,6 +81,16 @@ enum Action {
         after_help = "Examples:\n  optimus db import db shop.sql.gz\n  optimus db dump prod/db | optimus db import staging/db --yes"
     )]
     Import(transfer::ImportArgs),
+    /// Restore a database to a backup or a point in time, in place or as a copy
+    #[command(
+        after_help = "Examples:\n  optimus db restore db --at \"10 minutes ago\"\n  optimus db restore db --at 14:02 --as old  # Start a copy with the old data\n  optimus db restore prod/db --at 0s --as db --into staging --replace"
+    )]
+    Restore(RestoreArgs),
+    /// Delete a database and its data
+    #[command(
+        after_help = "Examples:\n  optimus db rm db             # Keep its backups\n  optimus db rm old --backups  # Delete a temporary copy completely"
+    )]
+    Rm(rm::Args),
     /// Change the password in the database, then restart the workloads that use it
     #[command(after_help = "Examples:\n  optimus db rotate-password db")]
     RotatePassword(rotate::Args),
@@ -112,7 +126,7 @@ impl DatabaseArgs {
         // A URL counts as a change, because its holder can write to the database.
         let purpose = match command {
             "dump" => Purpose::Read,
-            "import" | "promote" | "upgrade" => Purpose::Destroy,
+            "import" | "promote" | "rm" | "upgrade" => Purpose::Destroy,
             _ => Purpose::Change,
         };
         let key = resolve_workload_for(purpose, &session, &self.database, &format!("db {command}"))
@@ -158,6 +172,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         Some(Action::Dump(args)) => transfer::dump(args, global, terminal).await,
         Some(Action::Import(args)) => transfer::import(args, global, terminal).await,
+        Some(Action::Restore(args)) => {
+            backup::restore(&Session::open(global, &args.scope, terminal)?, args).await
+        }
+        Some(Action::Rm(args)) => Box::pin(rm::run(args, global, terminal)).await,
         Some(Action::RotatePassword(args)) => rotate::run(args, global, terminal).await,
         Some(Action::Upgrade(args)) => Box::pin(upgrade::run(args, global, terminal)).await,
         Some(Action::Switchover(args)) => standby::switch_over(args, global, terminal).await,
@@ -220,44 +238,40 @@ async fn list(session: &Session) -> Result<(), Failure> {
         "SIZE",
         "CONNECTIONS",
         "RECOVERY POINT",
+        "PROTECTED",
         "USED BY",
     ];
-    terminal.table(&header, page.items.iter().map(row).collect())?;
+    let rows = (page.items.iter()).map(|database| row(database, terminal.stdout_paint()));
+    terminal.table(&header, rows.collect())?;
     standby::print_roles(terminal, &page.items)?;
     for database in &page.items {
         for concern in database.faults.iter().chain(&database.backup_concern) {
             change_report::warn(terminal, &format!("{}: {concern}", database.key));
         }
     }
-    if page
-        .items
-        .iter()
-        .any(|database| database.backups_local_only)
-    {
-        terminal.note("A backup marked (local) is lost with its node. To keep it elsewhere, see `optimus explain backup.to`.");
-    }
+    print_next_steps(
+        terminal,
+        page.items.iter().filter_map(|database| database.protection),
+    );
     Ok(())
 }
 
-fn row(database: &Database) -> Vec<String> {
+fn row(database: &Database, paint: Paint) -> Vec<String> {
     let or_dash = |text: Option<String>| {
         text.filter(|text| !text.is_empty())
             .unwrap_or_else(|| "-".to_owned())
     };
-    let location = if database.backups_local_only {
-        " (local)"
-    } else {
-        ""
-    };
     let recovery_point = match database.recovery_point {
-        None => "no backup".to_owned(),
-        Some(_) if database.archive_up_to_date => format!("now{location}"),
-        Some(at) => format!("{}{location}", ago(at, now())),
+        None => "-".to_owned(),
+        Some(_) if database.archive_up_to_date => "now".to_owned(),
+        Some(at) => ago(at, now()),
     };
+    let [protected, _] = format_protection(database.protection, paint);
     let clients: Vec<&str> = database.clients.iter().map(Name::as_str).collect();
     let version = database.running_version.as_ref();
     let status = match upgrade::in_progress(database) {
         Some(_) => "upgrading".to_owned(),
+        None if database.is_down => "down".to_owned(),
         None if database.refuses_clients => "failing".to_owned(),
         None => format!("{:?}", database.phase).to_lowercase(),
     };
@@ -276,6 +290,7 @@ fn row(database: &Database) -> Vec<String> {
                 .map(|usage| format!("{}/{}", usage.connections, usage.max_connections)),
         ),
         recovery_point,
+        protected,
         or_dash(Some(clients.join(", "))),
     ]
 }

@@ -3,23 +3,19 @@
 use std::time::{Duration, Instant};
 
 use optimus_api_types::v1::{
-    ActionResponse, BackupRunResponse, Database, DatabaseUpgradePhase, RemoveResponse,
-    RestoreRequest, UpgradeDatabaseRequest, Workload, WorkloadPhase,
+    BackupRunResponse, Database, DatabaseUpgradePhase, RestoreRequest, UpgradeDatabaseRequest,
+    WorkloadPhase,
 };
 use optimus_common::{Name, WorkloadKey};
 
-use super::fetch;
 use super::upgrade::Upgrader;
+use super::{delete_with_data, fetch};
 use crate::client::target;
 use crate::commands::backup::wait_for_result;
-use crate::commands::volume::volume_path;
 use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::now;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// Deadline for the copy's replica to stop.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(300);
 const SKIP: &str = "to upgrade without a rehearsal, pass --no-rehearsal";
 
 /// Upgrades a copy of `source`, removes it, and returns the time for which it served no client.
@@ -55,7 +51,7 @@ pub(super) async fn run(
         // It was waiting for an approval, or an earlier command was interrupted.
         Ok(found) if found.upgrade.is_none() && found.phase == WorkloadPhase::Ready => {}
         Ok(_) => {
-            remove(upgrader, &copy).await?;
+            delete_with_data(session, &copy).await?;
             restore(upgrader, source, &copy).await?;
         }
         Err(failure) if failure.exit == Exit::NotFound => restore(upgrader, source, &copy).await?,
@@ -63,7 +59,7 @@ pub(super) async fn run(
     }
     upgrader.follow_deployment(&copy).await?;
     let result = upgrade(upgrader, &copy, request).await;
-    let removal = remove(upgrader, &copy).await;
+    let removal = delete_with_data(session, &copy).await;
     result.and_then(|pause| removal.map(|()| pause))
 }
 
@@ -117,33 +113,4 @@ async fn upgrade(
     }
     upgrader.follow_deployment(copy).await?;
     Ok(started.elapsed())
-}
-
-/// Removes the copy with its volume.
-async fn remove(upgrader: &Upgrader<'_>, copy: &WorkloadKey) -> Result<(), Failure> {
-    let client = &upgrader.session.client;
-    let headline = format!("cannot remove {copy}");
-    let volume = format!("{copy}-data");
-    let by_hand = |failure: Failure| {
-        failure.hint(format!(
-            "run `optimus rm {copy}` and `optimus volume rm {volume} --files`"
-        ))
-    };
-    let path = target::path(copy);
-    client
-        .delete::<ActionResponse>(&path, &headline)
-        .await
-        .map_err(by_hand)?;
-    let started = Instant::now();
-    while started.elapsed() < REMOVAL_TIMEOUT
-        && client.get::<Workload>(&path, &[], &headline).await.is_ok()
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    let query = [("files", "true".to_owned())];
-    let path = volume_path(&volume)?;
-    let removed = client
-        .delete_query::<RemoveResponse>(&path, &query, &headline)
-        .await;
-    removed.map(drop).map_err(by_hand)
 }

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use jiff::Zoned;
 use jiff::civil::{DateTime, Time};
+use jiff::tz::{Offset, TimeZone};
 use optimus_common::{Span, Timestamp};
 
 use super::Query;
@@ -28,19 +29,59 @@ impl TimeArg {
         }
     }
 
-    /// Parses a duration, an RFC 3339 time, or a date or time of day in the time zone of `now`.
+    /// Parses a duration, an RFC 3339 time, a time as PostgreSQL logs it, or a date or time of day in the time zone of
+    /// `now`.
     fn parse(text: &str, now: &Zoned) -> Option<TimeArg> {
         let text = text.trim();
-        if let Ok(span) = text.strip_suffix(" ago").unwrap_or(text).parse() {
+        let duration = text.strip_suffix(" ago").unwrap_or(text);
+        if let Some(span) = duration.parse().ok().or_else(|| parse_words(duration)) {
             return Some(TimeArg::Ago(span));
         }
-        let at = text.parse::<jiff::Timestamp>().ok().or_else(|| {
+        let exact = text.parse::<jiff::Timestamp>().ok();
+        let at = exact.or_else(|| parse_with_zone(text, now)).or_else(|| {
             let local = parse_local(text, now)?.to_zoned(now.time_zone().clone());
             Some(local.ok()?.timestamp())
         })?;
         let millis = u64::try_from(at.as_millisecond()).unwrap_or(0);
         Some(TimeArg::At(Timestamp(millis)))
     }
+}
+
+/// Parses a duration such as `10 minutes`.
+fn parse_words(text: &str) -> Option<Span> {
+    let (count, unit) = text.split_once(' ')?;
+    let seconds = match unit.strip_suffix('s').unwrap_or(unit) {
+        "second" | "sec" => 1,
+        "minute" | "min" => 60,
+        "hour" => 3600,
+        "day" => 86_400,
+        "week" => 7 * 86_400,
+        _ => return None,
+    };
+    Some(Span::secs(u64::from(count.parse::<u32>().ok()?) * seconds))
+}
+
+/// Parses a time that ends in `UTC`, an offset such as `+01`, or an abbreviation of the local time zone. Those of other
+/// zones are ambiguous.
+fn parse_with_zone(text: &str, now: &Zoned) -> Option<jiff::Timestamp> {
+    let (time, zone) = text.rsplit_once(' ')?;
+    let in_zone = |zone: TimeZone| parse_local(time, &now.with_time_zone(zone));
+    let offset = match zone {
+        "UTC" | "GMT" => Offset::UTC,
+        _ if zone.starts_with(['+', '-']) => {
+            let midnight: jiff::Timestamp = format!("1970-01-01T00:00{zone}").parse().ok()?;
+            Offset::from_seconds(i32::try_from(-midnight.as_second()).ok()?).ok()?
+        }
+        _ => {
+            let local = now.time_zone();
+            let candidates = local.to_ambiguous_timestamp(in_zone(local.clone())?);
+            let mut both = [candidates.earlier(), candidates.later()]
+                .into_iter()
+                .flatten();
+            return both.find(|at| local.to_offset_info(*at).abbreviation() == zone);
+        }
+    };
+    offset.to_timestamp(in_zone(TimeZone::fixed(offset))?).ok()
 }
 
 fn parse_local(text: &str, now: &Zoned) -> Option<DateTime> {
@@ -153,7 +194,7 @@ impl TimeRange {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use jiff::tz::{TimeZone, offset};
+    use jiff::tz::offset;
 
     use super::*;
 
@@ -161,6 +202,33 @@ mod tests {
         TimeArg::At(Timestamp(
             text.parse::<jiff::Timestamp>().unwrap().as_millisecond() as u64,
         ))
+    }
+
+    #[test]
+    fn words_and_the_log_format_of_postgresql_are_read() {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let now: jiff::Timestamp = "2027-01-04T23:30:00Z".parse().unwrap();
+        let now = now.to_zoned(berlin);
+        for (text, expected) in [
+            ("10 minutes ago", Some(TimeArg::Ago(Span::secs(600)))),
+            ("1 day ago", Some(TimeArg::Ago(Span::secs(86_400)))),
+            (
+                "2027-01-04 21:19:05.123 UTC",
+                Some(at("2027-01-04T21:19:05.123Z")),
+            ),
+            (
+                "2027-01-04 21:19:05 +0530",
+                Some(at("2027-01-04T15:49:05Z")),
+            ),
+            ("2027-01-04 21:19:05 -03", Some(at("2027-01-05T00:19:05Z"))),
+            ("14:02 UTC", Some(at("2027-01-04T14:02:00Z"))),
+            ("2026-10-25 02:30:00 CEST", Some(at("2026-10-25T00:30:00Z"))),
+            ("2026-10-25 02:30:00 CET", Some(at("2026-10-25T01:30:00Z"))),
+            ("2027-01-04 21:19:05 IST", None),
+            ("10 months ago", None),
+        ] {
+            assert_eq!(TimeArg::parse(text, &now), expected, "{text}");
+        }
     }
 
     #[test]

@@ -71,7 +71,7 @@ fn verdict(host: &HostImpact) -> String {
     let data = match host.data_loss {
         ImpactDataLoss::None => "no data is lost",
         ImpactDataLoss::Recent => "recent changes are lost",
-        ImpactDataLoss::All => "data without a backup is lost",
+        ImpactDataLoss::All => "unprotected data is lost",
     };
     format!("{availability}, and {data}")
 }

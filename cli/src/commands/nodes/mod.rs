@@ -1,12 +1,13 @@
 //! `optimus nodes`: lists and removes nodes, manages join tokens, and dispatches the other node subcommands.
 
+mod disk;
 mod impact;
 pub(super) mod join_tokens;
 pub(super) mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_api_types::v1::{ActionResponse, JoinTokenRequest, Node, Page};
+use optimus_api_types::v1::{ActionResponse, BackupRepository, JoinTokenRequest, Node, Page};
 use optimus_common::join_token::Role;
 use optimus_common::{Name, Span, clock_skew};
 
@@ -24,6 +25,7 @@ use crate::ui::output::{Terminal, now};
 pub const EXAMPLES: &str = "Examples:
   optimus nodes                         # List nodes
   optimus nodes impact                  # Predict the loss of each host
+  optimus nodes disk                    # Show what uses the disk
   optimus nodes drain host-1 --preview  # Preview a drain
   optimus nodes reboot --all            # Reboot the hosts one at a time
   optimus nodes join-token              # Create a token, valid for 1 hour
@@ -53,6 +55,17 @@ enum NodesCommand {
         /// Name or ID of the node [default: every host]
         node: Option<NodeArg>,
     },
+    /// Show what uses a node's disk: volumes, WAL, backups, previous data, artifacts, images, caches and logs
+    #[command(after_help = "Examples:\n  optimus nodes disk\n  optimus nodes disk host-1")]
+    Disk {
+        /// Name or ID of the node [default: the only one]
+        node: Option<NodeArg>,
+    },
+    /// Free disk space: delete build caches, unused artifacts and images, and the data of removed local backups
+    #[command(
+        after_help = "The next build is slower, and a rollback downloads its release again.\n\nExamples:\n  optimus nodes prune\n  optimus nodes prune host-1 --previous-data shop/prod/db"
+    )]
+    Prune(disk::PruneArgs),
     /// Set labels on a node; they override the agent's labels
     #[command(
         after_help = "Examples:\n  optimus nodes label host-1 zone=b disk=ssd\n  optimus nodes label host-1 zone-"
@@ -124,6 +137,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         None | Some(NodesCommand::Ls) => list(session).await,
         Some(NodesCommand::Show { node }) => node_actions::show(&session, node).await,
         Some(NodesCommand::Impact { node }) => impact::run(&session, node.as_ref()).await,
+        Some(NodesCommand::Disk { node }) => disk::show(&session, node.as_ref()).await,
+        Some(NodesCommand::Prune(args)) => disk::prune(&session, args).await,
         Some(NodesCommand::Label { node, labels }) => {
             node_actions::label(&session, node, labels).await
         }
@@ -265,6 +280,34 @@ async fn list(session: Session) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Names the environments whose backups the removal of a node makes unreachable.
+async fn warn_of_stored_backups(session: &Session, node: &Node) {
+    let listed = session.client.list::<BackupRepository>(
+        "/v1/backups/repositories",
+        &[],
+        "cannot list the repositories",
+    );
+    let destinations = [format!("node:{}", node.name), format!("node:{}", node.id)];
+    let environments: BTreeSet<String> = (listed.await.into_iter().flat_map(|page| page.items))
+        .filter(|repository| {
+            repository.node_name.as_ref() == Some(&node.name)
+                || repository
+                    .to
+                    .as_ref()
+                    .is_some_and(|to| destinations.contains(to))
+        })
+        .map(|repository| format!("{}/{}", repository.project, repository.environment))
+        .collect();
+    if !environments.is_empty() {
+        let names = Vec::from_iter(environments).join(", ");
+        let warning = format!(
+            "{} stores backups of {names}, which will become unreachable",
+            node.name
+        );
+        crate::ui::change_report::warn(&session.terminal, &warning);
+    }
+}
+
 async fn remove(session: &Session, node: &NodeArg, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let warning = format!(
@@ -272,11 +315,14 @@ async fn remove(session: &Session, node: &NodeArg, yes: bool) -> Result<(), Fail
     );
     let path = format!("/v1/nodes/{node}");
     // A role may remove nodes without reading them, so a failed read does not stop the removal.
-    let volumes = match session
+    let found = session
         .client
         .get::<Node>(&path, &[], "cannot read the node")
-        .await
-    {
+        .await;
+    if let Ok(found) = &found {
+        warn_of_stored_backups(session, &found.value).await;
+    }
+    let volumes = match found {
         Ok(found) if found.value.volumes.is_empty() => String::new(),
         Ok(found) => format!(
             " Volumes on the node: {}. After its removal, `optimus volume move` needs a backup (--from-backup) or the files (--adopt).",

@@ -43,6 +43,65 @@ pub struct WorkloadBackups {
     /// Whether every backup is stored on the node that has the data, and would be lost with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub local_only: bool,
+    /// Whether the data can be restored after the loss of its host. Unset if no workload has this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Protection>,
+}
+
+/// Whether data can be restored after the loss of its host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Protection {
+    pub state: ProtectionState,
+    /// The longest period of changes that the loss of the host can cost, also just before the next backup. Unset if all
+    /// data may be lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub possible_loss: Option<Span>,
+}
+
+/// Whether data is protected, or else why not, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProtectionState {
+    Protected,
+    /// The backup was taken while a restore was incomplete.
+    Suspect,
+    /// The node that stores the backup is down.
+    Unreachable,
+    /// A check, a restore test or a restore has found the backup's destination damaged.
+    Damaged,
+    /// The host has the only key that opens the backup.
+    NoRecoveryKey,
+    /// New backups stay on the host.
+    LocalOnly,
+    /// The current data descends from no backup.
+    NoBackup,
+}
+
+impl ProtectionState {
+    pub fn label(self) -> &'static str {
+        match self {
+            ProtectionState::Protected => "protected",
+            ProtectionState::Suspect => "suspect",
+            ProtectionState::Unreachable => "unreachable",
+            ProtectionState::Damaged => "damaged",
+            ProtectionState::NoRecoveryKey => "no recovery key",
+            ProtectionState::LocalOnly => "local only",
+            ProtectionState::NoBackup => "no backup",
+        }
+    }
+
+    /// Returns the command with which a user starts to protect the data.
+    pub fn next_step(self) -> Option<&'static str> {
+        match self {
+            ProtectionState::Protected => None,
+            ProtectionState::Suspect | ProtectionState::Unreachable | ProtectionState::Damaged => {
+                Some("optimus status")
+            }
+            ProtectionState::NoRecoveryKey
+            | ProtectionState::LocalOnly
+            | ProtectionState::NoBackup => Some("optimus backup setup"),
+        }
+    }
 }
 
 /// The status of a workload's backup copies at one destination.
@@ -98,6 +157,9 @@ pub struct BackupRepository {
     pub unique_bytes: u64,
     /// The sum of the restored sizes of all backups.
     pub restored_bytes: u64,
+    /// The storage used by the WAL archives, in addition to `stored_bytes`.
+    #[serde(default)]
+    pub wal_bytes: u64,
 }
 
 /// A backup that passed a restore drill: it was fully restored to a temporary location, which was then removed.
@@ -378,6 +440,9 @@ pub struct BackupUsage {
     pub restored_bytes: u64,
     /// The size of the data after deduplication and before compression.
     pub unique_bytes: u64,
+    /// The storage used by the workload's WAL archive, in addition to `stored_bytes`.
+    #[serde(default)]
+    pub wal_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

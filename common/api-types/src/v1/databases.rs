@@ -25,6 +25,12 @@ pub struct Database {
     pub archive_up_to_date: bool,
     /// Whether all backups are on the database's own node, and would be lost with it.
     pub backups_local_only: bool,
+    /// Whether the data can be restored after the loss of the database's host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protection: Option<super::Protection>,
+    /// Whether the database should run, but no instance serves clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_down: bool,
     /// A problem with the backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_concern: Option<String>,

@@ -44,7 +44,7 @@ pub struct Impact {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<Span>,
     pub data_loss: ImpactDataLoss,
-    /// The age of the oldest change that would be lost, if the loss is `recent` and its extent is known.
+    /// The longest period of changes that can be lost, if the loss is `recent` and its extent is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss_window: Option<Span>,
     /// What would happen, and why.

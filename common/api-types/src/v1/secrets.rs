@@ -32,6 +32,9 @@ pub struct Secret {
     /// All retained versions, oldest first.
     pub versions: Vec<SecretVersion>,
     pub readers: Vec<SecretReader>,
+    /// The workloads whose backups are in a bucket that this secret opens. They may have been removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<Name>,
     /// Send this in `If-Match` to write only if nobody else has changed the secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etag: Option<String>,

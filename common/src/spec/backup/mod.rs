@@ -75,6 +75,9 @@ pub struct BackupPolicy {
     /// Also archive the WAL of this kind of database, for point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuous: Option<ContinuousDatabase>,
+    /// How far back point-in-time recovery reaches. If unset, the WAL is kept back to the oldest backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal_retention: Option<Span>,
     /// Back up the output of this command, run in a replica, instead of volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dump: Option<CommandLine>,
@@ -226,6 +229,8 @@ const SPAN_MAX: Span = Span::secs(366 * 24 * 3600);
 const RATE_MIN: Bytes = Bytes(100 << 10);
 /// Maximum value of `keep.within`.
 const KEEP_WITHIN_MAX: Span = Span::secs(10 * 366 * 24 * 3600);
+/// Minimum value of `wal_retention`, so that a wrong unit cannot delete the recent history.
+const WAL_RETENTION_MIN: Span = Span::secs(24 * 3600);
 const CONSISTENCY: [&str; 3] = ["frozen", "stopped", "live"];
 /// `run_all` is not offered, because one backup makes up for any number of missed ones.
 const MISSED: [&str; 2] = ["skip", "run_once"];
@@ -302,6 +307,9 @@ impl SpecReader<'_> {
             policy.restore_test = f
                 .aliased("backup", "restore_test")
                 .map(|e| r.drill(&e.key, &e.node));
+            policy.wal_retention = f
+                .get("wal_retention")
+                .and_then(|n| r.span("wal_retention", n));
             policy.rpo = f.get("rpo").and_then(|n| r.span("rpo", n));
             policy.rto = f.get("rto").and_then(|n| r.span("rto", n));
             policy.failover_after = f
@@ -466,6 +474,7 @@ impl Validator {
             to,
             secondary_destinations,
             continuous,
+            wal_retention,
             dump,
             load,
             restore_test,
@@ -509,6 +518,21 @@ impl Validator {
         self.require(continuous.is_none() || !placement.volumes.is_empty(), "backup.continuous", || {
             "`backup.continuous` requires a database in a volume, but the workload has no volumes".into()
         });
+        if let Some(retention) = wal_retention {
+            let at = "backup.wal_retention";
+            self.require(continuous.is_some(), at, || {
+                format!("`{at}` requires `backup.continuous`; without it, no WAL is archived")
+            });
+            self.require(
+                (WAL_RETENTION_MIN..=KEEP_WITHIN_MAX).contains(retention),
+                at,
+                || {
+                    format!(
+                        "`{at}` must be a duration from {WAL_RETENTION_MIN} to {KEEP_WITHIN_MAX}"
+                    )
+                },
+            );
+        }
         for path in directories {
             if let Err(why) = directory::check(path) {
                 self.require(false, "backup.directories", || {

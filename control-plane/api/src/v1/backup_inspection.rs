@@ -96,6 +96,8 @@ pub(super) async fn deploy_warnings(
             let warning = format!("does not restore the attached backups; {next_step}");
             warnings.push((key.workload.clone(), warning));
         }
+        let removed = backups::new_database::removed_data_warning(state, key);
+        warnings.extend(removed.map(|warning| (key.workload.clone(), warning)));
         let Some((_, policy)) = backups::policy(state, key) else {
             continue;
         };

@@ -761,6 +761,7 @@ pub(crate) async fn get_backup_usage(ctx: Ctx) -> Result<Response, ApiError> {
                 snapshots,
                 restored_bytes,
                 unique_bytes,
+                wal_bytes,
             } = usage;
             ctx.json(
                 state.index,
@@ -769,6 +770,7 @@ pub(crate) async fn get_backup_usage(ctx: Ctx) -> Result<Response, ApiError> {
                     backups: snapshots,
                     restored_bytes,
                     unique_bytes,
+                    wal_bytes,
                 },
             )
         }

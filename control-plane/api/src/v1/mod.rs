@@ -45,6 +45,7 @@ pub(crate) mod log_history;
 pub(crate) mod logs;
 pub(crate) mod maintenance;
 pub(crate) mod needs;
+pub(crate) mod node_disk;
 pub(crate) mod node_maintenance;
 pub(crate) mod nodes;
 pub(crate) mod notifications;

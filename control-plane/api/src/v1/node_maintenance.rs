@@ -40,7 +40,7 @@ reads! {
     }
 }
 
-async fn read_optional_body<T: DeserializeOwned + Serialize>(
+pub(super) async fn read_optional_body<T: DeserializeOwned + Serialize>(
     ctx: &mut Ctx,
 ) -> Result<(Vec<u8>, T), ApiError> {
     let body = ctx.take_body();

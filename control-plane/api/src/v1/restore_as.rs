@@ -163,6 +163,7 @@ fn spec_like(
         if is_same_engine {
             // The copied settings may rule out WAL archiving.
             policy.continuous = original.continuous;
+            policy.wal_retention = original.wal_retention;
         }
         follow_policy(policy, original, source.environment == key.environment);
     }

@@ -30,9 +30,10 @@ impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> Self {
         let error = match &refusal {
             Refusal::NoBackups(key) => return CommandError::NoBackups(key.clone()).into(),
-            Refusal::NoSuchBackup { .. } | Refusal::NoBackupBefore { .. } => {
-                ApiError::not_found(refusal.to_string())
-            }
+            Refusal::NoSuchBackup { .. } => ApiError::not_found(refusal.to_string()),
+            Refusal::NoBackupBefore { key, .. } => ApiError::not_found(refusal.to_string()).hint(
+                format!("choose a later time; `optimus backup ls {key}` lists the backups"),
+            ),
             Refusal::NotTheBase => ApiError::bad_request(refusal.to_string()),
             _ => ApiError::conflict(refusal.to_string()),
         };

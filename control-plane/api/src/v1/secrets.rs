@@ -275,7 +275,7 @@ pub(crate) struct RemoveSecretQuery {
     /// Validate the request and show the result without changing anything.
     #[serde(default)]
     dry_run: bool,
-    /// Remove the secret even if earlier releases need it. A rollback to one of them then fails.
+    /// Remove the secret even if earlier releases or backups need it. A rollback or a restore then fails.
     #[serde(default)]
     force: bool,
 }
@@ -292,6 +292,7 @@ pub(crate) async fn remove_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let committed = commit(&ctx, fingerprint, &ChangeQuery { dry_run }, |state| {
         // The command itself rejects a secret that is missing or in use, with or without `force`.
         if !force && state.secrets.contains_key(&key) && state.secret_user(&key).is_none() {
+            check_backups(state, &key)?;
             check_kept_releases(state, &key)?;
         }
         in_use_hint = hint_for_secret_in_use(state, &key);
@@ -325,6 +326,22 @@ fn hint_for_secret_in_use(state: &State, key: &SecretKey) -> Option<String> {
         "{step}, then `optimus secret rm {}/{name} --force`",
         key.scope
     ))
+}
+
+/// Rejects the removal of a credential without which backups can be neither taken nor restored.
+fn check_backups(state: &State, key: &SecretKey) -> Result<(), ApiError> {
+    let workloads = state.backups_needing_secret(key);
+    let Some((first, others)) = workloads.split_first() else {
+        return Ok(());
+    };
+    let others = match others.len() {
+        0 => String::new(),
+        count => format!(" and {}", counted(count, "other workload")),
+    };
+    Err(ApiError::conflict(format!(
+        "secret {key} opens the bucket with the backups of {first}{others}, which would become unreachable"
+    ))
+    .hint("to replace the credential, use `optimus secret set`; to remove it regardless, pass --force"))
 }
 
 /// Rejects the removal of a secret that a rollback could need.

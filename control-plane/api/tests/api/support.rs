@@ -15,6 +15,7 @@ use optimus_api_types::v1::JoinTokenResponse;
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
 use optimus_common::join_token::Role;
+use optimus_common::model::disk::DiskTask;
 use optimus_common::protocol::{
     Attach, BuildLogRequest, BuildRequest, LogChunk, LogLine, LogRequest, NodeFingerprint,
     VolumeDeleteRequest,
@@ -28,8 +29,8 @@ use optimus_common::{
 };
 use optimus_control_plane::agent_calls::ScrapeCall;
 use optimus_control_plane::agent_calls::{
-    AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall,
-    NoAgents, RequestCountersCall, UsagesCall,
+    AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, DiskCall, FetchCall,
+    HistoryCall, LogCall, NoAgents, RequestCountersCall, UsagesCall,
 };
 use optimus_control_plane::artifacts::{ArtifactFiles, Artifacts};
 use optimus_control_plane::breakers::Breakers;
@@ -308,6 +309,9 @@ impl AgentCalls for FakeAgents {
     }
     fn prefetch(&self, node: NodeId, spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
         NoAgents.prefetch(node, spec)
+    }
+    fn disk(&self, node: NodeId, task: DiskTask) -> DiskCall<'_> {
+        NoAgents.disk(node, task)
     }
     fn erase_volume(&self, node: NodeId, volume: VolumeDeleteRequest) -> FetchCall<'_> {
         NoAgents.erase_volume(node, volume)

@@ -613,6 +613,9 @@ impl Applier<'_> {
         }
         if let Some(mut usage) = repository {
             usage.at = self.at;
+            if !self.state.supports(Feature::WalRetention) {
+                usage.usage.wal_bytes = 0;
+            }
             row.repositories
                 .retain(|existing| existing.to != usage.to || existing.node != usage.node);
             row.repositories.push(Arc::new(usage));

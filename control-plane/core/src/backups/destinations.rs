@@ -43,25 +43,6 @@ pub fn repository_host(state: &State, to: Option<&str>) -> Option<Result<NodeId,
     }
 }
 
-/// Returns whether a workload's backups would be lost with the node that has its data. Old backups in a destination
-/// that is no longer in use do not count.
-pub fn is_local_only(state: &State, key: &WorkloadKey, row: &BackupRow) -> bool {
-    let Some(newest) = row.newest_in(None) else {
-        return false;
-    };
-    let data_node = volume_node(state, key).unwrap_or(newest.node);
-    let secondary = policy(state, key)
-        .into_iter()
-        .flat_map(|(_, policy)| &policy.secondary_destinations);
-    let copies = secondary.filter_map(|to| row.newest_in(Some(to.as_str())));
-    copies
-        .chain([newest])
-        .all(|point| match repository_host(state, point.to.as_deref()) {
-            Some(host) => host.ok().is_none_or(|host| host == data_node),
-            None => point.repository().0 == Some(data_node),
-        })
-}
-
 /// Selects a node to work on the repository of a recovery point, for tasks that do not need a particular node.
 pub fn node_for_repository(state: &State, point: &RecoveryPoint) -> Result<NodeId, String> {
     node_for_destination(state, point.to.as_deref(), point.node)

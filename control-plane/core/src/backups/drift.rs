@@ -25,6 +25,14 @@ pub enum DriftError {
         "WAL archiving was turned off at {0}, so later changes cannot be restored; to restore the archived changes, pass `--at {0}`"
     )]
     ArchivingOff(Timestamp),
+    #[error(
+        "the WAL from before {kept_since} has expired (`backup.wal_retention`); choose a later time, or restore the backup of {backup_at} with `--backup {backup:.8}`"
+    )]
+    WalExpired {
+        kept_since: Timestamp,
+        backup: String,
+        backup_at: Timestamp,
+    },
 }
 
 fn current_spec<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s WorkloadSpec> {
@@ -205,6 +213,25 @@ pub fn check_archiving(
 ) -> Result<(), DriftError> {
     match wal_pause(state, key, point, at) {
         Some(WalPause { from, until: None }) => Err(DriftError::ArchivingOff(from)),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a time that only expired WAL leads to.
+pub fn check_retention(
+    state: &State,
+    key: &WorkloadKey,
+    point: &RecoveryPoint,
+    at: Timestamp,
+    now: Timestamp,
+) -> Result<(), DriftError> {
+    let row = state.backups.get(key).filter(|_| point.continuous);
+    match row.and_then(|row| super::oldest_wal_base(state, key, row, point, now)) {
+        Some(base) if point.at < at && at < base.at => Err(DriftError::WalExpired {
+            kept_since: base.at,
+            backup: point.snapshot.clone(),
+            backup_at: point.at,
+        }),
         _ => Ok(()),
     }
 }

@@ -24,11 +24,13 @@ pub mod rescan;
 mod restore_check;
 mod restores;
 mod retention;
+mod retries;
 mod schedule;
 mod shared_volumes;
 mod verification;
 pub mod versions;
 mod wal;
+mod wal_retention;
 mod wal_status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,8 +53,8 @@ pub use catalog::catalog_imports;
 pub use deletion::{Deletion, PRUNE_GRACE_PERIOD, deletion_warnings};
 use destinations::can_forget_now;
 pub use destinations::{
-    authorize_repository_access, is_local_only, node_for_replay_preview, node_for_repository,
-    node_named, repository_host,
+    authorize_repository_access, node_for_replay_preview, node_for_repository, node_named,
+    repository_host,
 };
 pub use failures::open_failures;
 pub(crate) use failures::{destination_of, open_failure, open_run_numbers};
@@ -75,15 +77,18 @@ pub use restores::{
 };
 pub(crate) use retention::densest_snapshots;
 use retention::expired_snapshots;
+pub(crate) use retries::retry_due;
 use schedule::BackupSchedule;
 pub(crate) use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
+pub(crate) use verification::describe_missed_rpo;
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
     DEFAULT_RPO, WalArchiveConfig, has_wal_gap, is_sqlite_elsewhere,
     request_backup_after_failed_move, request_backup_for_chain, request_base_backup,
     wal_archive_config,
 };
+pub use wal_retention::oldest_wal_base;
 pub use wal_status::{
     WalTarget, expected_wal, record_broken_wal, record_wal_verification, unknown_backlog,
     update_wal_status, wal_complete_until, wal_status_of_new_primary, wal_status_of_silent_node,
@@ -306,6 +311,9 @@ fn schedule(
             || attached::needs_first_backup(state, key, row);
         let first_due = (awaits_backup.then_some(now))
             .or_else(|| wal::first_backup_due(state, key, row, now))
+            .into_iter()
+            .chain(retry_due(state, key, row, now))
+            .min()
             .map(|due| due.max(partial_data::stack_restore_until(state, key, now)));
         match first_due {
             Some(due) if due <= now => {
@@ -316,7 +324,7 @@ fn schedule(
             Some(due) => decision.wake(due),
             None => {}
         }
-        let copy = match replication::due(state, row, policy, now) {
+        let copy = match replication::due(state, key, row, policy, now) {
             replication::ReplicationDue::Now(to) => Some(BackupTask::Copy { to }),
             replication::ReplicationDue::At(at) => {
                 decision.wake(at);
@@ -412,12 +420,15 @@ fn due_retention_task(
             let needed = planner::backups_to_keep(state, key, row, destination.map(String::as_str));
             snapshots.retain(|id| !needed.contains(&id.as_str()));
         }
-        // A run that waits for a node would block the next backups.
-        let first = snapshots
-            .iter()
-            .filter_map(find_point)
-            .find(|point| can_forget_now(state, point))?;
-        snapshots.retain(|id| find_point(id).is_some_and(|point| point.same_repository(first)));
+        let newest = row.newest_in(destination.map(String::as_str))?;
+        let has_old_wal =
+            wal_retention::keep_oldest_base(state, key, row, newest, &mut snapshots, now);
+        // A run that waits for a node would block the next backups. One without snapshots only trims the WAL.
+        let first = (snapshots.iter().filter_map(find_point))
+            .chain(has_old_wal.then_some(newest))
+            .find(|point| can_forget_now(state, point))?
+            .clone();
+        snapshots.retain(|id| find_point(id).is_some_and(|point| point.same_repository(&first)));
         Some(BackupTask::Forget {
             snapshots,
             secondary_destination: destination.cloned(),
@@ -690,7 +701,13 @@ pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<Rec
             None
         }
         BackupTask::Restore { snapshot, .. } => by_id(snapshot),
-        BackupTask::Forget { snapshots, .. } => snapshots.first().and_then(by_id),
+        BackupTask::Forget {
+            snapshots,
+            secondary_destination,
+        } => match snapshots.first() {
+            Some(first) => by_id(first),
+            None => row.newest_in(secondary_destination.as_deref()),
+        },
         BackupTask::Drill { snapshot } => by_id(snapshot),
         BackupTask::Check {
             secondary_destination,

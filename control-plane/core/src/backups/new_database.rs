@@ -63,6 +63,22 @@ pub fn check_name(state: &State, key: &WorkloadKey) -> Result<VolumeKey, Databas
     Ok(volume)
 }
 
+/// Returns a warning if a database is about to start empty, although a removed one of its name has backups.
+pub fn removed_data_warning(state: &State, key: &WorkloadKey) -> Option<String> {
+    databases::release(state, key)?;
+    let volume =
+        VolumeKey::of_database(key).filter(|volume| !state.volumes.contains_key(volume))?;
+    let row = state.backups.get(key).filter(|row| !row.awaits_restore())?;
+    let removed_at = *row.removed_volumes.get(&volume.name)?;
+    if row.kept_files.iter().any(|(name, _)| *name == volume.name) {
+        return None;
+    }
+    let option = row.point_before(removed_at)?.restore_option(removed_at);
+    Some(format!(
+        "starts empty, but the deleted database of this name has backups; to restore its data, run `optimus db restore {key} {option}`"
+    ))
+}
+
 /// Checks that the backup holds a database, and that the node which would restore it can also run `spec`.
 pub fn check_task(
     state: &State,

@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use optimus_common::backup::Finding;
 use optimus_common::spec::BackupPolicy;
-use optimus_common::{NodeId, Span, Timestamp};
+use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::destinations::repository_host;
+use super::retries::has_new_credentials;
 use super::zero_if_future;
 use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, RecoveryPoint, State, Trigger};
 
 /// Maximum number of backups copied by one run.
 const MAX_COPIES_PER_RUN: usize = 20;
-/// Delay after an attempt that failed or was cancelled, unless a user has taken a backup since.
+/// Delay after an attempt that failed or was cancelled, unless a user has taken a backup or set credentials since.
 const RETRY_DELAY: Span = Span::secs(1800);
 
 /// Replication status of one destination.
@@ -141,6 +142,7 @@ pub(super) fn fallback_node(state: &State, row: &BackupRow, to: &str) -> Option<
 
 pub(super) fn due(
     state: &State,
+    key: &WorkloadKey,
     row: &BackupRow,
     policy: &BackupPolicy,
     now: Timestamp,
@@ -158,6 +160,7 @@ pub(super) fn due(
             .find(|run| is_copy_task(&run.task))
             .filter(|run| run.phase != BackupPhase::Succeeded && !ended_on_lost_node(row, run))
             .filter(|run| !has_manual_backup_after(row, run))
+            .filter(|run| !has_new_credentials(state, key, Some(to), run, now))
             .filter(|run| {
                 run.phase != BackupPhase::Failed || fallback_node(state, row, to).is_none()
             });

@@ -123,7 +123,7 @@ pub(crate) fn next_start(
 }
 
 /// Returns whether a new schedule, destination or volume needs its first backup, which does not wait for the scheduled
-/// time. A backup that would stop the workload does wait, and so does the retry of a failed one.
+/// time. A backup that would stop the workload does wait.
 pub(super) fn awaits_first_backup(
     state: &State,
     key: &WorkloadKey,

@@ -8,7 +8,7 @@ use optimus_common::text::counted;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::{
-    BackupDecision, BackupSchedule, corruption, destination_of, open_failure, policy,
+    BackupDecision, BackupSchedule, corruption, destination_of, open_failure, planner, policy,
     zero_if_future,
 };
 use crate::state::{
@@ -37,11 +37,8 @@ pub(super) fn schedule_verification(
     let has_wal = policy.continuous.is_some() && row.points.iter().any(|point| point.continuous);
     let overdue = policy.rpo.filter(|_| !has_wal).is_some_and(|max_age| {
         // A backup cannot be newer than the time it was reported, regardless of its node's clock.
-        let newest = row
-            .points
-            .iter()
-            .map(|point| point.at.min(zero_if_future(point.reported_at, now)))
-            .max();
+        let point = planner::protection(state, key, now).point;
+        let newest = point.map(|point| point.at.min(zero_if_future(point.reported_at, now)));
         // Before the first backup, use the age of the workload.
         let since = newest
             .or_else(|| state.workload(key).map(|workload| workload.created_at))
@@ -178,6 +175,14 @@ fn last_verification<'a>(
         .find(|record| record.secondary_destination.as_deref() == destination)
 }
 
+pub(crate) fn describe_missed_rpo(state: &State, key: &WorkloadKey, rpo: Span) -> String {
+    // Only the WAL makes the selection depend on the time, and its RPO is reported separately.
+    match planner::protection(state, key, Timestamp(0)).point {
+        Some(point) => format!("the latest backup is from {}; the RPO is {rpo}", point.at),
+        None => format!("there is no backup; the RPO is {rpo}"),
+    }
+}
+
 /// Returns the most serious problem with a workload's backups, if any.
 pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     let row = state.backups.get(key)?;
@@ -191,15 +196,8 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
         Some(format!("the last {what} failed: {}", run.message))
     };
     let late = || {
-        let newest = row.points.iter().map(|point| point.at).max();
-        let newest = newest.map_or_else(
-            || "there is no backup".to_owned(),
-            |at| format!("the latest backup is from {at}"),
-        );
-        Some(format!(
-            "{newest}; the RPO is {}",
-            policy.rpo.filter(|_| row.overdue)?
-        ))
+        let rpo = policy.rpo.filter(|_| row.overdue)?;
+        Some(describe_missed_rpo(state, key, rpo))
     };
     let unsaved = || {
         let UnarchivedChanges { since, why } = row.unarchived.as_ref()?;

@@ -151,7 +151,7 @@ impl DatabaseFault {
             PasswordRejected => format!("optimus db rotate-password {key}"),
             LoginRefused => format!("read the reason in `optimus logs {key}`, and correct it in {shell}"),
             ReadOnly => format!("check the node's disk, and undo a read-only setting or a REVOKE in {shell}"),
-            DiskFull | DiskLow => "free space on its node, or raise the database's `size`; `optimus volume` shows what uses it".to_owned(),
+            DiskFull | DiskLow => "free space on its node, or raise the database's `size`; `optimus nodes disk` shows what uses it".to_owned(),
             MemoryFull | MemoryHigh => "raise `memory` or delete keys; for a cache, set `settings.maxmemory-policy = \"allkeys-lru\"`".to_owned(),
             ConnectionsExhausted | ConnectionsHigh if engine == Engine::Postgres => {
                 "shrink the clients' pools, raise `memory` or any CONNECTION LIMIT of `app`, or add PgBouncer as in examples/pgbouncer and the databases guide".to_owned()

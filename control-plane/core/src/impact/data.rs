@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_api_types::v1::ImpactOutcome::Degraded;
-use optimus_api_types::v1::{ImpactDataLoss, ImpactKind};
+use optimus_api_types::v1::{ImpactDataLoss, ImpactKind, ProtectionState};
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{NodeId, Span, WorkloadKey};
 
 use super::simulation::Loss;
 use super::{Finding, Verdict, round_up, total};
 use crate::backups;
-use crate::backups::planner::{Outage, plan_recovery};
+use crate::backups::planner::{Outage, plan_recovery, volume_protection};
 use crate::state::{DataUse, State, VolumeKey};
 
 /// The assumed speed of a restore in bytes per second, and the time that even the smallest takes.
@@ -21,7 +21,7 @@ pub(super) struct LostData {
     pub extent: ImpactDataLoss,
     pub window: Option<Span>,
     pub detail: String,
-    pub remedy: Option<&'static str>,
+    pub remedy: Option<String>,
 }
 
 impl Finding {
@@ -31,7 +31,8 @@ impl Finding {
             impact.data_loss = lost.extent;
             impact.loss_window = lost.window.map(round_up);
             impact.detail = format!("{}; {}", impact.detail, lost.detail);
-            impact.remedy = impact.remedy.take().or(lost.remedy.map(str::to_owned));
+            // Keeping the data matters more than keeping it available.
+            impact.remedy = lost.remedy.or(impact.remedy.take());
         }
         self
     }
@@ -68,24 +69,30 @@ fn outage(loss: &Loss<'_>) -> Option<Outage> {
 }
 
 fn of_volume(loss: &Loss<'_>, volume: &VolumeKey) -> Option<LostData> {
-    let lost_at = loss.detected_at();
     let name = &volume.name;
-    Some(
-        match plan_recovery(loss.before, volume, outage(loss)?, None) {
-            Some(backup) => LostData {
-                extent: ImpactDataLoss::Recent,
-                window: Some(lost_at.since(backup.complete_until)),
-                detail: format!("a restore loses the changes since the last backup of {name}"),
-                remedy: None,
-            },
-            None => LostData {
-                extent: ImpactDataLoss::All,
-                window: None,
-                detail: format!("no backup of {name} is available on another host"),
-                remedy: Some("back it up to another node or a bucket, or delete the volume"),
-            },
+    let protection = volume_protection(loss.before, volume, outage(loss)?).protection;
+    let detail = match (protection.state, protection.possible_loss) {
+        (_, Some(_)) => format!("a restore loses the changes since the last backup of {name}"),
+        (ProtectionState::NoRecoveryKey, _) => {
+            format!("there is no recovery key, so the backups of {name} cannot be decrypted")
+        }
+        (ProtectionState::Damaged | ProtectionState::Suspect, _) => {
+            format!("the backup of {name} is {}", protection.state.label())
+        }
+        _ => format!("no backup of {name} is available on another host"),
+    };
+    Some(LostData {
+        extent: match protection.possible_loss {
+            Some(_) => ImpactDataLoss::Recent,
+            None => ImpactDataLoss::All,
         },
-    )
+        window: protection.possible_loss,
+        detail,
+        remedy: protection
+            .state
+            .next_step()
+            .map(|command| format!("run `{command}`")),
+    })
 }
 
 /// Reports a host path or an engine volume that the workload writes. A daemon's data describes only its own host.
@@ -103,7 +110,7 @@ fn local_data(loss: &Loss<'_>, key: &WorkloadKey, spec: &WorkloadSpec) -> Option
         extent: ImpactDataLoss::All,
         window: None,
         detail: format!("{} is not in a volume's backup", written.source),
-        remedy: Some("keep the data in a volume with backups"),
+        remedy: Some("keep the data in a volume with backups".to_owned()),
     })
 }
 

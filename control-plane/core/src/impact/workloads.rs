@@ -122,6 +122,10 @@ impl Subject<'_> {
                         "set `exclusive` and `backup.failover_after`, with backups on another node or in a bucket"
                     }
                 };
+                let remedy = match loss.before.nodes.len() {
+                    1 => format!("to stay available, add a node and {remedy}"),
+                    _ => remedy.to_owned(),
+                };
                 Verdict::new(Down, format!("volume {name} is on this host")).remedy(remedy)
             }
         }

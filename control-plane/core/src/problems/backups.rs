@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
+use optimus_api_types::v1::ProtectionState;
 use optimus_common::backup::UnarchivedChanges;
 use optimus_common::spec::BackupPolicy;
 use optimus_common::spec::backup::destination::BackupDestination;
-use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
+use optimus_common::{Bytes, Reason, Span, Timestamp, WorkloadKey};
 
 use super::codes;
 use crate::backups::{self, corruption, destination_of, open_failure};
@@ -16,6 +17,8 @@ use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, Feature, State
 const BACKUP_WAIT_MAX: Span = Span::secs(3600);
 /// A destination whose WAL is further behind is shown as a problem. The alert waits for the RPO.
 const WAL_LAG_MAX: Span = Span::secs(60);
+/// A WAL archive is large if it takes this fraction of its disk.
+const WAL_DISK_DIVISOR: u64 = 10;
 /// A restore that broke off becomes a notice after this time, because a repair by hand cannot be detected.
 const INCOMPLETE_RESTORE_RECENT: Span = Span::secs(24 * 3600);
 
@@ -59,7 +62,8 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
     found.extend(unread_repository(state, key));
     found.extend(unconfirmed_repository(state, key));
     found.extend(empty(key, row));
-    found.extend(local_only(state, key, row));
+    found.extend(unprotected(state, key, now));
+    found.extend(large_wal(state, key, policy, row));
     found
 }
 
@@ -244,7 +248,7 @@ fn overdue(
         (Some(UnarchivedChanges { since, why }), _) => {
             format!("database changes since {since} are not archived: {why}")
         }
-        (None, Some(rpo)) if row.overdue => format!("{}; the RPO is {rpo}", newest()),
+        (None, Some(rpo)) if row.overdue => backups::describe_missed_rpo(state, key, rpo),
         _ if !must_succeed => return None,
         _ if row.runs.iter().any(is_stuck) => format!("{}; the next one cannot start", newest()),
         _ => format!("{}; {}", newest(), failure.as_ref()?),
@@ -345,27 +349,57 @@ fn empty(key: &WorkloadKey, row: &BackupRow) -> Option<Problem> {
         format!("check that the application writes to its volume, then run `optimus backup run {key}`")))
 }
 
-fn local_only(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<Problem> {
-    if !backups::is_local_only(state, key, row) {
+/// Reports backups that the loss of the host would make useless. The other causes of that have their own problems.
+fn unprotected(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<Problem> {
+    let assessed = backups::planner::protection(state, key, now);
+    let verdict = assessed.protection.state;
+    let (code, summary) = match verdict {
+        ProtectionState::LocalOnly => (
+            codes::BACKUP_LOCAL_ONLY,
+            "not protected: the backups are only on the node that has the data, and would be lost with it",
+        ),
+        ProtectionState::NoRecoveryKey => (
+            codes::NO_RECOVERY_KEY,
+            "not protected: without a recovery key, the backups cannot be decrypted after the loss of this host",
+        ),
+        _ => return None,
+    };
+    let next_step = verdict.next_step()?.to_owned();
+    let mut notice = Problem::new(code, ProblemSeverity::Notice, summary.to_owned(), next_step);
+    let directory = assessed.point?.to.as_ref().filter(|to| to.starts_with('/'));
+    let exception = |path| format!("this does not apply if {path} is a network mount");
+    notice.evidence.extend(directory.map(exception));
+    Some(notice)
+}
+
+/// Reports a WAL archive without a retention that fills the disk of the data.
+fn large_wal(
+    state: &State,
+    key: &WorkloadKey,
+    policy: &BackupPolicy,
+    row: &BackupRow,
+) -> Option<Problem> {
+    if policy.wal_retention.is_some() || policy.continuous.is_none() || policy.to.is_some() {
         return None;
     }
-    let mut notice = Problem::new(
-        codes::BACKUP_LOCAL_ONLY,
-        ProblemSeverity::Notice,
-        "the backups are only on the node that has the data, and would be lost with it".to_owned(),
-        "add another node or a bucket to `backup.secondary_destinations`".to_owned(),
-    );
-    if let Some(path) = row
-        .newest_in(None)?
-        .to
-        .as_ref()
-        .filter(|to| to.starts_with('/'))
-    {
-        notice
-            .evidence
-            .push(format!("this does not apply if {path} is a network mount"));
-    }
-    Some(notice)
+    let record = row
+        .repositories
+        .iter()
+        .rfind(|record| record.to.is_none())?;
+    let disk = state.nodes.get(&record.node)?.facts.disk;
+    let wal = Bytes(record.usage.wal_bytes);
+    (disk.0 > 0 && wal.0 >= disk.0 / WAL_DISK_DIVISOR).then(|| {
+        Problem::new(
+            codes::WAL_LARGE,
+            ProblemSeverity::Notice,
+            format!(
+                "the WAL archive takes {} of a disk of {}, because it reaches back to the oldest backup",
+                wal.human(),
+                disk.human()
+            ),
+            format!("optimus set {key} backup.wal_retention=14d"),
+        )
+    })
 }
 
 /// Reports backups that only the cluster can decrypt.

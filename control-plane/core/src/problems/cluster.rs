@@ -58,10 +58,12 @@ pub(super) fn of_node(health: &Health<'_>, node: &Node) -> Vec<Problem> {
                 "engine_down" => !has_containers(state, node),
                 _ => false,
             };
-            Problem {
-                severity: if is_risk { Notice } else { Warning },
-                ..warning(codes::NODE_CONDITION, condition.message.clone())
+            let mut problem = warning(codes::NODE_CONDITION, condition.message.clone());
+            problem.severity = if is_risk { Notice } else { Warning };
+            if matches!(condition.kind.as_str(), "disk_low" | "disk_full") {
+                problem.next_step = format!("optimus nodes disk {name}");
             }
+            problem
         })
         .collect();
     if let Some(proxy) = &node.facts.proxy

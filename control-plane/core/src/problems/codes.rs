@@ -9,6 +9,7 @@ pub const AUTH_SETTINGS_IGNORED: &str = "auth_settings_ignored";
 pub const BACKUP_DEGRADED: &str = "backup_degraded";
 pub const BACKUP_EMPTY: &str = "backup_empty";
 pub const BACKUP_LOCAL_ONLY: &str = "backup_local_only";
+pub const WAL_LARGE: &str = "wal_large";
 pub const BACKUP_MISSING: &str = "backup_missing";
 pub const BACKUP_OVERDUE: &str = "backup_overdue";
 pub const BACKUP_PENDING: &str = "backup_pending";

@@ -6,15 +6,17 @@ use optimus_common::preview::PREVIEW_LABEL;
 
 use super::{WorkloadFacts, codes};
 use crate::backups;
+use crate::databases::upgrade::REHEARSAL_LABEL;
 use crate::standby;
 use crate::state::{State, VolumeKey};
 
-/// Reports a workload's volumes that are in no backup policy. A preview is disposable, and cannot have one.
+/// Reports a workload's volumes that are in no backup policy. A preview and the copy for a rehearsal are
+/// disposable, and cannot have one.
 pub(super) fn volumes(facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let state = facts.state;
     let key = &facts.row.key;
     let spec = &facts.release.spec;
-    if spec.labels.contains_key(PREVIEW_LABEL) {
+    if spec.labels.contains_key(PREVIEW_LABEL) || spec.labels.contains_key(REHEARSAL_LABEL) {
         return None;
     }
     let missing: Vec<_> = VolumeKey::all_of(key, spec)

@@ -5,6 +5,7 @@ use optimus_common::RunId;
 use optimus_common::model::volumes::VolumeSource;
 
 use super::{Health, WorkloadFacts, codes, failover};
+use crate::backups::planner::{Outage, plan_recovery};
 use crate::standby::{self, Role};
 use crate::state::VolumeKey;
 use crate::volume_continuity::engine_volumes;
@@ -108,6 +109,26 @@ pub(super) fn node_down(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Optio
         .nodes
         .values()
         .find(|node| node.up && node.facts.name == lost);
+    let outage = Outage {
+        node: volume.node,
+        at: since.unwrap_or(now),
+    };
+    let restore_loss = |to| {
+        let backup = plan_recovery(state, key, outage, Some(to))?;
+        let loss = match since {
+            Some(since) => format!(
+                "up to {} of changes",
+                since.since(backup.complete_until).human()
+            ),
+            None => format!("the changes since {}", backup.complete_until),
+        };
+        let warnings = backup.warnings.iter();
+        let warnings = warnings.map(|warning| format!("; {}", warning.describe(backup.point)));
+        Some(format!(
+            "a restore would lose {loss}{}",
+            String::from_iter(warnings)
+        ))
+    };
     let (next_step, evidence) = match planned {
         // The restored state may have the volume on a node that it has since left.
         _ if state.is_in_recovery_hold() => (
@@ -116,13 +137,13 @@ pub(super) fn node_down(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Optio
         ),
         Some(planned) if since.is_none() && planned.source == VolumeSource::Backup => (
             format!("if the host has rejoined with its files, run `optimus volume move {key} --to NODE --adopt`; otherwise run `{command} --from-backup`"),
-            planned.data_loss,
+            restore_loss(planned.to),
         ),
         Some(_) if crate::backups::rescan::unread(state, &facts.row.key).iter().any(|unread| unread.reader.is_some()) => (
             format!("if {lost} will not return, run `{command} --from-backup` once the backup destinations have been read"),
             None,
         ),
-        Some(planned) if planned.source == VolumeSource::Backup => (format!("if {lost} will not return, run `{command} --from-backup`"), planned.data_loss),
+        Some(planned) if planned.source == VolumeSource::Backup => (format!("if {lost} will not return, run `{command} --from-backup`"), restore_loss(planned.to)),
         Some(_) if since.is_none() => (
             format!("rejoin the host and run `optimus volume move {key} --to NODE --adopt` with its name, or continue without its data: `{command} --adopt`"),
             Some("no backup of the volume can be restored on another node, so `--from-backup` is not possible".to_owned()),

@@ -300,6 +300,13 @@ pub fn unplaced_reason(
         });
         return Some(reason.cloned().unwrap_or(Reason::Starting));
     }
+    // The slot's previous replica holds its volumes until it has stopped, which is no obstacle to report.
+    let is_stopping =
+        |alloc: &Arc<Alloc>| !alloc.has_ended() && crate::state::is_node_reachable(state, alloc);
+    let mut previous = state.allocs_in_slot(&workload.key, index);
+    if !release.spec.placement.volumes.is_empty() && previous.any(is_stopping) {
+        return Some(Reason::Starting);
+    }
     Some(
         scheduler::unschedulable_reason(state, &workload.key, &release.spec, now)
             .unwrap_or(Reason::Starting),

@@ -109,7 +109,7 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
         overrides: overrides(after),
         replaced: vec![],
         ties: vec![],
-        backup_warnings: vec![],
+        backup_warnings: Vec::from_iter(restart_for_backups(&before.spec, &new)),
         // A rollback returns to a finished build, whatever values that build has.
         build_variables: if after.is_unbuilt() {
             changed_variables(before.spec.compiled_values(), after.spec.compiled_values())
@@ -135,6 +135,16 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
     }
     add_replaced(&mut report, before, after);
     report
+}
+
+/// Warns if a change of the backup policy restarts the replicas, which most of its settings do not.
+fn restart_for_backups(before: &WorkloadSpec, after: &WorkloadSpec) -> Option<String> {
+    let with_new_policy = WorkloadSpec {
+        backup: after.backup.clone(),
+        ..before.clone()
+    };
+    (before.must_restart_for(&with_new_policy))
+        .then(|| "restarts the workload, because its WAL archiving changes".to_owned())
 }
 
 /// Gives a spec the volumes and the health check of the previous image, until its build reports its own.

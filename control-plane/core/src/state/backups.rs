@@ -372,7 +372,8 @@ pub enum BackupTask {
         #[serde(rename = "copies_in", default, skip_serializing_if = "Option::is_none")]
         secondary_destination: Option<String>,
     },
-    /// Removes snapshots from a repository.
+    /// Removes snapshots from a repository, and the WAL that has expired. Without snapshots, the repository is that of
+    /// the newest backup.
     Forget {
         snapshots: Vec<String>,
         /// The secondary destination, if the snapshots are copies.

@@ -210,9 +210,27 @@ impl State {
         &self,
         volume: &VolumeKey,
     ) -> impl Iterator<Item = (&optimus_common::WorkloadKey, &Arc<BackupRow>)> {
-        (self.backups.iter()).filter(|(key, _)| {
-            key.project == volume.project && key.environment == volume.environment
-        })
+        self.backups_in(&volume.project, &volume.environment)
+    }
+
+    /// Returns the backups of an environment's workloads, without scanning those of others.
+    pub(crate) fn backups_in(
+        &self,
+        project: &Name,
+        environment: &Name,
+    ) -> impl Iterator<Item = (&optimus_common::WorkloadKey, &Arc<BackupRow>)> {
+        // No valid name sorts before this one.
+        let first = Name::new("a")
+            .ok()
+            .map(|workload| optimus_common::WorkloadKey {
+                project: project.clone(),
+                environment: environment.clone(),
+                workload,
+            });
+        let rows = first
+            .into_iter()
+            .flat_map(|first| self.backups.range(first..));
+        rows.take_while(move |(key, _)| key.project == *project && key.environment == *environment)
     }
 }
 

@@ -217,6 +217,8 @@ features! {
     DataHistory = 9;
     /// A pair records that its standby cannot reach a primary that runs.
     UnreachablePrimary = 9;
+    /// The WAL has a retention of its own, and its size is recorded.
+    WalRetention = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -232,6 +232,37 @@ impl State {
             .filter(move |row| !row.removing && self.release_uses_secret(key, row, row.release))
     }
 
+    /// Returns the workloads that back up to a bucket which the secret opens, or that have backups there.
+    pub fn backups_needing_secret(&self, key: &SecretKey) -> Vec<Name> {
+        let SecretScope {
+            project,
+            environment,
+        } = &key.scope;
+        let mut found = BTreeSet::new();
+        for row in self
+            .workloads_in(project, environment)
+            .filter(|row| !row.removing)
+        {
+            let release = self.release(&row.key, row.release);
+            if release
+                .is_some_and(|release| backup_credential_names(&release.spec).contains(&key.name))
+            {
+                found.insert(row.key.workload.clone());
+            }
+        }
+        for (owner, row) in self.backups_in(project, environment) {
+            let destinations: BTreeSet<&String> = row
+                .points
+                .iter()
+                .filter_map(|point| point.to.as_ref())
+                .collect();
+            if credential_names(destinations).contains(&key.name) {
+                found.insert(owner.workload.clone());
+            }
+        }
+        found.into_iter().collect()
+    }
+
     /// Returns the command that gives a workload the newest value of a secret. A refresh suffices for a secret in an
     /// updatable file. Unlike a restart, it also neither starts a stopped workload nor repeats a job.
     pub fn secret_rollout(
@@ -309,9 +340,15 @@ fn backup_credential_names(spec: &WorkloadSpec) -> BTreeSet<String> {
         .backup
         .iter()
         .flat_map(|policy| policy.to.iter().chain(&policy.secondary_destinations));
-    let keys = destinations.filter_map(|to| match BackupDestination::parse(to) {
-        Ok(BackupDestination::S3(bucket)) => Some(bucket.secret_names()),
-        _ => None,
-    });
+    credential_names(destinations)
+}
+
+fn credential_names<'a>(destinations: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
+    let keys = destinations
+        .into_iter()
+        .filter_map(|to| match BackupDestination::parse(to) {
+            Ok(BackupDestination::S3(bucket)) => Some(bucket.secret_names()),
+            _ => None,
+        });
     keys.flatten().collect()
 }

@@ -117,6 +117,11 @@ pub(crate) fn required_features(
             .as_ref()
             .is_some_and(|policy| policy.failover_after.is_some())
     });
+    require(Feature::WalRetention, &|| {
+        backup
+            .as_ref()
+            .is_some_and(|policy| policy.wal_retention.is_some())
+    });
     require(Feature::NonRoot, &|| labels.contains_key(NON_ROOT_LABEL));
     require(Feature::PrivateSites, &|| {
         network.ingress.has_auth_settings()

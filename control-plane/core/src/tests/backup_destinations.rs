@@ -104,7 +104,7 @@ impl World {
         self.settle_backups_with(|task, _| fails(task).then_some("it is full"))
     }
 
-    fn settle_backups_with(
+    pub(super) fn settle_backups_with(
         &mut self,
         error: impl Fn(&BackupTask, NodeId) -> Option<&'static str>,
     ) -> Vec<(BackupTask, NodeId)> {

@@ -10,7 +10,7 @@ use super::databases::{deploy, support_databases};
 use super::*;
 use crate::{impact, volume_moves};
 
-fn with_servers(mut world: World, hosts: &[u128]) -> World {
+pub(super) fn with_servers(mut world: World, hosts: &[u128]) -> World {
     let template = world.state.servers.values().next().cloned().unwrap();
     world.state.servers.clear();
     for n in hosts {
@@ -134,7 +134,13 @@ fn each_kind_of_service_ends_as_predicted_on_each_host() {
         assert_eq!((impact.outcome, impact.data_loss), (outcome, data_loss));
     }
     assert!(seen["leader"].pause > seen["worker"].pause);
-    assert!(seen["files"].remedy.as_ref().unwrap().contains("failover"));
+    assert!(
+        seen["files"]
+            .remedy
+            .as_ref()
+            .unwrap()
+            .contains("optimus backup setup")
+    );
 }
 
 #[test]

@@ -67,6 +67,7 @@ mod prefetch;
 mod problems;
 mod promotions;
 mod properties;
+mod protection;
 mod recorded_images;
 mod release_checks;
 mod release_step;

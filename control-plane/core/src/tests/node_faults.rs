@@ -202,3 +202,26 @@ fn node_faults_do_not_affect_placement_before_version_6() {
         [host(0)]
     );
 }
+
+#[test]
+fn restart_with_a_volume_reports_a_full_disk_but_not_its_own_previous_replica() {
+    for conditions in [&["disk_full"][..], &[]] {
+        let mut world = super::backup_destinations::world_with(None, &[], |_| ());
+        world.run(20);
+        let deployment = DeploymentId(world.next_id());
+        world.apply(Command::Restart {
+            key: key("db"),
+            deployment,
+        });
+        report_conditions(&mut world, 0, conditions);
+        let mut reasons = String::new();
+        for _ in 0..10 {
+            world.reconcile();
+            let shown = view::deployment(&world.state, &world.state.deployments[&deployment]);
+            reasons.extend(shown.reason.map(|reason| reason.message));
+        }
+        let is_full = !conditions.is_empty();
+        assert_eq!(reasons.contains("disk is full"), is_full, "{reasons}");
+        assert!(!reasons.contains("in use"), "{reasons}");
+    }
+}

@@ -481,7 +481,7 @@ fn rolled_back_release_is_a_problem_and_later_a_notice() {
 #[test]
 fn lost_node_with_a_volume_names_the_move_that_is_possible() {
     for (destination, flag, loss) in [
-        (Some("node:spare"), "--from-backup", "will be lost"),
+        (Some("node:spare"), "--from-backup", "a restore would lose"),
         (None, "--adopt", "no backup"),
     ] {
         let mut harness = BackupHarness::new(policy());

@@ -140,6 +140,7 @@ pub fn repositories(state: &State) -> BTreeMap<String, api::BackupRepository> {
                 snapshots,
                 restored_bytes,
                 unique_bytes,
+                wal_bytes,
             } = *usage;
             let local = BackupDestination::is_local(to.as_deref());
             let node_name = local.then(|| node_name(state, *node));
@@ -149,7 +150,10 @@ pub fn repositories(state: &State) -> BTreeMap<String, api::BackupRepository> {
                 .collect::<Vec<_>>()
                 .join(" ");
             let id = format!("{}/{} {location}", key.project, key.environment);
-            if found.get(&id).is_some_and(|existing| existing.at > *at) {
+            // Each workload has its own WAL archive.
+            let wal_bytes = wal_bytes + found.get(&id).map_or(0, |existing| existing.wal_bytes);
+            if let Some(newer) = found.get_mut(&id).filter(|existing| existing.at > *at) {
+                newer.wal_bytes = wal_bytes;
                 continue;
             }
             let project = key.project.clone();
@@ -164,6 +168,7 @@ pub fn repositories(state: &State) -> BTreeMap<String, api::BackupRepository> {
                 stored_bytes,
                 unique_bytes,
                 restored_bytes,
+                wal_bytes,
             };
             found.insert(id, repository);
         }
@@ -256,11 +261,14 @@ pub fn backups(
         Reason::Backups { what } => what,
         other => other.to_string(),
     });
+    let protection = backups::planner::protection(state, key, now).protection;
+    let scheduled = backups::next_start(state, key, row, now);
+    let retry = backups::retry_due(state, key, row, now);
     api::WorkloadBackups {
         key: key.clone(),
         policy: policy.cloned(),
         copies: replication_statuses(state, key, row, policy),
-        next_at: backups::next_start(state, key, row, now),
+        next_at: scheduled.into_iter().chain(retry).min(),
         count: row.backup_count() as u32, // Bounded by `POINTS_MAX`.
         newest: row
             .points
@@ -286,6 +294,7 @@ pub fn backups(
         concern: problem
             .or_else(|| describe_wal_lag(&wal_destinations).filter(|_| !row.points.is_empty())),
         wal_destinations,
-        local_only: backups::is_local_only(state, key, row),
+        local_only: protection.state == api::ProtectionState::LocalOnly,
+        protection: state.workload(key).map(|_| protection),
     }
 }

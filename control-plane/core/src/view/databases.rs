@@ -62,6 +62,9 @@ pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api:
             .max(),
         archive_up_to_date: is_up_to_date,
         backups_local_only: backups.is_some_and(|backups| backups.local_only),
+        protection: Some(crate::backups::planner::protection(state, key, now).protection),
+        is_down: phase == api::WorkloadPhase::Degraded
+            && databases::ready_replica(state, key).is_none(),
         backup_concern: backups.and_then(|backups| backups.concern.clone()),
         rotating_since: state
             .databases

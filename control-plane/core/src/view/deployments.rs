@@ -3,10 +3,11 @@
 use optimus_api_types::v1 as api;
 use optimus_api_types::v1::{DeploymentPhase, DeploymentStepView, ReasonView};
 use optimus_common::Reason;
+use optimus_common::reason::InfeasibleNode;
 use optimus_common::spec::{Kind, Strategy};
 
 use crate::deployments::{self, ReleaseCommandGate, analysis, preflight, release_command_gate};
-use crate::state::{Deployment, PhaseHistoryEntry, Sample, State};
+use crate::state::{Deployment, PhaseHistoryEntry, Sample, State, VolumeKey};
 use crate::{reconciler, scheduler};
 
 pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
@@ -314,9 +315,32 @@ fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
                 let release = state
                     .release(&row.key, workload.release)
                     .filter(|_| row.phase == DeploymentPhase::Placing)?;
-                state.volume_conflict_reason(&row.key, &release.spec)
+                let conflict = state.volume_conflict_reason(&row.key, &release.spec);
+                conflict.or_else(|| full_disk(state, row))
             }),
     }
+}
+
+/// Reports a full disk on the node that a volume ties the replacement to.
+fn full_disk(state: &State, row: &Deployment) -> Option<Reason> {
+    if state
+        .allocs_of(&row.key)
+        .any(|alloc| alloc.run && alloc.release == row.release)
+    {
+        return None;
+    }
+    let spec = &state.release(&row.key, row.release)?.spec;
+    let volume = VolumeKey::all_of(&row.key, spec).find_map(|key| state.volumes.get(&key))?;
+    let node = state.nodes.get(&volume.node)?;
+    let refusal = InfeasibleNode {
+        node: node.facts.name.clone(),
+        reason: scheduler::check_disk(state, node).err()?,
+    };
+    Some(Reason::NoNodeFits {
+        nodes: vec![refusal],
+        counts: vec![],
+        need: None,
+    })
 }
 
 /// Reports the startup check once it is all that the deployment waits for.

@@ -29,6 +29,7 @@ pub fn secret(state: &State, key: &SecretKey, row: &Secret) -> api::Secret {
             .map_or(optimus_common::Timestamp(0), |v| v.created_at),
         versions: row.versions.iter().map(version).collect(),
         readers: state.secret_readers(key).map(reader).collect(),
+        backups: state.backups_needing_secret(key),
         etag: state
             .etag(&crate::state::ObjectRef::Secret(key.clone()))
             .map(|stamp| format!("\"{stamp:x}\"")),

@@ -355,7 +355,7 @@ fn limits_of(policy: &BackupPolicy) -> BackupLimits {
 }
 
 /// Whether the state knows of no backup of the environment in this repository.
-pub(super) fn is_empty_repository(
+pub fn is_empty_repository(
     state: &State,
     environment: &SecretScope,
     RepositoryLocation { node, to }: RepositoryLocation<'_>,

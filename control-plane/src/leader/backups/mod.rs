@@ -22,7 +22,7 @@ use optimus_core::state::{
 };
 use tokio::task::{JoinError, JoinSet};
 
-pub use self::keys::{BackupKeys, RepositoryLocation};
+pub use self::keys::{BackupKeys, RepositoryLocation, is_empty_repository};
 pub use self::requests::{request_for_run, result_of_event};
 
 use super::driver::{LeaderTask, NextPass, Wake};

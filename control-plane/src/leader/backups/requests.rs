@@ -200,7 +200,11 @@ pub fn request_for_run(
                     .map(|other| other.at)
                     .min()
                     .filter(|_| destination::BackupDestination::is_local(point.to.as_deref()));
-                in_repository.or(anywhere).unwrap_or(run.created_at)
+                let oldest = in_repository.or(anywhere).unwrap_or(run.created_at);
+                let base = row.and_then(|row| {
+                    backups::oldest_wal_base(state, key, row, point, run.created_at)
+                });
+                base.map_or(oldest, |base| oldest.max(base.at))
             };
             let is_last = |point: &Arc<RecoveryPoint>| {
                 is_empty_repository(

@@ -47,9 +47,9 @@ fn wal_is_replicated_to_all_copy_destinations() {
     wait_for("the change in the bucket", || {
         let output = db
             .sandbox
-            .run(&["backup", "drill", "db", "--copies-in", &bucket])
+            .run(&["backup", "drill", "db", "--copies-in", &bucket, "--json"])
             .expect(0)
-            .all();
+            .stdout;
         let last = output
             .split("the last included change is from ")
             .nth(1)

@@ -493,7 +493,7 @@ fn disabled_archiving_is_reported_and_the_preview_stops_at_the_gap() {
             .then_some(())
     });
     let backups = db.sandbox.run(&["backup"]).expect(0).stdout;
-    assert!(!backups.contains(" ok "), "{backups}");
+    assert!(backups.contains("archive_mode is off"), "{backups}");
     let preview = || {
         let args = [
             "backup",
@@ -527,8 +527,11 @@ fn disabled_archiving_is_reported_and_the_preview_stops_at_the_gap() {
     let refusal = db.sandbox.run(&past_gap).expect(1).stderr;
     assert_eq!(db.sql("select count(*) from orders"), "6");
     let (_, advice) = refusal.split_once("pass --at ").unwrap();
-    let output = db.restore(&["--at", advice.trim(), "--yes"]);
-    let result = output.split_once("done in").unwrap().1;
+    let output = db.restore(&["--at", advice.trim(), "--yes", "--json"]);
+    let result = output
+        .lines()
+        .find(|line| line.contains("\"message\""))
+        .unwrap();
     assert!(result.contains(last), "{output}");
     assert_eq!(db.sql("select count(*) from orders"), "1");
 }
@@ -543,9 +546,11 @@ fn unarchived_wal_is_restored_too() {
     let first = db.recovery_target();
     let output = db
         .sandbox
-        .run(&["backup", "restore", "db", "--beside", "--at", "0s"])
+        .run(&[
+            "backup", "restore", "db", "--beside", "--at", "0s", "--json",
+        ])
         .expect(0)
-        .all();
+        .stdout;
     let last = output
         .split("the last included change is from ")
         .nth(1)

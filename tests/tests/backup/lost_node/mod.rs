@@ -125,7 +125,7 @@ fn lose_newest_wal() -> Cluster {
     cluster.restart_server(2);
     fs::remove_file(in_vault).unwrap();
     wait_for("the status of the lost node", || {
-        let overview = cluster.run("backup").expect(0).stdout;
+        let overview = cluster.run("backup ls --wide").expect(0).stdout;
         overview.contains("not responding").then_some(())
     });
     cluster
@@ -250,7 +250,7 @@ fn status_shows_that_a_restored_database_is_unprotected_until_its_next_backup() 
         .expect(0);
     let has_gap = || {
         cluster
-            .run("backup")
+            .run("backup ls --wide")
             .expect(0)
             .stdout
             .contains("the WAL has a gap")

@@ -444,6 +444,7 @@ impl FakeWorkloads {
             attach: Arc::new(Unsupported),
             prefetch: Arc::new(Unsupported),
             volumes: Arc::new(Unsupported),
+            disk: Arc::new(Unsupported),
             backups: Arc::new(Unsupported),
             builds: Arc::new(Unsupported),
             connection_listeners: vec![self.clone()],

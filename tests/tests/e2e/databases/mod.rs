@@ -2,6 +2,7 @@
 
 mod checkups;
 pub mod engines;
+mod everyday;
 mod extensions;
 mod imports;
 mod online;

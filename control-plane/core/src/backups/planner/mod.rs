@@ -4,9 +4,11 @@
 //! |---|---|
 //! | Restore and its preview | [`plan_restore`] |
 //! | Move, failover, impact of a lost node | [`plan_recovery`] |
+//! | Status, lists, RPO, impact of a lost node | [`protection()`], [`volume_protection`] |
 //! | Check, drill | [`backup_to_verify`], [`replay_until`] |
 //! | Retention | `backups_to_keep` |
 
+mod protection;
 mod recovery;
 mod restore;
 
@@ -16,6 +18,7 @@ use optimus_common::backup::Finding;
 use optimus_common::injected_bugs::is_injected;
 use optimus_common::spec::ContinuousDatabase;
 use optimus_common::{Timestamp, WorkloadKey};
+pub use protection::{Assessment, protection, volume_protection};
 pub(crate) use recovery::complete_until;
 pub use recovery::{Candidate, Outage, plan_recovery};
 pub use restore::{Refusal, RestorePlan, describe_removal, find_backup, plan_restore, replays_wal};

@@ -105,6 +105,7 @@ pub fn plan_restore<'a>(
     check_restore(state, row, point, request.at)?;
     if let Some(at) = request.at.filter(|_| replays_wal(request)) {
         drift::check_archiving(state, key, point, at)?;
+        drift::check_retention(state, key, point, at, now)?;
     }
     if plan.ambiguity.is_none() && row.suspect.contains(point.original()) {
         plan.warnings.push(Warning::Suspect);

@@ -1,0 +1,57 @@
+//! Measures the node's disk, and frees space on it.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use optimus_common::model::disk::{DiskTask, DiskUsage};
+use tokio::task::spawn_blocking;
+
+use crate::backup::remove_previous_data;
+use crate::builds::Builds;
+use crate::driver::container::ContainerDriver;
+use crate::driver::container::images::ImageGcWatermarks;
+use crate::link::handler::DiskHandler;
+use crate::storage::artifacts::Artifacts;
+use crate::storage::disk_usage::{ExternalDirs, measure};
+
+pub struct DiskRequests {
+    pub data_dir: PathBuf,
+    pub toolchains_dir: Option<PathBuf>,
+    pub artifacts: Option<Arc<Artifacts>>,
+    pub builds: Arc<Builds>,
+    pub container: Arc<ContainerDriver>,
+}
+
+impl DiskHandler for DiskRequests {
+    fn disk(&self, task: DiskTask) -> BoxFuture<'_, io::Result<DiskUsage>> {
+        Box::pin(async move {
+            if let DiskTask::Prune { previous_data } = task {
+                let data_dir = self.data_dir.clone();
+                let builds = self.builds.clone();
+                let artifacts = self.artifacts.clone();
+                let prune = spawn_blocking(move || {
+                    for key in &previous_data {
+                        remove_previous_data(&data_dir, key)?;
+                    }
+                    builds.clear_caches()?;
+                    artifacts.map_or(Ok(()), |artifacts| artifacts.evict_unused())
+                });
+                prune.await??;
+                let always = ImageGcWatermarks {
+                    high: 0,
+                    low: 0,
+                    ..ImageGcWatermarks::default()
+                };
+                self.container.collect_images(always).await;
+            }
+            let data_dir = self.data_dir.clone();
+            let external = ExternalDirs {
+                images: self.container.image_dir(),
+                toolchains: self.toolchains_dir.clone(),
+            };
+            spawn_blocking(move || measure(&data_dir, &external)).await?
+        })
+    }
+}

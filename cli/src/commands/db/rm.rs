@@ -1,0 +1,115 @@
+//! `optimus db rm`: deletes a database together with its data.
+
+use std::time::{Duration, Instant};
+
+use optimus_api_types::v1::{
+    ActionResponse, RemoveBackupsRequest, RemoveResponse, Volume, Workload,
+};
+use optimus_common::WorkloadKey;
+
+use super::{DatabaseArgs, fetch};
+use crate::client::{Session, target};
+use crate::commands::backup;
+use crate::commands::volume::volume_path;
+use crate::flags::GlobalArgs;
+use crate::ui::confirm::confirm_required;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Deadline for the database's replica to stop.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// Also remove all of its backups
+    #[arg(long)]
+    backups: bool,
+    /// Do not prompt for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    let (session, database) = args.database.open(global, terminal, "rm").await?;
+    let key = &database.key;
+    let mut warning = match args.backups {
+        true => format!("This will permanently delete {key}, its data and all of its backups."),
+        false => format!("This will permanently delete {key} and its data. Its backups are kept."),
+    };
+    for client in &database.clients {
+        warning += &format!(" {client} uses it, and will fail.");
+    }
+    confirm_required(&terminal, args.yes, &warning)?;
+    delete_with_data(&session, key).await?;
+    terminal.note(&format!("deleted {key} and its data"));
+    let mut quiet = session;
+    quiet.terminal.json = false;
+    if args.backups {
+        let request = RemoveBackupsRequest {
+            all: true,
+            anyway: true,
+            ..RemoveBackupsRequest::default()
+        };
+        let removed = found(backup::remove(&quiet, key, request, true).await);
+        removed.map_err(|failure| failure.hint(format!("optimus backup rm {key} --all")))?;
+    }
+    if terminal.json {
+        terminal.json_document(&database)?;
+    }
+    Ok(())
+}
+
+/// Returns whether a database exists, or has left its volume.
+pub async fn has_data(session: &Session, key: &WorkloadKey) -> Result<bool, Failure> {
+    let headline = format!("cannot read {key}");
+    let client = &session.client;
+    if found(
+        client
+            .get::<Workload>(&target::path(key), &[], &headline)
+            .await,
+    )?
+    .is_some()
+    {
+        // Another kind of workload is refused.
+        return fetch(session, key).await.map(|_| true);
+    }
+    let path = volume_path(&format!("{key}-data"))?;
+    let volume = found(client.get::<Volume>(&path, &[], &headline).await)?;
+    Ok(volume.is_some_and(|volume| volume.value.workloads.is_empty()))
+}
+
+/// Removes a database, waits until it has stopped, and deletes its volume. Either may be gone already.
+pub async fn delete_with_data(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
+    let client = &session.client;
+    let headline = format!("cannot remove {key}");
+    let volume = format!("{key}-data");
+    let path = target::path(key);
+    found(client.delete::<ActionResponse>(&path, &headline).await)?;
+    let started = Instant::now();
+    while started.elapsed() < REMOVAL_TIMEOUT
+        && client.get::<Workload>(&path, &[], &headline).await.is_ok()
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let query = [("files", "true".to_owned())];
+    let path = volume_path(&volume)?;
+    let headline = format!("{key} was removed, but not its data");
+    let removed = found(
+        client
+            .delete_query::<RemoveResponse>(&path, &query, &headline)
+            .await,
+    );
+    removed
+        .map(drop)
+        .map_err(|failure| failure.hint(format!("optimus volume rm {volume} --files")))
+}
+
+fn found<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

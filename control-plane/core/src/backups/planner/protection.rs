@@ -1,0 +1,215 @@
+//! Answers "can this data be restored after the loss of its host?", from the backup that a recovery would select.
+
+use std::sync::Arc;
+
+use optimus_api_types::v1::{Protection, ProtectionState};
+use optimus_common::spec::backup::destination::BackupDestination;
+use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
+
+use super::recovery::{ancestors, complete_until};
+use super::{Condition, Outage, plan_recovery};
+use crate::backups::destinations::{is_lost, volume_node};
+use crate::backups::pairs::is_up;
+use crate::backups::schedule::{BackupSchedule, next_start};
+use crate::backups::{policy, repository_host, volumes_of};
+use crate::state::{BackupRow, History, RecoveryPoint, State, VolumeKey};
+
+/// The protection of some data, and the backup that it rests on.
+#[derive(Debug, Clone, Copy)]
+pub struct Assessment<'a> {
+    pub protection: Protection,
+    /// The backup that a recovery would select. If new backups stay on the host, it is the newest ancestor there.
+    pub point: Option<&'a Arc<RecoveryPoint>>,
+}
+
+/// A backup and the workload that took it.
+#[derive(Clone, Copy)]
+struct Owned<'a> {
+    owner: &'a WorkloadKey,
+    row: &'a BackupRow,
+    point: &'a Arc<RecoveryPoint>,
+}
+
+/// Returns the worst protection among the volumes that a workload backs up, or that of its dumps or host directories.
+pub fn protection<'a>(state: &'a State, key: &WorkloadKey, now: Timestamp) -> Assessment<'a> {
+    let volumes = volumes_of(state, key).into_iter().filter_map(|name| {
+        let (project, environment) = (key.project.clone(), key.environment.clone());
+        state.volumes.get(&VolumeKey {
+            project,
+            environment,
+            name,
+        })
+    });
+    let assessed = volumes.map(|volume| {
+        let outage = Outage {
+            node: volume.node,
+            at: now,
+        };
+        volume_protection(state, &volume.key, outage)
+    });
+    let worst = assessed.max_by_key(|found| {
+        let Protection {
+            state,
+            possible_loss,
+        } = found.protection;
+        (state, possible_loss)
+    });
+    worst.unwrap_or_else(|| {
+        let backups: Vec<Owned<'a>> = backups_of(state, key).collect();
+        let newest = backups.last().map(|newest| newest.point.node);
+        match volume_node(state, key).or(newest) {
+            Some(node) => assess(state, None, &backups, Outage { node, at: now }),
+            None => unprotected(ProtectionState::NoBackup, None),
+        }
+    })
+}
+
+/// Returns the protection of a volume against an outage of its node.
+pub fn volume_protection<'a>(
+    state: &'a State,
+    volume: &VolumeKey,
+    outage: Outage,
+) -> Assessment<'a> {
+    let mut backups = vec![];
+    for (owner, row) in state.backups_beside(volume) {
+        if row
+            .points
+            .iter()
+            .any(|point| point.volumes.contains(&volume.name))
+        {
+            let history = History::of_volume(state, row, volume);
+            let own = ancestors(row, &history, volume);
+            backups.extend(own.map(|point| Owned { owner, row, point }));
+        }
+    }
+    let planned = plan_recovery(state, volume, outage, None).and_then(|candidate| {
+        let mut backups = backups.iter().copied();
+        backups.find(|backup| Arc::ptr_eq(backup.point, candidate.point))
+    });
+    // A dump lists no volumes. It has the data of those that its workload mounts.
+    for user in state.volume_workloads(volume) {
+        let own = backups_of(state, &user.key);
+        backups.extend(own.filter(|backup| {
+            backup.point.volumes.is_empty() && backup.point.directories.is_empty()
+        }));
+    }
+    backups.sort_by_key(|backup| backup.point.reported_at);
+    assess(state, planned, &backups, outage)
+}
+
+/// Returns the ancestors among a workload's backups, oldest first.
+fn backups_of<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+) -> impl Iterator<Item = Owned<'a>> + use<'a> {
+    let found = state.backups.get_key_value(key).into_iter();
+    found.flat_map(|(owner, row)| {
+        let points = row.current_points();
+        points.map(move |point| Owned { owner, row, point })
+    })
+}
+
+/// Judges the backup that a recovery has `planned`, or else the newest dump or directory among the ancestors, which
+/// come oldest first.
+fn assess<'a>(
+    state: &State,
+    planned: Option<Owned<'a>>,
+    ancestors: &[Owned<'a>],
+    outage: Outage,
+) -> Assessment<'a> {
+    let Some(newest) = ancestors.last() else {
+        return unprotected(ProtectionState::NoBackup, None);
+    };
+    let off_host = || {
+        let all = ancestors.iter().copied();
+        all.filter(|backup| is_off_host(state, backup.point, outage.node))
+    };
+    let selected = planned.or_else(|| off_host().rfind(|backup| is_reachable(state, backup.point)));
+    let Some(backup @ Owned { owner, row, point }) = selected else {
+        return match off_host().next_back() {
+            Some(stored) => unprotected(ProtectionState::Unreachable, Some(stored.point)),
+            None => unprotected(ProtectionState::LocalOnly, Some(newest.point)),
+        };
+    };
+    let fault = match Condition::of(state, owner, row, point) {
+        _ if state.recovery_key.is_none() && has_all_servers(state, outage.node) => {
+            Some(ProtectionState::NoRecoveryKey)
+        }
+        Condition::Unreadable | Condition::InCorruptRepository => Some(ProtectionState::Damaged),
+        _ if row.suspect.contains(point.original()) => Some(ProtectionState::Suspect),
+        Condition::Sound | Condition::CorruptWal => None,
+    };
+    if let Some(fault) = fault {
+        return unprotected(fault, Some(point));
+    }
+    let is_former = newest.point.reported_at > point.reported_at && !is_in_use(state, backup);
+    let (verdict, recovery_point) = match is_former {
+        true => (ProtectionState::LocalOnly, newest.point),
+        false => (ProtectionState::Protected, point),
+    };
+    Assessment {
+        protection: Protection {
+            state: verdict,
+            possible_loss: Some(possible_loss(state, backup, outage)),
+        },
+        point: Some(recovery_point),
+    }
+}
+
+fn unprotected(state: ProtectionState, point: Option<&Arc<RecoveryPoint>>) -> Assessment<'_> {
+    let protection = Protection {
+        state,
+        possible_loss: None,
+    };
+    Assessment { protection, point }
+}
+
+/// Returns the changes that an outage loses at worst. Without a WAL, that is just before the next backup.
+fn possible_loss(state: &State, Owned { owner, row, point }: Owned<'_>, outage: Outage) -> Span {
+    let complete_until = complete_until(state, owner, row, point, outage);
+    let without_wal = policy(state, owner).filter(|(_, policy)| policy.continuous.is_none());
+    let scheduled = without_wal.and_then(|(_, policy)| {
+        let next = row.next?;
+        let interval = BackupSchedule::new(policy, outage.at)
+            .next(next)?
+            .since(next);
+        let until_next = next_start(state, owner, row, outage.at)?.since(complete_until);
+        Some(interval.max(until_next))
+    });
+    let loss = outage
+        .at
+        .since(complete_until)
+        .max(scheduled.unwrap_or_default());
+    Span::secs(loss.0.div_ceil(1000))
+}
+
+fn is_off_host(state: &State, point: &RecoveryPoint, host: NodeId) -> bool {
+    let to = point.to.as_deref();
+    !BackupDestination::is_local(to)
+        && !is_lost(state, point)
+        && repository_host(state, to) != Some(Ok(host))
+}
+
+fn is_reachable(state: &State, point: &RecoveryPoint) -> bool {
+    let host = repository_host(state, point.to.as_deref());
+    host.is_none_or(|host| host.is_ok_and(|host| is_up(state, host)))
+}
+
+/// Returns whether new backups still go to the destination of this one, or to another one off the host.
+fn is_in_use(state: &State, backup: Owned<'_>) -> bool {
+    policy(state, backup.owner).is_some_and(|(_, policy)| {
+        let mut destinations = policy.to.iter().chain(&policy.secondary_destinations);
+        destinations.any(|to| !BackupDestination::is_local(Some(to)))
+    })
+}
+
+/// Returns whether the cluster's state, which has the passwords of the repositories, would be lost with a node's host.
+fn has_all_servers(state: &State, node: NodeId) -> bool {
+    let is_there = |server| {
+        state
+            .nodes_of_server(server)
+            .iter()
+            .any(|own| own.id == node)
+    };
+    !state.servers.is_empty() && state.servers.values().all(|server| is_there(server))
+}
