@@ -43,6 +43,7 @@ export type ErrorGroup = Schemas["ErrorGroup"];
 export type RequestRoutes = Schemas["RequestRoutes"];
 export type RequestRoute = Schemas["RequestRoute"];
 export type RequestStats = Schemas["RequestStats"];
+export type DiskUsage = Schemas["DiskUsage"];
 export type ImpactReport = Schemas["ImpactReport"];
 export type HostImpact = Schemas["HostImpact"];
 export type Impact = Schemas["Impact"];

@@ -9,6 +9,8 @@ test.each<[object, object, string]>([
   [{}, { known: false }, "unknown"],
   [{}, { notices: [{ code: "backup_empty" }] }, "empty"],
   [{ local_only: true }, {}, "local only"],
+  [{ protection: { state: "no_recovery_key" } }, {}, "no recovery key"],
+  [{ protection: { state: "unreachable" } }, {}, "unreachable"],
   [{ concern: "the WAL is behind" }, {}, "at risk"],
   [{ newest: undefined }, {}, "no backup"],
   [{ policy: undefined }, {}, "manual"],

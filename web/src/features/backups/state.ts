@@ -4,10 +4,10 @@ import { isAboutBackups, type WorkloadReport } from "../problems/problems";
 
 const TASKS: Record<string, string> = { backup: "backing up", restore: "restoring", check: "verifying", forget: "pruning", drill: "testing restore", copy: "replicating" };
 
-export type BackupStateInput = Pick<Backups, "last_run" | "newest" | "concern" | "policy" | "local_only">;
+export type BackupStateInput = Pick<Backups, "last_run" | "newest" | "concern" | "policy" | "local_only" | "protection">;
 
 /** Summarizes how well a workload's data is protected, regardless of a running operation. */
-export function protection({ last_run: run, newest, concern, policy, local_only }: BackupStateInput, { problems, notices, known }: WorkloadReport): { status: string; tone: Tone; message?: string } {
+export function protection({ last_run: run, newest, concern, policy, local_only, protection: verdict }: BackupStateInput, { problems, notices, known }: WorkloadReport): { status: string; tone: Tone; message?: string } {
   const problem = problems.find(isAboutBackups);
   if (run?.phase === "failed") return { status: "failed", tone: "bad", message: run.message };
   if (problem || concern) return { status: "at risk", tone: "warn", message: problem?.summary ?? concern ?? undefined };
@@ -15,6 +15,8 @@ export function protection({ last_run: run, newest, concern, policy, local_only 
   if (!known) return { status: "unknown", tone: "idle" };
   if (notices.some(({ code }) => code === "backup_empty")) return { status: "empty", tone: "idle", message: "The latest backup contains no data." };
   if (local_only) return { status: "local only", tone: "idle", message: "The backups would be lost with the node that has the data." };
+  if (verdict?.state === "no_recovery_key") return { status: "no recovery key", tone: "warn", message: "The backups cannot be decrypted after the loss of this host." };
+  if (verdict && verdict.state !== "protected") return { status: verdict.state.replace("_", " "), tone: "warn" };
   return policy?.schedule || policy?.continuous ? { status: "protected", tone: "good" } : { status: "manual", tone: "idle" };
 }
 

@@ -26,7 +26,7 @@ test("events of other workloads do not query a database", () => {
 });
 
 test("the project file has the standby as a boolean", () => {
-  expect(databaseFile("db", { engine: "postgres", version: "17", standby: true })).toContain("standby = true\n");
+  expect(databaseFile("db", { engine: "postgres", version: "17", standby: true })).toContain('standby = true\nbackup.wal_retention = "14d"\n');
 });
 
 test("a switchover needs a safe standby and no other change", () => {

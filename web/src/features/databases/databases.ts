@@ -22,7 +22,8 @@ export const databasePath = (key: Key) => workloadPath(key).replace(/workloads(?
 export function databaseFile(name: string, fields: { engine: Engine; version: string; memory?: string; standby?: true }): string {
   // JSON's strings are also TOML.
   const lines = Object.entries(fields).flatMap(([key, value]) => (value === undefined ? [] : `${key} = ${JSON.stringify(value)}\n`));
-  return `[database.${name}]\n${lines.join("")}`;
+  const retention = fields.engine === "postgres" ? 'backup.wal_retention = "14d"\n' : "";
+  return `[database.${name}]\n${lines.join("")}${retention}`;
 }
 
 const urlReference = (database: string) => `{{ databases.${database}.url }}`;

@@ -18,6 +18,7 @@ import { RangePicker } from "../metrics/range-picker";
 import { ReplicaTable } from "../replicas/replica-table";
 import { isDraining, nodeActions } from "./actions";
 import { ReservationStats } from "./capacity-stats";
+import { NodeDisk } from "./disk";
 import { NodeImpact } from "./impact";
 import { NodeDetails } from "./node-details";
 import { NodeStatusBadge } from "./status";
@@ -58,6 +59,7 @@ export function NodePage() {
             <Card flush title="Replicas">
               <ReplicaTable node={name} />
             </Card>
+            {node.phase !== "down" && <NodeDisk node={node.id} />}
             {node.phase !== "down" && <NodeImpact node={node.id} />}
             <div className="grid grid-cols-1 items-start gap-4 lg:grid-cols-2">
               <NodeDetails node={node} />

@@ -62,7 +62,7 @@ function DeploymentsStat({ scope }: { scope: Scope }) {
 function BackupsStat({ scope }: { scope: Scope }) {
   const label = "Protected by backups";
   const { reportOf } = useProblems();
-  const { data, error } = useGet<Page<Backups>>("/v1/backups", { ...scope, page_size: PAGE_SIZE, fields: "key,newest.at,last_run.phase,concern,local_only,policy.schedule,policy.continuous" });
+  const { data, error } = useGet<Page<Backups>>("/v1/backups", { ...scope, page_size: PAGE_SIZE, fields: "key,newest.at,last_run.phase,concern,local_only,protection.state,policy.schedule,policy.continuous" });
   if (isRefused(error)) return <Stat label={label} value={undefined} detail="Requires permission" />;
   if (!data?.items.length) return <Stat label={label} value={undefined} detail={data ? "No backups configured" : error ? "Unavailable" : LOADING} />;
   const unprotected = data.items.map((backups) => protection(backups, reportOf(backups.key))).filter(({ tone }) => tone !== "good");

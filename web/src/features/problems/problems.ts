@@ -33,6 +33,7 @@ const LABELS: Record<string, string> = {
   deployment_failed: "Deploy failed",
   deployment_waiting: "Deploy waiting",
   job_failed: "Run failed",
+  wal_large: "Large WAL archive",
   local_data_not_tied: "Data not pinned",
   local_data_split: "Data is split",
   replicas_not_ready: "Degraded",

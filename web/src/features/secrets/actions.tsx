@@ -87,13 +87,14 @@ export function updateSecretAction(secret: SecretKey): Action {
 export const setSecretAction = (secret: SecretKey): Action => ({ ...updateSecretAction(secret), label: `Set ${secret.name}`, icon: "key", title: `Set ${secretAddress(secret)}`, success: "Secret saved." });
 
 export function deleteSecretAction(secret: Secret): Action {
+  const users = [...secret.readers.map((reader) => reader.workload), ...(secret.backups ?? []).map((name) => `the backups of ${name}`)];
   return {
     label: "Delete",
     icon: "trash",
     title: `Delete ${secretAddress(secret)}`,
     danger: true,
     needs: ["secrets", secret],
-    disabledReason: secret.readers.length > 0 && `In use by ${secret.readers.map((reader) => reader.workload).join(", ")}`,
+    disabledReason: users.length > 0 && `In use by ${users.join(", ")}`,
     dialog: (
       <>
         <p>This will delete all versions of {secret.name}. This cannot be undone.</p>

@@ -17,12 +17,14 @@ import { addSecretAction, deleteSecretAction, secretAddress, updateSecretAction 
 
 /** Lists the workloads that use a secret, and marks those that do not have its latest version. */
 function Readers({ secret }: { secret: Secret }) {
-  if (secret.readers.length === 0) return <span className="text-soft">Unused</span>;
-  return secret.readers.map(({ workload, version }) => (
+  const backups = secret.backups?.length ? <span key="/backups">Backups of {secret.backups.join(", ")}</span> : undefined;
+  if (secret.readers.length === 0) return backups ?? <span className="text-soft">Unused</span>;
+  const readers = secret.readers.map(({ workload, version }) => (
     <span key={workload} className="mr-3">
       <WorkloadLink workload={{ ...secret, workload }} /> {version !== secret.version && <Tag tone="warn">{version ? `Still on v${version}` : "Waiting for a value"}</Tag>}
     </span>
   ));
+  return [...readers, backups];
 }
 
 const COLUMNS: Column<Secret>[] = [
