@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use optimus_api_types::v1::{
     DiskCategory, DiskEntry, DiskUsage, Node, Page, PruneNodeRequest, PruneNodeResponse,
 };
-use optimus_common::WorkloadKey;
 
 use crate::client::Session;
 use crate::client::short_id::NodeArg;
-use crate::client::target::TargetName;
 use crate::commands::backup::format_size;
 use crate::ui::change_report::warn;
 use crate::ui::confirm::confirm_required;
@@ -76,10 +74,7 @@ pub(super) async fn show(session: &Session, node: Option<&NodeArg>) -> Result<()
 
 pub(super) async fn prune(session: &Session, args: &PruneArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let names = args.previous_data.iter();
-    let previous_data = names
-        .map(|name| parse_key(name))
-        .collect::<Result<Vec<_>, _>>()?;
+    let previous_data = args.previous_data.clone();
     let warning = format!(
         "This will permanently delete the data that the restores of {} have replaced.",
         args.previous_data.join(", ")
@@ -108,19 +103,6 @@ pub(super) async fn prune(session: &Session, args: &PruneArgs) -> Result<(), Fai
     ));
     suggest_previous_data(session, &node, &response.usage);
     Ok(())
-}
-
-fn parse_key(text: &str) -> Result<WorkloadKey, Failure> {
-    let TargetName { scope, name } = TargetName::parse(text)?;
-    let (project, environment) = scope.project.zip(scope.environment).ok_or_else(|| {
-        Failure::usage(format!("`{text}` is not the full name of a workload"))
-            .hint("use `project/env/workload`, as `optimus nodes disk` shows it")
-    })?;
-    Ok(WorkloadKey {
-        project,
-        environment,
-        workload: name,
-    })
 }
 
 async fn select_node(session: &Session, node: Option<&NodeArg>) -> Result<String, Failure> {

@@ -1,6 +1,5 @@
 //! API types for a node's disk.
 
-use optimus_common::WorkloadKey;
 pub use optimus_common::model::disk::{DiskCategory, DiskEntry, DiskUsage};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -9,8 +8,8 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PruneNodeRequest {
-    /// Also delete the data that the in-place restores of these workloads have replaced.
-    pub previous_data: Vec<WorkloadKey>,
+    /// Also delete the data that the in-place restores of these workloads have replaced, each as `PROJECT/ENVIRONMENT/NAME`.
+    pub previous_data: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

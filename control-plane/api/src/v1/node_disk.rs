@@ -16,6 +16,7 @@ use optimus_core::state::{BackupTask, RecoveryPoint, SecretScope, State};
 use super::ReadQuery;
 use super::backups::call_agent_on;
 use super::node_maintenance::read_optional_body;
+use super::workloads::parse_key;
 use crate::auth::{Permission, Scope};
 use crate::problem::ApiError;
 use crate::request::context::{Ctx, Freshness};
@@ -46,9 +47,10 @@ pub(crate) async fn prune_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     let NoQuery {} = ctx.query()?;
     let state = ctx.read(Freshness::default()).await?;
     let node = find_node(&state, ctx.param("node")?)?.id;
-    for key in &previous_data {
-        check_previous_data(&ctx, &state, key)?;
-    }
+    let names = previous_data.iter();
+    let previous_data = names
+        .map(|name| check_previous_data(&ctx, &state, name))
+        .collect::<Result<_, _>>()?;
     let warnings = prune_repositories(&ctx, &state, node).await;
     let usage = call_agent(&ctx, node, DiskTask::Prune { previous_data }).await?;
     ctx.json(state.index, &PruneNodeResponse { usage, warnings })
@@ -59,13 +61,17 @@ pub(crate) async fn prune_node(mut ctx: Ctx) -> Result<Response, ApiError> {
 #[serde(deny_unknown_fields)]
 struct NoQuery {}
 
-/// Refuses to delete data that the caller may not restore, or that a restore may have to put back.
-fn check_previous_data(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Result<(), ApiError> {
+/// Returns the named workload, unless the caller may not restore it, or a restore may have to put its data back.
+fn check_previous_data(ctx: &Ctx, state: &State, name: &str) -> Result<WorkloadKey, ApiError> {
+    let key = parse_key(name).map_err(|_| {
+        ApiError::bad_request(format!("`{name:.200}` is not the full name of a workload"))
+            .hint("use `project/env/workload`, as `optimus nodes disk` shows it")
+    })?;
     let scope = Scope::Environment(key.project.clone(), key.environment.clone());
     ctx.require(Permission::Backup, &scope)?;
     let mut runs = state
         .backups
-        .get(key)
+        .get(&key)
         .into_iter()
         .flat_map(|row| row.live());
     match runs.any(|run| matches!(run.task, BackupTask::Restore { .. })) {
@@ -73,7 +79,7 @@ fn check_previous_data(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Result<()
             "{key} is being restored, and may need its previous data"
         ))
         .hint("try again when the restore has ended")),
-        false => Ok(()),
+        false => Ok(key),
     }
 }
 
