@@ -4,17 +4,19 @@ use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::WorkloadKey;
 use optimus_common::preview::PREVIEW_LABEL;
 use optimus_core::backups;
+use optimus_core::databases::upgrade::REHEARSAL_LABEL;
 use optimus_core::standby;
 use optimus_core::state::{State, VolumeKey};
 
 use super::{WorkloadFacts, codes};
 
-/// Reports a workload's volumes that are in no backup policy. A preview is disposable, and cannot have one.
+/// Reports a workload's volumes that are in no backup policy. A preview and the copy for a rehearsal are
+/// disposable, and cannot have one.
 pub(super) fn volumes(facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let state = facts.state;
     let key = &facts.row.key;
     let spec = &facts.release.spec;
-    if spec.labels.contains_key(PREVIEW_LABEL) {
+    if spec.labels.contains_key(PREVIEW_LABEL) || spec.labels.contains_key(REHEARSAL_LABEL) {
         return None;
     }
     let missing: Vec<_> = VolumeKey::all_of(key, spec)
