@@ -6,6 +6,7 @@
 pub mod agent_calls;
 pub mod artifacts;
 pub mod breakers;
+pub mod bucket_admin;
 pub mod cluster;
 pub mod council;
 pub mod custom_ca;

@@ -3,6 +3,8 @@
 # The host is a set of namespaces with private copies of /etc, /usr and /var. Only systemd and apt are stand-ins.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
+# shellcheck source=tests/clients/host.sh
+. "$ROOT/tests/clients/host.sh"
 
 CLIENT=$1 FULL=$2
 ADDRESS=192.0.2.10
@@ -10,23 +12,17 @@ PUBLIC_ADDRESS=192.0.2.20
 
 # Runs outside the namespaces, after all their processes have ended.
 clean_up() {
-  local status=$? node
+  local status=$?
   [ "$status" = 0 ] || tail -n 30 "$WORK"/logs/* >&2 || true
-  node=$(sed -n 's/^Optimus agent .*, node .*\([0-9a-f]\{8\}\)$/\1/p' "$WORK/logs/agent.log" 2>/dev/null | head -n 1) || true
-  [ -z "$node" ] || find /sys/fs/cgroup/{,*/}"optimus-$node"{,-containers} -depth -type d -delete 2>/dev/null || true
+  remove_cgroups "$WORK/logs/agent.log"
   rm -rf --one-file-system "$WORK"
 }
 
 create_host() {
-  local dir package
+  local package
   mount -t tmpfs -o mode=755 private "$WORK/private"
-  cd "$WORK/private"
-  for dir in etc usr var; do
-    mkdir "$dir" "$dir.work"
-    mount -t overlay -o "lowerdir=/$dir,upperdir=$PWD/$dir,workdir=$PWD/$dir.work" overlay "/$dir"
-  done
-  for dir in /run /dev/shm /var/lib/optimus /etc/optimus; do mkdir -p "$dir" && mount -t tmpfs -o mode=755 empty "$dir"; done
-  mkdir -p /run/{sshd,home,logs,systemd/system} /etc/sudoers.d
+  isolate_host "$WORK/private"
+  mkdir -p /run/sshd /etc/sudoers.d
   mount --bind "$WORK/logs" /run/logs
   ip link set lo up
   ip address add "$ADDRESS/32" dev lo
@@ -34,7 +30,6 @@ create_host() {
   for package in openssh-server sudo; do dpkg-deb --extract "$CACHE/sshd/$package.deb" packages; done
   cp -a packages/usr/. /usr/
   cp -a packages/etc/pam.d /etc/
-  install -m 755 "$ROOT/tests/clients/systemctl.py" /usr/bin/systemctl
   echo 'ID=test' >/etc/os-release
   echo "127.0.0.1 localhost $HOSTNAME" >hosts
   cp --remove-destination hosts /etc/hosts

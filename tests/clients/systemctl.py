@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Stands in for systemctl in setup_ssh.sh: starts and stops the server and the agent, and waits until they report readiness."""
+"""Stands in for systemctl on a test host: starts and stops the server and the agent, and waits until they report readiness."""
 
 import os
 import select

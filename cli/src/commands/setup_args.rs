@@ -10,6 +10,7 @@ use super::address::{Address, parse_host, parse_server};
 pub const EXAMPLES: &str = "Examples:
   optimus setup                        # Create a single-node cluster
   optimus setup --join-file token.txt  # Join as an agent or a server
+  optimus setup --restore s3://acme/optimus  # Restore a lost cluster
   optimus setup --install-docker --install-compiler
   optimus setup --advertise 10.0.0.5 --base-domain apps.example.com
   optimus setup --join-via 10.0.0.5 --agent-secret-file agent.secret
@@ -46,6 +47,22 @@ pub struct Args {
     /// Maximum time to wait for the services to start (exit code 7) [default: 5m, or 30m with --join-via]
     #[arg(long, value_name = "TIME")]
     pub timeout: Option<Span>,
+    /// Restore the cluster that `optimus backup setup` has backed up to this bucket. The credentials are read from
+    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and the recovery key from standard input, or both from prompts
+    #[arg(
+        long,
+        value_name = "BUCKET",
+        value_parser = super::backup::setup::parse_bucket,
+        conflicts_with_all = ["join", "join_file", "join_via", "no_agent", "servers", "ssh"],
+        help_heading = "Restore"
+    )]
+    pub restore: Option<String>,
+    /// Only restore and verify the data. Nothing is written to the bucket, and no workload starts
+    #[arg(long, requires = "restore", help_heading = "Restore")]
+    pub test: bool,
+    /// Confirm that the hosts of the old cluster are off
+    #[arg(long, short, requires = "restore", help_heading = "Restore")]
+    pub yes: bool,
     /// Install Docker with the package manager, if the host has no container engine [default: ask in a terminal]
     #[arg(long, help_heading = "Packages")]
     pub install_docker: bool,

@@ -745,7 +745,9 @@ impl SpecReader<'_> {
             .unwrap_or_default();
         let runtime = self.runtime(&f, &env);
         let (replicas, autoscale) = self.replicas(&f);
-        let spec = WorkloadSpec {
+        let backup = f.get("backup");
+        let is_exempt = backup.is_some_and(|node| node.value == Value::Bool(false));
+        let mut spec = WorkloadSpec {
             kind,
             // An invalid image was already reported above.
             driver: driver.unwrap_or_else(|| {
@@ -807,10 +809,14 @@ impl SpecReader<'_> {
             disconnect: f.get("disconnect").and_then(|n| self.disconnect(n)),
             runs,
             build,
-            backup: f.get("backup").and_then(|n| self.backup(n)),
+            backup: backup.filter(|_| !is_exempt).and_then(|n| self.backup(n)),
             monitoring: self.monitoring(&f),
             autoscale,
         };
+        if is_exempt {
+            let label = super::backup::NO_BACKUP_LABEL.to_owned();
+            spec.labels.insert(label, "true".to_owned());
+        }
         let mut violations = check_workload(&spec);
         violations.extend(app_volumes::outside_source(&spec, &self.context.base_dir));
         self.report_violations(violations, entries, span, first_error);

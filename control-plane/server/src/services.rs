@@ -21,7 +21,7 @@ use optimus_control_plane::identity::admin_token::{self, AdminToken};
 use optimus_control_plane::identity::{Identity, ServerNames};
 use optimus_control_plane::leader::backups::BackupKeys;
 use optimus_control_plane::leader::webhooks::WebhookSender;
-use optimus_control_plane::leader::{self, LeaderDeps};
+use optimus_control_plane::leader::{self, LeaderDeps, LeaderLoop};
 use optimus_control_plane::log_history::LogHistory;
 use optimus_control_plane::recovery::archive;
 use optimus_control_plane::recovery::archiver::{ArchiveOptions, Archiver};
@@ -42,8 +42,6 @@ use crate::http::HttpEndpoint;
 use crate::peer_dispatch::PeerDispatcher;
 use crate::tasks::Tasks;
 
-/// The artifact directory within the server's data directory.
-const ARTIFACTS_DIR: &str = "artifacts";
 /// The directory of the metric history within the server's data directory.
 const HISTORY_DIR: &str = "history";
 /// The directory of the log history within the server's data directory.
@@ -184,6 +182,10 @@ impl Services {
         let pipelines = http.spawn(self.api_deps(config, webhooks.clone()), &mut tasks);
         let mut leader_loops = leader::loops(&self.leader_deps(webhooks));
         leader_loops.extend(pipelines.iter().flat_map(optimus_pipelines::loops));
+        let (identity, files) = (self.identity.clone(), self.artifacts.files.clone());
+        leader_loops.push(LeaderLoop::from_fn(self.store.clone(), move || {
+            optimus_bucket::UploadTask::new(identity.clone(), files.clone())
+        }));
         for task in leader_loops {
             tasks.spawn_supervised(task.name, task, |task, end| task.run(end));
         }
@@ -298,6 +300,10 @@ impl Services {
             breakers: gateway.breakers(),
             webhooks,
             sources: config.http.sources.clone(),
+            bucket: Some(Arc::new(optimus_bucket::Admin {
+                keys: BackupKeys(identity.clone()),
+                env: store.env.clone(),
+            })),
             writes_snapshots: self.recovery.exports.is_some() || self.recovery.archive.is_some(),
         }
     }
@@ -416,7 +422,7 @@ fn open_artifacts(
     consensus: &RunningConsensus,
     gateway: &Gateway,
 ) -> Result<Arc<Artifacts>, StartError> {
-    let files = ArtifactFiles::open(&data_dir.join(ARTIFACTS_DIR))
+    let files = ArtifactFiles::open(&data_dir.join(artifacts::DIR))
         .map_err(step("open the artifact directory"))?;
     let artifacts = Artifacts::new(files, consensus.store.clone());
     artifacts.set_peers(Arc::new(consensus.raft.clone()));

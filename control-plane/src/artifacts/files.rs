@@ -18,7 +18,7 @@ use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
 const PARTIAL: &str = "partial";
 /// Disk space to leave free for the Raft log and snapshots, which share the disk.
-pub(super) const RESERVED_SPACE: u64 = 512 << 20;
+pub const RESERVED_SPACE: u64 = 512 << 20;
 /// A partial upload is deleted after this long without progress.
 const PARTIAL_TTL: Duration = Duration::from_secs(24 * 3600);
 

@@ -40,6 +40,8 @@ pub use files::{ArtifactFiles, ReceiveError, Upload};
 pub use layers::LayerError;
 pub use pull::serve_chunk;
 
+/// The artifact directory within a server's data directory.
+pub const DIR: &str = "artifacts";
 /// How long to wait for a new cluster to reach a version that supports artifacts.
 const VERSION_WAIT: Duration = Duration::from_secs(5);
 /// Pause between retries during [`VERSION_WAIT`].

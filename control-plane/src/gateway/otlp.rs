@@ -21,7 +21,10 @@ impl SentOtlp {
         secrets: &dyn SecretBox,
     ) -> Option<OtlpSettingsFrame> {
         let revision = Some(state.otlp.as_ref().map_or(0, |row| row.revision));
-        if self.revision == revision || state.is_in_recovery_hold() {
+        if self.revision == revision
+            || state.is_in_recovery_hold()
+            || state.is_restoring_from_bucket()
+        {
             return None;
         }
         self.revision = revision;

@@ -47,7 +47,7 @@ use tokio_util::sync::CancellationToken;
 pub use ca::{Ca, IssueError, IssuedCertificate, VerifiedCsr};
 pub use members::Members;
 pub use peer_settings::PeerSettings;
-pub use secret_keys::SecretBox;
+pub use secret_keys::{SecretBox, seal_offline};
 pub use signing::{KEY_CREATION_ATTEMPTS, KEY_ROTATION_INTERVAL, TokenBox};
 
 use crate::store::{ProposeError, Store};

@@ -77,6 +77,22 @@ pub(super) fn wrap(
     root.seal(key.bytes(), VAULT, &context(scope), env)
 }
 
+/// Seals a secret in a state that no server has opened, with the data key that its scope already has.
+pub fn seal_offline(
+    root: &RootKey,
+    state: &State,
+    key: &SecretKey,
+    value: &SecretValue,
+    env: &optimus_common::env::Env,
+) -> Result<Vec<u8>, RootKeyError> {
+    let wrong = || RootKeyError::Wrong { what: VAULT };
+    let wrapped = state.data_keys.get(&key.scope).ok_or_else(wrong)?;
+    let bytes = root.unseal(&wrapped.key_sealed, VAULT, &context(&key.scope))?;
+    let data_key = RootKey::from_bytes(&bytes).ok_or_else(wrong)?;
+    let plain = value.reveal().as_bytes();
+    Ok(data_key.seal(plain, SECRET, key.to_string().as_bytes(), env))
+}
+
 impl Identity {
     /// Returns an environment's unsealed key.
     pub(super) fn environment_key(

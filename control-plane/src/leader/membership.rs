@@ -34,6 +34,7 @@ impl<M: Machine> LeaderTask for MembershipTask<M> {
     const INITIAL_DELAY: Duration = Self::PERIOD;
     // A membership change can wait for unreachable servers.
     const CANCEL_PASS_ON_SHUTDOWN: bool = true;
+    const RUNS_DURING_RESTORE: bool = true;
     type Job = ();
 
     /// Stricter than the default: a leader that has lost contact with its quorum is inactive.

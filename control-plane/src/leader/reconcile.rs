@@ -10,7 +10,8 @@ use optimus_common::lease::FENCED_AFTER;
 use optimus_common::{AllocId, NodeId, Span, Timestamp};
 use optimus_core::deployments::LeaderObservations;
 use optimus_core::reconciler::{self, WorkloadTracker};
-use optimus_core::state::{ApplyResult, Command, Plan, State};
+use optimus_core::state::{ApplyResult, Command, Plan, State, VolumeMoveStep};
+use optimus_core::volume_moves;
 use optimus_host::speedup::startup_check_factor;
 use tokio::task::{JoinError, JoinSet};
 
@@ -59,6 +60,7 @@ impl LeaderTask for ReconcileTask {
         coalesce: Duration::ZERO,
     };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
+    const RUNS_DURING_RESTORE: bool = true;
     type Job = PrefetchOutput;
 
     async fn pass(&mut self, store: &Store) -> NextPass {
@@ -204,6 +206,27 @@ async fn reconcile_pass(
         return Ok(PassOutcome::WakeAt(None));
     }
     let env = &store.env;
+    if state.is_restoring_from_bucket() {
+        let moves = volume_moves::decide(&state, env.clock.now(), &mut || env.new_id());
+        // A move ends once its workloads run, which they do only after the whole restore.
+        let is_end = |command: &Command| {
+            matches!(
+                command,
+                Command::MoveVolume {
+                    step: VolumeMoveStep::Succeed { .. },
+                    ..
+                }
+            )
+        };
+        for command in moves
+            .commands
+            .into_iter()
+            .filter(|command| !is_end(command))
+        {
+            store.propose_as_leader(command).await?;
+        }
+        return Ok(PassOutcome::WakeAt(None));
+    }
     let started_at = env.clock.monotonic();
     let first_pass_at = *progress.first_pass_at.get_or_insert(env.clock.now());
     let observations = LeaderObservations {

@@ -113,6 +113,20 @@ pub struct RestoredState {
     known: (u64, u64),
 }
 
+impl From<export::Export> for RestoredState {
+    fn from(export::Export { head, state }: export::Export) -> Self {
+        RestoredState {
+            reached: head.covered_index,
+            known: (head.covered_index, head.term),
+            export: head,
+            state,
+            reached_at: None,
+            replayed: 0,
+            skipped: 0,
+        }
+    }
+}
+
 impl RestoredState {
     /// Checks that `key` unseals the state's secrets.
     ///
@@ -174,18 +188,7 @@ pub fn read(source: &RestoreSource<'_>) -> Result<RestoredState, RestoreError> {
         }
         _ => {}
     }
-    let known = (head.covered_index, head.term);
-    let reached = head.covered_index;
-    let export = head;
-    let mut restored = RestoredState {
-        export,
-        state,
-        reached,
-        reached_at: None,
-        replayed: 0,
-        skipped: 0,
-        known,
-    };
+    let mut restored = RestoredState::from(export::Export { head, state });
     if !source.archives.is_empty() {
         replay(source, &mut restored)?;
     }

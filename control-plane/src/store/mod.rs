@@ -143,18 +143,24 @@ pub struct ConsensusStatus {
 pub struct Store {
     consensus: Arc<dyn Consensus>,
     pub env: Env,
+    /// Set once this process has tried to find out whether the cluster still owns its bucket.
+    pub bucket_owner_checked: Arc<std::sync::atomic::AtomicBool>,
 }
 
 impl Store {
     pub fn new(consensus: Arc<dyn Consensus>, env: Env) -> Self {
-        Store { consensus, env }
+        Store {
+            consensus,
+            env,
+            bucket_owner_checked: Arc::default(),
+        }
     }
 
     /// Returns the same store with its consensus wrapped by `wrap`.
     pub fn wrapped(&self, wrap: impl FnOnce(Arc<dyn Consensus>) -> Arc<dyn Consensus>) -> Store {
         Store {
             consensus: wrap(self.consensus.clone()),
-            env: self.env.clone(),
+            ..self.clone()
         }
     }
 

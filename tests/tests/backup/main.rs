@@ -20,3 +20,4 @@ mod schedule;
 mod sqlite_archive;
 mod support;
 mod volume_moves;
+mod whole_cluster;

@@ -1427,6 +1427,32 @@ fn stack_commands() -> [(&'static str, Command); 15] {
             },
         ),
         (
+            "bucket_set",
+            Command::Bucket(optimus_core::state::BucketChange::Set {
+                settings: Box::new(optimus_core::state::BucketSettings {
+                    to: "s3://acme/optimus".into(),
+                    owner: optimus_common::RunId(uuid(3)),
+                    sealed_credentials: vec![3; 60],
+                    sealed_identity: vec![4; 60],
+                    key_file: vec![5; 60],
+                }),
+                data_key: vault(),
+                recovery_key: Some(vec![6; 60]),
+                key_created_at: Some(Timestamp(1000)),
+            }),
+        ),
+        (
+            "bucket_report",
+            Command::Bucket(optimus_core::state::BucketChange::Report {
+                since: Timestamp(1000),
+                report: optimus_core::state::BucketReport::Saved(Timestamp(2000)),
+            }),
+        ),
+        (
+            "bucket_activate",
+            Command::Bucket(optimus_core::state::BucketChange::Activate),
+        ),
+        (
             "attach_repository",
             Command::AttachRepository {
                 environment: secret_key().scope,

@@ -6,10 +6,10 @@ use std::fs;
 use optimus_common::codec::{self, DecodeError, FRAME_HEAD};
 use optimus_common::protocol::Message;
 use optimus_core::state::{
-    AccessChange, AlertChange, ArtifactChange, AutoscaleStep, BackupStep, BackupTask, BuildStep,
-    Command, CouncilChange, DatabaseChange, DeploymentAction, DeploymentStep, IngressChange,
-    NodeChange, OtlpChange, PairChange, PipelineChange, ReceiverChange, RunStep, StageStep,
-    TemplateSourceChange, Transition, UpgradeChange, VolumeMoveStep, WebhookChange,
+    AccessChange, AlertChange, ArtifactChange, AutoscaleStep, BackupStep, BackupTask, BucketChange,
+    BuildStep, Command, CouncilChange, DatabaseChange, DeploymentAction, DeploymentStep,
+    IngressChange, NodeChange, OtlpChange, PairChange, PipelineChange, ReceiverChange, RunStep,
+    StageStep, TemplateSourceChange, Transition, UpgradeChange, VolumeMoveStep, WebhookChange,
 };
 use optimus_tests::harness::repo_root;
 use serde::Serialize;
@@ -92,6 +92,7 @@ fn every_command_variant_has_a_golden_file() {
         AutoscaleStep: Command::Autoscale(change) => [&change.step];
         BackupStep: Command::Backup { step, .. } => [step];
         BackupTask: Command::Backup { step: BackupStep::Request { task, .. }, .. } => [task];
+        BucketChange: Command::Bucket(change) => [change];
         BuildStep: Command::Build { step, .. } => [step];
         CouncilChange: Command::Council(change) => [change];
         DatabaseChange: Command::Database { change, .. } => [change];

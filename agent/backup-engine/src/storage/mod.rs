@@ -29,6 +29,7 @@ use rand::Rng as _;
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
 
+pub use self::s3::objects::{BucketRisks, ObjectStore};
 use self::throttle::Throttle;
 
 /// Attempts per network request, spanning about 90 seconds.

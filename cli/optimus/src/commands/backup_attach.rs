@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use optimus_api_types::v1::{
-    AttachBackupsRequest, AttachBackupsResponse, AttachedWorkload, BucketCredentials,
-    DestinationAccess, RecoveryKeyRequest, ScanDestinationRequest, ScanDestinationResponse,
+    AttachBackupsRequest, AttachBackupsResponse, AttachedWorkload, DestinationAccess,
+    RecoveryKeyRequest, ScanDestinationRequest, ScanDestinationResponse,
 };
 use optimus_backup_engine::recovery;
 use optimus_cli::client::Session;
+use optimus_cli::commands::backup::setup::credentials_from_env;
 use optimus_cli::commands::backup::{AttachArgs, format_size};
 use optimus_cli::ui::change_report::warn;
 use optimus_cli::ui::error::{Exit, Failure};
 use optimus_cli::ui::format::local_time;
 use optimus_cli::ui::output::Terminal;
 use optimus_common::backup::FoundRepository;
-use optimus_common::secret::SecretValue;
 use optimus_common::spec::backup::destination::BackupDestination;
 
 use super::recovery_key::read_key;
@@ -26,7 +26,10 @@ pub async fn run(session: &Session, args: &AttachArgs) -> Result<(), Failure> {
     let destination = DestinationAccess {
         to: args.destination.clone(),
         node: args.node.clone(),
-        credentials: credentials_from_env(&parsed)?,
+        credentials: match &parsed {
+            BackupDestination::S3(bucket) => credentials_from_env(bucket)?,
+            _ => None,
+        },
     };
     let repositories = scan(session, args, &destination, &headline).await?;
     let key = read_key(&terminal)?;
@@ -73,26 +76,6 @@ pub async fn run(session: &Session, args: &AttachArgs) -> Result<(), Failure> {
         failure.summary = format!("some repositories in {parsed} were not attached");
     }
     if failed == 0 { Ok(()) } else { Err(failure) }
-}
-
-/// Reads a bucket's credentials from the variables that have the names of its secrets.
-fn credentials_from_env(
-    destination: &BackupDestination,
-) -> Result<Option<BucketCredentials>, Failure> {
-    let BackupDestination::S3(bucket) = destination else {
-        return Ok(None);
-    };
-    let read = |name: &String| SecretValue::new(std::env::var(name).ok()?).ok();
-    let [id, secret, token] = bucket.secret_names();
-    match (read(&id), read(&secret)) {
-        (Some(access_key_id), Some(secret_access_key)) => Ok(Some(BucketCredentials {
-            access_key_id,
-            secret_access_key,
-            session_token: read(&token),
-        })),
-        (None, None) => Ok(None),
-        _ => Err(Failure::usage(format!("set both {id} and {secret}"))),
-    }
 }
 
 async fn scan(

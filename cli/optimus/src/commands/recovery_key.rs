@@ -4,11 +4,13 @@ use std::io::BufRead as _;
 use std::time::{Duration, Instant};
 
 use optimus_api_types::v1::{
-    RecoveryKey, RecoveryKeyCheck, RecoveryKeyRequest, RepositoryKeyCheck,
+    RecoveryKey, RecoveryKeyCheck, RecoveryKeyRequest, RepositoryKeyCheck, SetBucketRequest,
+    SetBucketResponse,
 };
 use optimus_backup_engine::recovery;
 use optimus_cli::client::Session;
 use optimus_cli::commands::backup::KEY_PATH;
+use optimus_cli::commands::backup::setup::{BUCKET_PATH, overview};
 use optimus_cli::ui::change_report::warn;
 use optimus_cli::ui::confirm::confirm_if_interactive;
 use optimus_cli::ui::error::{Exit, Failure};
@@ -16,6 +18,7 @@ use optimus_cli::ui::format::local_time;
 use optimus_cli::ui::output::{Terminal, pluralize};
 use optimus_cli::ui::password_prompt;
 use optimus_common::backup::DerivedRecoveryKey;
+use optimus_common::secret::SecretValue;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
@@ -34,9 +37,17 @@ pub async fn create_key(session: &Session, yes: bool) -> Result<(), Failure> {
         .client
         .put::<RecoveryKey>(KEY_PATH, &request, "cannot set the recovery key")
         .await?;
-    // The key itself is only printed to standard output. It is never sent to the server.
     terminal.line(&key)?;
     terminal.note("Store this recovery key outside the cluster; it will not be shown again.");
+    if let Err(error) = use_key_for_bucket(session, &key).await {
+        let cause = error.causes.join(": ");
+        warn(
+            &terminal,
+            &format!(
+                "the cluster's bucket still needs the previous key, until you run `optimus backup setup`: {cause}"
+            ),
+        );
+    }
     match open_repositories(session, Instant::now() + ADD_TIMEOUT).await {
         Ok(checks) => {
             for cause in checks.iter().filter_map(describe_failure) {
@@ -57,6 +68,27 @@ pub async fn create_key(session: &Session, yes: bool) -> Result<(), Failure> {
     }
     terminal.note("  hint: test your saved copy with optimus backup verify-recovery-key");
     Ok(())
+}
+
+/// Has the server encrypt the key of the state in its bucket with a new recovery key. Without a bucket, the recovery
+/// key is never sent.
+async fn use_key_for_bucket(session: &Session, key: &str) -> Result<(), Failure> {
+    let bucket = match overview(&session.client).await {
+        // An older server has no bucket.
+        Err(error) if error.exit == Exit::NotFound => None,
+        result => result?.bucket,
+    };
+    let Some(bucket) = bucket else {
+        return Ok(());
+    };
+    let request = SetBucketRequest {
+        to: bucket.to,
+        credentials: None,
+        recovery_key: SecretValue::new(key.to_owned()).ok(),
+    };
+    let client = &session.client;
+    let sent = client.put::<SetBucketResponse>(BUCKET_PATH, &request, "cannot update the bucket");
+    sent.await.map(drop)
 }
 
 /// Reads a recovery key from a prompt or from standard input, and returns its printed form.

@@ -9,6 +9,7 @@ use crate::ui::output::now;
 
 pub const EXAMPLES: &str = "Examples:
   optimus backup                              # List workloads with backups
+  optimus backup setup s3://acme/optimus      # Back up everything to a bucket
   optimus backup run db                       # Back up a workload now
   optimus backup ls db                        # List its backups
   optimus backup restore db --at 2h           # Restore to two hours ago
@@ -28,6 +29,11 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum BackupCommand {
+    /// Back up the whole cluster to a bucket, from which `optimus setup --restore` brings it back
+    #[command(
+        after_help = "The bucket's credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from a prompt. A new recovery key is printed to standard output. An existing one is read from a prompt or from standard input.\n\nExamples:\n  optimus backup setup\n  optimus backup setup 's3://acme/optimus?region=eu-central-1' --yes > key.txt"
+    )]
+    Setup(super::setup::SetupArgs),
     /// Back up a workload's volumes now, or directories on a node that belong to no workload
     #[command(
         after_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --node host-1"

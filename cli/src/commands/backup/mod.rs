@@ -9,6 +9,7 @@ mod list;
 mod preview;
 mod restore;
 mod rm;
+pub mod setup;
 mod usage;
 mod wait;
 
@@ -228,6 +229,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let key = resolve_backup_workload(&session, workload, "backup usage").await?;
             show_usage(&session, &key).await
         }
+        Some(BackupCommand::Setup(args)) => setup::run(&session.client, args, &terminal).await,
         Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
         Some(BackupCommand::Keys {
             what: Some(KeysCommand::Rotate { environment, yes }),

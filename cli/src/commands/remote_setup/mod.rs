@@ -176,6 +176,9 @@ fn forwarded_options(args: &Args) -> Vec<String> {
         ssh: _,
         from: _,
         user: _,
+        restore: _,
+        test: _,
+        yes: _,
     } = args;
     let switches = [
         ("--no-agent", no_agent),

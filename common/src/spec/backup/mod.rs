@@ -24,6 +24,8 @@ use crate::lease::FENCED_AFTER;
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
+/// The label that records `backup = false` on a service or a job, which exempts it from the cluster's bucket.
+pub const NO_BACKUP_LABEL: &str = "optimus-no-backup";
 /// Maximum count in any one retention rule.
 pub const KEEP_MAX: u32 = 1000;
 /// Maximum number of paths in `tolerate` or `exclude`.

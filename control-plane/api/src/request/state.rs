@@ -50,6 +50,8 @@ pub struct ApiDeps {
     /// Sends test deliveries to webhooks.
     pub webhooks: WebhookSender,
     pub sources: Option<Sources>,
+    /// Unset in tests that use no bucket.
+    pub bucket: Option<Arc<dyn optimus_control_plane::bucket_admin::BucketAdmin>>,
     /// Whether this server exports or archives the cluster's state.
     pub writes_snapshots: bool,
 }

@@ -10,6 +10,7 @@ pub(crate) mod artifacts;
 pub(crate) mod attach;
 pub mod audit;
 pub(crate) mod backup_attachments;
+pub(crate) mod backup_bucket;
 mod backup_inspection;
 pub(crate) mod backup_keys;
 pub(crate) mod backups;

@@ -88,6 +88,7 @@ impl Cluster {
             let address = listener.local_addr().unwrap();
             let (artifacts_dir, artifacts) = artifacts(&store);
             let deps = ApiDeps {
+                bucket: None,
                 writes_snapshots: true,
                 logs: optimus_control_plane::log_history::LogHistory::detached(store.clone()),
                 store: store.clone(),

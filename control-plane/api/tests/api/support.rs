@@ -420,6 +420,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
     let metrics = Arc::new(Metrics::new());
     let telemetry = Telemetry::default();
     let deps = ApiDeps {
+        bucket: None,
         writes_snapshots: true,
         logs: optimus_control_plane::log_history::LogHistory::detached(store.clone()),
         store: store.clone(),

@@ -87,7 +87,10 @@ impl<'a> Checker<'a> {
         let reading = self.condition(spec, |_| workload.dead_node(self.health.now));
         let workload_spec = &workload.release.spec;
         match (spec.metric, spec.condition, reading) {
-            (_, Some(BackupOverdue | RestoreTestFailed), _) if workload_spec.backup.is_none() => {
+            (_, Some(BackupOverdue | RestoreTestFailed), _)
+                if workload_spec.backup.is_none()
+                    && self.health.state.bucket_policy(&workload.row.key).is_none() =>
+            {
                 Reading::Inapplicable
             }
             (_, Some(BackupOverdue | RestoreTestFailed | CertificateExpiring), reading) => reading,

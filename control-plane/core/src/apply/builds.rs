@@ -56,6 +56,7 @@ impl Applier<'_> {
                 if let Some(row) = self.state.releases.get_mut(&(key.clone(), release)) {
                     Arc::make_mut(row).spec = built;
                 }
+                self.schedule_bucket_backups(key);
                 None
             }
         }
@@ -311,6 +312,8 @@ impl Applier<'_> {
             if let Some(release) = self.state.releases.get_mut(&(key.clone(), number)) {
                 Arc::make_mut(release).spec = spec;
             }
+            // The image may have declared volumes.
+            self.schedule_bucket_backups(key);
         }
     }
 }

@@ -19,6 +19,7 @@ mod autoscaling;
 mod backup_origins;
 mod backups;
 mod blue_green;
+mod bucket;
 mod builds;
 mod ca_rotation;
 mod changes;
@@ -353,6 +354,7 @@ impl Applier<'_> {
                 false => ApplyResult::Refused(CommandError::PreconditionFailed(row)),
             },
             Command::Backup { key, step } => self.backup_step(key, step),
+            Command::Bucket(change) => self.change_bucket(change),
             Command::AttachRepository {
                 environment,
                 repository,

@@ -881,7 +881,9 @@ impl Applier<'_> {
         self.forget_failures(&workload.key, workload.replicas);
         self.update_watch_clock(&workload);
         self.record_wal_pause(&workload);
+        let key = workload.key.clone();
         self.state.insert_workload(workload);
+        self.schedule_bucket_backups(&key);
     }
 
     /// Returns the replica count to roll back to. After several unfinished deployments in a row, the count before the

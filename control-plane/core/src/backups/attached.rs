@@ -12,7 +12,8 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::policy;
 use crate::state::{
-    AttachedRepository, BackupRow, BackupRun, BackupTask, RecoveryPoint, SecretScope, State,
+    AttachedRepository, BackupRow, BackupRun, BackupTask, BucketMode, RecoveryPoint, SecretScope,
+    State,
 };
 
 /// Retention keeps all attached backups for this long, so that a recovery can be repeated from an earlier point.
@@ -25,6 +26,12 @@ pub enum BackupPause {
     AwaitingRestore { has_wal: bool },
     #[error("backups are paused because {} is attached read-only", BackupDestination::short(.to))]
     ReadOnly { to: String },
+    #[error(
+        "backups are paused because the cluster is a restore that has not taken over its bucket"
+    )]
+    ClusterRestore,
+    #[error("backups are paused because another cluster has taken over this cluster's bucket")]
+    Superseded,
 }
 
 impl BackupPause {
@@ -38,6 +45,12 @@ impl BackupPause {
                 "change the destination, or run `{}` once the other cluster is gone",
                 attach_command(to)
             ),
+            BackupPause::ClusterRestore => {
+                "run `optimus setup --restore BUCKET` again, or end a test with `optimus teardown --purge`".to_owned()
+            }
+            BackupPause::Superseded => {
+                "shut this cluster down, or give it another bucket with `optimus backup setup`".to_owned()
+            }
         }
     }
 }
@@ -63,13 +76,25 @@ pub(super) fn is_read_only(state: &State, key: &WorkloadKey, to: &str) -> bool {
         })
 }
 
-/// Returns why a workload is not backed up, if an attached destination is the reason.
+/// Returns why a workload is not backed up, if another cluster's destination is the reason.
 pub fn pause(state: &State, key: &WorkloadKey) -> Option<BackupPause> {
+    if let Some(pause) = cluster_pause(state) {
+        return Some(pause);
+    }
     let awaiting = state.backups.get(key).filter(|row| row.awaits_restore());
     let awaiting = awaiting.map(|row| BackupPause::AwaitingRestore {
         has_wal: row.current_points().any(|point| point.continuous),
     });
     awaiting.or_else(|| read_only_pause(state, key))
+}
+
+/// Returns why no workload is backed up, if the cluster does not own its bucket.
+fn cluster_pause(state: &State) -> Option<BackupPause> {
+    match state.bucket.as_ref()?.mode {
+        BucketMode::Active => None,
+        BucketMode::Restoring { .. } | BucketMode::Testing => Some(BackupPause::ClusterRestore),
+        BucketMode::Superseded => Some(BackupPause::Superseded),
+    }
 }
 
 /// Returns the pause that a restore does not end, if the workload's policy names a read-only destination.
@@ -83,7 +108,7 @@ pub fn read_only_pause(state: &State, key: &WorkloadKey) -> Option<BackupPause> 
 /// Returns whether the point is in a repository that is attached read-only.
 pub fn is_read_only_point(state: &State, key: &WorkloadKey, point: &RecoveryPoint) -> bool {
     let to = point.to.as_deref();
-    to.is_some_and(|to| is_read_only(state, key, to))
+    to.is_some_and(|to| is_read_only(state, key, to) || state.is_foreign_bucket(to))
 }
 
 /// Returns whether retention must keep a point, whatever the policy says.

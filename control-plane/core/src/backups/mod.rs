@@ -180,14 +180,15 @@ pub fn decide(
     decision
 }
 
-/// Returns the workload's current release and backup policy.
+/// Returns the workload's current release and backup policy, which includes the cluster's bucket if that covers it.
 pub fn policy<'a>(
     state: &'a State,
     key: &WorkloadKey,
 ) -> Option<(&'a Arc<Release>, &'a BackupPolicy)> {
     let workload = state.workload(key).filter(|w| !w.removing)?;
     let release = state.release(key, workload.release)?;
-    Some((release, release.spec.backup.as_deref()?))
+    let own = release.spec.backup.as_deref();
+    Some((release, state.bucket_policy(key).or(own)?))
 }
 
 /// Adds the steps that the policy makes due: backups, replication, retention and verification.
@@ -217,8 +218,8 @@ fn schedule(
     if row.armed_release != release.number {
         let previous = state
             .release(key, row.armed_release)
-            .and_then(|r| r.spec.backup.as_ref()?.schedule.as_ref());
-        let same = previous.is_some() && previous == policy.schedule.as_ref();
+            .and_then(|r| schedule::policy_of(state, &r.spec)?.schedule.clone());
+        let same = previous.is_some() && previous == policy.schedule;
         let decided = if same {
             row.decided
         } else {

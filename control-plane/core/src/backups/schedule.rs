@@ -1,5 +1,7 @@
 //! Evaluates a backup policy's schedule and backup window.
 
+use std::borrow::Cow;
+
 use optimus_common::spec::{
     BackupPolicy, Consistency, CronSchedule, DailyWindow, MissedRunPolicy, WorkloadSpec,
 };
@@ -153,14 +155,17 @@ pub(super) fn awaits_first_backup(
     {
         return false;
     }
+    let covered_since = (state.bucket.as_ref())
+        .filter(|_| state.bucket_policy(key).is_some())
+        .map_or(Timestamp(0), |bucket| zero_if_future(bucket.since, now));
     let scheduled = (1..=release.number)
         .rev()
         .map_while(|number| state.release(key, number))
-        .take_while(|older| is_scheduled_alike(&older.spec, &release.spec));
+        .take_while(|older| is_scheduled_alike(state, &older.spec, &release.spec));
     let Some(first) = scheduled.last() else {
         return false;
     };
-    let since = zero_if_future(first.created_at, now);
+    let since = zero_if_future(first.created_at, now).max(covered_since);
     row.points.iter().all(|point| point.reported_at < since)
         && row
             .runs
@@ -168,16 +173,25 @@ pub(super) fn awaits_first_backup(
             .all(|run| run.task != BackupTask::Backup || run.created_at < since)
 }
 
+/// Returns the policy that a workload has while `spec` is its target.
+pub(super) fn policy_of<'a>(
+    state: &State,
+    spec: &'a WorkloadSpec,
+) -> Option<Cow<'a, BackupPolicy>> {
+    let own = spec.backup.as_deref().map(Cow::Borrowed);
+    state.bucket_policy_for(spec).map(Cow::Owned).or(own)
+}
+
 /// Returns whether `older` has a schedule whose backups also protect the data of `current`, at the same destination.
-fn is_scheduled_alike(older: &WorkloadSpec, current: &WorkloadSpec) -> bool {
-    let Some((before, now)) = older.backup.as_ref().zip(current.backup.as_ref()) else {
+fn is_scheduled_alike(state: &State, older: &WorkloadSpec, current: &WorkloadSpec) -> bool {
+    let Some((before, now)) = policy_of(state, older).zip(policy_of(state, current)) else {
         return false;
     };
     let volumes = |spec: &WorkloadSpec, policy: &BackupPolicy| match policy.volumes.is_empty() {
         true => spec.placement.volumes.clone(),
         false => policy.volumes.clone(),
     };
-    let covered = volumes(older, before);
+    let covered = volumes(older, &before);
     before.schedule.is_some()
         && before.to == now.to
         && before.dump.is_some() == now.dump.is_some()
@@ -185,7 +199,7 @@ fn is_scheduled_alike(older: &WorkloadSpec, current: &WorkloadSpec) -> bool {
             .directories
             .iter()
             .all(|path| before.directories.contains(path))
-        && volumes(current, now)
+        && volumes(current, &now)
             .iter()
             .all(|name| covered.contains(name))
 }

@@ -106,7 +106,9 @@ pub(super) fn of_workload(
             .cloned()
             .collect(),
         backups: match state.backups.get(key) {
-            _ if spec.backup.is_none() => BackupCoverage::Unconfigured,
+            _ if spec.backup.is_none() && state.bucket_policy_for(spec).is_none() => {
+                BackupCoverage::Unconfigured
+            }
             Some(row) if row.overdue => BackupCoverage::Late,
             Some(row) if !row.points.is_empty() => BackupCoverage::Current,
             _ => BackupCoverage::Pending,

@@ -4,6 +4,7 @@
 //! duration. Every display reads the [merged](merge) list, in which one failure is one entry.
 
 mod backups;
+mod bucket;
 mod certificates;
 mod changes;
 mod cluster;
@@ -166,7 +167,9 @@ impl<'a> Health<'a> {
                 let mut found = cluster::of_control_plane(self);
                 found.extend(backups::no_recovery_key(state));
                 found.extend(dns::problems(state, self.now));
-                found.extend(self.lacks_snapshots.then(unprotected::no_snapshots));
+                found.extend(bucket::problem(state));
+                let is_unprotected = self.lacks_snapshots && state.bucket.is_none();
+                found.extend(is_unprotected.then(unprotected::no_snapshots));
                 Some(found)
             }
             AlertSubject::Node(id) => state.nodes.get(id).map(|node| cluster::of_node(self, node)),

@@ -3,6 +3,7 @@
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::WorkloadKey;
 use optimus_common::preview::PREVIEW_LABEL;
+use optimus_common::spec::backup::NO_BACKUP_LABEL;
 
 use super::{WorkloadFacts, codes};
 use crate::backups;
@@ -14,7 +15,7 @@ pub(super) fn volumes(facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let state = facts.state;
     let key = &facts.row.key;
     let spec = &facts.release.spec;
-    if spec.labels.contains_key(PREVIEW_LABEL) {
+    if spec.labels.contains_key(PREVIEW_LABEL) || spec.labels.contains_key(NO_BACKUP_LABEL) {
         return None;
     }
     let missing: Vec<_> = VolumeKey::all_of(key, spec)
@@ -72,6 +73,6 @@ pub(super) fn no_snapshots() -> Problem {
         codes::NO_SNAPSHOTS,
         ProblemSeverity::Notice,
         "no cluster snapshots are scheduled, so secrets, users and settings would be lost with the servers".to_owned(),
-        "start each server with `--snapshot-dir` and `--snapshot-recipient`; see the disaster recovery guide".to_owned(),
+        "run `optimus backup setup`, or start each server with `--snapshot-dir` and `--snapshot-recipient`".to_owned(),
     )
 }

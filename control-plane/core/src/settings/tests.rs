@@ -233,3 +233,15 @@ fn railway_reference_gets_a_warning() {
     let warnings = edit(&web_key(), &service(""), &request).unwrap().warnings;
     assert!(warnings.concat().contains("Railway"), "{warnings:?}");
 }
+
+#[test]
+fn backup_of_a_service_can_be_turned_off_and_on() {
+    let plain = service("volumes = ['data']");
+    let exempt = edited(&plain, json!({ "set": { "backup": false } })).unwrap();
+    assert!(crate::state::is_exempt_from_backups(&exempt));
+    assert!(written(&exempt).contains("backup = false") && !written(&exempt).contains("labels"));
+    assert_eq!(
+        edited(&exempt, json!({ "unset": ["backup"] })).unwrap(),
+        plain
+    );
+}

@@ -1,6 +1,7 @@
 //! Converts a spec back to the values of a project file. This is the inverse of the project file's parser.
 
 use optimus_common::Name;
+use optimus_common::spec::backup::NO_BACKUP_LABEL;
 use optimus_common::spec::build::BuildPlan;
 use optimus_common::spec::build::toolchains::required_tool;
 use optimus_common::spec::database::{self, Database, DatabaseDriver, SERVICE_KEYS};
@@ -135,7 +136,10 @@ fn program(spec: &WorkloadSpec) -> Value {
         "build_variables": spec.runtime.build_variables,
         "user": spec.user,
         "secrets": spec.secrets,
-        "labels": spec.labels,
+        "labels": (spec.labels.iter())
+            .filter(|(name, _)| *name != NO_BACKUP_LABEL)
+            .map(|(name, value)| (name.clone(), json!(value)))
+            .collect::<Map<_, _>>(),
     })
 }
 
@@ -320,7 +324,8 @@ fn lifecycle(spec: &WorkloadSpec) -> Value {
         "schedule": spec.schedule.as_ref().map(schedule),
         "timeout": spec.timeout,
         "runs": runs,
-        "backup": spec.backup.as_deref().map(backup),
+        "backup": (spec.backup.as_deref().map(backup))
+            .or(spec.labels.contains_key(NO_BACKUP_LABEL).then_some(json!(false))),
     })
 }
 

@@ -217,6 +217,8 @@ features! {
     DataHistory = 9;
     /// A pair records that its standby cannot reach a primary that runs.
     UnreachablePrimary = 9;
+    /// The cluster has a bucket for its state, its artifacts and all data without another destination.
+    ClusterBucket = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -15,6 +15,7 @@ mod autoscaling;
 mod backup_rescan;
 mod backup_results;
 mod backups;
+mod bucket;
 mod builds;
 pub mod ca_rotation;
 mod changes;
@@ -87,6 +88,7 @@ pub use autoscaling::*;
 pub use backup_rescan::*;
 pub use backup_results::*;
 pub use backups::*;
+pub use bucket::*;
 pub use builds::*;
 pub use ca_rotation::{
     CaRotationState, ClusterMember, OVERLAP_BOUNDS, OVERLAP_DEFAULT, Rewrap, Rotation,

@@ -102,6 +102,9 @@ pub struct State {
     /// The key that gives the holder of the recovery key access to all repositories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_key: Option<Arc<BackupKey>>,
+    /// The bucket from which the whole cluster can be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<Arc<super::ClusterBucket>>,
     /// Webhooks, by name.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub webhooks: OrdMap<Name, Arc<Webhook>>,

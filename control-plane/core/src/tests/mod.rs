@@ -29,6 +29,7 @@ mod backup_failures;
 mod backup_rescan;
 mod backups;
 mod blame;
+mod bucket;
 mod build_variables;
 mod builds;
 mod ca_rotation;

@@ -5,6 +5,7 @@
 mod allocations;
 mod autoscaling;
 mod backups;
+mod bucket;
 mod builds;
 mod changes;
 mod council;
@@ -38,6 +39,7 @@ mod workloads;
 
 pub use allocations::allocation;
 pub use backups::{backup_run, backups, recovery_point, repositories};
+pub use bucket::bucket_overview;
 pub use builds::build;
 pub use changes::change;
 pub use council::recommendation;

@@ -21,7 +21,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use self::order::{OrderJob, commit};
 use self::renewal_info::RenewalChecks;
-use super::driver::{LeaderTask, NextPass, Wake};
+use super::driver::{LeaderTask, NextPass, Ownership, Wake};
 use crate::identity::Identity;
 use crate::store::Store;
 
@@ -87,6 +87,7 @@ impl LeaderTask for AcmeTask {
     const WAKE: Wake = Wake::StateChange { coalesce: COALESCE };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
     const CANCEL_PASS_ON_SHUTDOWN: bool = true;
+    const OWNERSHIP: Ownership = Ownership::Required;
     type Job = ();
 
     async fn pass(&mut self, store: &Store) -> NextPass {

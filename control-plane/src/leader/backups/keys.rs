@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use optimus_api_types::v1::BucketCredentials;
 use optimus_common::backup::{
     AttachedAccess, BackupLimits, BackupOperation, BackupRequest, DerivedRecoveryKey, Inspection,
     RepositoryAccess,
@@ -13,8 +14,8 @@ use optimus_common::spec::backup::destination;
 use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups;
 use optimus_core::state::{
-    AttachedRepository, BackupRow, Command, SecretKey, SecretScope, SecretVersion, State,
-    WrappedDataKey,
+    AttachedRepository, BackupRow, BucketSettings, Command, SecretKey, SecretScope, SecretVersion,
+    State, WrappedDataKey,
 };
 
 use crate::identity::SecretBox;
@@ -23,6 +24,8 @@ use crate::identity::SecretBox;
 const REPOSITORY: &str = "backup.repository";
 const RECOVERY: &str = "backup.recovery";
 const ATTACHED: &str = "backup.attached";
+const BUCKET_CREDENTIALS: &str = "backup.bucket";
+const BUCKET_IDENTITY: &str = "backup.state";
 
 /// Seals and opens repository passwords, the recovery key and bucket credentials.
 #[derive(Clone)]
@@ -80,7 +83,58 @@ impl BackupKeys {
         ))
     }
 
-    /// Returns how `node` accesses a destination. Bucket credentials are secrets of the environment.
+    /// Returns the credentials of the cluster's bucket.
+    pub fn bucket_credentials(
+        &self,
+        state: &State,
+        settings: &BucketSettings,
+    ) -> Result<BucketCredentials, String> {
+        let sealed = &settings.sealed_credentials;
+        let text = self.open(state, SecretScope::cluster(), BUCKET_CREDENTIALS, sealed)?;
+        serde_json::from_str(text.reveal())
+            .map_err(|_| "the stored credentials of the bucket are corrupt".to_owned())
+    }
+
+    /// Returns the age identity of the state in the cluster's bucket.
+    pub fn bucket_identity(
+        &self,
+        state: &State,
+        settings: &BucketSettings,
+    ) -> Result<SecretValue, String> {
+        let sealed = &settings.sealed_identity;
+        self.open(state, SecretScope::cluster(), BUCKET_IDENTITY, sealed)
+    }
+
+    pub fn seal_bucket_identity(
+        &self,
+        state: &State,
+        identity: &SecretValue,
+    ) -> Result<(Vec<u8>, WrappedDataKey), String> {
+        self.seal(
+            state,
+            SecretScope::cluster(),
+            BUCKET_IDENTITY,
+            identity.reveal(),
+        )
+    }
+
+    /// Returns the name under which the credentials of the cluster's bucket are sealed, and the value to seal.
+    pub fn bucket_secret(
+        credentials: &BucketCredentials,
+    ) -> Result<(SecretKey, SecretValue), String> {
+        let text = serde_json::to_string(credentials).map_err(|error| error.to_string())?;
+        let key = SecretKey {
+            scope: SecretScope::cluster(),
+            name: BUCKET_CREDENTIALS.to_owned(),
+        };
+        Ok((
+            key,
+            SecretValue::new(text).map_err(|error| error.to_string())?,
+        ))
+    }
+
+    /// Returns how `node` accesses a destination. Except for the cluster's bucket, credentials are secrets of the
+    /// environment.
     pub(super) fn repository_access(
         &self,
         state: &State,
@@ -93,6 +147,16 @@ impl BackupKeys {
                 RepositoryAccess::Local
             } else {
                 RepositoryAccess::Servers
+            }));
+        }
+        // The options must match too, or a project file could send the credentials to another endpoint.
+        let cluster_bucket = state.bucket.as_ref().map(|bucket| &bucket.settings);
+        if let Some(settings) = cluster_bucket.filter(|settings| to == Some(settings.to.as_str())) {
+            let credentials = self.bucket_credentials(state, settings)?;
+            return Ok(Some(RepositoryAccess::Key {
+                id: credentials.access_key_id,
+                secret: credentials.secret_access_key,
+                token: credentials.session_token,
             }));
         }
         let Some(Ok(destination::BackupDestination::S3(bucket))) =
@@ -229,6 +293,12 @@ impl BackupKeys {
             is_rehearsal: backups::read_only_pause(state, key).is_some(),
             ..AttachedAccess::default()
         };
+        let copied_to = match task {
+            BackupOperation::Copy { to, .. } => Some(to),
+            _ => None,
+        };
+        let used = to.into_iter().chain(copied_to);
+        (access.read_only).extend(used.filter(|to| state.is_foreign_bucket(to)).cloned());
         let attached = backups::attached_repositories(state, &environment);
         // The same recovery key opens the other cluster's other destinations. They may have newer backups, which a
         // backup by this cluster would hide.

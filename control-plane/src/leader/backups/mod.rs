@@ -25,7 +25,7 @@ use tokio::task::{JoinError, JoinSet};
 pub use self::keys::{BackupKeys, RepositoryLocation};
 pub use self::requests::{request_for_run, result_of_event};
 
-use super::driver::{LeaderTask, NextPass, Wake};
+use super::driver::{LeaderTask, NextPass, Ownership, Wake};
 use crate::agent_calls::{AgentCallError, AgentCalls};
 use crate::store::Store;
 
@@ -63,6 +63,8 @@ impl LeaderTask for BackupRunTask {
         coalesce: MIN_POLL_INTERVAL,
     };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
+    const RUNS_DURING_RESTORE: bool = true;
+    const OWNERSHIP: Ownership = Ownership::Checked;
     type Job = TrackedRun;
 
     fn is_active(&self, store: &Store) -> bool {

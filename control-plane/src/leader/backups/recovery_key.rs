@@ -12,7 +12,7 @@ use tokio::task::{JoinError, JoinSet};
 use super::keys::{BackupKeys, RepositoryLocation};
 use super::wait_for_result;
 use crate::agent_calls::{AgentCallError, AgentCalls};
-use crate::leader::driver::{LeaderTask, NextPass, Wake};
+use crate::leader::driver::{LeaderTask, NextPass, Ownership, Wake};
 use crate::store::Store;
 
 /// Maximum number of repositories that are opened at once.
@@ -60,6 +60,7 @@ impl LeaderTask for RecoveryKeyTask {
         coalesce: Duration::from_millis(100),
     };
     const PERIOD: Duration = SEARCH_INTERVAL;
+    const OWNERSHIP: Ownership = Ownership::Required;
     type Job = (RepositoryId, bool);
 
     fn is_active(&self, store: &Store) -> bool {

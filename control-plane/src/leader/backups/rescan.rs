@@ -84,6 +84,7 @@ impl LeaderTask for RescanTask {
         coalesce: Duration::from_millis(500),
     };
     const PERIOD: Duration = POLL_INTERVAL;
+    const RUNS_DURING_RESTORE: bool = true;
     type Job = Target;
 
     fn is_active(&self, store: &Store) -> bool {

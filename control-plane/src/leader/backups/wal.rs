@@ -24,7 +24,7 @@ use tokio::task::{JoinError, JoinSet};
 use super::keys::{BackupKeys, RepositoryLocation};
 use super::wait_for_result;
 use crate::agent_calls::{AgentCallError, AgentCalls};
-use crate::leader::driver::{LeaderTask, NextPass, Wake};
+use crate::leader::driver::{LeaderTask, NextPass, Ownership, Wake};
 use crate::store::Store;
 
 /// Interval between requests for one workload. After a request, the agent keeps shipping new WAL for much longer than
@@ -103,6 +103,7 @@ impl LeaderTask for WalTask {
         coalesce: Duration::ZERO,
     };
     const PERIOD: Duration = POLL_INTERVAL;
+    const OWNERSHIP: Ownership = Ownership::Checked;
     type Job = (WorkloadKey, Vec<WalTarget>, WalReport);
 
     fn is_active(&self, store: &Store) -> bool {

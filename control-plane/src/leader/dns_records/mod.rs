@@ -17,7 +17,7 @@ use optimus_core::ingress::dns::{self, NodeHistory, Target};
 use optimus_core::state::{ApplyResult, Command, Feature, IngressChange, State};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::driver::{LeaderTask, NextPass, Wake};
+use super::driver::{LeaderTask, NextPass, Ownership, Wake};
 use crate::identity::Identity;
 use crate::store::Store;
 
@@ -157,6 +157,7 @@ impl LeaderTask for DnsRecordTask {
     const WAKE: Wake = Wake::Timer;
     const PERIOD: Duration = Duration::from_secs(1);
     const CANCEL_PASS_ON_SHUTDOWN: bool = true;
+    const OWNERSHIP: Ownership = Ownership::Required;
     type Job = ();
 
     async fn pass(&mut self, store: &Store) -> NextPass {

@@ -14,9 +14,11 @@
 mod tests;
 
 use std::future::{pending, ready};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use optimus_common::Timestamp;
+use optimus_core::state::BucketMode;
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -34,6 +36,10 @@ pub trait LeaderTask: Send + 'static {
     const INITIAL_DELAY: Duration = Duration::ZERO;
     /// Whether shutdown cancels a running pass. By default, shutdown waits for the pass.
     const CANCEL_PASS_ON_SHUTDOWN: bool = false;
+    /// Whether the task runs during a restore from the bucket. That may be a test, which must have no effect outside.
+    const RUNS_DURING_RESTORE: bool = false;
+    /// What the task must know about the owner of the cluster's bucket.
+    const OWNERSHIP: Ownership = Ownership::Ignored;
     /// The output of the task's background jobs, or `()` if it has none.
     type Job: Send + 'static;
 
@@ -61,6 +67,29 @@ pub trait LeaderTask: Send + 'static {
         _ended: Result<Self::Job, JoinError>,
     ) -> impl Future<Output = ()> + Send {
         ready(())
+    }
+}
+
+/// How a task avoids conflicts with a cluster that was restored from this one's bucket, such as while its hosts were off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ownership {
+    Ignored,
+    /// The task waits for the first check of the owner, and handles another owner itself.
+    Checked,
+    /// The task waits for that check, and stops if there is another owner.
+    Required,
+}
+
+/// Returns whether the mode of the cluster's bucket keeps a task from running.
+fn is_paused<T: LeaderTask>(store: &Store) -> bool {
+    match store.state().bucket.as_ref().map(|bucket| bucket.mode) {
+        None => false,
+        Some(BucketMode::Restoring { .. } | BucketMode::Testing) => !T::RUNS_DURING_RESTORE,
+        Some(BucketMode::Superseded) => T::OWNERSHIP == Ownership::Required,
+        Some(BucketMode::Active) => {
+            T::OWNERSHIP != Ownership::Ignored
+                && !store.bucket_owner_checked.load(Ordering::Relaxed)
+        }
     }
 }
 
@@ -149,7 +178,7 @@ pub async fn run<T: LeaderTask>(store: Store, mut task: T, shutdown: Cancellatio
         }
         // This comes before the pass reads the state, so that a change during the pass triggers another one.
         applied.mark_unchanged();
-        next = if !task.is_active(&store) {
+        next = if !task.is_active(&store) || is_paused::<T>(&store) {
             task.reset();
             NextPass::within(T::PERIOD)
         } else if T::CANCEL_PASS_ON_SHUTDOWN {

@@ -15,6 +15,7 @@ import { Time, useNow } from "../../ui/time";
 import { List } from "../../ui/virtual-list";
 import { NameCell, ScopeLabel, WorkloadLink, workloadLink } from "../workloads/links";
 import { backUpAction, backUpDirectoriesAction, testRestoreAction, verifyAction } from "./actions";
+import { BucketBanner } from "./bucket";
 import { RecoveryKeyWarning } from "./notices";
 import { missesRpo } from "./points";
 import { Repositories } from "./repositories";
@@ -93,6 +94,7 @@ export function BackupsPage() {
     <>
       <PageHeader title="Backups" primary={schedule} actions={[backUpDirectoriesAction(scope, ({ run }) => void navigate(workloadLink(run.key, { tab: "backups" })))]} cli="optimus backup ls" />
       <div className="space-y-4">
+        <BucketBanner />
         <RecoveryKeyWarning />
         <div>
           <Toolbar>

@@ -3,6 +3,7 @@
 //! Each upload carries a checksum of its content, so the server stores it completely or not at all.
 
 mod credentials;
+pub(super) mod objects;
 mod response;
 #[cfg(test)]
 mod tests;
@@ -44,6 +45,8 @@ pub struct S3Storage {
     client: Client,
     throttle: Throttle,
     runtime: Runtime,
+    /// Maximum number of retries of a request, if that is lower than usual.
+    retries_max: usize,
 }
 
 fn invalid_input(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
@@ -80,6 +83,7 @@ impl S3Storage {
                 .worker_threads(2)
                 .enable_all()
                 .build()?,
+            retries_max: usize::MAX,
         })
     }
 
@@ -89,7 +93,7 @@ impl S3Storage {
 
     /// Sends a request with a body of `size` bytes, retrying transient failures.
     fn send(&self, path: &str, size: u64, request: BuildRequest<'_>) -> io::Result<S3Response> {
-        let mut delays = retry_delays();
+        let mut delays = retry_delays().take(self.retries_max);
         let upload_time = Duration::from_secs(size / self.throttle.min_rate(MIN_RATE));
         loop {
             let result = match self.credentials.get(&self.runtime, wall_time()) {

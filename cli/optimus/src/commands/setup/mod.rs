@@ -11,6 +11,7 @@ mod moving;
 mod paths;
 mod plan;
 mod questions;
+mod restore;
 mod summary;
 mod systemd;
 #[cfg(test)]
@@ -42,7 +43,7 @@ const SECRET_FILE_MAX: usize = 4096;
 pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     let mut request = read_request(args)?;
     let _lock = host::check_and_lock()?;
-    let host = Box::pin(host::inspect(&request)).await?;
+    let mut host = Box::pin(host::inspect(&request)).await?;
     let mut services = plan::plan(&request, &host, now())?;
     let has_agent = plan::has_agent(&services);
     let first_questions = Questions {
@@ -55,6 +56,11 @@ pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     };
     if args.print_questions {
         return Ok(terminal.json_document(&first_questions)?);
+    }
+    if let Some(bucket) = &args.restore {
+        restore::write_server_data(bucket, args, &host, &services, terminal).await?;
+        host = Box::pin(host::inspect(&request)).await?;
+        services = plan::plan(&request, &host, now())?;
     }
     if is_interactive(&terminal) {
         let mut answered = args.clone();
@@ -87,6 +93,9 @@ pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     );
     let (summary, local_server) =
         Box::pin(apply::apply(&request, &host, &services, timeout, terminal)).await?;
+    if let Some(client) = local_server.as_ref().filter(|_| args.restore.is_some()) {
+        return Box::pin(restore::finish(client, &summary, timeout, &terminal)).await;
+    }
     let is_new = host.state(Role::Server).membership.is_none();
     match local_server.filter(|_| is_interactive(&terminal) && !request.joins()) {
         Some(client) => Box::pin(questions::finish(&client, summary, is_new, &terminal)).await,
@@ -110,6 +119,7 @@ fn read_request(args: &Args) -> Result<Request, Failure> {
     Ok(Request {
         token,
         no_agent: args.no_agent,
+        restores: args.restore.is_some(),
         extras: requested_extras(args),
         advertise: args.advertise.clone(),
         servers: args.servers.clone(),

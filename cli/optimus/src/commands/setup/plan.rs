@@ -21,6 +21,8 @@ const AGENT_PORT: u16 = 7601;
 pub struct Request {
     pub token: Option<JoinToken>,
     pub no_agent: bool,
+    /// The server's data comes from a bucket.
+    pub restores: bool,
     /// The software to install if it is missing.
     pub extras: Vec<Extra>,
     pub advertise: Option<Address>,
@@ -147,7 +149,8 @@ pub fn plan(request: &Request, host: &Host, now: Timestamp) -> Result<Vec<Servic
         services.push(server(request, host, now)?);
     }
     // Repeating setup on a server that was set up with --no-agent must not add an agent.
-    let is_server_only = host.server.membership.is_some()
+    let is_server_only = !request.restores
+        && host.server.membership.is_some()
         && host.server.drop_in.is_some()
         && host.agent.drop_in.is_none();
     if !request.no_agent && (!is_server_only || request.joins() || request.name.is_some()) {

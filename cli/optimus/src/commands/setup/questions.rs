@@ -1,4 +1,4 @@
-//! Asks for the base domain and the first administrator, and prints how to log in.
+//! Asks for the base domain, the first administrator and a bucket for backups, and prints how to log in.
 //!
 //! The questions depend on what the running cluster lacks, so a repeated setup asks only those that are still open.
 
@@ -10,9 +10,12 @@ use optimus_api_types::v1::IngressView;
 use optimus_cli::client::Client;
 use optimus_cli::client::public::PublicApi;
 use optimus_cli::commands::access::read_new_password;
+use optimus_cli::commands::backup::setup as backup_setup;
 use optimus_cli::commands::console::create_link_at;
 use optimus_cli::commands::setup_args::parse_domain;
 use optimus_cli::commands::setup_questions::{SKIP, ask, is_public, until_valid};
+use optimus_cli::flags::WaitArgs;
+use optimus_cli::ui::change_report::warn;
 use optimus_cli::ui::error::Failure;
 use optimus_cli::ui::output::Terminal;
 use optimus_common::UserName;
@@ -50,6 +53,9 @@ pub async fn finish(
         _ => Some("NAME".to_owned()),
     };
     summary.has_users = user.is_some();
+    if backup_setup::overview(client).await?.bucket.is_none() {
+        offer_backups(client, terminal).await?;
+    }
     summary.print(terminal)?;
 
     let mut api = PublicApi::of(client).await;
@@ -71,6 +77,33 @@ pub async fn finish(
         terminal.line(&format!(
             "\n{ip} is a private address. To use a public one in its place, first run\n`optimus setup --allow-host PUBLIC_ADDRESS`."
         ))?;
+    }
+    Ok(())
+}
+
+/// A bucket that fails is only reported, because the cluster works without one.
+async fn offer_backups(client: &Client, terminal: &Terminal) -> Result<(), Failure> {
+    terminal.note(&format!(
+        "\nBack up everything to a bucket, so that the cluster survives the loss of this host, or answer `{SKIP}`."
+    ));
+    let Some(bucket) = backup_setup::ask_for_bucket(terminal, None)? else {
+        return Ok(());
+    };
+    let args = backup_setup::SetupArgs {
+        bucket: Some(bucket),
+        yes: true,
+        wait: WaitArgs {
+            no_wait: false,
+            timeout: None,
+        },
+    };
+    if let Err(failure) = Box::pin(backup_setup::run(client, &args, terminal)).await {
+        let causes = failure.causes.iter().map(|cause| format!(": {cause}"));
+        let message = failure.summary.clone() + &causes.collect::<String>();
+        warn(
+            terminal,
+            &format!("{message}; try again with `optimus backup setup`"),
+        );
     }
     Ok(())
 }

@@ -473,6 +473,8 @@ pub enum Command {
         snapshot: String,
         until: Option<Timestamp>,
     },
+    /// Changes the cluster's bucket.
+    Bucket(super::BucketChange),
 }
 
 impl Command {

@@ -124,6 +124,7 @@ impl Gated for Command {
             Self::GenerateSecret { .. } => Feature::Databases,
             Self::RecordVolumeSources { .. } => Feature::VolumeSources,
             Self::AttachRepository { .. } => Feature::AttachedBackups,
+            Self::Bucket(_) => Feature::ClusterBucket,
             Self::Deploy { items } => newest(Feature::Base, items.iter().map(Gated::feature)),
             Self::DeployIf { items, .. } => {
                 newest(Feature::Orchestration, items.iter().map(Gated::feature))

@@ -1,0 +1,172 @@
+//! Restores the volumes of the lost nodes with ordinary moves, so the restore planner selects their backups.
+
+use optimus_api_types::v1::{
+    BackupPhase, BackupRun, BackupRunResponse, BucketCoverage, BucketVolume, DrillBackupRequest,
+    Volume, VolumeMoveRequest, Workload,
+};
+use optimus_cli::client::{Client, target};
+use optimus_cli::commands::backup::setup::overview;
+use optimus_cli::ui::error::{Exit, Failure, escape_control};
+use optimus_cli::ui::format::with_local_times;
+use optimus_cli::ui::output::Terminal;
+use optimus_cli::ui::wait::WaitNotice;
+use optimus_common::Span;
+use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
+
+use super::POLL_INTERVAL;
+
+/// The size of the data and the bandwidth are unknown, and a restore that is cut off would start again.
+const DEADLINE: Span = Span::secs(7 * 24 * 3600);
+
+/// Moves each lost volume to `node` if it has a backup, or is meant to have none.
+pub async fn restore(client: &Client, node: &str, terminal: &Terminal) -> Result<(), Failure> {
+    let mut notice = WaitNotice::start();
+    loop {
+        let volumes = overview(client).await?.volumes;
+        let lost = || volumes.iter().filter(|volume| volume.lost);
+        if let Some(volume) = lost().find(|volume| volume.pending) {
+            if let Some(error) = &volume.error {
+                return Err(failure(volume, node, error));
+            }
+            notice.report(&format!("reading the backups of {}", volume.address()));
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        // Volumes that must stay together move together, so the empty ones come last.
+        let backed_up = lost().find(|volume| volume.backup.is_some());
+        let exempt = || lost().find(|volume| volume.coverage == BucketCoverage::Exempt);
+        match backed_up.or_else(exempt) {
+            Some(volume) => restore_volume(client, volume, node, terminal).await?,
+            None => return Ok(()),
+        }
+    }
+}
+
+async fn restore_volume(
+    client: &Client,
+    volume: &BucketVolume,
+    node: &str,
+    terminal: &Terminal,
+) -> Result<(), Failure> {
+    let address = volume.address();
+    let headline = format!("cannot restore volume {address}");
+    let path = format!(
+        "/v1/projects/{}/envs/{}/volumes/{}",
+        volume.project, volume.environment, volume.name
+    );
+    let read = async || {
+        Ok::<_, Failure>(
+            client
+                .get::<Volume>(&path, &[], &headline)
+                .await?
+                .value
+                .last_move,
+        )
+    };
+    let is_running = |phase| {
+        matches!(
+            phase,
+            VolumeMovePhase::Stopping | VolumeMovePhase::Copying | VolumeMovePhase::Restoring
+        )
+    };
+    // An interrupted run may have begun the move.
+    if !read().await?.is_some_and(|last| is_running(last.phase)) {
+        let request = VolumeMoveRequest {
+            to: node.to_owned(),
+            source: match volume.backup {
+                Some(_) => VolumeSource::Backup,
+                None => VolumeSource::Target,
+            },
+            deadline: Some(DEADLINE),
+        };
+        let begun = client
+            .post::<Volume>(&format!("{path}:move"), &request, &headline)
+            .await;
+        begun.map_err(|refusal| failure(volume, node, &refusal.causes.join(": ")))?;
+    }
+    let mut notice = WaitNotice::start();
+    let last = loop {
+        match read().await? {
+            Some(last) if is_running(last.phase) => {
+                notice.report(&format!("restoring {address}: {}", last.message))
+            }
+            Some(last) if last.phase != VolumeMovePhase::Failed => break last,
+            last => {
+                return Err(failure(
+                    volume,
+                    node,
+                    &last.map(|last| last.message).unwrap_or_default(),
+                ));
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    if volume.backup.is_none() {
+        terminal.note(&format!("created {address} without data"));
+        return Ok(());
+    }
+    terminal.note(&format!("restored {address}"));
+    // The usual text only repeats what was shown before the restore.
+    let is_notable = |text: &&String| {
+        text.contains("Warning:") || text.contains("gap") || last.volumes.len() > 1
+    };
+    if let Some(loss) = last.data_loss.as_ref().filter(is_notable) {
+        terminal.note_paragraph(&escape_control(&with_local_times(loss)));
+    }
+    Ok(())
+}
+
+fn failure(volume: &BucketVolume, node: &str, cause: &str) -> Failure {
+    let address = volume.address();
+    Failure::new(Exit::Failed, format!("cannot restore volume {address}, so no workload has started and the bucket is unchanged"))
+        .because(escape_control(cause))
+        .hint(format!(
+            "fix the cause and run this command again; to continue without this volume's data, first run `optimus volume move {address} --to {node} --adopt`"
+        ))
+}
+
+/// Starts each managed database in isolation, which replays its WAL. The checks of other workloads are application code.
+pub async fn test_databases(client: &Client, terminal: &Terminal) -> Result<(), Failure> {
+    let volumes = overview(client).await?.volumes;
+    let workloads = client
+        .list::<Workload>("/v1/workloads", &[], "cannot list the workloads")
+        .await?
+        .items;
+    for key in workloads
+        .iter()
+        .filter(|row| row.spec.database.is_some())
+        .map(|row| &row.key)
+    {
+        let in_environment = volumes.iter().filter(|volume| {
+            volume.project == key.project && volume.environment == key.environment
+        });
+        let mut backups = in_environment.filter_map(|volume| volume.backup.as_ref());
+        let Some(backup) = backups.find(|backup| backup.workload == key.workload) else {
+            continue;
+        };
+        let headline = format!("the restore test of {key} failed");
+        let request = DrillBackupRequest {
+            copies_in: backup.secondary_destination.clone(),
+        };
+        let path = target::path(key);
+        let drill = format!("{path}:drill-backup");
+        let mut run = client
+            .post::<BackupRunResponse>(&drill, &request, &headline)
+            .await?
+            .value
+            .run;
+        let path = format!("{path}/backup-runs/{}", run.number);
+        let mut notice = WaitNotice::start();
+        while run.ended_at.is_none() {
+            notice.report(&format!("testing {key}"));
+            tokio::time::sleep(POLL_INTERVAL).await;
+            run = client.get::<BackupRun>(&path, &[], &headline).await?.value;
+        }
+        let message = escape_control(&with_local_times(&run.message));
+        if run.phase != BackupPhase::Succeeded {
+            return Err(Failure::new(Exit::Failed, headline).because(message));
+        }
+        terminal.note(&format!("verified {key}: {message}"));
+    }
+    Ok(())
+}
