@@ -9,6 +9,7 @@ isolate_host() {
     mount -t overlay -o "lowerdir=/$dir,upperdir=$PWD/$dir,workdir=$PWD/$dir.work" overlay "/$dir"
   done
   for dir in /run /dev/shm /var/lib/optimus /etc/optimus; do mkdir -p "$dir" && mount -t tmpfs -o mode=755 empty "$dir"; done
+  chmod 1777 /dev/shm
   mkdir -p /run/{home,logs,systemd/system}
   install -m 755 "$ROOT/tests/clients/systemctl.py" /usr/bin/systemctl
 }

@@ -115,7 +115,7 @@ TOML
   refuses "check that the access keys are correct" "$(guide "Back up the cluster" | sed "s/=$KEY_ID/=WRONG/")"
   host "$(guide "Back up the cluster")"
   refuses "already belongs to a cluster" "$restore"
-  host "optimus secret ls" | { ! grep AWS_; }
+  host "optimus secret ls --project notes --env dev" | { ! grep AWS_; }
   cut_power
   writes=$(count_writes)
 
@@ -140,7 +140,7 @@ TOML
   boot new 192.0.2.12
   host "$restore"
   host "grep -x first $note && pgrep -f '^busybox httpd' && optimus backup run notes/dev/web"
-  host "optimus secret ls" | { ! grep AWS_; }
+  host "optimus secret ls --project notes --env dev" | { ! grep AWS_; }
   cut_power
 
   writes=$(count_writes)
@@ -163,10 +163,11 @@ add_user() {
 }
 
 check_django() {
-  local photo=/var/lib/optimus/agent/volumes/shop/dev/uploads/photo secret ca users=1 name
+  local photo=/var/lib/optimus/agent/volumes/shop/dev/uploads/photo secret ca writes users=1 name
   boot old 192.0.2.10
   host "optimus setup"
-  host "export PIP_NO_INDEX=1 PIP_FIND_LINKS=$WHEELS; $(code_block databases "Create the application" sh); rm -r .venv"
+  host "export PIP_NO_INDEX=1 PIP_FIND_LINKS=$WHEELS; $(code_block databases "Create the application" sh)"
+  rm -r "$WORK/user/shop/.venv"
   { printf 'volumes = ["uploads"]\ndomain = "shop.example.com"\n' && code_block databases "Deploy it" toml; } >"$WORK/user/shop/optimus.toml"
   host "optimus deploy shop && echo 'a photo' >$photo"
   host "$(guide "Back up the cluster")"
@@ -177,15 +178,21 @@ check_django() {
   wait_for_state
   rm -r "$WORK/user/shop"
   cut_power
+  writes=$(count_writes)
 
   boot test 192.0.2.11
-  host "$(guide "Test a restore")" 2>&1 | tee /dev/stderr | grep "verified shop/dev/db"
+  host "$(guide "Test a restore")"
+  [ "$(sql 'select username from auth_user')" = ana ] || fail "the test restore lacks the last row"
+  sql "delete from auth_user; select pg_switch_wal()"
+  host "! pgrep gunicorn"
   cut_power
+  [ "$(count_writes)" = "$writes" ] || fail "the test wrote to the bucket"
 
   # A restored cluster must be able to survive the same loss.
   for name in second third; do
     boot "$name" "192.0.2.2$users"
-    host "$(guide "Restore on a new host")" | tee /dev/stderr | grep -x "  shop.example.com"
+    host "$(guide "Restore on a new host")" | tee "$WORK/summary"
+    grep -qx "  shop.example.com" "$WORK/summary" || fail "the restore did not name the DNS record"
     wait_for "the application" has_users "$users"
     host "grep -x 'a photo' $photo"
     [ "$(host "optimus exec web -- printenv SECRET_KEY")" = "$secret" ] || fail "the secret has changed"

@@ -57,7 +57,7 @@ pub struct Args {
         help_heading = "Restore"
     )]
     pub restore: Option<String>,
-    /// Only restore and verify the data. Nothing is written to the bucket, and no workload starts
+    /// Only restore and verify the data. Nothing is written to the bucket, and no application starts
     #[arg(long, requires = "restore", help_heading = "Restore")]
     pub test: bool,
     /// Confirm that the hosts of the old cluster are off

@@ -11,7 +11,6 @@ use optimus_common::{AllocId, NodeId, Span, Timestamp};
 use optimus_core::deployments::LeaderObservations;
 use optimus_core::reconciler::{self, WorkloadTracker};
 use optimus_core::state::{ApplyResult, Command, Plan, State, VolumeMoveStep};
-use optimus_core::volume_moves;
 use optimus_host::speedup::startup_check_factor;
 use tokio::task::{JoinError, JoinSet};
 
@@ -207,24 +206,9 @@ async fn reconcile_pass(
     }
     let env = &store.env;
     if state.is_restoring_from_bucket() {
-        let moves = volume_moves::decide(&state, env.clock.now(), &mut || env.new_id());
-        // A move ends once its workloads run, which they do only after the whole restore.
-        let is_end = |command: &Command| {
-            matches!(
-                command,
-                Command::MoveVolume {
-                    step: VolumeMoveStep::Succeed { .. },
-                    ..
-                }
-            )
-        };
-        for command in moves
-            .commands
-            .into_iter()
-            .filter(|command| !is_end(command))
-        {
-            store.propose_as_leader(command).await?;
-        }
+        restore_pass(store, &state).await?;
+        // The pause also bounds the retries of a placement that is refused.
+        env.clock.sleep(PAUSE_AFTER_FAILURE).await;
         return Ok(PassOutcome::WakeAt(None));
     }
     let started_at = env.clock.monotonic();
@@ -294,6 +278,34 @@ async fn reconcile_pass(
         env.clock.sleep(took).await;
     }
     Ok(PassOutcome::WakeAt(outcome.wake_at))
+}
+
+/// During a restore from the bucket, only advances volume moves and starts managed databases, which replay their WAL.
+async fn restore_pass(store: &Store, state: &State) -> Result<(), ProposeError> {
+    let env = &store.env;
+    let observations = LeaderObservations::default();
+    let mut new_id = || AllocId(env.new_id());
+    let outcome = reconciler::reconcile_with(state, &observations, env.clock.now(), &mut new_id);
+    for command in outcome.commands {
+        // A move ends once its workloads run, which most do only after the whole restore.
+        if matches!(&command, Command::MoveVolume { step, .. } if !matches!(step, VolumeMoveStep::Succeed { .. }))
+        {
+            store.propose_as_leader(command).await?;
+        }
+    }
+    let mut place = outcome.plan.place;
+    place.retain(|placement| {
+        let release = state.release(&placement.key, placement.release);
+        release.is_some_and(|release| release.spec.database.is_some())
+    });
+    if !place.is_empty() {
+        let plan = Plan {
+            place,
+            ..Plan::default()
+        };
+        store.propose_as_leader(Command::Plan(plan)).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1342,7 +1342,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 15] {
+fn stack_commands() -> [(&'static str, Command); 18] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,

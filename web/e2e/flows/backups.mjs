@@ -1,7 +1,11 @@
 // The schedule editor and the table of backups, against a real server.
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { mkdirSync, writeFileSync } from "node:fs";
+import { homedir } from "node:os";
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 import { noViolations, until } from "../harness.mjs";
 import { save } from "./configure.mjs";
 
@@ -116,4 +120,30 @@ export async function restoreAndDeleteBackup(world, page) {
     await row.waitFor({ state: "detached" });
     assert.deepEqual(ids(), [newer]);
   });
+}
+
+export async function setUpBucket(world, page) {
+  const cache = process.env.OPTIMUS_CACHE ?? join(process.env.XDG_CACHE_HOME ?? join(homedir(), ".cache"), "optimus");
+  const script = fileURLToPath(new URL("../../../agent/backup-engine/tests/engine/s3_server.py", import.meta.url));
+  const server = spawn(join(cache, "tools/bin/python"), [script, "acme", "ID", "SECRET"], { stdio: ["ignore", "pipe", "ignore"] });
+  try {
+    const [port] = await once(server.stdout, "data", { signal: AbortSignal.timeout(120_000) });
+    const dialog = page.getByRole("dialog");
+    const submit = dialog.getByRole("button", { name: "Set up bucket" });
+    await page.goto(`${world.origin}/backups`);
+    await page.getByRole("button", { name: "Set up bucket" }).click();
+    await dialog.locator("[name=to]").fill(`s3://acme/optimus?endpoint=http://127.0.0.1:${Number(port)}`);
+    await dialog.getByLabel("Access key ID").fill("ID");
+    await dialog.getByLabel("Secret access key").fill("wrong");
+    await submit.click();
+    await dialog.getByText("check that the access keys are correct").waitFor();
+    await noViolations(page, "the bucket's form");
+    await dialog.getByLabel("Secret access key").fill("SECRET");
+    await submit.click();
+    const key = await dialog.getByText(/^(\w{4}-){7}\w{4}$/).textContent();
+    assert.match(world.cliGiven(key, "backup", "verify-recovery-key").stderr, /the key matches/);
+    await until("the upload of the state", () => JSON.parse(world.cli("api", "/v1/backups/bucket").stdout).bucket.saved_at);
+  } finally {
+    server.kill();
+  }
 }

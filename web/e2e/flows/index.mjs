@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { open, reportFailure, start } from "../harness.mjs";
 import { alertRuleSilenceAndReceiver } from "./alerts.mjs";
-import { restoreAndDeleteBackup, scheduleBackups } from "./backups.mjs";
+import { restoreAndDeleteBackup, scheduleBackups, setUpBucket } from "./backups.mjs";
 import { addNodeShowsJoinCommand, grantedRoleIsCheckedAndAudited, nodeMapAndQuotaShowReplicas, webhookReceivesTestEvent } from "./cluster.mjs";
 import { editOneService, settingsForms, settingsSurvivePush } from "./configure.mjs";
 import { overrideVeto } from "./council.mjs";
@@ -69,6 +69,8 @@ const FLOWS = [
   stopAndStartStack,
   createAndConnectDatabase,
   newFromFileWithoutBaseDomain,
+  // This comes last, because a bucket changes the backups of every workload.
+  setUpBucket,
 ];
 
 /** The browser logs an error for a preview that races with a new release, for a concurrent write of a secret, and for a deploy that waits for an image. */

@@ -38,9 +38,9 @@ pub struct BucketStatus {
 pub enum BucketPhase {
     /// The cluster owns the bucket and writes to it.
     Active,
-    /// The cluster is being restored from the bucket, and starts no workload yet.
+    /// The cluster is being restored from the bucket, and starts no application yet.
     Restoring,
-    /// The cluster is a test restore. It never writes to the bucket or starts a workload.
+    /// The cluster is a test restore. It never writes to the bucket or starts an application.
     Testing,
     /// Another cluster has taken the bucket over.
     Superseded,

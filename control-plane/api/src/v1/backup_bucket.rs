@@ -52,7 +52,7 @@ pub(crate) async fn set_bucket(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.respond(&ctx, &response)
 }
 
-/// End a restore from the bucket: record this cluster as its owner, and start the workloads.
+/// End a restore from the bucket: record this cluster as its owner, and start the applications.
 #[utoipa::path(post, path = "/v1/backups/bucket:take-over", tag = "backups", operation_id = "take_over_bucket",
     params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn take_over_bucket(mut ctx: Ctx) -> Result<Response, ApiError> {

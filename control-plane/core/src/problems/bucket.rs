@@ -19,12 +19,12 @@ pub(super) fn problem(state: &State) -> Option<Problem> {
         ),
         (BucketMode::Restoring { .. }, _) => (
             codes::BUCKET_NOT_OWNED,
-            format!("the restore from {name} has not finished, so no workload starts"),
+            format!("the restore from {name} has not finished, so no application starts"),
             "run `optimus setup --restore BUCKET` again",
         ),
         (BucketMode::Testing, _) => (
             codes::BUCKET_NOT_OWNED,
-            format!("this cluster is a test restore from {name}, so no workload starts"),
+            format!("this cluster is a test restore from {name}, so no application starts"),
             "optimus teardown --purge",
         ),
         (BucketMode::Active, Some(error)) => (

@@ -196,7 +196,7 @@ impl State {
         }
     }
 
-    /// Returns whether the cluster is a restore from its bucket that must not start anything.
+    /// Returns whether the cluster is a restore from its bucket that must not start applications.
     pub fn is_restoring_from_bucket(&self) -> bool {
         self.bucket.as_ref().is_some_and(|bucket| {
             matches!(

@@ -78,7 +78,7 @@ function setupAction({ bucket, volumes, needs_recovery_key }: BucketOverview): A
 function Status({ bucket }: Pick<BucketOverview, "bucket">) {
   if (!bucket) return "Back up everything to a bucket, so that one command restores the cluster on a new host.";
   if (bucket.phase === "superseded") return "Another cluster has taken over the bucket, so this one makes no backups.";
-  if (bucket.phase !== "active") return "This cluster is a restore that has not taken over the bucket, so no workload starts.";
+  if (bucket.phase !== "active") return "This cluster is a restore that has not taken over the bucket, so no application starts.";
   if (bucket.error) return `The cluster's state cannot be uploaded: ${bucket.error}`;
   if (!bucket.saved_at) return "The cluster's state is being uploaded.";
   return (
@@ -88,7 +88,6 @@ function Status({ bucket }: Pick<BucketOverview, "bucket">) {
   );
 }
 
-/** One banner serves all states, so that the dialog with a new recovery key stays open when the bucket appears. */
 export function BucketBanner() {
   const overview = useGet<BucketOverview>(useMay(["cluster:admin"]) ? PATH : undefined, {}, POLL_MS).data;
   if (!overview) return null;

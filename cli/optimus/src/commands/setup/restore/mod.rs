@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use optimus_api_types::v1::{
-    ActionResponse, BucketCoverage, BucketPhase, Domain, IngressView, Workload,
+    ActionResponse, BucketCoverage, BucketPhase, Domain, IngressView, Workload, WorkloadPhase,
 };
 use optimus_cli::client::Client;
 use optimus_cli::commands::backup::setup::{BUCKET_PATH, overview};
@@ -70,9 +70,16 @@ pub async fn finish(
         not_ready: Vec::new(),
         dns_names: BTreeSet::new(),
     };
-    if report.test {
-        volumes::test_databases(client, terminal).await?;
+    // Services that wait for a lost volume would use up the whole timeout.
+    let timeout = if lost.is_empty() {
+        timeout
     } else {
+        Duration::ZERO
+    };
+    if lost.is_empty() && phase != Some(BucketPhase::Active) {
+        wait_for_databases(client, timeout, terminal).await?;
+    }
+    if !report.test {
         let path = format!("{BUCKET_PATH}:take-over");
         let taken = client
             .post::<ActionResponse>(&path, &json!({}), "cannot take over the bucket")
@@ -81,41 +88,64 @@ pub async fn finish(
             Some(_) => failure,
             None => failure.hint("run this command again; if the credentials cannot write, first replace them with `optimus backup setup`"),
         })?;
-        // Services that wait for a lost volume would use up the whole timeout.
-        let timeout = if lost.is_empty() {
-            timeout
-        } else {
-            Duration::ZERO
-        };
-        report.not_ready = wait_for_services(client, timeout).await?;
+        let is_service = |row: &Workload| row.spec.kind == Kind::Service;
+        report.not_ready = wait_until_ready(client, timeout, is_service).await?.waiting;
         report.dns_names = dns_names(client).await?;
     }
     report.print(terminal)?;
     report.result()
 }
 
-/// Returns the services that have no ready replica after `timeout`.
-async fn wait_for_services(client: &Client, timeout: Duration) -> Result<Vec<String>, Failure> {
+/// Waits until the managed databases have replayed their WAL, and accept connections.
+async fn wait_for_databases(
+    client: &Client,
+    timeout: Duration,
+    terminal: &Terminal,
+) -> Result<(), Failure> {
+    let Readiness { ready, waiting } =
+        wait_until_ready(client, timeout, |row| row.spec.database.is_some()).await?;
+    for name in ready {
+        terminal.note(&format!("database {name} is ready"));
+    }
+    let Some(first) = waiting.first() else {
+        return Ok(());
+    };
+    Err(Failure::new(Exit::TimedOut, "some databases are not ready, so no application has started and the bucket is unchanged")
+        .because(format!("{} may still be replaying WAL; see `optimus logs {first}`", waiting.join(", ")))
+        .hint(format!("run this command again to keep waiting; to continue without a database, first run `optimus stop {first}`")))
+}
+
+/// The names of the workloads that have a ready replica, and of those that lack one.
+struct Readiness {
+    ready: Vec<String>,
+    waiting: Vec<String>,
+}
+
+/// Waits at most `timeout` for the selected workloads that should have a replica.
+async fn wait_until_ready(
+    client: &Client,
+    timeout: Duration,
+    is_selected: fn(&Workload) -> bool,
+) -> Result<Readiness, Failure> {
     let started = Instant::now();
     let mut notice = WaitNotice::start();
     loop {
-        let workloads = client
+        let mut rows = client
             .list::<Workload>("/v1/workloads", &[], "cannot list the workloads")
             .await?
             .items;
-        let is_starting = |row: &&Workload| {
-            row.spec.kind == Kind::Service && row.copies_wanted > 0 && row.copies_ready == 0
+        rows.retain(|row| {
+            is_selected(row) && row.copies_wanted > 0 && row.phase != WorkloadPhase::Stopped
+        });
+        let names = |is_ready: bool| {
+            let matching = rows.iter().filter(|row| (row.copies_ready > 0) == is_ready);
+            Vec::from_iter(matching.map(|row| row.key.to_string()))
         };
-        let starting = Vec::from_iter(
-            workloads
-                .iter()
-                .filter(is_starting)
-                .map(|row| row.key.to_string()),
-        );
-        if starting.is_empty() || started.elapsed() >= timeout {
-            return Ok(starting);
+        let (ready, waiting) = (names(true), names(false));
+        if waiting.is_empty() || started.elapsed() >= timeout {
+            return Ok(Readiness { ready, waiting });
         }
-        notice.report(&format!("waiting for {} to start", starting.join(", ")));
+        notice.report(&format!("waiting for {} to start", waiting.join(", ")));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

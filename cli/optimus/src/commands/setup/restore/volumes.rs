@@ -1,10 +1,7 @@
 //! Restores the volumes of the lost nodes with ordinary moves, so the restore planner selects their backups.
 
-use optimus_api_types::v1::{
-    BackupPhase, BackupRun, BackupRunResponse, BucketCoverage, BucketVolume, DrillBackupRequest,
-    Volume, VolumeMoveRequest, Workload,
-};
-use optimus_cli::client::{Client, target};
+use optimus_api_types::v1::{BucketCoverage, BucketVolume, Volume, VolumeMoveRequest};
+use optimus_cli::client::Client;
 use optimus_cli::commands::backup::setup::overview;
 use optimus_cli::ui::error::{Exit, Failure, escape_control};
 use optimus_cli::ui::format::with_local_times;
@@ -118,55 +115,9 @@ async fn restore_volume(
 
 fn failure(volume: &BucketVolume, node: &str, cause: &str) -> Failure {
     let address = volume.address();
-    Failure::new(Exit::Failed, format!("cannot restore volume {address}, so no workload has started and the bucket is unchanged"))
+    Failure::new(Exit::Failed, format!("cannot restore volume {address}, so no application has started and the bucket is unchanged"))
         .because(escape_control(cause))
         .hint(format!(
             "fix the cause and run this command again; to continue without this volume's data, first run `optimus volume move {address} --to {node} --adopt`"
         ))
-}
-
-/// Starts each managed database in isolation, which replays its WAL. The checks of other workloads are application code.
-pub async fn test_databases(client: &Client, terminal: &Terminal) -> Result<(), Failure> {
-    let volumes = overview(client).await?.volumes;
-    let workloads = client
-        .list::<Workload>("/v1/workloads", &[], "cannot list the workloads")
-        .await?
-        .items;
-    for key in workloads
-        .iter()
-        .filter(|row| row.spec.database.is_some())
-        .map(|row| &row.key)
-    {
-        let in_environment = volumes.iter().filter(|volume| {
-            volume.project == key.project && volume.environment == key.environment
-        });
-        let mut backups = in_environment.filter_map(|volume| volume.backup.as_ref());
-        let Some(backup) = backups.find(|backup| backup.workload == key.workload) else {
-            continue;
-        };
-        let headline = format!("the restore test of {key} failed");
-        let request = DrillBackupRequest {
-            copies_in: backup.secondary_destination.clone(),
-        };
-        let path = target::path(key);
-        let drill = format!("{path}:drill-backup");
-        let mut run = client
-            .post::<BackupRunResponse>(&drill, &request, &headline)
-            .await?
-            .value
-            .run;
-        let path = format!("{path}/backup-runs/{}", run.number);
-        let mut notice = WaitNotice::start();
-        while run.ended_at.is_none() {
-            notice.report(&format!("testing {key}"));
-            tokio::time::sleep(POLL_INTERVAL).await;
-            run = client.get::<BackupRun>(&path, &[], &headline).await?.value;
-        }
-        let message = escape_control(&with_local_times(&run.message));
-        if run.phase != BackupPhase::Succeeded {
-            return Err(Failure::new(Exit::Failed, headline).because(message));
-        }
-        terminal.note(&format!("verified {key}: {message}"));
-    }
-    Ok(())
 }
