@@ -10,7 +10,7 @@ use optimus_common::lease::FENCED_AFTER;
 use optimus_common::{AllocId, NodeId, Span, Timestamp};
 use optimus_core::deployments::LeaderObservations;
 use optimus_core::reconciler::{self, WorkloadTracker};
-use optimus_core::state::{ApplyResult, Command, Plan, State};
+use optimus_core::state::{ApplyResult, Command, Plan, State, VolumeMoveStep};
 use optimus_host::speedup::startup_check_factor;
 use tokio::task::{JoinError, JoinSet};
 
@@ -59,6 +59,7 @@ impl LeaderTask for ReconcileTask {
         coalesce: Duration::ZERO,
     };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
+    const RUNS_DURING_RESTORE: bool = true;
     type Job = PrefetchOutput;
 
     async fn pass(&mut self, store: &Store) -> NextPass {
@@ -204,6 +205,12 @@ async fn reconcile_pass(
         return Ok(PassOutcome::WakeAt(None));
     }
     let env = &store.env;
+    if state.is_restoring_from_bucket() {
+        restore_pass(store, &state).await?;
+        // The pause also bounds the retries of a placement that is refused.
+        env.clock.sleep(PAUSE_AFTER_FAILURE).await;
+        return Ok(PassOutcome::WakeAt(None));
+    }
     let started_at = env.clock.monotonic();
     let first_pass_at = *progress.first_pass_at.get_or_insert(env.clock.now());
     let observations = LeaderObservations {
@@ -271,6 +278,34 @@ async fn reconcile_pass(
         env.clock.sleep(took).await;
     }
     Ok(PassOutcome::WakeAt(outcome.wake_at))
+}
+
+/// During a restore from the bucket, only advances volume moves and starts managed databases, which replay their WAL.
+async fn restore_pass(store: &Store, state: &State) -> Result<(), ProposeError> {
+    let env = &store.env;
+    let observations = LeaderObservations::default();
+    let mut new_id = || AllocId(env.new_id());
+    let outcome = reconciler::reconcile_with(state, &observations, env.clock.now(), &mut new_id);
+    for command in outcome.commands {
+        // A move ends once its workloads run, which most do only after the whole restore.
+        if matches!(&command, Command::MoveVolume { step, .. } if !matches!(step, VolumeMoveStep::Succeed { .. }))
+        {
+            store.propose_as_leader(command).await?;
+        }
+    }
+    let mut place = outcome.plan.place;
+    place.retain(|placement| {
+        let release = state.release(&placement.key, placement.release);
+        release.is_some_and(|release| release.spec.database.is_some())
+    });
+    if !place.is_empty() {
+        let plan = Plan {
+            place,
+            ..Plan::default()
+        };
+        store.propose_as_leader(Command::Plan(plan)).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

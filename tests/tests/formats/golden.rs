@@ -1342,7 +1342,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 15] {
+fn stack_commands() -> [(&'static str, Command); 18] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,
@@ -1425,6 +1425,32 @@ fn stack_commands() -> [(&'static str, Command); 15] {
                 from: Timestamp(1000),
                 to: Timestamp(2000),
             },
+        ),
+        (
+            "bucket_set",
+            Command::Bucket(optimus_core::state::BucketChange::Set {
+                settings: Box::new(optimus_core::state::BucketSettings {
+                    to: "s3://acme/optimus".into(),
+                    owner: optimus_common::RunId(uuid(3)),
+                    sealed_credentials: vec![3; 60],
+                    sealed_identity: vec![4; 60],
+                    key_file: vec![5; 60],
+                }),
+                data_key: vault(),
+                recovery_key: Some(vec![6; 60]),
+                key_created_at: Some(Timestamp(1000)),
+            }),
+        ),
+        (
+            "bucket_report",
+            Command::Bucket(optimus_core::state::BucketChange::Report {
+                since: Timestamp(1000),
+                report: optimus_core::state::BucketReport::Saved(Timestamp(2000)),
+            }),
+        ),
+        (
+            "bucket_activate",
+            Command::Bucket(optimus_core::state::BucketChange::Activate),
         ),
         (
             "attach_repository",

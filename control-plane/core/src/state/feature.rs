@@ -219,6 +219,8 @@ features! {
     UnreachablePrimary = 9;
     /// The WAL has a retention of its own, and its size is recorded.
     WalRetention = 9;
+    /// The cluster has a bucket for its state, its artifacts and all data without another destination.
+    ClusterBucket = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

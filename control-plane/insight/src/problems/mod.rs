@@ -8,6 +8,7 @@
 //! needs new requests before it agrees with the others.
 
 mod backups;
+mod bucket;
 mod certificates;
 mod changes;
 mod cluster;
@@ -169,7 +170,9 @@ impl<'a> Health<'a> {
                 let mut found = cluster::of_control_plane(self);
                 found.extend(backups::no_recovery_key(state));
                 found.extend(dns::problems(state, self.now));
-                found.extend(self.lacks_snapshots.then(unprotected::no_snapshots));
+                found.extend(bucket::problem(state));
+                let is_unprotected = self.lacks_snapshots && state.bucket.is_none();
+                found.extend(is_unprotected.then(unprotected::no_snapshots));
                 Some(found)
             }
             AlertSubject::Node(id) => state.nodes.get(id).map(|node| cluster::of_node(self, node)),
