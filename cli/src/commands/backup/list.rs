@@ -54,7 +54,7 @@ pub(super) async fn list(session: &Session, wide: bool) -> Result<(), Failure> {
         list_wal_destinations(session, &workloads)?;
     }
     for backups in &workloads {
-        if let Some(message) = describe_activity(backups) {
+        for message in describe_activity(backups) {
             let message = with_zoned_times(&escape_control(&message));
             terminal.line(&format!("{}: {message}", backups.key))?;
         }
@@ -133,8 +133,8 @@ fn format_secondary(backups: &WorkloadBackups, paint: Paint) -> Option<String> {
     })
 }
 
-/// Describes an operation that is running or did not succeed, or else the workload's problem.
-fn describe_activity(backups: &WorkloadBackups) -> Option<String> {
+/// Describes an operation that is running or did not succeed, and the workload's problem.
+fn describe_activity(backups: &WorkloadBackups) -> Vec<String> {
     let of_run = backups.last_run.as_ref().and_then(|run| {
         let task = task_label(run.task);
         match run.phase {
@@ -149,12 +149,17 @@ fn describe_activity(backups: &WorkloadBackups) -> Option<String> {
         .iter()
         .find_map(|copies| copies.failed.as_ref());
     let is_empty = (backups.newest.as_ref()).is_some_and(|point| point.bytes == 0);
-    of_run
-        .or_else(|| backups.concern.clone())
+    let problem = (backups.concern.clone())
         .or_else(|| {
             failed_copy.map(|error| format!("a secondary destination lacks backups: {error}"))
         })
-        .or_else(|| is_empty.then(|| "the latest backup contains no data".to_owned()))
+        .or_else(|| is_empty.then(|| "the latest backup contains no data".to_owned()));
+    let is_repeated =
+        (backups.last_run.as_ref().zip(problem.as_ref())).is_some_and(|(run, problem)| {
+            run.phase == BackupPhase::Failed && problem.contains(&run.message)
+        });
+    let of_run = of_run.filter(|_| !is_repeated);
+    of_run.into_iter().chain(problem).collect()
 }
 
 /// Prints the recovery point of each destination of the continuous backups.
