@@ -103,6 +103,7 @@ project = "notes"
 run = ["sh", "-c", "exec busybox httpd -f -p $PORT"]
 port = "auto"
 volumes = ["data"]
+backup.pre = "sh -c 'while [ -e $OPTIMUS_VOLUME_DATA/hang ]; do sleep 1; done'"
 [service.cache]
 run = ["sleep", "infinity"]
 volumes = ["scratch"]
@@ -116,7 +117,11 @@ TOML
   host "$(guide "Back up the cluster")"
   refuses "already belongs to a cluster" "$restore"
   host "optimus secret ls --project notes --env dev" | { ! grep AWS_; }
+  # The state in the bucket has a backup run that will never end.
+  host "touch ${note/%note/hang} && optimus backup run notes/dev/web --no-wait && optimus access users add ben --no-password"
+  wait_for_state
   cut_power
+  rm "$WORK/old/data/agent/volumes/notes/dev/data/hang"
   writes=$(count_writes)
 
   boot test 192.0.2.11

@@ -3,19 +3,23 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
+use std::sync::Arc;
 
 use optimus_api_types::v1::{BucketCredentials, BucketVolume};
 use optimus_backup_engine::recovery;
 use optimus_common::artifact::Digest;
 use optimus_common::env::Env;
-use optimus_common::{RunId, Timestamp};
+use optimus_common::{DeploymentId, RunId, Timestamp};
 use optimus_control_plane::artifacts;
 use optimus_control_plane::identity::root_key::{self, RootKey};
 use optimus_control_plane::identity::seal_offline;
 use optimus_control_plane::leader::backups::BackupKeys;
 use optimus_control_plane::recovery::restore::{self, RAFT_DIR, RestoreError, RestoredState};
 use optimus_control_plane::recovery::{CryptError, DecryptionKey, crypt, export};
-use optimus_core::state::{BucketMode, BucketSettings, ClusterBucket, Command, Proposal};
+use optimus_core::state::{
+    BackupRun, BackupStep, BackupTask, BucketMode, BucketSettings, ClusterBucket, Command,
+    Proposal, State,
+};
 use optimus_host::bundle::compute_digest;
 use optimus_host::files::create_private_dir;
 
@@ -92,16 +96,8 @@ impl Found {
             ..ClusterBucket::clone(&old)
         };
         state.replace_bucket(bucket, true);
-        // This revokes the certificates of the old nodes, and lets their volumes be restored without a wait.
         let nodes = state.nodes.clone();
-        for node in nodes.keys().copied() {
-            let removal = Proposal {
-                at: env.clock.now(),
-                request: None,
-                command: Command::RemoveNode { node },
-            };
-            state.apply(state.index, removal);
-        }
+        remove_old_nodes(state, env);
         Ok(Found {
             files,
             key,
@@ -210,6 +206,41 @@ impl Found {
             sync(data_dir)?;
         }
         fs::remove_dir_all(&staging).map_err(disk(&staging))
+    }
+}
+
+/// Removes all nodes, which revokes their certificates and lets their volumes be restored without a wait. Their backup
+/// runs would never end, and would block the repositories.
+fn remove_old_nodes(state: &mut State, env: &Env) {
+    let mut commands = Vec::new();
+    for (key, mut row) in state.backups.clone() {
+        // A run that has not touched its workload is forgotten, because a failure would cast doubt on its backup.
+        let has_effects =
+            |run: &BackupRun| run.stopped || matches!(run.task, BackupTask::Restore { .. });
+        (Arc::make_mut(&mut row).runs).retain(|run| run.phase.is_final() || has_effects(run));
+        commands.extend(row.live().map(|run| Command::Backup {
+            key: key.clone(),
+            step: BackupStep::End {
+                number: run.number,
+                outcome: Err("its host was lost".into()),
+                start: run.stopped.then(|| DeploymentId(env.new_id())),
+            },
+        }));
+        state.backups.insert(key, row);
+    }
+    commands.extend(
+        state
+            .nodes
+            .keys()
+            .map(|node| Command::RemoveNode { node: *node }),
+    );
+    for command in commands {
+        let proposal = Proposal {
+            at: env.clock.now(),
+            request: None,
+            command,
+        };
+        state.apply(state.index, proposal);
     }
 }
 
