@@ -95,6 +95,11 @@ wait_for_state() {
   wait_for "the upload of the state" host "[[ \$(optimus api /v1/backups/bucket | grep -o '\"saved_at\": *\"[^\"]*' | cut -d'\"' -f4) > $now ]]"
 }
 
+has_no_credentials() {
+  host "optimus secret ls --project notes --env dev" >"$WORK/output"
+  if grep AWS_ "$WORK/output"; then fail "the bucket's credentials became a secret"; fi
+}
+
 check_files() {
   mkdir "$WORK/user/notes"
   cat >"$WORK/user/notes/optimus.toml" <<'TOML'
@@ -116,7 +121,7 @@ TOML
   refuses "check that the access keys are correct" "$(guide "Back up the cluster" | sed "s/=$KEY_ID/=WRONG/")"
   host "$(guide "Back up the cluster")"
   refuses "already belongs to a cluster" "$restore"
-  host "optimus secret ls --project notes --env dev" | { ! grep AWS_; }
+  has_no_credentials
   # The state in the bucket has a backup run that will never end.
   host "touch ${note/%note/hang} && optimus backup run notes/dev/web --no-wait && optimus access users add ben --no-password"
   wait_for_state
@@ -145,7 +150,7 @@ TOML
   boot new 192.0.2.12
   host "$restore"
   host "grep -x first $note && pgrep -f '^busybox httpd' && optimus backup run notes/dev/web"
-  host "optimus secret ls --project notes --env dev" | { ! grep AWS_; }
+  has_no_credentials
   cut_power
 
   writes=$(count_writes)

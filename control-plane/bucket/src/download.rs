@@ -198,14 +198,14 @@ impl Found {
     pub fn write_state(self, data_dir: &Path, address: &str, env: &Env) -> Result<(), BucketError> {
         let staging = data_dir.join(STAGING);
         if staging.exists() {
-            fs::remove_dir_all(&staging).map_err(disk(&staging))?;
+            optimus_host::tree::remove(&staging).map_err(disk(&staging))?;
         }
         restore::write(self.restored, &self.root_key, &staging, address, env)?;
         for name in [root_key::FILE, RAFT_DIR] {
             fs::rename(staging.join(name), data_dir.join(name)).map_err(disk(data_dir))?;
             sync(data_dir)?;
         }
-        fs::remove_dir_all(&staging).map_err(disk(&staging))
+        optimus_host::tree::remove(&staging).map_err(disk(&staging))
     }
 }
 
