@@ -83,11 +83,11 @@ pub use restores::{
 };
 pub(crate) use retention::densest_snapshots;
 use retention::expired_snapshots;
-pub(crate) use retries::retry_due;
+pub use retries::retry_due;
 use schedule::BackupSchedule;
 pub use schedule::next_start;
 pub(crate) use shared_volumes::{other_users, replaces_volumes};
-pub(crate) use verification::describe_missed_rpo;
+pub use verification::describe_missed_rpo;
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{
     DEFAULT_RPO, WalArchiveConfig, has_wal_gap, is_sqlite_elsewhere,

@@ -16,7 +16,7 @@ const RETRY_DELAY: Backoff = Backoff::new(
 
 /// Returns when to repeat a scheduled backup that has failed. Only the schedule or a user may stop a workload, and a
 /// schedule that skips missed backups allows no other times.
-pub(crate) fn retry_due(
+pub fn retry_due(
     state: &State,
     key: &WorkloadKey,
     row: &BackupRow,

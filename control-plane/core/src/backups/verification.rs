@@ -175,7 +175,7 @@ fn last_verification<'a>(
         .find(|record| record.secondary_destination.as_deref() == destination)
 }
 
-pub(crate) fn describe_missed_rpo(state: &State, key: &WorkloadKey, rpo: Span) -> String {
+pub fn describe_missed_rpo(state: &State, key: &WorkloadKey, rpo: Span) -> String {
     // Only the WAL makes the selection depend on the time, and its RPO is reported separately.
     match planner::protection(state, key, Timestamp(0)).point {
         Some(point) => format!("the latest backup is from {}; the RPO is {rpo}", point.at),

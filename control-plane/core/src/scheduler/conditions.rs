@@ -34,7 +34,7 @@ fn has_condition(state: &State, node: &Node, kind: &str) -> bool {
 }
 
 /// Checks that the node does not report a full disk.
-pub(crate) fn check_disk(state: &State, node: &Node) -> Result<(), InfeasibleReason> {
+pub fn check_disk(state: &State, node: &Node) -> Result<(), InfeasibleReason> {
     if has_condition(state, node, "disk_full") {
         Err(InfeasibleReason::DiskFull)
     } else {

@@ -41,7 +41,8 @@ pub use quota::usage;
 pub use score::Score;
 pub use view::{NodeEvaluation, PlacementRequest, SchedulerView};
 
-pub(crate) use conditions::{avoids_node_faults, check_conditions, check_disk, is_node_fault};
+pub use conditions::check_disk;
+pub(crate) use conditions::{avoids_node_faults, check_conditions, is_node_fault};
 pub(crate) use constraint::{affinity_weight, installed_versions};
 pub(crate) use failed_checks::{could_ever_fit, decisive_failure, may_find_toolchains};
 pub use fit::capacity;

@@ -131,12 +131,12 @@ pub fn policy_with_bucket(spec: &WorkloadSpec, to: &str) -> Option<BackupPolicy>
 
 impl State {
     /// Returns the policy that a spec has with the cluster's bucket, if that covers it.
-    pub(crate) fn bucket_policy_for(&self, spec: &WorkloadSpec) -> Option<BackupPolicy> {
+    pub fn bucket_policy_for(&self, spec: &WorkloadSpec) -> Option<BackupPolicy> {
         policy_with_bucket(spec, &self.bucket.as_ref()?.settings.to)
     }
 
     /// Returns the current policy of a workload that the cluster's bucket covers.
-    pub(crate) fn bucket_policy(&self, key: &WorkloadKey) -> Option<&BackupPolicy> {
+    pub fn bucket_policy(&self, key: &WorkloadKey) -> Option<&BackupPolicy> {
         self.indexes.bucket_policies.get(key).map(Arc::as_ref)
     }
 
