@@ -221,13 +221,21 @@ fn follow_quick_start(offsite: &Offsite, cluster: &Sandbox) -> String {
     offsite.sh(cluster, &commands("4. Deploy")).expect(0);
     expect_documented_response(offsite, cluster);
 
-    let backups = "5. Send the backups off the server";
-    let to = code_block(QUICK_START, backups, "toml");
-    let project = project + &to.replace(EXAMPLE_DESTINATION, &offsite.destination());
+    // `whole_cluster` runs this step. This test recovers a project that has its own destination instead.
+    assert_eq!(
+        commands("5. Send the backups off the server").replace("~/", ""),
+        code_block("guides/protect.md", "Back up the cluster", "sh")
+    );
+    let project = format!("{project}backup.to = \"{}\"\n", offsite.destination());
     offsite.write_project(&project);
-    for step in [backups, "6. Change it, and undo the change"] {
-        offsite.sh(cluster, &commands(step)).expect(0);
-    }
+    offsite.store_credentials(cluster);
+    offsite
+        .sh(cluster, "optimus deploy && optimus backup run db")
+        .expect(0);
+    offsite.create_recovery_key(cluster);
+    offsite
+        .sh(cluster, &commands("6. Change it, and undo the change"))
+        .expect(0);
     expect_documented_response(offsite, cluster);
     project
 }
