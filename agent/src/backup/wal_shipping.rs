@@ -83,6 +83,11 @@ impl Backups {
         else {
             return failed(FailureKind::Refused, "not a WAL shipping request");
         };
+        if destinations.is_empty() && handover.is_empty() {
+            // Backups are paused, perhaps because another cluster now writes to the destinations.
+            let mut shippers = self.wal_shippers.lock();
+            shippers.retain(|(workload, _), _| *workload != request.workload);
+        }
         let log = match self.writable_wal_dir(&request.workload, request.wal_destination.as_deref())
         {
             Ok(log) => log,
@@ -406,6 +411,7 @@ impl Backups {
     ) {
         let mut last_request_at = clock.monotonic();
         while !self.wal_complete.is_cancelled()
+            && wanted.has_changed().is_ok()
             && clock.monotonic().saturating_sub(last_request_at) < SHIPPING_TTL
         {
             let (order, destination) = wanted.borrow_and_update().clone();
@@ -414,7 +420,11 @@ impl Backups {
             let ended = loop {
                 tokio::select! {
                     ended = &mut work => break ended,
-                    Ok(()) = wanted.changed(), if !stop.is_cancelled() => {
+                    changed = wanted.changed(), if !stop.is_cancelled() => {
+                        if changed.is_err() {
+                            stop.cancel();
+                            continue;
+                        }
                         last_request_at = clock.monotonic();
                         let (new_request, new_destination) = &*wanted.borrow_and_update();
                         if (new_destination, new_request.limits, &new_request.wal_destination) != (&destination, order.limits, &order.wal_destination) {

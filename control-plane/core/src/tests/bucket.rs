@@ -44,7 +44,9 @@ fn backed_up() -> World {
 
 fn destinations(world: &World) -> Vec<Option<String>> {
     let row = world.row();
-    row.points.iter().map(|point| point.to.clone()).collect()
+    let mut found = Vec::from_iter(row.points.iter().map(|point| point.to.clone()));
+    found.sort();
+    found
 }
 
 #[test]
@@ -110,7 +112,7 @@ fn superseded_cluster_writes_nothing_until_it_gets_another_bucket() {
     assert!(is_read_only_point(
         &world.state,
         &key("db"),
-        &world.row().points[1]
+        world.row().newest_in(Some(BUCKET)).unwrap()
     ));
 
     set_bucket(&mut world, "s3://other");
