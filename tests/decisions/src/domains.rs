@@ -56,13 +56,8 @@ pub(super) fn deploy_all(
     };
     let items = specs.into_iter().map(item).collect();
     let result = refusal(world.apply(Command::Deploy { items }));
-    assert_eq!(
-        State::from_bytes(&world.state.to_bytes())
-            .unwrap()
-            .indexes
-            .claims,
-        world.state.indexes.claims
-    );
+    let reloaded = State::from_bytes(&world.state.to_bytes()).unwrap();
+    assert!(reloaded.has_same_claims(&world.state));
     result
 }
 

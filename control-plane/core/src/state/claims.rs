@@ -11,7 +11,7 @@ use super::{Release, State, Workload};
 
 /// A route or published port, which only one workload can serve.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Claim {
+pub(crate) enum Claim {
     /// The host is split after its first label, so that the hosts which a wildcard matches are adjacent.
     Route {
         parent: String,
@@ -61,7 +61,7 @@ pub enum ClaimRole {
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct ClaimIndex {
+pub(crate) struct ClaimIndex {
     claimants: OrdMap<Claim, OrdSet<WorkloadKey>>,
     /// Workloads without claims have no entry.
     claims: OrdMap<WorkloadKey, BTreeSet<Claim>>,
@@ -97,6 +97,11 @@ impl ClaimIndex {
 }
 
 impl State {
+    /// Returns whether two states have the same index of claims. Tests compare an updated index with a rebuilt one.
+    pub fn has_same_claims(&self, other: &State) -> bool {
+        self.indexes.claims == other.indexes.claims
+    }
+
     /// Returns the releases whose routes and published ports belong to a workload, in the order of their roles.
     pub fn claiming_releases<'s>(
         &'s self,

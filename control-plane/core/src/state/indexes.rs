@@ -18,7 +18,7 @@ use super::{
 };
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Indexes {
+pub(crate) struct Indexes {
     /// Each workload's allocations, ordered by slot and then by age, since IDs sort by creation time.
     pub copies: OrdMap<WorkloadKey, OrdSet<(u32, AllocId)>>,
     pub on_node: OrdMap<NodeId, OrdSet<AllocId>>,

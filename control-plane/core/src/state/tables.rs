@@ -164,7 +164,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub former_volume_nodes: OrdMap<VolumeKey, Arc<std::collections::BTreeSet<NodeId>>>,
     #[serde(skip)]
-    pub indexes: super::indexes::Indexes,
+    pub(crate) indexes: super::indexes::Indexes,
 }
 
 pub(super) fn is_false(value: &bool) -> bool {

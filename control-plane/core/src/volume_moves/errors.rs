@@ -18,7 +18,7 @@ pub(super) enum UnfitTarget {
     #[error("{0} cannot take the data: {1}")]
     Disk(String, InfeasibleReason),
     #[error("{0} cannot run on {1}: {2}")]
-    User(WorkloadKey, String, InfeasibleReason),
+    User(WorkloadKey, String, Box<InfeasibleReason>),
     #[error("the data takes {}, but {node} has {} free", .used.human(), .free.human())]
     Space {
         node: String,

@@ -451,7 +451,11 @@ impl<'a> FailoverCandidate<'a> {
         {
             scheduler::fits_with(target, &allocated, &release.spec, None, now).map_err(
                 |reason| {
-                    UnfitTarget::User(release.key.clone(), target.facts.name.to_string(), reason)
+                    UnfitTarget::User(
+                        release.key.clone(),
+                        target.facts.name.to_string(),
+                        reason.into(),
+                    )
                 },
             )?;
             allocated.add(&[], &[], &release.spec);

@@ -253,7 +253,7 @@ pub(super) fn check_target(
             true => scheduler::check_constraints(target, &release.spec),
             false => scheduler::fits_with(target, allocated, &release.spec, None, now),
         };
-        fits.map_err(|reason| UnfitTarget::User(user.key.clone(), name(), reason))?;
+        fits.map_err(|reason| UnfitTarget::User(user.key.clone(), name(), reason.into()))?;
     }
     let used = |member: &VolumeKey| {
         let mut reported = state
