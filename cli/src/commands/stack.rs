@@ -314,7 +314,7 @@ impl Target {
 }
 
 /// Fails if a node that is down may run a replica of the workloads.
-fn check_reachable(workloads: &[StackWorkload]) -> Result<(), Failure> {
+pub(super) fn check_reachable(workloads: &[StackWorkload]) -> Result<(), Failure> {
     let lost = || {
         workloads
             .iter()

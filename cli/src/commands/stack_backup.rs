@@ -17,7 +17,7 @@ use super::backup::{
     check_replay, parse_point_in_time, preview_restore, wait_for_result, wait_for_run,
     warn_of_incomplete_restore,
 };
-use super::stack::{StackArgs, Target, join};
+use super::stack::{StackArgs, Target, check_reachable, join};
 use crate::client::target::path;
 use crate::flags::{GlobalArgs, WaitArgs};
 use crate::ui::change_report::warn;
@@ -351,6 +351,10 @@ pub(super) async fn restore(
         )
         .hint("deploy it first, and then restore with `--at` and a time before its removal"));
     }
+    // Otherwise the stack would stop, and then wait in vain for those replicas to end.
+    check_reachable(&stack.workloads).map_err(|failure| {
+        failure.context(format!("cannot restore {target}, so nothing was changed"))
+    })?;
     let restores = preview(&target, args.at).await?;
     if restores.is_empty() {
         return Err(Failure::new(

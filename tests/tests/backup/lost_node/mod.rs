@@ -236,6 +236,14 @@ fn status_shows_that_a_restored_database_is_unprotected_until_its_next_backup() 
 fn stop_fails_while_a_replica_may_be_running_on_a_lost_node() {
     let mut cluster = Cluster::with_files();
     let lost = cluster.lose_host();
+    let refused = cluster
+        .run("stack restore shop/prod --yes")
+        .expect(CONFLICT)
+        .stderr;
+    assert!(
+        refused.contains("nothing was changed") && refused.contains("down: old"),
+        "{refused}"
+    );
     for command in ["scale files 0", "stop files"] {
         let failed = cluster.run(command).expect(CONFLICT).stderr;
         assert!(
