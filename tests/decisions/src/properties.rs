@@ -429,7 +429,9 @@ proptest! {
                 let repeated = world.apply(Command::Plan(outcome.plan));
                 let unchanged = matches!(repeated, ApplyResult::Unchanged { .. });
                 prop_assert!(unchanged);
-                prop_assert_eq!(State { index: before.index, ..world.state.clone() }, before);
+                let mut after = world.state.clone();
+                after.index = before.index;
+                prop_assert_eq!(after, before);
             }
         }
     }
