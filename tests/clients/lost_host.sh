@@ -120,6 +120,8 @@ TOML
   host "optimus setup && optimus deploy notes --timeout 3m && echo first >$note"
   refuses "check that the access keys are correct" "$(guide "Back up the cluster" | sed "s/=$KEY_ID/=WRONG/")"
   host "$(guide "Back up the cluster")"
+  # A repetition must keep the saved key.
+  host "$(guide "Back up the cluster")" 2>&1 | grep "recovery key is unchanged"
   refuses "already belongs to a cluster" "$restore"
   has_no_credentials
   # The state in the bucket has a backup run that will never end.

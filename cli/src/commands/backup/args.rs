@@ -32,7 +32,7 @@ pub struct Args {
 pub enum BackupCommand {
     /// Back up the whole cluster to a bucket, from which `optimus setup --restore` brings it back
     #[command(
-        after_help = "The bucket's credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from a prompt. A new recovery key is printed to standard output. An existing one is read from a prompt or from standard input.\n\nExamples:\n  optimus backup setup\n  optimus backup setup 's3://acme/optimus?region=eu-central-1' --yes > key.txt"
+        after_help = "The bucket's credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from a prompt. A new recovery key is printed to standard output. An existing one is read from a prompt or from standard input.\n\nExamples:\n  optimus backup setup\n  optimus backup setup 's3://acme/optimus?region=eu-central-1' --yes >> key.txt"
     )]
     Setup(super::setup::SetupArgs),
     /// Back up a workload's volumes now, or directories on a node that belong to no workload

@@ -87,6 +87,9 @@ pub async fn run(client: &Client, args: &SetupArgs, terminal: &Terminal) -> Resu
             "the response with the new recovery key was lost",
         )
         .hint("replace the key with `optimus backup keys create`"));
+    } else if !terminal.json {
+        // The shell empties the saved key if this command is repeated with `> FILE`.
+        terminal.note("The recovery key is unchanged, and is not printed again. Check your copy with `optimus backup verify-recovery-key`; if it is lost or empty, run `optimus backup keys create`.");
     }
     for warning in &response.warnings {
         warn(terminal, warning);
