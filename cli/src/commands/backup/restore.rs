@@ -1,6 +1,6 @@
 //! `optimus backup restore`: previews, confirms and starts a restore.
 
-use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
+use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest, Stack};
 use optimus_common::WorkloadKey;
 use optimus_common::backup::{RESTORE_WILL_FAIL, WalReplayEnd};
 
@@ -130,6 +130,9 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
         change_report::warn(&terminal, &with_zoned_times(warning));
     }
     if args.dry_run {
+        if replaced.is_some() {
+            change_report::warn(&terminal, &warning);
+        }
         return Ok(());
     }
     confirm_required(&terminal, skip_prompt, &warning)?;
@@ -175,7 +178,25 @@ async fn find_replaced<'a>(
                 .hint("to restore it in place, omit --as and --replace"),
         );
     }
-    Ok(db::has_data(session, target).await?.then_some(target))
+    if !db::has_data(session, target).await? {
+        return Ok(None);
+    }
+    let headline = format!("cannot replace {target}");
+    let url = format!(
+        "/v1/projects/{}/envs/{}/stack",
+        target.project, target.environment
+    );
+    let stack = session
+        .client
+        .get::<Stack>(&url, &[], &headline)
+        .await?
+        .value;
+    if stack.protected {
+        return Err(Failure::new(Exit::Conflict, headline)
+            .because("its environment is protected, and the data would be deleted before anyone has approved the new database")
+            .hint(format!("restore under another name, or first delete it with `optimus db rm {target}`")));
+    }
+    Ok(Some(target))
 }
 
 /// Fails if the `result` of a restore lacks changes that its preview has promised.

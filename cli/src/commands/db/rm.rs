@@ -86,6 +86,16 @@ pub async fn delete_with_data(session: &Session, key: &WorkloadKey) -> Result<()
     let client = &session.client;
     let headline = format!("cannot remove {key}");
     let volume = format!("{key}-data");
+    // A missing permission must end the command before it has removed anything.
+    let dry_run = ["files", "dry_run"].map(|name| (name, "true".to_owned()));
+    let checked = client
+        .delete_query::<RemoveResponse>(&volume_path(&volume)?, &dry_run, &headline)
+        .await;
+    if let Err(failure) = checked
+        && failure.exit == Exit::Denied
+    {
+        return Err(failure);
+    }
     let path = target::path(key);
     found(client.delete::<ActionResponse>(&path, &headline).await)?;
     let started = Instant::now();

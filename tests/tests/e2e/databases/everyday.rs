@@ -46,6 +46,10 @@ fn database_is_restored_copied_and_deleted_and_its_disk_is_explained() {
         &run("db restore shop/dev/db --as db --replace --yes"),
         "its own copy",
     );
+    let planned = run(&format!("{refresh} --replace --dry-run"))
+        .expect(0)
+        .stderr;
+    assert!(planned.contains("permanently delete"), "{planned}");
     run(&format!("{refresh} --at 0s --replace --yes")).expect(0);
     assert_eq!(sql("staging/db", "table notes"), "new");
     run("db rm shop/staging/db --backups --yes").expect(0);
