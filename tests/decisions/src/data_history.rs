@@ -1,7 +1,9 @@
 //! The parts of the planner that the simulation of data does not reach: older clusters, shared volumes, clocks and limits.
 
 use optimus_common::RunId;
-use optimus_core::backups::planner::{Outage, Warning, plan_recovery, plan_stack_restore};
+use optimus_core::backups::planner::{
+    Outage, Warning, plan_recovery, plan_restore, plan_stack_restore,
+};
 
 use super::backup_destinations::{host, name, world_with};
 use super::*;
@@ -104,6 +106,10 @@ fn restore_of_a_shared_volume_abandons_the_backups_of_its_other_users() {
     world.state.backups.insert(key("sidecar"), other);
     restore(&mut world, &a);
     assert_eq!(selected(&world).0, a);
+    let (sidecar, request) = (key("sidecar"), Default::default());
+    let plan = plan_restore(&world.state, &sidecar, &request, world.now).unwrap();
+    assert_eq!(plan.point.snapshot, a);
+    assert!(matches!(plan.warnings[..], [Warning::Skipped { .. }]));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::backups::{
     AmbiguousRestore, Removals, alternatives, incomplete_load_before, last_sound_backup, rescan,
     versions,
 };
-use crate::state::{BackupRow, Lineage, RecoveryPoint, State};
+use crate::state::{BackupRow, History, Lineage, RecoveryPoint, State, VolumeKey};
 
 #[derive(Debug)]
 pub struct RestorePlan<'a> {
@@ -180,6 +180,24 @@ fn select_unnamed<'a>(
         .or(row.points.last())
         .ok_or_else(|| Refusal::NoBackups(key.clone()))?,
     };
+    let at = request.at.unwrap_or(Timestamp::MAX);
+    // The steps of an unfinished stack restore abandon each other's backups, which its repetition still needs.
+    let is_stale = |point: &RecoveryPoint| {
+        state.planned_restore(key, now).is_none()
+            && is_abandoned_by_others(state, key, row, point, at)
+    };
+    let history = row.history();
+    let earlier = || {
+        let usable = row.points.iter().filter(|point| {
+            point.at <= at
+                && row.is_selectable(point)
+                && history.lineage(point, at) == Lineage::Ancestor
+                && !is_stale(point)
+        });
+        usable.max_by_key(|point| (point.at, point.copy_of.is_none()))
+    };
+    let own_newest = newest;
+    let newest = is_stale(newest).then(earlier).flatten().unwrap_or(newest);
     let incomplete = incomplete_restore(state, key, row, newest, request, now);
     let removals = Removals::new(state, key, row, newest, now);
     let selected = match request.at {
@@ -197,7 +215,16 @@ fn select_unnamed<'a>(
     .collect();
     copies.sort_by_key(|point| Condition::of(state, key, row, point));
     let expected = last.filter(|_| request.at.is_none()).map(|point| &**point);
-    let at = request.at.unwrap_or(Timestamp::MAX);
+    let mut warnings = history_warnings(&history, backup, expected, at);
+    if is_stale(backup) {
+        warnings = vec![Warning::Abandoned];
+    } else if is_stale(own_newest) {
+        warnings.push(Warning::Skipped {
+            snapshot: own_newest.original().to_owned(),
+            at: own_newest.at,
+            is_inferred: false,
+        });
+    }
     Ok(RestorePlan {
         point: if copies.is_empty() {
             backup
@@ -205,9 +232,30 @@ fn select_unnamed<'a>(
             copies.remove(0)
         },
         copies,
-        warnings: history_warnings(&row.history(), backup, expected, at),
+        warnings,
         ambiguity: incomplete.or_else(|| selected.err().map(|error| (error, removals.choices()))),
     })
+}
+
+/// Returns whether only the restore of another workload, which shares a volume, has abandoned a backup. A WAL has one writer.
+fn is_abandoned_by_others(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    point: &RecoveryPoint,
+    at: Timestamp,
+) -> bool {
+    let is_abandoned = |name: &optimus_common::Name| {
+        let volume = VolumeKey {
+            project: key.project.clone(),
+            environment: key.environment.clone(),
+            name: name.clone(),
+        };
+        History::of_volume(state, row, &volume).is_abandoned(point, at)
+    };
+    !point.continuous
+        && !row.history().is_abandoned(point, at)
+        && point.volumes.iter().any(is_abandoned)
 }
 
 /// Returns the choices that an incomplete restore leaves for a request without a time, whose newest backup is `point`.

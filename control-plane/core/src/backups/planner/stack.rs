@@ -9,7 +9,7 @@ use optimus_api_types::v1::{RestoreRequest, StackRestorePlan, StackRestoreStep};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 
-use super::{Refusal, describe_removal, plan_restore};
+use super::{Refusal, Warning, describe_removal, plan_restore};
 use crate::backups::Removals;
 use crate::state::{BackupRow, EnvironmentKey, RecoveryPoint, State};
 
@@ -143,10 +143,11 @@ pub fn plan_stack_restore(
         let Some(user) = own.or_else(|| heir(&members, row)) else {
             continue;
         };
-        let point = match plan_restore(state, key, &request, now) {
+        let plan = match plan_restore(state, key, &request, now) {
             Err(Refusal::NoBackupBefore { .. }) => continue,
-            plan => plan?.point,
+            plan => plan?,
         };
+        let (point, is_ancestor) = (plan.point, !plan.warnings.contains(&Warning::Abandoned));
         let Some(step) = step(&members, key, user, point) else {
             continue;
         };
@@ -159,7 +160,12 @@ pub fn plan_stack_restore(
         }
         // A removed workload ranks just below the one that now has its volumes, even if its backup is newer.
         let is_owner = !step.removed && step.paths.is_empty();
-        candidates.push(((user.rank(), is_owner, point.at), user, &**row, step));
+        candidates.push((
+            (is_ancestor, user.rank(), is_owner, point.at),
+            user,
+            &**row,
+            step,
+        ));
     }
     if !removals.is_empty() {
         return Err(Refusal::RemovedVolumes(removals));
