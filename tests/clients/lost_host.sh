@@ -122,6 +122,7 @@ TOML
   host "$(guide "Back up the cluster")"
   # A repetition must keep the saved key.
   host "$(guide "Back up the cluster")" 2>&1 | grep "recovery key is unchanged"
+  refuses "confirmation required" "optimus backup keys create"
   refuses "already belongs to a cluster" "$restore"
   has_no_credentials
   # The state in the bucket has a backup run that will never end.

@@ -12,7 +12,7 @@ use optimus_cli::client::Session;
 use optimus_cli::commands::backup::KEY_PATH;
 use optimus_cli::commands::backup::setup::{BUCKET_PATH, overview};
 use optimus_cli::ui::change_report::warn;
-use optimus_cli::ui::confirm::confirm_if_interactive;
+use optimus_cli::ui::confirm::{confirm_if_interactive, confirm_required};
 use optimus_cli::ui::error::{Exit, Failure};
 use optimus_cli::ui::format::local_time;
 use optimus_cli::ui::output::{Terminal, pluralize};
@@ -29,7 +29,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn create_key(session: &Session, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let warning = "This will replace the cluster's recovery key, if it has one. Keep the old key for existing backups.";
-    confirm_if_interactive(&terminal, yes, warning)?;
+    match overview(&session.client)
+        .await
+        .is_ok_and(|found| found.bucket.is_some())
+    {
+        true => confirm_required(
+            &terminal,
+            yes,
+            "This will replace the recovery key. The saved one will no longer restore the cluster from its bucket.",
+        )?,
+        false => confirm_if_interactive(&terminal, yes, warning)?,
+    }
     let key = recovery::generate();
     let DerivedRecoveryKey { salt, derived } = recovery::derive_with_new_salt(&key);
     let request = RecoveryKeyRequest { salt, derived };
