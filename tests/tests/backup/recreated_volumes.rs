@@ -114,7 +114,8 @@ fn backups_that_other_workloads_took_of_the_volume_count() {
     for options in ["web", "added", "web --at 0s"] {
         assert_eq!(&shop.choices(options)[0], recover);
     }
-    shop.run("stack restore shop/dev --at 0s --yes", 5);
+    // That restore has abandoned the empty backups of the other users, so only its own backup is left.
+    shop.run("stack restore shop/dev --at 0s --yes", 0);
     assert_eq!(shop.read(), "old");
 
     shop.back_up("web", "new");
