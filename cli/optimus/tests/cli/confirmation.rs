@@ -71,6 +71,8 @@ fn a_declined_command_sends_nothing() {
         requests.retain(|request| {
             request.method != "GET" || !request.target.ends_with("/nodes/host-7")
         });
+        // The prompt for a new recovery key depends on whether the cluster has a bucket.
+        requests.retain(|request| request.method != "GET" || !request.target.ends_with("/bucket"));
         assert!(requests.is_empty(), "{command}: {requests:?}");
     }
     assert!(cli.run(&["context"]).expect(0).out.contains("fake"));
