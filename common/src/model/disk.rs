@@ -1,4 +1,4 @@
-//! What uses the disk of a node.
+//! The disk usage of a node, by category.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

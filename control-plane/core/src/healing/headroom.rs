@@ -1,4 +1,4 @@
-//! How far a workload's reservations can grow.
+//! Computes the headroom for a workload's CPU and memory reservations.
 
 use std::collections::BTreeMap;
 

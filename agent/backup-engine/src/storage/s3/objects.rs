@@ -16,7 +16,7 @@ use crate::storage::throttle::Throttle;
 #[derive(Debug)]
 pub struct ObjectStore(S3Storage);
 
-/// What a bucket's configuration reveals. A server may refuse to show it.
+/// The risks in a bucket's configuration. A server may refuse to show that configuration.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct BucketRisks {
     pub is_versioned: bool,
