@@ -98,10 +98,12 @@ pub enum Condition {
     DatabaseNearLimit,
     DnsUpdateFailing,
     DnsDeadNode,
+    BucketFailing,
+    BucketNotOwned,
 }
 
 impl Condition {
-    pub const ALL: [Condition; 24] = {
+    pub const ALL: [Condition; 26] = {
         use Condition::*;
         [
             NodeDown,
@@ -128,6 +130,8 @@ impl Condition {
             DatabaseNearLimit,
             DnsUpdateFailing,
             DnsDeadNode,
+            BucketFailing,
+            BucketNotOwned,
         ]
     };
 
@@ -157,6 +161,8 @@ impl Condition {
             Condition::DatabaseNearLimit => "database_near_limit",
             Condition::DnsUpdateFailing => "dns_update_failing",
             Condition::DnsDeadNode => "dns_dead_node",
+            Condition::BucketFailing => "bucket_failing",
+            Condition::BucketNotOwned => "bucket_not_owned",
         }
     }
 
@@ -169,6 +175,8 @@ impl Condition {
                 | Condition::DeliveryFailing
                 | Condition::DnsUpdateFailing
                 | Condition::DnsDeadNode
+                | Condition::BucketFailing
+                | Condition::BucketNotOwned
         )
     }
 
@@ -327,6 +335,11 @@ impl AlertRuleSpec {
     /// Returns whether servers below cluster version 8, and agents of their releases, cannot decode the rule.
     pub fn needs_version_8(&self) -> bool {
         self.condition >= Some(Condition::DeploymentFailed) || self.search.is_some()
+    }
+
+    /// Returns whether servers below cluster version 9 cannot decode the rule.
+    pub fn needs_version_9(&self) -> bool {
+        self.condition >= Some(Condition::BucketFailing)
     }
 
     /// Returns whether the metric or condition exists for workloads.

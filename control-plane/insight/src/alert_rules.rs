@@ -29,6 +29,20 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
     let rules = [
         (
             AlertScope::NODES,
+            "bucket-failing",
+            when(Condition::BucketFailing),
+            15,
+            Warning,
+        ),
+        (
+            AlertScope::NODES,
+            "bucket-not-owned",
+            when(Condition::BucketNotOwned),
+            0,
+            Critical,
+        ),
+        (
+            AlertScope::NODES,
             "certificate-expiring",
             when(Condition::CertificateExpiring),
             5,
@@ -252,10 +266,12 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
 
 /// Returns the default rules that every server knows. An older leader would resolve the alerts of any other.
 fn default_rules(state: &State) -> impl Iterator<Item = &AlertRule> {
-    let has_all = state.supports(Feature::DeploymentAlerts);
+    let has_version_8 = state.supports(Feature::DeploymentAlerts);
+    let has_version_9 = state.supports(Feature::ClusterBucket);
     DEFAULT_RULES
         .iter()
-        .filter(move |rule| has_all || !rule.spec.needs_version_8())
+        .filter(move |rule| has_version_8 || !rule.spec.needs_version_8())
+        .filter(move |rule| has_version_9 || !rule.spec.needs_version_9())
 }
 
 pub(crate) fn has_default(name: &Name) -> bool {

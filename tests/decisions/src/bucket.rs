@@ -120,3 +120,27 @@ fn superseded_cluster_writes_nothing_until_it_gets_another_bucket() {
     world.apply(Command::Bucket(report));
     assert_eq!(pause(&world.state, &key("db")), None);
 }
+
+#[test]
+fn failed_upload_and_another_owner_raise_alerts() {
+    let (mut world, mut monitor) = super::alerts::running(1);
+    set_bucket(&mut world, BUCKET);
+    let since = world.state.bucket.as_ref().unwrap().since;
+    let saved = BucketReport::Saved(world.now);
+    for (report, seconds, expected) in [
+        (
+            BucketReport::Failed("refused".into()),
+            920,
+            "firing bucket-failing cluster",
+        ),
+        (saved, 120, "resolved bucket-failing cluster"),
+        (
+            BucketReport::Superseded,
+            20,
+            "firing bucket-not-owned cluster",
+        ),
+    ] {
+        world.apply(Command::Bucket(BucketChange::Report { since, report }));
+        assert_eq!(monitor.watch(&mut world, seconds), [expected]);
+    }
+}

@@ -64,6 +64,8 @@ struct Tracker {
     /// The destinations of the last request, and whether the workload was running then.
     targets: Vec<WalTarget>,
     was_running: bool,
+    /// Whether backups were paused at the last request. A pause withdraws the destinations.
+    was_paused: bool,
     /// The node of the last request.
     node: Option<NodeId>,
     /// When the agent last reported.
@@ -152,7 +154,9 @@ impl LeaderTask for WalTask {
                 })
                 .collect();
             let has_new_replicas = tracker.node.is_some() && tracker.replicas != replicas;
+            let is_paused = optimus_core::backups::pause(&state, key).is_some();
             let has_changed = has_new_replicas
+                || (is_paused && !tracker.was_paused)
                 || tracker.targets != targets
                 || (tracker.was_up && !is_up)
                 || tracker.node != Some(log.node)
@@ -161,6 +165,7 @@ impl LeaderTask for WalTask {
                 tracker.next_request = now + shorten(REQUEST_INTERVAL);
                 tracker.targets = targets.clone();
                 tracker.was_running = is_running;
+                tracker.was_paused = is_paused;
                 tracker.was_up = is_up;
                 tracker.node = Some(log.node);
                 tracker.replicas = replicas;

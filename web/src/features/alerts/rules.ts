@@ -27,6 +27,8 @@ export const CONDITIONS: Record<AlertCondition, { label: string; of: "workloads"
   delivery_failing: { label: "Deliveries to a receiver or webhook fail", of: "nodes" },
   dns_update_failing: { label: "Managed DNS records cannot be updated", of: "nodes" },
   dns_dead_node: { label: "A domain points to a node that is down", of: "nodes" },
+  bucket_failing: { label: "The cluster's state does not reach its bucket", of: "nodes" },
+  bucket_not_owned: { label: "Another cluster has taken over the bucket", of: "nodes" },
   certificate_expiring: { label: "Certificate is expiring", of: "both" },
 };
 

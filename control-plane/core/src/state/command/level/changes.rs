@@ -311,6 +311,7 @@ impl Gated for AlertChange {
                     (Feature::ProblemAlerts, spec.needs_version_7()),
                     (Feature::DeploymentAlerts, spec.needs_version_8()),
                     (Feature::LogAlerts, spec.search.is_some()),
+                    (Feature::ClusterBucket, spec.needs_version_9()),
                 ],
             ),
             Self::Evaluated { steps, .. } => {
