@@ -125,6 +125,9 @@ TOML
   refuses "confirmation required" "optimus backup keys create"
   refuses "already belongs to a cluster" "$restore"
   has_no_credentials
+  host "optimus backup" >"$WORK/output" 2>&1
+  grep -F "no (turned off)" "$WORK/output"
+  if grep "next:" "$WORK/output"; then fail "a protected cluster was told to do more"; fi
   # The state in the bucket has a backup run that will never end.
   host "touch ${note/%note/hang} && optimus backup run notes/dev/web --no-wait && optimus access users add ben --no-password"
   wait_for_state
@@ -176,7 +179,7 @@ add_user() {
 }
 
 check_django() {
-  local photo=/var/lib/optimus/agent/volumes/shop/dev/uploads/photo secret ca writes users=1 name
+  local photo=/var/lib/optimus/agent/volumes/shop/dev/uploads/photo secret ca writes users=1 name segment
   boot old 192.0.2.10
   host "optimus setup"
   host "export PIP_NO_INDEX=1 PIP_FIND_LINKS=$WHEELS; $(code_block databases "Create the application" sh)"
@@ -212,8 +215,22 @@ check_django() {
     add_user "$name"
     users=$((users + 1))
     host "export XDG_CONFIG_HOME=/run/ben; echo '$PASSWORD' | optimus login https://$ADDRESS:7600 --user ben --ca $ca"
-    cut_power
+    [ "$name" = third ] || cut_power
   done
+
+  # Another cluster takes over while this host still runs its database.
+  curl --silent --show-error --fail --aws-sigv4 aws:amz:us-east-1:s3 --user "$KEY_ID:$KEY" --request PUT \
+    --header "x-amz-content-sha256: UNSIGNED-PAYLOAD" --header "content-type: application/json" \
+    --data '{"owner":"00000000-0000-4000-8000-000000000000"}' "http://127.0.0.1:$(cat "$WORK/port")/acme/optimus/_cluster/owner.json"
+  wait_for "the alert" host "optimus alerts | grep bucket-not-owned | grep -i firing"
+  writes=$(count_writes)
+  for name in fourth fifth; do
+    sql "update auth_user set first_name = '$name'"
+    segment=$(sql 'select pg_walfile_name(pg_switch_wal())')
+    wait_for "the local archive" host "find /var/lib/optimus/agent/backups -name '$segment*' | grep ."
+  done
+  host "optimus stop shop/dev/db"
+  [ "$(count_writes)" = "$writes" ] || fail "the old cluster shipped WAL to the bucket"
 }
 
 # Runs outside the namespaces, after all their processes have ended.

@@ -61,7 +61,10 @@ fn nothing_runs_and_only_attached_backups_are_selected_until_a_restore() {
     let row = row(&harness);
     assert_eq!(row.newest, 40);
     assert_eq!(
-        row.point_before(harness.world.now).unwrap().snapshot,
+        row.history()
+            .point_before(harness.world.now)
+            .unwrap()
+            .snapshot,
         "old-10"
     );
     assert_eq!(row.current_points().next_back().unwrap().snapshot, "old-10");
@@ -84,7 +87,7 @@ fn assert_awaits_restore(row: &BackupRow, now: Timestamp) {
     assert!(row.awaits_restore());
     assert_eq!(row.newest, 40);
     assert_eq!(row.current_points().next_back().unwrap().snapshot, "old-10");
-    let point = row.point_before(now).unwrap();
+    let point = row.history().point_before(now).unwrap();
     assert_eq!(point.snapshot, "old-10");
     assert_eq!(row.history().lineage(point, now), Lineage::Ancestor);
     assert_eq!(row.describe_removal(point), None);

@@ -247,7 +247,10 @@ fn backup_without_a_database_is_neither_selected_nor_counted() {
     harness.error = optimus_common::backup::NO_DATABASE;
     harness.request(drill);
     harness.fails = false;
-    assert_eq!(harness.row().point_before(harness.world.now), Some(&good));
+    assert_eq!(
+        harness.row().history().point_before(harness.world.now),
+        Some(&good)
+    );
     assert_eq!(harness.row().current_points().count(), 1);
     harness.request(BackupTask::Backup);
     harness.advance_hours(48);
@@ -631,6 +634,7 @@ fn point_in_time_selection_respects_rewinds() {
     let base_hour = |hours: u64| {
         harness
             .row()
+            .history()
             .point_before(began + Span::secs(hours * 3600))
             .map(|point| (point.at.0 - began.0) / HOUR.0)
     };

@@ -110,6 +110,10 @@ fn restore_of_a_shared_volume_abandons_the_backups_of_its_other_users() {
     let plan = plan_restore(&world.state, &sidecar, &request, world.now).unwrap();
     assert_eq!(plan.point.snapshot, a);
     assert!(matches!(plan.warnings[..], [Warning::Skipped { .. }]));
+    let points = &world.state.backups[&sidecar].points;
+    let listed =
+        |point: &Arc<RecoveryPoint>| view::recovery_point(&world.state, &sidecar, point).abandoned;
+    assert_eq!(Vec::from_iter(points.iter().map(listed)), [false, true]);
 }
 
 #[test]
@@ -182,4 +186,22 @@ fn stack_restore_leaves_out_the_volumes_that_nothing_mounts() {
         stack_steps(&["data", "files"], &["data", "old"], &["files", "old"]),
         [r#"removed ["/files"]"#, "db []"]
     );
+}
+
+#[test]
+fn time_before_a_rename_names_the_workload_with_earlier_backups() {
+    let (mut world, _) = backed_up_twice(LEVEL);
+    let at = world.row().points[0].at;
+    world.state.backups.insert(key("old"), world.row());
+    edit_row(&mut world, |row| drop(row.points.remove(0)));
+    let request = optimus_api_types::v1::RestoreRequest {
+        at: Some(at),
+        ..Default::default()
+    };
+    let renamed = key("db");
+    let hint = plan_restore(&world.state, &renamed, &request, world.now)
+        .unwrap_err()
+        .hint()
+        .unwrap();
+    assert!(hint.starts_with("old has earlier backups"), "{hint}");
 }

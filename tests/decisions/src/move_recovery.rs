@@ -107,8 +107,11 @@ fn earlier_backups_leave_the_history_only_if_there_were_files_to_adopt() {
         let mut world = world();
         let before = world.now;
         move_away(&mut world, VolumeSource::Target, message);
-        assert_eq!(world.row().point_before(world.now).is_some(), remains);
-        assert!(world.row().point_before(before).is_some());
+        assert_eq!(
+            world.row().history().point_before(world.now).is_some(),
+            remains
+        );
+        assert!(world.row().history().point_before(before).is_some());
     }
 }
 

@@ -66,7 +66,11 @@ pub(super) fn short_id(id: &str) -> &str {
 
 /// Formats the location of a repository: `host-1`, `host-1:/mnt/backup`, `node:backup-1` or `s3://acme/optimus`.
 pub(super) fn format_destination(node: Option<&str>, to: Option<&str>) -> String {
-    let node = node.unwrap_or_default();
+    // The API has only the ID of a node that was removed.
+    let node = match node.unwrap_or_default() {
+        id if id.parse::<optimus_common::NodeId>().is_ok() => "(removed node)",
+        name => name,
+    };
     match to.map(BackupDestination::parse) {
         None => node.to_owned(),
         Some(Ok(BackupDestination::Directory(path))) => format!("{node}:{path}"),

@@ -1,6 +1,6 @@
 //! `optimus backup ls` and `show`: list the workloads with backups, a workload's backups, or a backup's files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_api_types::v1::{
     BackupFiles, BackupPhase, Page, Protection, ProtectionState, RecoveryPoint, Volume,
@@ -75,11 +75,13 @@ async fn without_backups(session: &Session, listed: &[WorkloadBackups]) -> Vec<W
         .list::<Volume>("/v1/volumes", &query, "cannot list the volumes")
         .await;
     let listed: BTreeSet<&WorkloadKey> = listed.iter().map(|backups| &backups.key).collect();
-    let keys: BTreeSet<WorkloadKey> = (volumes.into_iter().flat_map(|page| page.items))
+    let keys: BTreeMap<WorkloadKey, bool> = (volumes.into_iter().flat_map(|page| page.items))
         .filter(|volume| !volume.workloads.iter().any(|key| listed.contains(key)))
-        .flat_map(|volume| volume.workloads)
+        .flat_map(|volume| {
+            (volume.workloads.into_iter()).map(move |key| (key, volume.backups_turned_off))
+        })
         .collect();
-    let empty = |key| WorkloadBackups {
+    let empty = |(key, is_turned_off)| WorkloadBackups {
         key,
         policy: None,
         next_at: None,
@@ -92,7 +94,10 @@ async fn without_backups(session: &Session, listed: &[WorkloadBackups]) -> Vec<W
         concern: None,
         local_only: false,
         protection: Some(Protection {
-            state: ProtectionState::NoBackup,
+            state: match is_turned_off {
+                true => ProtectionState::TurnedOff,
+                false => ProtectionState::NoBackup,
+            },
             possible_loss: None,
         }),
     };
@@ -235,9 +240,10 @@ pub(super) async fn list_recovery_points(
     let now = now();
     let row = |point: &RecoveryPoint| {
         vec![
-            match point.suspect {
-                true => format!("{} (suspect)", short_id(&point.id)),
-                false => short_id(&point.id).to_owned(),
+            match (point.suspect, point.abandoned) {
+                (true, _) => format!("{} (suspect)", short_id(&point.id)),
+                (_, true) => format!("{} (abandoned)", short_id(&point.id)),
+                _ => short_id(&point.id).to_owned(),
             },
             local_time(point.at),
             format_age(now.since(point.at)),
@@ -275,6 +281,11 @@ pub(super) async fn list_recovery_points(
     )?;
     if page.items.iter().any(|point| point.suspect) {
         terminal.note("a suspect backup was taken while a restore was incomplete, and may have partial or mixed data");
+    }
+    if page.items.iter().any(|point| point.abandoned) {
+        terminal.note(
+            "an abandoned backup has data that a restore has replaced; `--backup` still selects it",
+        );
     }
     Ok(())
 }

@@ -75,6 +75,8 @@ pub enum ProtectionState {
     LocalOnly,
     /// The current data descends from no backup.
     NoBackup,
+    /// There is no backup, because the data belongs to a preview or to a workload with `backup = false`.
+    TurnedOff,
 }
 
 impl ProtectionState {
@@ -87,13 +89,14 @@ impl ProtectionState {
             ProtectionState::NoRecoveryKey => "no recovery key",
             ProtectionState::LocalOnly => "local only",
             ProtectionState::NoBackup => "no backup",
+            ProtectionState::TurnedOff => "turned off",
         }
     }
 
     /// Returns the command with which a user starts to protect the data.
     pub fn next_step(self) -> Option<&'static str> {
         match self {
-            ProtectionState::Protected => None,
+            ProtectionState::Protected | ProtectionState::TurnedOff => None,
             ProtectionState::Suspect | ProtectionState::Unreachable | ProtectionState::Damaged => {
                 Some("optimus status")
             }
@@ -213,6 +216,9 @@ pub struct RecoveryPoint {
     /// Whether the backup was taken while a restore was incomplete, so that it may have partial or mixed data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspect: bool,
+    /// Whether a restore has returned to earlier data. Only a restore that names this backup or its time selects it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub abandoned: bool,
 }
 
 fn is_none(files: &u64) -> bool {

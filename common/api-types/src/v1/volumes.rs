@@ -34,6 +34,9 @@ pub struct Volume {
     /// Whether an earlier move left files on this node, with which the volume may have been created.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outdated_files: bool,
+    /// Whether only previews, or workloads with `backup = false`, use the volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backups_turned_off: bool,
     /// The approximate space used. Unset if no replica uses the volume or its usage has not been reported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<Bytes>,

@@ -66,7 +66,9 @@ pub(super) fn plan(
         .ok_or_else(|| CommandError::NoBackups(source.clone()))?;
     let point = optimus_core::backups::point_of(row, task);
     let origin = point.and_then(|point| drift::other_origin(state, source, point));
-    let mut spec = spec_like(state, source, key, origin)?;
+    let recovery = point.and_then(|point| new_database::recovery_commands(state, source, point));
+    let mut spec = spec_like(state, source, key, origin)
+        .map_err(|error| recovery.into_iter().fold(error, ApiError::hint))?;
     new_database::check_name(state, key).map_err(CommandError::from)?;
     let former = point.and_then(|point| versions::former_server(state, source, point));
     if let Some(server) = origin

@@ -30,10 +30,9 @@ impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> Self {
         let error = match &refusal {
             Refusal::NoBackups(key) => return CommandError::NoBackups(key.clone()).into(),
-            Refusal::NoSuchBackup { .. } => ApiError::not_found(refusal.to_string()),
-            Refusal::NoBackupBefore { key, .. } => ApiError::not_found(refusal.to_string()).hint(
-                format!("choose a later time; `optimus backup ls {key}` lists the backups"),
-            ),
+            Refusal::NoSuchBackup { .. } | Refusal::NoBackupBefore { .. } => {
+                ApiError::not_found(refusal.to_string())
+            }
             Refusal::NotTheBase => ApiError::bad_request(refusal.to_string()),
             _ => ApiError::conflict(refusal.to_string()),
         };
@@ -304,6 +303,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             loses.extend(plan.warnings.iter().map(|warning| warning.describe(&point)));
             if request.backup.is_none()
                 && (backup_row(&state, &key)?.originals())
+                    .filter(|original| !optimus_core::backups::is_lost(&state, original))
                     .any(|original| point.copy_of.as_ref() == Some(&original.snapshot))
             {
                 loses.push(format!("this is a copy in a secondary destination, because the original is unavailable or damaged; run `optimus backup check {key} --read-data` before you rely on new backups"));

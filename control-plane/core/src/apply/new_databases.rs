@@ -4,6 +4,7 @@ use optimus_common::RunId;
 
 use super::*;
 use crate::backups::new_database;
+use crate::state::{Epoch, EpochCause};
 
 impl Applier<'_> {
     /// Queues the restore, unless the database could not be deployed now.
@@ -92,8 +93,15 @@ impl Applier<'_> {
         node: NodeId,
     ) -> Result<(), CommandError> {
         let key = new_database::check_name(self.state, &database.key)?;
+        let volumes = vec![key.name.clone()];
         if let ApplyResult::Refused(refusal) = self.set_volume(Volume { key, node }) {
             return Err(refusal);
+        }
+        // The data continues none of the backups that a deleted database of this name has left.
+        if let Some(row) = self.state.backups.get_mut(&database.key) {
+            let (backup, until) = Default::default();
+            let epoch = Epoch::new(self.at, volumes, EpochCause::Restored { backup, until });
+            Arc::make_mut(row).begin_epoch(epoch);
         }
         Ok(())
     }

@@ -89,7 +89,7 @@ pub(super) fn node_for_destination(
 }
 
 /// Returns whether the node with the point's repository was removed from the cluster, and the repository with it.
-pub(super) fn is_lost(state: &State, point: &RecoveryPoint) -> bool {
+pub fn is_lost(state: &State, point: &RecoveryPoint) -> bool {
     is_lost_repository(state, point.to.as_deref(), point.node)
 }
 
@@ -326,7 +326,15 @@ pub(super) fn restore_node(
                 return Err(NodeError::TargetElsewhere { volume, node });
             }
             None => {
-                return Err(NodeError::NoTarget(volume));
+                return Err(
+                    match super::new_database::recovery_commands(state, key, point) {
+                        Some(commands) => NodeError::DeletedDatabase {
+                            key: key.clone(),
+                            commands,
+                        },
+                        None => NodeError::NoTarget(volume),
+                    },
+                );
             }
         }
     }

@@ -54,7 +54,7 @@ pub use catalog::catalog_imports;
 pub use deletion::{Deletion, PRUNE_GRACE_PERIOD, deletion_warnings};
 use destinations::can_forget_now;
 pub use destinations::{
-    authorize_repository_access, node_for_replay_preview, node_for_repository, node_named,
+    authorize_repository_access, is_lost, node_for_replay_preview, node_for_repository, node_named,
     repository_host,
 };
 pub use failures::destination_of;

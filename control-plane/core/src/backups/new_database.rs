@@ -17,7 +17,7 @@ use super::{BackupDecision, START_TIMEOUT, destinations, point_of};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
     BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, DatabaseError,
-    NewDatabase, State, VolumeKey,
+    NewDatabase, RecoveryPoint, State, VolumeKey,
 };
 use crate::{databases, scheduler};
 
@@ -73,9 +73,39 @@ pub fn removed_data_warning(state: &State, key: &WorkloadKey) -> Option<String> 
     if row.kept_files.iter().any(|(name, _)| *name == volume.name) {
         return None;
     }
-    let option = row.point_before(removed_at)?.restore_option(removed_at);
+    let option = row
+        .history()
+        .point_before(removed_at)?
+        .restore_option(removed_at);
     Some(format!(
         "starts empty, but the deleted database of this name has backups; to restore its data, run `optimus db restore {key} {option}`"
+    ))
+}
+
+/// Returns the commands that bring back a deleted database, whose backups include `point`. They name the time of the
+/// deletion, because the newest backup will then be that of the new, empty database.
+pub fn recovery_commands(
+    state: &State,
+    key: &WorkloadKey,
+    point: &RecoveryPoint,
+) -> Option<String> {
+    let origin = super::drift::origin(state, key, point)
+        .filter(|_| databases::release(state, key).is_none())?;
+    let row = state.backups.get(key)?;
+    let removed_at = *row.removed_volumes.get(&volume_name(&key.workload)?)?;
+    let option = row
+        .history()
+        .point_before(removed_at)?
+        .restore_option(removed_at);
+    let WorkloadKey {
+        project,
+        environment,
+        workload,
+    } = key;
+    Some(format!(
+        "deploy it again, or run `optimus db create {workload} --engine {} --version {} -p {project} -e {environment}`; then \
+         `optimus db restore {key} {option}` restores its data from just before the deletion",
+        origin.engine, origin.server.version
     ))
 }
 

@@ -42,6 +42,8 @@ pub enum NodeError {
     SourceElsewhere(VolumeKey),
     #[error("volume {0} does not exist; create it, or restore with `--to-new-volume`")]
     NoTarget(VolumeKey),
+    #[error("database {key} was deleted; {commands}")]
+    DeletedDatabase { key: WorkloadKey, commands: String },
     #[error(
         "volume {volume} is not on the node that has its backups; run `optimus volume move {volume} --to {node}` first, or restore \
          with `--to-new-volume`"

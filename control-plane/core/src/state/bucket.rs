@@ -93,6 +93,18 @@ pub fn is_exempt_from_backups(spec: &WorkloadSpec) -> bool {
     spec.labels.contains_key(PREVIEW_LABEL) || (spec.backup.is_none() && is_off)
 }
 
+impl State {
+    /// Returns whether a volume is in use, and only by workloads without a policy that are exempt from backups.
+    pub fn is_exempt_volume(&self, volume: &super::VolumeKey) -> bool {
+        let users = self.volume_workloads(volume);
+        let mut specs = users
+            .filter_map(|user| self.target_spec_of(&user.key))
+            .peekable();
+        specs.peek().is_some()
+            && specs.all(|spec| spec.backup.is_none() && is_exempt_from_backups(spec))
+    }
+}
+
 /// Returns the policy that a workload has with the bucket `to`, or `None` if the bucket does not cover it. An existing
 /// policy gets a secondary destination, because a change of the primary one would restart a database.
 pub fn policy_with_bucket(spec: &WorkloadSpec, to: &str) -> Option<BackupPolicy> {

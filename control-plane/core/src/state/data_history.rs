@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use optimus_common::injected_bugs::is_injected;
-use optimus_common::{Name, Timestamp};
+use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::{BackupRow, RecoveryPoint, Rewind, State, VolumeKey, legacy_backups};
@@ -103,15 +103,44 @@ impl<'a> History<'a> {
     pub fn of_volume(state: &State, row: &'a BackupRow, volume: &'a VolumeKey) -> Self {
         let mut history = row.history();
         history.volume = Some(&volume.name);
-        let shared = (state.backups_beside(volume))
-            .flat_map(|(_, other)| other.epochs.iter().flatten())
-            .filter(|epoch| epoch.volumes.contains(&volume.name));
-        for epoch in shared {
-            if !history.epochs.contains(epoch) {
-                insert(history.epochs.to_mut(), epoch.clone());
+        history.with_epochs_of(state.backups_beside(volume), [&volume.name])
+    }
+
+    /// Returns the same for all volumes of a workload. A WAL has one writer, whose own epochs describe it.
+    pub fn of_workload(state: &State, key: &WorkloadKey, row: &'a BackupRow) -> Self {
+        let newest = row.points.last().filter(|point| !point.continuous);
+        let rows = state.backups_in(&key.project, &key.environment);
+        (row.history()).with_epochs_of(rows, newest.into_iter().flat_map(|point| &point.volumes))
+    }
+
+    fn with_epochs_of<'s>(
+        mut self,
+        rows: impl Iterator<Item = (&'s WorkloadKey, &'s Arc<BackupRow>)>,
+        volumes: impl IntoIterator<Item = &'s Name>,
+    ) -> Self {
+        let volumes = Vec::from_iter(volumes);
+        for epoch in rows.flat_map(|(_, other)| other.epochs.iter().flatten()) {
+            let is_shared = epoch.volumes.iter().any(|name| volumes.contains(&name));
+            if is_shared && !self.epochs.contains(epoch) {
+                insert(self.epochs.to_mut(), epoch.clone());
             }
         }
-        history
+        self
+    }
+
+    /// Returns the backups that the current data descends from, and that a restore may select. The oldest comes first.
+    pub fn current_points(&self) -> impl DoubleEndedIterator<Item = &'a Arc<RecoveryPoint>> {
+        (self.row.points.iter())
+            .filter(|point| self.row.is_selectable(point) && self.is_current(point))
+    }
+
+    /// Returns the newest backup that the data at `at` descends from, or else one of a removed volume. An original is
+    /// preferred to its copies.
+    pub fn point_before(&self, at: Timestamp) -> Option<&'a Arc<RecoveryPoint>> {
+        (self.row.points.iter())
+            .filter(|point| point.at <= at && self.row.is_selectable(point))
+            .filter(|point| !self.is_abandoned(point, at))
+            .max_by_key(|point| (point.at, point.copy_of.is_none()))
     }
 
     /// Returns the epochs that lead from a backup to a volume's data at `at`, newest first. `None` if none do.
@@ -209,7 +238,7 @@ impl State {
     pub(crate) fn backups_beside(
         &self,
         volume: &VolumeKey,
-    ) -> impl Iterator<Item = (&optimus_common::WorkloadKey, &Arc<BackupRow>)> {
+    ) -> impl Iterator<Item = (&WorkloadKey, &Arc<BackupRow>)> {
         self.backups_in(&volume.project, &volume.environment)
     }
 
@@ -218,15 +247,13 @@ impl State {
         &self,
         project: &Name,
         environment: &Name,
-    ) -> impl Iterator<Item = (&optimus_common::WorkloadKey, &Arc<BackupRow>)> {
+    ) -> impl Iterator<Item = (&WorkloadKey, &Arc<BackupRow>)> {
         // No valid name sorts before this one.
-        let first = Name::new("a")
-            .ok()
-            .map(|workload| optimus_common::WorkloadKey {
-                project: project.clone(),
-                environment: environment.clone(),
-                workload,
-            });
+        let first = Name::new("a").ok().map(|workload| WorkloadKey {
+            project: project.clone(),
+            environment: environment.clone(),
+            workload,
+        });
         let rows = first
             .into_iter()
             .flat_map(|first| self.backups.range(first..));
@@ -260,22 +287,11 @@ impl BackupRow {
         self.restores().next_back()
     }
 
-    /// Returns the backups that the current data descends from, and that a restore may select. The oldest comes first.
+    /// Like [`History::current_points`], without the restores of other workloads.
     pub fn current_points(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
         let history = self.history();
         (self.points.iter())
             .filter(move |point| self.is_selectable(point) && history.is_current(point))
-    }
-
-    /// Returns the newest backup that the data at `at` descends from, or else one of a removed volume. An original is
-    /// preferred to its copies.
-    pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
-        let history = self.history();
-        (self.points.iter())
-            .filter(|point| {
-                point.at <= at && self.is_selectable(point) && !history.is_abandoned(point, at)
-            })
-            .max_by_key(|point| (point.at, point.copy_of.is_none()))
     }
 
     /// Returns the newest backup in the repository of `newest` that no restore has abandoned, or else `newest`.

@@ -115,6 +115,10 @@ impl BackupRow {
             .iter()
             .filter(|(volume, _)| point.volumes.contains(volume) && !self.is_unrestored(point))
             .max_by_key(|(_, at)| **at)?;
+        // With a restore, the user has already chosen the data of the new volume.
+        if (self.restores()).any(|restore| (at..point.taken_at()).contains(&restore.at)) {
+            return None;
+        }
         let removed = self.last_before_removal(volume, at)?.restore_option(at);
         let current = self.current_points().next_back().map_or_else(
             || "the current data has no backup yet".to_owned(),

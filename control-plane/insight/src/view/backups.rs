@@ -9,8 +9,8 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Reason, Timestamp, WorkloadKey};
 use optimus_core::backups::{self, ReplicationStatus, WalTarget, backup_problem, policy};
 use optimus_core::state::{
-    BackupPhase, BackupRow, BackupRun, DrillRecord, RecoveryPoint, RepositoryUsageRecord, State,
-    Trigger,
+    BackupPhase, BackupRow, BackupRun, DrillRecord, History, RecoveryPoint, RepositoryUsageRecord,
+    State, Trigger,
 };
 
 use super::whole_seconds;
@@ -43,6 +43,7 @@ pub fn recovery_point(
         continuous,
         copy_of,
     } = point;
+    let row = state.backups.get(key);
     api::RecoveryPoint {
         id: snapshot.clone(),
         at: *at,
@@ -58,7 +59,10 @@ pub fn recovery_point(
         continuous: *continuous,
         to: to.clone(),
         copy_of: copy_of.clone(),
-        suspect: (state.backups.get(key)).is_some_and(|row| row.suspect.contains(point.original())),
+        suspect: row.is_some_and(|row| row.suspect.contains(point.original())),
+        abandoned: row.is_some_and(|row| {
+            History::of_workload(state, key, row).is_abandoned(point, Timestamp::MAX)
+        }),
     }
 }
 

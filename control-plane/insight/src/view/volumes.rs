@@ -45,6 +45,7 @@ pub fn volume(state: &State, row: &Volume) -> api::Volume {
         node_up: host.is_some_and(|host| host.up),
         orphan: holders.is_empty() && workloads.is_empty(),
         outdated_files: state.nodes_with_outdated_files(key).contains(node),
+        backups_turned_off: state.is_exempt_volume(key),
         holders,
         workloads,
         last_move: state

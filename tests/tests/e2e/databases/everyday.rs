@@ -52,6 +52,26 @@ fn database_is_restored_copied_and_deleted_and_its_disk_is_explained() {
     assert!(planned.contains("permanently delete"), "{planned}");
     run(&format!("{refresh} --at 0s --replace --yes")).expect(0);
     assert_eq!(sql("staging/db", "table notes"), "new");
+    wait_for("a backup of the refreshed database", || {
+        let listed = run("backup ls shop/staging/db --json").expect(0).json();
+        let mut points = listed["items"].as_array()?.iter();
+        points.any(|point| point["abandoned"] != true).then_some(())
+    });
+    let planned = run("db restore shop/staging/db --at 0s --dry-run")
+        .expect(0)
+        .stderr;
+    assert!(!planned.contains("removed"), "{planned}");
+
+    // Neither a missing permission nor a missing approval may cost the data.
+    run("access users add ana --no-password --role developer").expect(0);
+    let key = run("access keys add laptop --user ana").expect(0).stdout;
+    let mut removal = sandbox.command(&["db", "rm", "shop/staging/db", "--yes"]);
+    let refused =
+        CliOutput::from_output(removal.env("OPTIMUS_TOKEN", key.trim()).output().unwrap());
+    assert_fails(&refused, "permission denied");
+    run("env set shop/staging --protected").expect(0);
+    assert_fails(&run(&format!("{refresh} --replace --yes")), "is protected");
+    assert_eq!(sql("staging/db", "table notes"), "new");
     run("db rm shop/staging/db --backups --yes").expect(0);
     assert!(
         !sandbox
@@ -93,12 +113,28 @@ fn database_is_restored_copied_and_deleted_and_its_disk_is_explained() {
     run("nodes prune --previous-data shop/dev/db --yes").expect(0);
     assert!(!used_by("previous_data"));
 
+    sql("db", "create table notes as select 'last' as note");
     run("db rm db --yes").expect(0);
+    let copy = run("db restore shop/dev/db --at 0s --as other --yes").all();
+    assert!(
+        copy.contains("optimus db create db --engine postgres --version 17"),
+        "{copy}"
+    );
+    let refused = run("db restore shop/dev/db --at 0s --yes").all();
+    let advice = refused
+        .split('`')
+        .find_map(|text| text.strip_prefix("optimus db restore "))
+        .expect(&refused);
     let deployed = deploy(&sandbox, file).expect(0).all();
     assert!(
         deployed.contains("the deleted database of this name has backups"),
         "{deployed}"
     );
+    let (database, time) = advice.split_once(" --at ").unwrap();
+    sandbox
+        .run(&["db", "restore", database, "--at", time, "--yes"])
+        .expect(0);
+    assert_eq!(sql("db", "table notes"), "last");
 }
 
 #[test]

@@ -17,13 +17,13 @@ import { Timeline } from "./timeline";
 const COLUMNS: Column<RecoveryPoint>[] = [
   {
     header: "Created",
-    cell: ({ at, missed, suspect }) => (
+    cell: ({ at, missed, suspect, abandoned }) => (
       <>
         <time dateTime={at} title={absolute(at)} className="font-medium">
           {new Date(at).toLocaleString("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit" })}
         </time>{" "}
         {!!missed && <Tag tone="warn">{count(missed, "file", "files")} skipped</Tag>}{" "}
-        {suspect && <Tag tone="warn">Taken during an incomplete restore</Tag>}
+        {suspect && <Tag tone="warn">Taken during an incomplete restore</Tag>} {abandoned && <Tag>Abandoned by a restore</Tag>}
       </>
     ),
   },

@@ -93,6 +93,9 @@ pub fn volume_protection<'a>(
             backup.point.volumes.is_empty() && backup.point.directories.is_empty()
         }));
     }
+    if backups.is_empty() && state.is_exempt_volume(volume) {
+        return unprotected(ProtectionState::TurnedOff, None);
+    }
     backups.sort_by_key(|backup| backup.point.reported_at);
     assess(state, planned, &backups, outage)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use optimus_api_types::v1::RestoreRequest;
-use optimus_common::{Timestamp, WorkloadKey};
+use optimus_common::{Name, Timestamp, WorkloadKey};
 
 use super::{Condition, Warning, history_warnings};
 use crate::backups::drift::{self, DriftError};
@@ -12,7 +12,7 @@ use crate::backups::{
     AmbiguousRestore, Removals, alternatives, incomplete_load_before, last_sound_backup, rescan,
     versions,
 };
-use crate::state::{BackupRow, History, Lineage, RecoveryPoint, State, VolumeKey};
+use crate::state::{BackupRow, History, Lineage, RecoveryPoint, State};
 
 #[derive(Debug)]
 pub struct RestorePlan<'a> {
@@ -39,6 +39,8 @@ pub enum Refusal {
         key: WorkloadKey,
         at: Timestamp,
         oldest: Option<Timestamp>,
+        /// A workload that has backed up the same volumes by then.
+        other: Option<Name>,
     },
     #[error(
         "with `at`, `backup` must be the database's newest backup before that time, or a copy of it"
@@ -63,6 +65,13 @@ impl Refusal {
         match self {
             Refusal::NoSuchBackup { key, .. } => Some(format!(
                 "`optimus backup ls {key}` lists the backups; a unique ID prefix of six characters is enough"
+            )),
+            Refusal::NoBackupBefore { key, at, other: Some(other), .. } => Some(format!(
+                "{other} has earlier backups of the same volumes; `optimus stack restore {}/{} --at {at}` uses them",
+                key.project, key.environment
+            )),
+            Refusal::NoBackupBefore { key, .. } => Some(format!(
+                "choose a later time; `optimus backup ls {key}` lists the backups"
             )),
             Refusal::Unread(_) => Some(rescan::RETRY_HINT.to_owned()),
             Refusal::RemovedDatabase { choices, .. } => Some(choices.clone()),
@@ -145,7 +154,7 @@ fn select_named<'a>(
     let Some(at) = at else {
         return find_backup(row, key, id);
     };
-    let base_at = row.point_before(at).map(|base| base.at);
+    let base_at = row.history().point_before(at).map(|base| base.at);
     (row.point_by_prefix(id))
         .filter(|point| point.continuous && Some(point.at) == base_at)
         .ok_or(Refusal::NotTheBase)
@@ -162,42 +171,25 @@ fn select_unnamed<'a>(
     if let Some(unread) = unread.find(|unread| unread.is_pending()) {
         return Err(Refusal::Unread(Box::new(unread)));
     }
-    let last = row.points.iter().rfind(|point| row.is_selectable(point));
-    let newest = match request.at {
-        Some(at) => row
-            .point_before(at)
-            .ok_or_else(|| Refusal::NoBackupBefore {
-                key: key.clone(),
-                at,
-                oldest: row.points.first().map(|point| point.at),
-            })?,
-        // The data that attached backups will replace has no history with them.
-        None => (row
-            .current_points()
-            .next_back()
-            .filter(|_| !row.awaits_restore()))
-        .or(last)
-        .or(row.points.last())
-        .ok_or_else(|| Refusal::NoBackups(key.clone()))?,
-    };
-    let at = request.at.unwrap_or(Timestamp::MAX);
     // The steps of an unfinished stack restore abandon each other's backups, which its repetition still needs.
-    let is_stale = |point: &RecoveryPoint| {
-        state.planned_restore(key, now).is_none()
-            && is_abandoned_by_others(state, key, row, point, at)
+    let history = match state.planned_restore(key, now) {
+        Some(_) => row.history(),
+        None => History::of_workload(state, key, row),
     };
-    let history = row.history();
-    let earlier = || {
-        let usable = row.points.iter().filter(|point| {
-            point.at <= at
-                && row.is_selectable(point)
-                && history.lineage(point, at) == Lineage::Ancestor
-                && !is_stale(point)
-        });
-        usable.max_by_key(|point| (point.at, point.copy_of.is_none()))
+    let expected = match request.at {
+        Some(at) => row.history().point_before(at),
+        None => row.points.iter().rfind(|point| row.is_selectable(point)),
     };
-    let own_newest = newest;
-    let newest = is_stale(newest).then(earlier).flatten().unwrap_or(newest);
+    let newest = match request.at {
+        Some(at) => (history.point_before(at).or(expected))
+            .ok_or_else(|| no_backup_before(state, key, row, at))?,
+        // The data that attached backups will replace has no history with them.
+        None => (history.current_points().next_back())
+            .filter(|_| !row.awaits_restore())
+            .or(expected)
+            .or(row.points.last())
+            .ok_or_else(|| Refusal::NoBackups(key.clone()))?,
+    };
     let incomplete = incomplete_restore(state, key, row, newest, request, now);
     let removals = Removals::new(state, key, row, newest, now);
     let selected = match request.at {
@@ -214,17 +206,8 @@ fn select_unnamed<'a>(
     .filter(|point| check_restore(state, row, point, request.at).is_ok())
     .collect();
     copies.sort_by_key(|point| Condition::of(state, key, row, point));
-    let expected = last.filter(|_| request.at.is_none()).map(|point| &**point);
-    let mut warnings = history_warnings(&history, backup, expected, at);
-    if is_stale(backup) {
-        warnings = vec![Warning::Abandoned];
-    } else if is_stale(own_newest) {
-        warnings.push(Warning::Skipped {
-            snapshot: own_newest.original().to_owned(),
-            at: own_newest.at,
-            is_inferred: false,
-        });
-    }
+    let at = request.at.unwrap_or(Timestamp::MAX);
+    let warnings = history_warnings(&history, backup, expected.map(Arc::as_ref), at);
     Ok(RestorePlan {
         point: if copies.is_empty() {
             backup
@@ -237,25 +220,19 @@ fn select_unnamed<'a>(
     })
 }
 
-/// Returns whether only the restore of another workload, which shares a volume, has abandoned a backup. A WAL has one writer.
-fn is_abandoned_by_others(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    point: &RecoveryPoint,
-    at: Timestamp,
-) -> bool {
-    let is_abandoned = |name: &optimus_common::Name| {
-        let volume = VolumeKey {
-            project: key.project.clone(),
-            environment: key.environment.clone(),
-            name: name.clone(),
-        };
-        History::of_volume(state, row, &volume).is_abandoned(point, at)
-    };
-    !point.continuous
-        && !row.history().is_abandoned(point, at)
-        && point.volumes.iter().any(is_abandoned)
+/// Refuses a time before a workload's first backup. A renamed service has left earlier ones under its old name.
+fn no_backup_before(state: &State, key: &WorkloadKey, row: &BackupRow, at: Timestamp) -> Refusal {
+    let volumes = crate::backups::volumes_of(state, key);
+    let has_volume =
+        |point: &Arc<RecoveryPoint>| point.volumes.iter().any(|name| volumes.contains(name));
+    let mut others = state.backups_in(&key.project, &key.environment);
+    let other = others.find(|(_, other)| other.history().point_before(at).is_some_and(has_volume));
+    Refusal::NoBackupBefore {
+        key: key.clone(),
+        at,
+        oldest: row.points.first().map(|point| point.at),
+        other: other.map(|(other, _)| other.workload.clone()),
+    }
 }
 
 /// Returns the choices that an incomplete restore leaves for a request without a time, whose newest backup is `point`.
