@@ -10,6 +10,7 @@ SELF=$ROOT/tests/clients/lost_host.sh
 KEY_ID=AKIDOPTIMUS KEY=wJalrXUtnFEMI/K7MDENG
 PASSWORD='the old password'
 WHEELS=/opt/optimus-test/django
+QUICK_START=getting-started/first-deploy
 
 # Runs as the first process of a host. Its disk is $WORK/NAME, which it keeps when it is switched off.
 run_host() {
@@ -72,12 +73,13 @@ refuses() {
 
 # code_block PAGE HEADING LANGUAGE: prints the first such block below a heading.
 code_block() {
-  sed -n "/^#* $2\$/,\$p" "$ROOT/docs/guides/$1.md" | awk -v start="\`\`\`$3" '!seen && $0 == start { seen = inside = 1; next } /^```/ { inside = 0 } inside'
+  grep -qx "#* $2" "$ROOT/docs/$1.md" || fail "$1.md has no section \"$2\""
+  sed -n "/^#* $2\$/,\$p" "$ROOT/docs/$1.md" | awk -v start="\`\`\`$3" '!seen && $0 == start { seen = inside = 1; next } /^```/ { inside = 0 } inside'
 }
 
 # Prints the commands of a section of the guide, with the test's bucket and credentials.
 guide() {
-  code_block protect "$1" sh | sed "s|s3://acme/optimus|'$BUCKET'|; s|=ID|=$KEY_ID|; s|=SECRET|=$KEY|"
+  code_block guides/protect "$1" sh | sed "s|s3://acme/optimus|'$BUCKET'|; s|=ID|=$KEY_ID|; s|=SECRET|=$KEY|"
 }
 
 start_bucket() {
@@ -92,6 +94,8 @@ count_writes() { grep -cE '(PUT|DELETE|POST) /' "$WORK/requests"; }
 wait_for_state() {
   local now
   now=$(date -u +%FT%T.%3NZ)
+  # The last change may have been uploaded already, so this one causes a later upload.
+  host "optimus access users add marker --no-password"
   wait_for "the upload of the state" host "[[ \$(optimus api /v1/backups/bucket | grep -o '\"saved_at\": *\"[^\"]*' | cut -d'\"' -f4) > $now ]]"
 }
 
@@ -129,7 +133,7 @@ TOML
   grep -F "no (turned off)" "$WORK/output"
   if grep "next:" "$WORK/output"; then fail "a protected cluster was told to do more"; fi
   # The state in the bucket has a backup run that will never end.
-  host "touch ${note/%note/hang} && optimus backup run notes/dev/web --no-wait && optimus access users add ben --no-password"
+  host "touch ${note/%note/hang} && optimus backup run notes/dev/web --no-wait"
   wait_for_state
   cut_power
   rm "$WORK/old/data/agent/volumes/notes/dev/data/hang"
@@ -182,9 +186,9 @@ check_django() {
   local photo=/var/lib/optimus/agent/volumes/shop/dev/uploads/photo secret ca writes users=1 name segment
   boot old 192.0.2.10
   host "optimus setup"
-  host "export PIP_NO_INDEX=1 PIP_FIND_LINKS=$WHEELS; $(code_block databases "Create the application" sh)"
+  host "export PIP_NO_INDEX=1 PIP_FIND_LINKS=$WHEELS; $(code_block "$QUICK_START" "2. Create the application" sh)"
   rm -r "$WORK/user/shop/.venv"
-  { printf 'volumes = ["uploads"]\ndomain = "shop.example.com"\n' && code_block databases "Deploy it" toml; } >"$WORK/user/shop/optimus.toml"
+  code_block "$QUICK_START" "3. Write the project file" toml | sed '/^domain = /a volumes = ["uploads"]' >"$WORK/user/shop/optimus.toml"
   host "optimus deploy shop && echo 'a photo' >$photo"
   host "$(guide "Back up the cluster")"
   secret=$(host "optimus exec web -- printenv SECRET_KEY")
