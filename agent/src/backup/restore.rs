@@ -138,6 +138,8 @@ impl Backups {
             continues_archiving: *in_place && !request.fetch_only,
             is_data_restored: fetched.is_some(),
             expected_end: request.expected_wal.clone(),
+            before: request.before,
+            timeline: request.timeline.clone(),
             unarchived_at: self.last_unarchived_at(&request.workload),
             ..replay
         });

@@ -562,6 +562,8 @@ pub(super) mod tests {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
+            before: None,
+            timeline: None,
             has_moved_away: false,
             expected_wal: None,
             task: BackupOperation::Usage,

@@ -679,6 +679,8 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         fetch_only: false,
         new_database_volume: None,
         must_reach: None,
+        before: None,
+        timeline: None,
         has_moved_away: false,
         expected_wal: None,
         task,

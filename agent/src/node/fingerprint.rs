@@ -147,6 +147,10 @@ fn attributes(
             optimus_common::spec::database::RESTORE_AS_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),
+        (
+            optimus_common::backup::TIMELINE_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
         (protocol::LOG_PULL_ATTRIBUTE.to_owned(), "1".to_owned()),
         (SECRETS_ATTRIBUTE.to_owned(), "1".to_owned()),
         (INLINE_ATTRIBUTE.to_owned(), "1".to_owned()),

@@ -219,6 +219,27 @@ impl Client {
         .await
     }
 
+    /// Like [`Client::get`], for a response that the server may need 90 seconds to compute.
+    pub async fn get_slow<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        headline: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        let timeout = REQUEST_TIMEOUT + Duration::from_secs(60);
+        self.send_json(ApiRequest {
+            method: Method::GET,
+            path,
+            query,
+            body: None,
+            timeout,
+            ndjson: false,
+            raw_body: false,
+            headline,
+        })
+        .await
+    }
+
     /// Like [`Client::get`], but falls back to a stale read if no leader is found within [`CONSISTENT_READ_TIMEOUT`].
     /// The returned client then keeps using stale reads. Only for paths that accept `consistency`.
     pub async fn get_or_stale<T: DeserializeOwned>(

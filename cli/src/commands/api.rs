@@ -207,6 +207,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_backup_progress", Command("backup run")),
     ("back_up", Command("backup run")),
     ("restore", Command("backup restore")),
+    ("get_database_history", Command("db history")),
     ("preview_restore", Command("backup restore")),
     ("check_backups", Command("backup check")),
     ("drill_backup", Command("backup test-restore")),

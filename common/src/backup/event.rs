@@ -208,6 +208,9 @@ pub struct RestoreSummary {
     /// In a preview: why a database cannot be restored in place, because it could not archive its WAL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_archive: Option<String>,
+    /// In a preview: the requested transactions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<Box<super::Timeline>>,
     #[serde(default, skip_serializing_if = "Findings::is_empty")]
     pub findings: Findings,
 }

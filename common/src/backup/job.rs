@@ -428,6 +428,12 @@ pub struct ReplayParams {
     /// The last time at which a SQLite database was known to have changes that could not be archived.
     #[serde(default)]
     pub unarchived_at: Option<Timestamp>,
+    /// Stop just before this transaction. `until` is then the time of its commit.
+    #[serde(default)]
+    pub before: Option<super::TransactionId>,
+    /// In a dry run, list these transactions.
+    #[serde(default)]
+    pub timeline: Option<Box<super::TimelineQuery>>,
 }
 
 impl ReplayParams {
@@ -442,6 +448,8 @@ impl ReplayParams {
             verify_since: None,
             expected_end: None,
             unarchived_at: None,
+            before: None,
+            timeline: None,
         }
     }
 }

@@ -10,9 +10,11 @@ mod finding;
 mod inspect;
 mod job;
 mod request;
+mod timeline;
 
 pub use event::*;
 pub use finding::*;
 pub use inspect::*;
 pub use job::*;
 pub use request::*;
+pub use timeline::*;

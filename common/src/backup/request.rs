@@ -96,6 +96,13 @@ pub struct BackupRequest {
     /// Set if the workload's SQLite databases are on another node, so that a WAL archive of this node is from an earlier stay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_moved_away: bool,
+    /// A replay stops just before this transaction. Only agents with [`TIMELINE_ATTRIBUTE`](super::TIMELINE_ATTRIBUTE) read
+    /// it, or `timeline`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<super::TransactionId>,
+    /// The preview of a replay also lists these transactions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<Box<super::TimelineQuery>>,
     pub task: BackupOperation,
 }
 

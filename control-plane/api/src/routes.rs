@@ -136,6 +136,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::databases => list_databases, View, Normal, PerRow),
             route!(v1::databases => get_database, View, Normal),
             route!(v1::needs => get_database_offers, Deploy, Normal, PerRow),
+            route!(v1::database_history => get_database_history, Backup, LongPoll),
             route!(v1::databases => reveal_url, DatabaseUrl, Normal),
             route!(v1::databases => rotate_password, Secrets, Normal),
             route!(v1::databases => switch_over, Restart, Normal),

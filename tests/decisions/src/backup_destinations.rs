@@ -922,6 +922,7 @@ fn deletion_warns_about_lost_recovery_options() {
         until: None,
         into: None,
         on: None,
+        before: None,
     };
     let run = RunId(world.next_id());
     world.apply(Command::Backup {

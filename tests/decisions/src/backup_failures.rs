@@ -166,6 +166,7 @@ fn partly_loaded_backup_can_be_restored_again_for_a_week() {
         until: None,
         into: None,
         on: None,
+        before: None,
     });
     harness.fails = false;
     back_up_hourly(&mut harness, 6);

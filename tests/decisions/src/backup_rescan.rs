@@ -153,6 +153,7 @@ fn sound_backup_shows_that_a_failed_load_was_repeated() {
         until: None,
         into: None,
         on: None,
+        before: None,
     };
     run.phase = BackupPhase::Failed;
     run.message = optimus_common::backup::PARTLY_LOADED.to_owned();

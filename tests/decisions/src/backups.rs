@@ -629,6 +629,7 @@ fn point_in_time_selection_respects_rewinds() {
         until,
         into: None,
         on: None,
+        before: None,
     });
     assert_eq!(harness.row().restores().count(), 1);
     let base_hour = |hours: u64| {
@@ -667,6 +668,7 @@ fn restore_is_undone_if_workload_does_not_start() {
             until: None,
             into: None,
             on: None,
+            before: None,
         });
         let mut phases = vec![];
         for _ in 0..100 {
@@ -717,6 +719,7 @@ fn crash_looping_workload_fails_restore_check() {
         until: None,
         into: None,
         on: None,
+        before: None,
     });
     let failed = (0..10).any(|_| {
         harness.settle();
@@ -801,6 +804,7 @@ fn slow_starting_database_keeps_restored_data() {
         until: None,
         into: None,
         on: None,
+        before: None,
     });
     for _ in 0..100 {
         harness.world.run(1);
@@ -1073,6 +1077,7 @@ fn workload_that_a_backup_or_restore_has_stopped_follows_its_deploy_afterwards()
                 until: None,
                 into: None,
                 on: None,
+                before: None,
             },
             false => BackupTask::Backup,
         });
@@ -1165,6 +1170,7 @@ fn restore_stops_and_restarts_the_running_users_of_a_shared_volume() {
         until: None,
         into: None,
         on: None,
+        before: None,
     });
     let stopped = |harness: &BackupHarness| {
         ["db", "web", "idle", "halted"]

@@ -35,6 +35,7 @@ fn restore(world: &mut World, snapshot: &str) {
             until: None,
             into: None,
             on: None,
+            before: None,
         },
         trigger: Trigger::Request,
     };

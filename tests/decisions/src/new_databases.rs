@@ -34,6 +34,7 @@ fn restoring() -> (World, Arc<BackupRun>) {
             until: None,
             into: None,
             on: None,
+            before: None,
         },
         database: NewDatabase {
             key: key("old"),

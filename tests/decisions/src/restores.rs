@@ -56,6 +56,7 @@ fn request_restore(world: &mut World, snapshot: String) {
         until: None,
         into: None,
         on: None,
+        before: None,
     };
     request(world, task);
 }

@@ -971,6 +971,14 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "backup_ask_before",
+            backup(BackupStep::Request {
+                id: RunId(uuid(17)),
+                task: restore_before(),
+                trigger: Trigger::Request,
+            }),
+        ),
+        (
             "backup_ask_drill",
             backup(BackupStep::Request {
                 id: RunId(uuid(18)),
@@ -1524,6 +1532,7 @@ fn restore_task() -> BackupTask {
         until: None,
         into: None,
         on: None,
+        before: None,
     }
 }
 
@@ -1537,7 +1546,16 @@ fn restore_until() -> BackupTask {
         until: Some(Timestamp(70_000)),
         into,
         on,
+        before: None,
     }
+}
+
+fn restore_before() -> BackupTask {
+    let mut task = restore_until();
+    if let BackupTask::Restore { before, .. } = &mut task {
+        *before = "00000011170-3000f28".parse().ok();
+    }
+    task
 }
 
 fn drill_task() -> BackupTask {

@@ -96,7 +96,20 @@ export async function createAndConnectDatabase(world, page) {
     await inspect(page, "database-restore");
     await dialog.getByRole("button", { name: "Restore", exact: true }).click();
     await page.getByText("database stock/dev/old is running").waitFor();
+
+    const sql = (name, query) => world.cli("db", "shell", `stock/dev/${name}`, "--", "-qAtc", query).stdout.trim();
+    sql("db", "create table orders as select generate_series(1, 12500) as n");
+    sql("db", "delete from orders where n > 100");
+    await until("the deletion to be archived", () => world.cli("db", "history", "stock/dev/db").stdout.includes("orders"), undefined, 500);
+    await page.reload();
+    await page.getByRole("row", { name: /orders 12,?400 rows deleted.*db shell/ }).waitFor();
+    await inspect(page, "database-history");
+    await button("Restore to just before this").click();
+    await dialog.getByText("will be restored").waitFor();
+    await dialog.getByRole("button", { name: "Restore", exact: true }).click();
+    await page.getByText("database stock/dev/db-restored is running").waitFor();
+    assert.equal(sql("db-restored", "select count(*) from orders"), "12500");
   } finally {
-    for (const name of ["web", "worker", "db", "old"]) world.cli("rm", `stock/dev/${name}`, "--yes");
+    for (const name of ["web", "worker", "db", "old", "db-restored"]) world.cli("rm", `stock/dev/${name}`, "--yes");
   }
 }

@@ -99,7 +99,9 @@ impl Restic {
             .map_err(|failure| name_bad_data(failure, &guard))?,
         };
         if let Some(replay) = &request.replay {
-            restored.replay_end = Some(self.replay(&repository, &snapshot, request, replay)?);
+            let (reached, timeline) = self.replay(&repository, &snapshot, request, replay)?;
+            restored.replay_end = Some(reached);
+            restored.timeline = timeline;
         }
         Ok(restored)
     }

@@ -3,9 +3,11 @@
 use std::io;
 
 use optimus_common::backup::{
-    BackupFailure, CORRUPT_WAL, FailureKind, Finding, ReplayParams, RestoreParams, WalReplayEnd,
+    BackupFailure, CORRUPT_WAL, FailureKind, Finding, ReplayParams, RestoreParams, Timeline,
+    WalReplayEnd,
 };
 use optimus_common::time::Timestamp;
+use optimus_common::wal::FILE_MAX;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
 use rustic_core::{BlobId, IndexedFull, Repository, TreeId};
 
@@ -18,7 +20,8 @@ use crate::wal::extent::BackupExtent;
 use crate::wal::plan::{BaseBackup, ReplayPlan, Segment};
 use crate::wal::preview::preview;
 use crate::wal::records::SegmentHeader;
-use crate::wal::recovery::{self};
+use crate::wal::recovery::{self, Target};
+use crate::wal::timeline::{self, DataFiles};
 use crate::wal::verify::is_damage;
 use crate::wal::{WalArchive, set_recipient};
 
@@ -38,7 +41,7 @@ impl Restic {
         snapshot: &SnapshotFile,
         request: &RestoreParams,
         replay: &ReplayParams,
-    ) -> Result<WalReplayEnd, BackupFailure> {
+    ) -> Result<(WalReplayEnd, Option<Box<Timeline>>), BackupFailure> {
         let failed = |error: io::Error| {
             let (finding, cause) = match is_damage(&error) {
                 true => (Some(Finding::CorruptWal), CORRUPT_WAL),
@@ -81,6 +84,11 @@ impl Restic {
                 .all(|name| restore::find_node(repository, data, name).is_ok()),
             DatabaseKind::Sqlite => false,
         };
+        let target = Target {
+            until,
+            before: replay.before,
+        };
+        let mut timeline = None;
         let reached = match (found, request.dry_run) {
             (DatabaseKind::Postgres(system, data), true) => {
                 let wal_files = match restore::find_node(repository, data, "pg_wal")?.subtree {
@@ -101,8 +109,24 @@ impl Restic {
                 base_backup(repository, &wal_files, backup_time, extent.is_some()).and_then(
                     |(base, segment)| {
                         let plan = ReplayPlan::new(&archive, &key, &files, base, until, backed_up)?;
-                        if awaits_recovery && !plan.has_timeline_after(&files, backup_time) {
+                        if awaits_recovery
+                            && target.before.is_none()
+                            && !plan.has_timeline_after(&files, backup_time)
+                        {
+                            timeline = Some(Box::default());
                             return Ok(WalReplayEnd::default());
+                        }
+                        if let Some(query) = &replay.timeline {
+                            let files = StoredFiles { repository, data };
+                            let (reached, found) = timeline::scan(
+                                (&archive, &key),
+                                &plan,
+                                (base, &files),
+                                query,
+                                until,
+                            )?;
+                            timeline = Some(Box::new(found));
+                            return Ok(reached);
                         }
                         let last_segment = || {
                             let mut content = Vec::new();
@@ -111,7 +135,7 @@ impl Restic {
                                 .map_err(io::Error::other)?;
                             Ok(content)
                         };
-                        preview(&archive, &key, plan, base, last_segment, until)
+                        preview(&archive, &key, plan, base, last_segment, target)
                     },
                 )
             }
@@ -120,7 +144,7 @@ impl Restic {
                 &archive,
                 &key,
                 backup_time,
-                until,
+                target,
                 awaits_recovery,
             ),
             (DatabaseKind::Sqlite, true) => sqlite::recovery::preview(&archive, backup_time, until),
@@ -144,7 +168,52 @@ impl Restic {
         if replay.continues_archiving && !request.dry_run {
             set_recipient(&replay.wal, &key.recipient()).map_err(failed)?;
         }
-        Ok(reached)
+        Ok((reached, timeline))
+    }
+}
+
+/// PostgreSQL's data directory in a snapshot.
+struct StoredFiles<'a, S> {
+    repository: &'a Repository<S>,
+    data: TreeId,
+}
+
+impl<S: IndexedFull> StoredFiles<'_, S> {
+    fn find(&self, path: &str) -> io::Result<Option<Node>> {
+        match restore::find_node(self.repository, self.data, path) {
+            Err(failure) if failure.kind == FailureKind::Damaged => {
+                Err(io::Error::other(failure.message))
+            }
+            found => Ok(found.ok()),
+        }
+    }
+}
+
+impl<S: IndexedFull> DataFiles for StoredFiles<'_, S> {
+    fn list(&self, path: &str) -> io::Result<Vec<String>> {
+        let Some(tree) = self.find(path)?.and_then(|node| node.subtree) else {
+            return Ok(vec![]);
+        };
+        let nodes = restore::children(self.repository, &tree)
+            .map_err(|failure| io::Error::other(failure.message))?;
+        Ok(Vec::from_iter(
+            nodes
+                .iter()
+                .map(|node| node.name().to_string_lossy().into_owned()),
+        ))
+    }
+
+    fn read(&self, path: &str) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        if let Some(file) = self
+            .find(path)?
+            .filter(|node| node.is_file() && node.meta.size <= FILE_MAX)
+        {
+            self.repository
+                .dump(&file, &mut content)
+                .map_err(io::Error::other)?;
+        }
+        Ok(content)
     }
 }
 

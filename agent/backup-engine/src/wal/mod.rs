@@ -13,6 +13,7 @@ pub(crate) mod handover;
 mod history;
 mod instance;
 pub(crate) mod online;
+mod payload;
 pub(crate) mod plan;
 pub(crate) mod preview;
 pub mod push;
@@ -20,7 +21,9 @@ pub mod records;
 pub mod recovery;
 mod recovery_files;
 mod recovery_settings;
+mod segments;
 mod stop_point;
+pub(crate) mod timeline;
 mod unstarted;
 pub(crate) mod verify;
 

@@ -6,29 +6,25 @@
 
 use optimus_common::time::Timestamp;
 
+use super::payload::{
+    GLOBAL_TABLESPACE, MAGIC_15, RECORD_HEADER_LEN, RM_HEAP, RM_XACT, RM_XLOG, RawRecord, bytes_at,
+};
+
 /// PostgreSQL's default WAL page size.
 pub const PAGE_SIZE: usize = 8192;
 const PAGE_HEADER_LEN: usize = 24;
 /// Header length of a segment's first page.
 pub const SEGMENT_HEADER_LEN: usize = 40;
-const RECORD_HEADER_LEN: usize = 24;
 /// Offset of the checksum in a record's header.
 const CHECKSUM_OFFSET: usize = 20;
-/// Bytes kept of each record. That is enough for a change of one catalog row, with an image of its page.
-const RECORD_PREFIX_LEN: usize = 2 * PAGE_SIZE;
-/// The page magic of PostgreSQL 15, which renumbered some flags. Each release has a higher one.
-const MAGIC_15: u16 = 0xD110;
+/// Bytes kept of each record. That is enough for a commit with a million savepoints.
+const RECORD_PREFIX_LEN: usize = 16 << 20;
 /// Page flags: the page continues a record, or is the first of its segment.
 const FLAG_CONTINUATION: u16 = 1;
 const FLAG_LONG_HEADER: u16 = 2;
 /// IDs of resource managers (`access/rmgrlist.h`).
-const RM_XLOG: u8 = 0;
-const RM_XACT: u8 = 1;
 const RM_DATABASE: u8 = 4;
 const RM_TABLESPACE: u8 = 5;
-const RM_HEAP: u8 = 10;
-/// The tablespace of the catalogs that all databases share.
-const GLOBAL_TABLESPACE: u32 = 1664;
 /// PostgreSQL's epoch, 2000-01-01, in Unix microseconds.
 const EPOCH_US: i64 = 946_684_800_000_000;
 
@@ -43,6 +39,11 @@ impl WalTime {
                 .unwrap_or(i64::MAX)
                 .saturating_mul(1000),
         )
+    }
+    /// Converts a time as PostgreSQL stores it.
+    pub(super) fn read(bytes: &[u8], offset: usize) -> Option<Self> {
+        let since = i64::from_le_bytes(bytes_at(bytes, offset)?);
+        since.checked_add(EPOCH_US).map(WalTime)
     }
     pub fn timestamp(self) -> Timestamp {
         Timestamp(u64::try_from(self.0 / 1000).unwrap_or(0))
@@ -60,10 +61,6 @@ pub struct SegmentHeader {
     /// Segment size in bytes.
     pub size: u32,
     pub page_size: u32,
-}
-
-fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
-    bytes.get(offset..offset.checked_add(N)?)?.try_into().ok()
 }
 
 impl SegmentHeader {
@@ -166,10 +163,29 @@ impl RecordReader {
     /// Parses one page and calls `on_record` for each record completed in it. Returns false if the segment has no more
     /// records.
     pub fn parse_page(&mut self, page: &[u8], on_record: &mut dyn FnMut(Record)) -> bool {
+        self.parse_raw(page, &mut |record| {
+            on_record(Record {
+                start: record.start,
+                xid: record.xid,
+                kind: classify(record).unwrap_or(RecordKind::Other),
+            });
+        })
+    }
+
+    /// Like [`Self::parse_page`], but passes on the bytes of each record.
+    pub(super) fn parse_raw(
+        &mut self,
+        page: &[u8],
+        on_record: &mut dyn FnMut(RawRecord<'_>),
+    ) -> bool {
         self.try_parse_page(page, on_record).is_some()
     }
 
-    fn try_parse_page(&mut self, page: &[u8], on_record: &mut dyn FnMut(Record)) -> Option<()> {
+    fn try_parse_page(
+        &mut self,
+        page: &[u8],
+        on_record: &mut dyn FnMut(RawRecord<'_>),
+    ) -> Option<()> {
         let magic = u16::from_le_bytes(bytes_at(page, 0)?);
         let flags = u16::from_le_bytes(bytes_at(page, 2)?);
         let rest = u32::from_le_bytes(bytes_at(page, 16)?) as usize;
@@ -235,7 +251,7 @@ impl RecordReader {
     }
 
     /// Returns the current record, unless it is invalid.
-    fn finish_record(&mut self, magic: u16) -> Option<Record> {
+    fn finish_record(&mut self, magic: u16) -> Option<RawRecord<'_>> {
         let record = self.prefix.as_slice();
         let checksum = crc32c::crc32c_append(self.checksum, record.get(..CHECKSUM_OFFSET)?);
         if checksum != u32::from_le_bytes(bytes_at(record, CHECKSUM_OFFSET)?) {
@@ -247,33 +263,27 @@ impl RecordReader {
             return None;
         }
         self.previous = Some(self.start);
-        Some(Record {
-            start: self.start,
-            xid: u32::from_le_bytes(bytes_at(record, 4)?),
-            kind: classify(record, magic).unwrap_or(RecordKind::Other),
-        })
+        RawRecord::new(self.start, magic, record)
     }
 }
 
-fn classify(record: &[u8], magic: u16) -> Option<RecordKind> {
-    let info = *record.get(16)?;
-    let database_drop = if magic >= MAGIC_15 { 0x20 } else { 0x10 };
+fn classify(record: RawRecord<'_>) -> Option<RecordKind> {
+    let database_drop = if record.magic >= MAGIC_15 { 0x20 } else { 0x10 };
     let transaction_end = |time_offset: usize, is_commit: bool| {
-        let data = Payload::read(record, magic)?.data;
-        let since = i64::from_le_bytes(bytes_at(data, time_offset)?);
-        let time = WalTime(since.checked_add(EPOCH_US)?);
+        let time = WalTime::read(record.payload()?.data, time_offset)?;
         Some(RecordKind::TransactionEnd { time, is_commit })
     };
     let shared_row = |item_offset: usize| {
-        let payload = Payload::read(record, magic)?;
-        let (relation, block) = payload.shared_block?;
+        let page = record
+            .first_page()
+            .filter(|page| page.tablespace == GLOBAL_TABLESPACE)?;
         Some(TupleId {
-            relation,
-            block,
-            offset: u16::from_le_bytes(bytes_at(payload.data, item_offset)?),
+            relation: page.file.number,
+            block: page.block,
+            offset: u16::from_le_bytes(bytes_at(record.payload()?.data, item_offset)?),
         })
     };
-    match (*record.get(17)?, info & 0xF0) {
+    match (record.manager, record.info) {
         // A shutdown checkpoint, and the end of a recovery.
         (RM_XLOG, 0x00 | 0x90) => Some(RecordKind::Restart),
         (RM_XLOG, 0x60) => Some(RecordKind::LimitsChange),
@@ -288,7 +298,7 @@ fn classify(record: &[u8], magic: u16) -> Option<RecordKind> {
         (RM_DATABASE, kind) if kind == database_drop => Some(RecordKind::DirectoryRemoval),
         (RM_TABLESPACE, 0x00) => {
             // The path follows the tablespace's ID.
-            let path = Payload::read(record, magic)?.data.get(4..)?;
+            let path = record.payload()?.data.get(4..)?;
             Some(RecordKind::TablespaceCreation(path.to_vec()))
         }
         (RM_TABLESPACE, 0x10) => Some(RecordKind::DirectoryRemoval),
@@ -296,56 +306,6 @@ fn classify(record: &[u8], magic: u16) -> Option<RecordKind> {
         (RM_HEAP, 0x10) => shared_row(4).map(RecordKind::SharedRowDelete),
         _ => None,
     }
-}
-
-/// The contents of a record that refers to at most one block.
-struct Payload<'a> {
-    /// The relation and the number of that block, if it belongs to a shared catalog.
-    shared_block: Option<(u32, u32)>,
-    /// The start of the record's main data.
-    data: &'a [u8],
-}
-
-impl<'a> Payload<'a> {
-    fn read(record: &'a [u8], magic: u16) -> Option<Self> {
-        let number = |offset: usize| bytes_at(record, offset).map(u32::from_le_bytes);
-        let mut offset = RECORD_HEADER_LEN;
-        let mut shared_block = None;
-        // Each header starts with its ID. The last one gives the length of the main data, which ends the record.
-        let length = loop {
-            offset += match *record.get(offset)? {
-                255 => break u32::from(*record.get(offset + 1)?),
-                254 => break number(offset + 1)?,
-                253 => 3, // replication origin
-                252 => 5, // top-level transaction ID
-                0 => {
-                    let length = block_header_len(record.get(offset..)?, magic)?;
-                    // The header ends with the tablespace, the database, the relation and the block.
-                    let end = offset + length;
-                    if number(end - 16)? == GLOBAL_TABLESPACE {
-                        shared_block = number(end - 8).zip(number(end - 4));
-                    }
-                    length
-                }
-                _ => return None,
-            };
-        };
-        let data = record.get(number(0)?.checked_sub(length)? as usize..)?;
-        Some(Payload { shared_block, data })
-    }
-}
-
-/// Returns the length of a record's first block header.
-fn block_header_len(header: &[u8], magic: u16) -> Option<usize> {
-    const HAS_IMAGE: u8 = 0x10;
-    const HAS_HOLE: u8 = 0x01;
-    let compressed = if magic >= MAGIC_15 { 0x1C } else { 0x02 };
-    if *header.get(1)? & HAS_IMAGE == 0 {
-        return Some(20);
-    }
-    let image = *header.get(8)?;
-    let has_hole_length = image & HAS_HOLE != 0 && image & compressed != 0;
-    Some(if has_hole_length { 27 } else { 25 })
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use super::records::{PAGE_SIZE, page_position};
 use super::recovery_files::RecoveryFiles;
 use super::recovery_settings::{self, NO_HOT_STANDBY, RESTORE_DIR};
 use super::stop_point::Scan;
+pub use super::stop_point::Target;
 use super::{ArchivedFile, WalArchive, WalKey};
 use crate::source::SourceRoot;
 
@@ -81,7 +82,7 @@ fn scan_backup(scan: &mut Scan, data: &Path, base: BaseBackup) -> io::Result<()>
     Ok(())
 }
 
-/// Prepares the data restored below `target` to recover up to `until` on its next start. `from` is the time of the
+/// Prepares the data restored below `target` to recover up to `stop` on its next start. `from` is the time of the
 /// backup. A repeated call plans the recovery anew.
 ///
 /// With `awaits_recovery`, the backup is of data that was restored or adopted and had not started since. Its timeline in
@@ -94,9 +95,10 @@ pub fn prepare(
     archive: &WalArchive,
     key: &WalKey,
     from: Timestamp,
-    until: Timestamp,
+    stop: impl Into<Target>,
     awaits_recovery: bool,
 ) -> io::Result<WalReplayEnd> {
+    let stop = stop.into();
     let data = match <[PathBuf; 1]>::try_from(find_data_dirs(target, 0)?) {
         Ok([data]) => data,
         Err(found) => {
@@ -117,19 +119,19 @@ pub fn prepare(
         segment_size: size,
         is_online: BackupExtent::read(|name| read_file(&root, Path::new(name)).ok()).is_some(),
     };
-    let plan = ReplayPlan::new(archive, key, &files, base, until, |name| {
+    let plan = ReplayPlan::new(archive, key, &files, base, stop.until, |name| {
         read_file(&root, &Path::new("pg_wal").join(name)).ok()
     })?;
 
     let recovery = RecoveryFiles::open(&data)?;
     // The lock file names the process that was backed up. If that still runs, the restored server would not start.
     recovery.remove(LOCK)?;
-    if awaits_recovery && !plan.has_timeline_after(&files, from) {
+    if awaits_recovery && stop.before.is_none() && !plan.has_timeline_after(&files, from) {
         return super::fork::fork(&data, &files).map(|()| WalReplayEnd::default());
     }
     recovery.reset()?;
     let create = |name: &str| recovery.create(&format!("{RESTORE_DIR}/{name}"));
-    let mut scan = Scan::new(from, until, plan.timeline_start);
+    let mut scan = Scan::new(from, stop, plan.timeline_start);
     scan_backup(&mut scan, &data, base)?;
     let mut segments = 0;
     for (name, text) in &plan.histories {
@@ -154,6 +156,7 @@ pub fn prepare(
         scan.read_segment(&name, &mut file, &mut io::sink())?;
         segments += 1;
     }
+    scan.check_target()?;
     let stop = scan.finish(plan.missing);
     recovery.mark_archived(&files)?;
     let mut settings = recovery_settings::render(plan.timeline, stop.position);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
-use optimus_common::backup::WalReplayEnd;
+use optimus_common::backup::{TransactionId, WalReplayEnd};
 use optimus_common::time::Timestamp;
 
 use super::records::{PAGE_SIZE, Record, RecordKind, RecordReader, TupleId, WalTime};
@@ -17,6 +17,23 @@ use super::records::{PAGE_SIZE, Record, RecordKind, RecordReader, TupleId, WalTi
 const MARK_DISTANCE_MAX: u64 = 64 << 20;
 /// Maximum number of tracked drops, of marks and of tablespaces. The workload controls the WAL.
 const EFFECTS_MAX: usize = 1024;
+
+/// Where a recovery is requested to stop.
+#[derive(Debug, Clone, Copy)]
+pub struct Target {
+    pub until: Timestamp,
+    /// If set, the recovery includes exactly the commits before this one. Their times need not be in order.
+    pub before: Option<TransactionId>,
+}
+
+impl From<Timestamp> for Target {
+    fn from(until: Timestamp) -> Self {
+        Target {
+            until,
+            before: None,
+        }
+    }
+}
 
 /// The contents of a recovery that stops at one position.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +70,9 @@ pub(super) struct StopPoint {
 pub(super) struct Scan {
     from: WalTime,
     until: WalTime,
+    before: Option<TransactionId>,
+    /// The transaction at which the scan stopped, if it committed.
+    first_excluded: Option<TransactionId>,
     /// The position at which the target timeline begins.
     timeline_start: u64,
     reader: RecordReader,
@@ -77,10 +97,12 @@ pub(super) struct Scan {
 
 impl Scan {
     /// `from` is the time of the backup.
-    pub fn new(from: Timestamp, until: Timestamp, timeline_start: u64) -> Self {
+    pub fn new(from: Timestamp, Target { until, before }: Target, timeline_start: u64) -> Self {
         Scan {
             from: WalTime::from_timestamp(from),
             until: WalTime::from_timestamp(until),
+            before,
+            first_excluded: None,
             timeline_start,
             reader: RecordReader::default(),
             backup_end: None,
@@ -211,7 +233,14 @@ impl Scan {
     }
 
     fn end_transaction(&mut self, start: u64, xid: u32, time: WalTime, is_commit: bool) {
-        if time > self.until && self.backup_end.is_some_and(|end| start >= end) {
+        let is_excluded = self
+            .before
+            .map_or(time > self.until, |before| start >= before.position);
+        if is_excluded && self.backup_end.is_some_and(|end| start >= end) {
+            self.first_excluded = is_commit.then(|| TransactionId {
+                at: time.timestamp(),
+                position: start,
+            });
             self.next = Some(time);
             return;
         }
@@ -228,6 +257,19 @@ impl Scan {
                 effect.first_omitted = finished.first_omitted;
             }
             effect.first_omitted.get_or_insert(time);
+        }
+    }
+
+    /// Fails if the recovery must stop before a transaction that the scan has not found.
+    pub fn check_target(&self) -> io::Result<()> {
+        match self
+            .before
+            .filter(|before| Some(*before) != self.first_excluded)
+        {
+            None => Ok(()),
+            Some(before) => Err(io::Error::other(format!(
+                "transaction {before} is not in the WAL that follows the backup; copy its ID from `optimus db history`"
+            ))),
         }
     }
 
@@ -282,7 +324,7 @@ mod tests {
     /// `c5` commits transaction 5 at time 5, `m5` marks the row that `d5` deletes in transaction 5, and `x5` removes a
     /// directory in it. `r0` is a restart, `o0` any other record, and `|` the end of the backup.
     fn scan(records: &str, until: u64, timeline_start: u64) -> String {
-        let mut scan = Scan::new(Timestamp(0), Timestamp(until), timeline_start);
+        let mut scan = Scan::new(Timestamp(0), Timestamp(until).into(), timeline_start);
         let mut start = 0;
         for word in records.split(' ') {
             if word == "|" {

@@ -260,6 +260,9 @@ pub struct RestoreArgs {
     /// Point in time to restore, from the newest backup before it: `10 minutes ago`, `14:02`, `2026-05-04 12:30:05 UTC`
     #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
     pub(super) at: Option<Timestamp>,
+    /// Restore exactly the commits before this transaction from `optimus db history`
+    #[arg(long, value_name = "ID", conflicts_with_all = ["at", "paths"])]
+    pub(super) before: Option<optimus_common::backup::TransactionId>,
     /// Restore only this path of the backup (repeatable). Requires --to-new-volume
     #[arg(
         long = "path",

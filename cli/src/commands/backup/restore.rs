@@ -32,7 +32,8 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
     let workload_path = target::path(&key);
     let mut request = RestoreRequest {
         backup: args.backup.clone(),
-        at: args.at,
+        at: args.at.or(args.before.map(|before| before.at)),
+        before: args.before,
         paths: args.paths.clone(),
         beside: args.beside,
         new_database: args.new_database.clone(),

@@ -1,6 +1,7 @@
 //! `optimus db`: lists, creates and administers managed databases.
 
 mod create;
+mod history;
 mod rehearsal;
 mod rm;
 mod rotate;
@@ -30,6 +31,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus db shell db                       # Open the engine's client
   optimus db dump db --file shop.sql
   optimus db import db shop.sql
+  optimus db history db                     # Find a bad DELETE
   optimus db restore db --at 14:02
   optimus db rotate-password db
   optimus db upgrade db --to 18
@@ -81,6 +83,11 @@ enum Action {
         after_help = "Examples:\n  optimus db import db shop.sql.gz\n  optimus db dump prod/db | optimus db import staging/db --yes"
     )]
     Import(transfer::ImportArgs),
+    /// List the largest deletions and updates in PostgreSQL, and every TRUNCATE and DROP
+    #[command(
+        after_help = "Examples:\n  optimus db history db\n  optimus db history db --since 3d --table orders\n  optimus db restore db --before ID --as old  # Start a copy from just before one"
+    )]
+    History(history::Args),
     /// Restore a database to a backup or a point in time, in place or as a copy
     #[command(
         after_help = "Examples:\n  optimus db restore db --at \"10 minutes ago\"\n  optimus db restore db --at 14:02 --as old  # Start a copy with the old data\n  optimus db restore prod/db --at 0s --as db --into staging --replace"
@@ -125,7 +132,7 @@ impl DatabaseArgs {
         let session = Session::open(global, &self.scope, terminal)?;
         // A URL counts as a change, because its holder can write to the database.
         let purpose = match command {
-            "dump" => Purpose::Read,
+            "dump" | "history" => Purpose::Read,
             "import" | "promote" | "rm" | "upgrade" => Purpose::Destroy,
             _ => Purpose::Change,
         };
@@ -172,6 +179,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         Some(Action::Dump(args)) => transfer::dump(args, global, terminal).await,
         Some(Action::Import(args)) => transfer::import(args, global, terminal).await,
+        Some(Action::History(args)) => history::run(args, global, terminal).await,
         Some(Action::Restore(args)) => {
             backup::restore(&Session::open(global, &args.scope, terminal)?, args).await
         }

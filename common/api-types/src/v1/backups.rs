@@ -326,6 +326,11 @@ pub struct RestoreRequest {
     /// replayed to this exact time. If neither is set, the newest backup is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
+    /// For managed PostgreSQL, restore exactly the commits before this transaction from the database's history. `at`
+    /// defaults to its time, and may be no other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub before: Option<optimus_common::backup::TransactionId>,
     /// Restore only these paths in the backup, such as `/data/reports`. In place, each must be a whole volume.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,

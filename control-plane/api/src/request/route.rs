@@ -26,7 +26,7 @@ pub(crate) type Handler =
 pub enum TimeoutClass {
     /// [`REQUEST_TIMEOUT`](crate::limits::REQUEST_TIMEOUT).
     Normal,
-    /// Supports long polling, which adds up to [`WAIT_MAX`].
+    /// Supports long polling or scans much data, which adds up to [`WAIT_MAX`].
     LongPoll,
 }
 

@@ -576,7 +576,7 @@ pub(super) async fn call_agent(
 ) -> Result<BackupTaskOutput, ApiError> {
     let node =
         optimus_core::backups::node_for_repository(state, point).map_err(ApiError::conflict)?;
-    call_agent_on(ctx, state, key, point, node, operation).await
+    call_agent_on(ctx, state, key, point, node, operation, |_| ()).await
 }
 
 /// Like `call_agent`, on another node that can read the repository.
@@ -587,6 +587,7 @@ pub(super) async fn call_agent_on(
     point: &state::RecoveryPoint,
     node: optimus_common::NodeId,
     operation: BackupOperation,
+    adjust: impl FnOnce(&mut optimus_common::backup::BackupRequest),
 ) -> Result<BackupTaskOutput, ApiError> {
     let keys = BackupKeys(ctx.shared.deps.secrets.clone());
     let id = RunId(ctx.store().env.new_id());
@@ -594,9 +595,10 @@ pub(super) async fn call_agent_on(
         node,
         to: point.to.as_ref(),
     };
-    let request = keys
+    let mut request = keys
         .build_request(state, key, id, 0, location, operation)
         .map_err(ApiError::conflict)?;
+    adjust(&mut request);
     match backups::wait_for_result(&*ctx.shared.deps.agents, node, request).await? {
         BackupEvent::Done(output) => Ok(output),
         BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => {

@@ -21,6 +21,7 @@ pub(crate) mod certificates;
 pub(crate) mod changes;
 pub(crate) mod cluster;
 pub(crate) mod council;
+pub(crate) mod database_history;
 pub(crate) mod database_upgrades;
 pub(crate) mod databases;
 pub(crate) mod deploy;

@@ -141,7 +141,7 @@ async fn prune_repository(
         oldest: None,
         last: is_empty_repository(state, &scope, RepositoryLocation { node, to: None }),
     };
-    let prune = call_agent_on(ctx, state, key, point, node, operation);
+    let prune = call_agent_on(ctx, state, key, point, node, operation, |_| ());
     match tokio::time::timeout(REPOSITORY_TIMEOUT, prune).await {
         Ok(Ok(_)) => None,
         Ok(Err(error)) => Some(format!(

@@ -76,6 +76,11 @@ async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest)
     } else {
         json::parse(&bytes)?
     };
+    if let Some(before) = request.before
+        && *request.at.get_or_insert(before.at) != before.at
+    {
+        return Err(ApiError::bad_request("specify either `at` or `before`"));
+    }
     let now = ctx.store().env.clock.now();
     if let Some(at) = request.at.filter(|at| *at > now + CLOCK_SKEW_MAX) {
         return Err(ApiError::bad_request(format!(
@@ -135,6 +140,7 @@ fn restore_task(
     let RestoreRequest {
         backup: _,
         at: until,
+        before,
         paths: _,
         beside,
         into,
@@ -149,6 +155,7 @@ fn restore_task(
         until,
         into,
         on,
+        before,
     })
 }
 
@@ -173,6 +180,9 @@ async fn preview_on_agent(
         false => optimus_core::backups::node_for_repository(state, point),
     };
     let node = node.map_err(ApiError::conflict)?;
+    if request.before.is_some() {
+        planner::check_timeline_support(state, node).map_err(ApiError::conflict)?;
+    }
     // Another node would retry for minutes if the repository's node has just stopped.
     let repository_is_down = async {
         while alternatives::is_reachable(&ctx.store().state(), point) {
@@ -181,7 +191,7 @@ async fn preview_on_agent(
     };
     let is_direct = optimus_core::backups::node_for_repository(state, point) == Ok(node);
     tokio::select! {
-        result = call_agent_on(ctx, state, key, point, node, operation) => result,
+        result = call_agent_on(ctx, state, key, point, node, operation, |call| call.before = request.before) => result,
         () = repository_is_down, if !is_direct => Err(AgentCallError::NotConnected.into()),
     }
 }

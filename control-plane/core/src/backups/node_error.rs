@@ -12,6 +12,8 @@ pub enum NodeError {
     AmbiguousName(String),
     #[error("node {0} was removed")]
     Removed(String),
+    #[error("node {0} runs an older agent, which cannot find transactions in the WAL; upgrade it")]
+    NoTimeline(String),
     #[error("{0} is not a destination on another node")]
     NotOnNode(String),
     #[error("cannot locate the directories of {0}: no replica is running")]

@@ -363,6 +363,9 @@ pub enum BackupTask {
         /// For a side-by-side restore, the target node. Defaults to the node that made the backup.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         on: Option<NodeId>,
+        /// Stops just before this transaction, whose time is `until`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        before: Option<optimus_common::backup::TransactionId>,
     },
     /// Checks a repository. With `part = (n, total)`, also reads the nth part of its data.
     Check {

@@ -221,6 +221,8 @@ features! {
     WalRetention = 9;
     /// The cluster has a bucket for its state, its artifacts and all data without another destination.
     ClusterBucket = 9;
+    /// A restore can stop just before a transaction.
+    RestoreBeforeTransaction = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -63,6 +63,7 @@ pub(super) fn plan(
                 until: Some(Timestamp(0)),
                 into: None,
                 on: Some(to),
+                before: None,
             };
             tasks.push((key.clone(), task));
         } else if is_return {

@@ -335,6 +335,7 @@ impl MoveContext<'_> {
             until: None,
             into: None,
             on: Some(self.row.to),
+            before: None,
         })
     }
 

@@ -376,6 +376,7 @@ fn select_backups(
                 until,
                 into: None,
                 on: Some(to),
+                before: None,
             },
         )
     });

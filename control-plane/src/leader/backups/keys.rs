@@ -409,6 +409,8 @@ impl BackupKeys {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
+            before: None,
+            timeline: None,
             has_moved_away: backups::is_sqlite_elsewhere(state, key, node),
             expected_wal: optimus_core::backups::expected_wal(state, key, to, &task),
             task,

@@ -110,6 +110,7 @@ pub fn request_for_run(
             until: wanted,
             into,
             on: _,
+            before: _,
         } => {
             let load = argv(backup_policy.and_then(|policy| policy.load.as_ref()));
             if *in_place && !dump.is_empty() && load.is_empty() {
@@ -268,7 +269,15 @@ pub fn request_for_run(
         RepositoryLocation { node, to },
         operation,
     )?;
+    let before = match run.task {
+        BackupTask::Restore { before, .. } => before,
+        _ => None,
+    };
+    if before.is_some() {
+        backups::planner::check_timeline_support(state, node)?;
+    }
     Ok(BackupRequest {
+        before,
         cancelled: run.cancelled,
         fetch_only: run.phase == BackupPhase::Fetching,
         new_database_volume: backups::new_database::volume_for_agent(state, run, node)

@@ -158,6 +158,7 @@ impl Cluster {
             until: request.at,
             into: None,
             on: None,
+            before: None,
         });
         Some(())
     }

@@ -4,6 +4,7 @@ mod checkups;
 pub mod engines;
 mod everyday;
 mod extensions;
+mod history;
 mod imports;
 mod online;
 mod postgres;

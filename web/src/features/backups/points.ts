@@ -6,6 +6,8 @@ import { milliseconds } from "../../lib/format";
 export interface RestoreTarget {
   backup?: string;
   time?: number;
+  /** The transaction at `time`, just before which the restore stops. */
+  before?: string;
 }
 
 /** Parses the URL's `at` parameter, which is a timestamp or a backup ID. */

@@ -16,6 +16,7 @@ const PREVIEW_DELAY_MS = 400;
 
 interface RestoreBody {
   at?: string;
+  before?: string;
   backup?: string;
   paths?: string[];
   to_new_volume?: boolean;
@@ -115,7 +116,7 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
   const toVolumes = !inPlace && !asDatabase;
   // With WAL archiving, a whole database can be restored to the exact time.
   const at = target.time !== undefined && point?.continuous && !isPartial ? new Date(target.time).toISOString() : undefined;
-  const body: RestoreBody = { at, backup: at ? undefined : point?.id, paths: isPartial ? paths : undefined, to_new_volume: toVolumes, as: asDatabase ? name : undefined, into: !inPlace && into !== workload.environment ? into : undefined };
+  const body: RestoreBody = { at, before: at && target.before, backup: at ? undefined : point?.id, paths: isPartial ? paths : undefined, to_new_volume: toVolumes, as: asDatabase ? name : undefined, into: !inPlace && into !== workload.environment ? into : undefined };
   const time = target.time ?? (point && Date.parse(point.at));
   const missing = target.time ? "There is no backup from before this time." : "The selected backup no longer exists.";
   return (
@@ -134,7 +135,7 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
             ))}
           </Select>
         </Field>
-        <Field label="Point in time" hint={point?.continuous ? "Local time. The WAL will be replayed up to this second." : "Local time. Selects the latest backup before this time."}>
+        <Field label="Point in time" hint={target.before ? "The restore will stop just before the selected transaction." : point?.continuous ? "Local time. The WAL will be replayed up to this second." : "Local time. Selects the latest backup before this time."}>
           <Input type="datetime-local" step={1} value={time ? localInput(time) : ""} onChange={(event) => event.target.value && setTarget({ time: +new Date(event.target.value) })} />
         </Field>
       </div>
@@ -191,7 +192,7 @@ export function restoreAction(source: RestoreSource, initial: RestoreTarget): Ac
       // The preview has selected a copy if the original is damaged.
       body.backup ??= formText(form, "copy") || undefined;
       const paths = (body.paths ?? []).map((path): [string, string] => ["--path", path]);
-      const cli = optimus("backup", "restore", address(workload), ["--at", body.at], ["--backup", body.backup?.slice(0, 8)], ...paths, body.to_new_volume && "--to-new-volume", ["--as", body.as], ["--into", body.into]);
+      const cli = optimus("backup", "restore", address(workload), body.before ? ["--before", body.before] : ["--at", body.at], ["--backup", body.backup?.slice(0, 8)], ...paths, body.to_new_volume && "--to-new-volume", ["--as", body.as], ["--into", body.into]);
       return { path: `${workloadPath(workload)}:restore`, body, cli };
     },
     success: "Restore started.",

@@ -10,6 +10,7 @@ import { Loaded, useGet } from "../../ui/query";
 import { WorkloadProblems } from "../problems/parts";
 import { isAboutBackups } from "../problems/problems";
 import { backUpAction, deleteBackupsAction, testRestoreAction, verifyAction } from "./actions";
+import { DatabaseHistoryCard } from "./database-history";
 import { RecoveryKeyWarning } from "./notices";
 import { RestorePoints } from "./restore-points";
 import { RunBanner } from "./run-banner";
@@ -33,6 +34,7 @@ function BackupsView({ backups, workload }: { backups: Backups; workload?: Workl
   // The result of an operation that was started here stays visible. Other operations are shown while running, or if they failed.
   const [started, setStarted] = useState<BackupRun & { previewed?: string }>();
   const onStarted = ({ run }: BackupAnswer, previewed?: string) => setStarted({ ...run, previewed });
+  const sourceOf = (items: RecoveryPoint[]) => ({ workload: key, points: items, orphaned: !workload, isDatabase: !!workload?.spec.database, onStarted });
   const showsLastRun = lastRun && lastRun.number !== started?.number && (!lastRun.ended_at || lastRun.phase === "failed");
   const title = (
     <span className="flex items-center gap-2.5">
@@ -66,7 +68,8 @@ function BackupsView({ backups, workload }: { backups: Backups; workload?: Workl
             </Card>
           ) : (
             <>
-              <RestorePoints source={{ workload: key, points: items, orphaned: !workload, isDatabase: !!workload?.spec.database, onStarted }} total={items.length < MAX_POINTS ? items.length : (total_size_estimate ?? items.length)} />
+              {workload?.spec.database?.engine === "postgres" && newest?.continuous && <DatabaseHistoryCard source={sourceOf(items)} />}
+              <RestorePoints source={sourceOf(items)} total={items.length < MAX_POINTS ? items.length : (total_size_estimate ?? items.length)} />
               <StorageCharts points={items} />
             </>
           )

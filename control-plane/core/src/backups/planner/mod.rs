@@ -7,12 +7,14 @@
 //! | Move, failover, impact of a lost node | [`plan_recovery`] |
 //! | Status, lists, RPO, impact of a lost node | [`protection()`], [`volume_protection`] |
 //! | Check, drill | [`backup_to_verify`], [`replay_until`] |
+//! | Timeline of a database | [`plan_timeline_read`] |
 //! | Retention | `backups_to_keep` |
 
 mod protection;
 mod recovery;
 mod restore;
 mod stack;
+mod timeline;
 
 use std::sync::Arc;
 
@@ -25,6 +27,7 @@ pub use recovery::complete_until;
 pub use recovery::{Candidate, Outage, plan_recovery};
 pub use restore::{Refusal, RestorePlan, describe_removal, find_backup, plan_restore, replays_wal};
 pub use stack::plan_stack_restore;
+pub use timeline::{TimelineRead, check_timeline_support, plan_timeline_read};
 
 use super::{corruption, policy};
 use crate::state::{BackupRow, EpochCause, History, RecoveryPoint, Rewind, State, VolumeKey};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use optimus_api_types::v1::RestoreRequest;
+use optimus_common::spec::database::Engine;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 
 use super::{Condition, Warning, history_warnings};
@@ -46,6 +47,10 @@ pub enum Refusal {
         "with `at`, `backup` must be the database's newest backup before that time, or a copy of it"
     )]
     NotTheBase,
+    #[error(
+        "{0} has no archived WAL of PostgreSQL for that time, so it cannot be restored to just before a transaction"
+    )]
+    NoTransactions(WorkloadKey),
     #[error("{}", .0.describe())]
     Unread(Box<rescan::UnreadRepository>),
     #[error("the current data of {key} has no backup for that time")]
@@ -102,6 +107,11 @@ pub fn plan_restore<'a>(
         None => select_unnamed(state, key, row, request, now)?,
     };
     let point = plan.point;
+    let is_postgres =
+        drift::origin(state, key, point).is_some_and(|origin| origin.engine == Engine::Postgres);
+    if request.before.is_some() && !(is_postgres && point.continuous && replays_wal(request)) {
+        return Err(Refusal::NoTransactions(key.clone()));
+    }
     versions::check_restore(state, key, point, request.at, !request.beside)?;
     // A new database gets the data of a removed one only on an explicit request.
     if request.backup.is_none()

@@ -1,5 +1,8 @@
 //! Seeded random SQL with backups, failovers and restores. Each restore must equal a dump from its target time.
 
+#[path = "random_timeline.rs"]
+mod timeline;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -256,14 +259,12 @@ impl History {
     }
 }
 
-#[test]
-fn restores_equal_dumps_on_debians_postgres() {
+fn on_debians_postgres() -> History {
     let (installation, _) = crate::databases::engines::debian_postgres();
-    History::start(Site::start(0), PathBuf::from(installation).join("bin")).play();
+    History::start(Site::start(0), PathBuf::from(installation).join("bin"))
 }
 
-#[test]
-fn restores_equal_dumps_on_the_newest_postgres() {
+fn on_the_newest_postgres() -> History {
     let programs = PathBuf::from(NEWEST_INSTALLS).join("postgres/bin");
     assert!(
         programs.exists(),
@@ -281,5 +282,15 @@ fn restores_equal_dumps_on_the_newest_postgres() {
         site.hosts.inject(Fault::KillAgent(host));
     }
     site.hosts.heal();
-    History::start(site, programs).play();
+    History::start(site, programs)
+}
+
+#[test]
+fn restores_equal_dumps_on_debians_postgres() {
+    on_debians_postgres().play();
+}
+
+#[test]
+fn restores_equal_dumps_on_the_newest_postgres() {
+    on_the_newest_postgres().play();
 }

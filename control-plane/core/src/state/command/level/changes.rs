@@ -144,6 +144,9 @@ impl Gated for BackupStep {
 impl Gated for BackupTask {
     fn feature(&self) -> Feature {
         match self {
+            Self::Restore {
+                before: Some(_), ..
+            } => Feature::RestoreBeforeTransaction,
             Self::Backup
             | Self::BackupDirectories { .. }
             | Self::Restore { .. }

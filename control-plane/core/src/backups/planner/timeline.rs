@@ -1,0 +1,74 @@
+//! Selects the backups from which the timeline of a database is read.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use optimus_common::backup::TIMELINE_ATTRIBUTE;
+use optimus_common::{NodeId, Timestamp, WorkloadKey};
+
+use super::Condition;
+use crate::backups::drift::{DriftError, check_archiving};
+use crate::backups::{NodeError, PrimaryChangeError, alternatives, check_restore};
+use crate::state::{Lineage, RecoveryPoint, State};
+
+/// A backup, and the time up to which its WAL can be read.
+#[derive(Debug)]
+pub struct TimelineRead<'a> {
+    pub point: &'a Arc<RecoveryPoint>,
+    pub until: Timestamp,
+}
+
+/// Returns the backup whose WAL has the changes from `from` on, or else the next one before `until`. Backups up to the
+/// time `tried` have been read already.
+pub fn plan_timeline_read<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+    (from, until): (Timestamp, Timestamp),
+    tried: Option<Timestamp>,
+) -> Option<TimelineRead<'a>> {
+    let row = state.backups.get(key)?;
+    let history = row.history();
+    let bases = row.points.iter().filter(|point| {
+        point.continuous
+            && Some(point.at) > tried
+            && point.at <= until
+            && row.is_selectable(point)
+            && alternatives::is_reachable(state, point)
+            && history.lineage(point, until) == Lineage::Ancestor
+    });
+    let reads = bases.filter_map(|point| {
+        let until = match check_archiving(state, key, point, until) {
+            Err(DriftError::ArchivingOff(at)) => at,
+            _ => until,
+        };
+        match check_restore(state, row, point, Some(until)) {
+            Ok(()) => Some(TimelineRead { point, until }),
+            Err(PrimaryChangeError::WalEnds { limit, .. }) => Some(TimelineRead {
+                point,
+                until: limit,
+            }),
+            Err(_) => None,
+        }
+    });
+    reads
+        .filter(|read| read.until > from)
+        .min_by_key(|TimelineRead { point, until }| {
+            let distance = point.at.0.abs_diff(from.0);
+            let condition = Condition::of(state, key, row, point);
+            (
+                point.at > from,
+                distance,
+                Reverse(*until),
+                condition,
+                point.copy_of.is_some(),
+            )
+        })
+}
+
+/// An older agent would list no transaction, and restore to a time instead.
+pub fn check_timeline_support(state: &State, node: NodeId) -> Result<(), NodeError> {
+    match state.nodes.get(&node) {
+        Some(node) if node.facts.attributes.contains_key(TIMELINE_ATTRIBUTE) => Ok(()),
+        _ => Err(NodeError::NoTimeline(state.volume_node_name(node))),
+    }
+}
