@@ -136,6 +136,14 @@ fn attributes(
             "1".to_owned(),
         ),
         (
+            optimus_common::spec::network::DOMAIN_PORTS_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
+        (
+            optimus_common::spec::REGISTRY_CHECKS_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
+        (
             optimus_common::spec::SUBPATHS_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),

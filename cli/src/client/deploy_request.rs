@@ -16,9 +16,20 @@ pub async fn send(
     request: &DeployRequest,
     headline: &str,
 ) -> Result<ApiResponse<DeployResponse>, Failure> {
+    while_pulling(session, || {
+        post(session, "/v1/deploy", query, request, headline)
+    })
+    .await
+}
+
+/// Repeats a request for as long as the server reports a pull in progress.
+pub async fn while_pulling<T, F: Future<Output = Result<T, Failure>>>(
+    session: &Session,
+    request: impl Fn() -> F,
+) -> Result<T, Failure> {
     let started = Instant::now();
     loop {
-        match post(session, "/v1/deploy", query, request, headline).await {
+        match request().await {
             Err(failure)
                 if failure.code.as_deref() == Some(code::IMAGE_PENDING.code)
                     && started.elapsed() < PULL_DURATION_MAX.as_duration() =>
@@ -33,7 +44,7 @@ pub async fn send(
     }
 }
 
-/// Posts a deploy or a plan. An older server does not record volumes, and gets the request without them.
+/// Posts a deploy or a plan. An older server records neither volumes nor files, and gets the request without them.
 pub async fn post<T: DeserializeOwned>(
     session: &Session,
     path: &str,
@@ -41,21 +52,24 @@ pub async fn post<T: DeserializeOwned>(
     request: &DeployRequest,
     headline: &str,
 ) -> Result<ApiResponse<T>, Failure> {
-    let is_unknown = |cause: &String| cause.contains("`/volume_sources` is not a known field");
-    match session
-        .client
-        .post_query(path, query, request, headline)
-        .await
-    {
-        Err(failure) if failure.causes.iter().any(is_unknown) => {}
-        result => return result,
+    let mut request = request.clone();
+    loop {
+        let result = session
+            .client
+            .post_query(path, query, &request, headline)
+            .await;
+        let is_unknown = |field: &str| {
+            let text = format!("`/{field}` is not a known field");
+            result
+                .as_ref()
+                .is_err_and(|failure| failure.causes.iter().any(|cause| cause.contains(&text)))
+        };
+        if request.compose.is_some() && is_unknown("compose") {
+            request.compose = None;
+        } else if request.volume_sources.is_some() && is_unknown("volume_sources") {
+            request.volume_sources = None;
+        } else {
+            return result;
+        }
     }
-    let request = DeployRequest {
-        volume_sources: None,
-        ..request.clone()
-    };
-    session
-        .client
-        .post_query(path, query, &request, headline)
-        .await
 }

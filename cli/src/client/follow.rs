@@ -131,12 +131,16 @@ pub async fn follow(
                 drop(view);
                 let limit = timeout.unwrap_or_default().as_secs();
                 let failure = Failure::new(Exit::TimedOut, format!("timed out after {limit}s; the deployment continues"));
-                break Err(failure.because(unfinished(&states)).hint(resume_hint(&states)));
+                break Err(failure.because(unfinished(&states)).hint(timeout_hint(&states)));
             }
             update = updates.recv() => match update {
                 None => break Ok(()),
                 Some(Update::Deployment(deployment)) => {
                     if let Some(progress) = states.get_mut(&deployment.id) {
+                        if is_overdue(&deployment) && !is_overdue(&progress.deployment) {
+                            let key = &deployment.key;
+                            view.note(&format!("{key} has passed its deadline, and is left running because it may be migrating its data; `optimus abort {key}` stops it"));
+                        }
                         progress.deployment = *deployment;
                     }
                 }
@@ -181,6 +185,28 @@ fn resume_hint(states: &BTreeMap<DeploymentId, Progress>) -> String {
         "resume following with `optimus deploy --resume {}`",
         ids.join(",")
     )
+}
+
+/// Returns whether a deployment continues after its deadline.
+fn is_overdue(deployment: &Deployment) -> bool {
+    let reason = deployment.reason.as_ref().map(|reason| &reason.detail);
+    deployment.phase.is_forward() && matches!(reason, Some(Reason::DeadlinePassed { .. }))
+}
+
+/// Returns the commands that follow and abort the deployments. It names an overdue one first, because the others may be waiting for it.
+fn timeout_hint(states: &BTreeMap<DeploymentId, Progress>) -> String {
+    let running = states
+        .values()
+        .map(|progress| &progress.deployment)
+        .filter(|deployment| deployment.phase.is_forward());
+    match running.max_by_key(|deployment| (is_overdue(deployment), deployment.phase)) {
+        Some(deployment) => format!(
+            "{}, or cancel with `optimus abort {}`",
+            resume_hint(states),
+            deployment.key
+        ),
+        None => resume_hint(states),
+    }
 }
 
 fn unfinished(states: &BTreeMap<DeploymentId, Progress>) -> String {

@@ -7,6 +7,7 @@ use optimus_common::spec::{ProjectSpec, SecretGenerator};
 use optimus_import::ImportedSecret;
 
 use super::{Session, deploy_request};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure, escape_control};
 
 /// Returns the names of the secrets in the project's environment.
@@ -76,6 +77,15 @@ fn assume_one(spec: &mut ProjectSpec, name: &str) {
     }
 }
 
+/// The images that a check pulls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pull {
+    /// Those that the deploy itself would pull.
+    Needed,
+    /// The present image of every tag.
+    Newest,
+}
+
 /// Runs the server's checks of a deploy as if `secrets` were stored. It must precede [`store`], because any restart
 /// would use the values of a deploy that was then refused.
 ///
@@ -85,6 +95,7 @@ pub async fn check_deploy(
     session: &Session,
     request: &DeployRequest,
     secrets: &BTreeMap<String, ImportedSecret>,
+    pull: Option<Pull>,
 ) -> Result<DeployResponse, Failure> {
     let spec = &request.spec;
     let mut missing = secrets.clone();
@@ -96,6 +107,7 @@ pub async fn check_deploy(
             .values()
             .filter_map(|workload| workload.container()?.auth_secret.as_ref())
             .all(|name| !missing.contains_key(name));
+    let pulls = pull.or(pulls.then_some(Pull::Needed));
     if !missing.is_empty() {
         let stored = match stored_names(session, spec).await {
             Err(failure) if failure.exit == Exit::Denied => BTreeSet::new(),
@@ -116,19 +128,20 @@ pub async fn check_deploy(
         result => return result,
     }
     // The server is too old to assume secrets, or they are too many. Adding the missing ones replaces no value.
-    store(session, spec, &missing).await?;
+    store(session, spec, &missing, true).await?;
     dry_run(session, request, pulls).await
 }
 
 async fn dry_run(
     session: &Session,
     request: &DeployRequest,
-    pulls: bool,
+    pulls: Option<Pull>,
 ) -> Result<DeployResponse, Failure> {
     let spec = &request.spec;
     let headline = format!("cannot deploy {} to {}", spec.project, spec.environment);
-    let query = [("dry_run", "true".to_owned()), ("pull", "true".to_owned())];
-    if pulls {
+    let mut query = vec![("dry_run", "true".to_owned()), ("pull", "true".to_owned())];
+    query.extend((pulls == Some(Pull::Newest)).then(|| ("newest", "true".to_owned())));
+    if pulls.is_some() {
         // An older server does not know the parameter.
         let is_unknown = |cause: &String| cause.contains("unknown field `pull`");
         match deploy_request::send(session, &query, request, &headline).await {
@@ -140,14 +153,16 @@ async fn dry_run(
     Ok(response.value)
 }
 
-/// Sets each secret that has a value. The cluster adds a version only if the value has changed.
+/// Sets each secret that has a value. The cluster adds a version only if the value has changed. Unless `yes` is set, a terminal
+/// is asked before a stored value is replaced.
 ///
 /// # Errors
-/// Fails if the cluster rejects a secret.
+/// Fails if the cluster rejects a secret, or the user declines.
 pub async fn store(
     session: &Session,
     spec: &ProjectSpec,
     secrets: &BTreeMap<String, ImportedSecret>,
+    yes: bool,
 ) -> Result<(), Failure> {
     let mut writes = Vec::new();
     for (name, ImportedSecret { value, origin }) in secrets {
@@ -162,15 +177,36 @@ pub async fn store(
         };
         writes.push((name, origin, path, request));
     }
+    if writes.is_empty() {
+        return Ok(());
+    }
+    let stored = match stored_names(session, spec).await {
+        Err(failure) if failure.exit == Exit::Denied => BTreeSet::new(),
+        names => names?,
+    };
     // A rejected value must not leave the earlier ones stored. The first has none before it.
     let query = [("dry_run", "true".to_owned())];
-    for (name, _, path, request) in writes.iter().skip(1) {
+    let mut replaced = Vec::new();
+    for (index, (name, origin, path, request)) in writes.iter().enumerate() {
+        if index == 0 && !stored.contains(*name) {
+            continue;
+        }
         let headline = format!("cannot set secret {name}");
-        session
+        let preview = session
             .client
             .put_query::<SecretResponse>(path, &query, request, &headline)
             .await?;
+        if preview.value.changed && stored.contains(*name) {
+            replaced.push(format!("{name} from {origin}"));
+        }
     }
+    let warning = format!(
+        "This will replace stored secrets of {}/{}: {}. A database keeps expecting its old password.",
+        spec.project,
+        spec.environment,
+        replaced.join(", ")
+    );
+    confirm_if_interactive(&session.terminal, yes || replaced.is_empty(), &warning)?;
     for (name, origin, path, request) in writes {
         if session
             .client
@@ -180,7 +216,12 @@ pub async fn store(
             .changed
         {
             session.terminal.note(&format!(
-                "stored secret {name} from {}",
+                "{} secret {name} from {}",
+                if stored.contains(name) {
+                    "replaced"
+                } else {
+                    "stored"
+                },
                 escape_control(origin)
             ));
         }

@@ -13,6 +13,7 @@ pub mod follow;
 mod http;
 pub mod imported_secrets;
 pub mod known_warnings;
+pub mod last_deploy;
 pub mod log_resume;
 pub mod needs;
 pub mod process_names;

@@ -238,6 +238,8 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("start_stack", Command("stack start")),
     ("restart_stack", Command("stack restart")),
     ("remove_stack", Command("stack rm")),
+    ("update_stack", Command("stack update")),
+    ("list_compose_stacks", Command("deploy")),
     ("read_compose_files", Command("template install")),
     ("list_templates", Command("template search")),
     ("list_template_sources", Command("template source ls")),

@@ -16,7 +16,8 @@ use crate::ui::output::{Terminal, pluralize};
 pub const EXAMPLES: &str = "Examples:
   optimus cp web-0:/var/log/app.log .  # Download a file
   optimus cp web-0:data backup         # Download a directory as ./backup
-  optimus cp fixtures db-0:/tmp        # Upload a directory into /tmp";
+  optimus cp fixtures db-0:/tmp        # Upload a directory into /tmp
+  optimus cp uploads/. web:/data       # Upload the contents of a directory";
 
 /// Maximum number of archive chunks queued locally.
 const CHUNK_QUEUE_LEN: usize = 4;
@@ -90,10 +91,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 /// Opens `/` as the root, so that local symlinks resolve as usual, and makes `path` absolute.
 fn open_local(path: &Path) -> std::io::Result<(ConfinedDir, PathBuf)> {
-    Ok((
-        ConfinedDir::open(Path::new("/"))?,
-        std::path::absolute(path)?,
-    ))
+    let mut absolute = std::path::absolute(path)?;
+    // This suffix selects the contents of a directory, and `absolute` removes it.
+    if path.as_os_str().as_encoded_bytes().ends_with(b"/.") {
+        absolute.push(".");
+    }
+    Ok((ConfinedDir::open(Path::new("/"))?, absolute))
 }
 
 async fn download(

@@ -18,10 +18,10 @@ use crate::client::short_id::IdArg;
 use crate::client::upload::SourceDirs;
 use crate::client::{
     Session, deploy_check, deploy_jobs, deploy_request, existing_stack, follow, imported_secrets,
-    needs, process_names, site_warnings, target, upload,
+    last_deploy, needs, process_names, site_warnings, target, upload,
 };
 use crate::commands::plan::PlanFile;
-use crate::commands::{deploy_preview, prune};
+use crate::commands::{deploy_preview, prune, stack_update};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ComposeArgs, ProjectFile, remote_source};
 use crate::ui::confirm::confirm_if_interactive;
@@ -35,6 +35,8 @@ pub const EXAMPLES: &str = "Examples:
   optimus deploy shop --env prod     deploy another directory to prod
   optimus deploy compose.yaml        deploy the services of a Compose file
   optimus deploy --compose           deploy this directory's Compose files
+  optimus deploy -f a.yaml -f b.yaml --env-file .env.prod
+  optimus deploy --pull              also update images whose tags have moved
   optimus deploy --dry-run           show what would change
   optimus deploy --prune             also remove workloads that left the file
   optimus deploy --resume 7f0e4a11   follow a deployment in progress
@@ -72,7 +74,13 @@ pub struct Args {
     /// After a successful deploy, remove the workloads that were dropped from the project file; volumes are kept
     #[arg(long, conflicts_with_all = ["no_wait", "resume", "image"])]
     prune: bool,
-    /// Do not prompt for confirmation of --prune, lost files, a replaced volume or a stack from another directory
+    /// Pull the tags of all images. If one has moved, the stack's data is backed up before it is deployed
+    #[arg(long, conflicts_with_all = ["dry_run", "plan", "resume"])]
+    pull: bool,
+    /// Do not back up the data before a newer image is deployed
+    #[arg(long)]
+    no_backup: bool,
+    /// Do not prompt for confirmation of --prune, lost files, a replaced volume or secret, an update without a backup, or a stack from another directory
     #[arg(long, short)]
     yes: bool,
 }
@@ -96,7 +104,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let origin = args
         .from
-        .open(&args.path, args.compose, in_project, &terminal)?;
+        .open(&args.path, &args.compose, in_project, &terminal)?;
     let (mut request, sources) = match &args.plan {
         Some(path) => (read_plan(path)?, None),
         None => {
@@ -112,7 +120,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                     .await?
                 }
                 None => {
-                    let source = ProjectFile::read_as(&args.path, args.compose)?;
+                    let source = Box::pin(last_deploy::read_project(
+                        cluster,
+                        &args.path,
+                        &args.compose,
+                    ))
+                    .await?;
                     if let Some(warning) = &source.development_warning {
                         change_report::warn(&terminal, warning);
                         let question = "This will deploy the development services.";
@@ -140,7 +153,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             .next()
             .map(|name| format!("--image {name}"));
     }
-    let session = session?;
+    let mut session = session?;
     let step = match args.dry_run {
         true => existing_stack::Step::Preview,
         false => existing_stack::Step::Deploy {
@@ -171,8 +184,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let to_prune = preflight(&session, &request, &secrets, args.prune).await?;
     prune::show_overrides(&session, &to_prune).await?;
     prune::confirm(&session.terminal, &to_prune, args.yes)?;
-    imported_secrets::store(&session, &request.spec, &secrets).await?;
-    deploy(&session, &request, args.wait.limit(), &to_prune).await?;
+    let update = stack_update::Update {
+        is_requested: args.pull,
+        no_backup: args.no_backup,
+        yes: args.yes,
+        wait: &args.wait,
+    };
+    Box::pin(stack_update::before_deploy(
+        &mut session,
+        &request,
+        &secrets,
+        &update,
+    ))
+    .await?;
+    imported_secrets::store(&session, &request.spec, &secrets, args.yes).await?;
+    deploy(&session, &request, args.wait.limit(), &to_prune, args.pull).await?;
     // A warning may explain a failure, so it is repeated until a deploy has succeeded.
     if let Some(known) = (session.known_warnings.as_ref()).filter(|_| args.wait.limit().is_some()) {
         known.save();
@@ -190,7 +216,10 @@ pub(super) async fn preflight(
     if !prunes && secrets.values().all(|secret| secret.value.is_none()) {
         return Ok(Vec::new());
     }
-    let preview = Box::pin(imported_secrets::check_deploy(session, request, secrets)).await?;
+    let preview = Box::pin(imported_secrets::check_deploy(
+        session, request, secrets, None,
+    ))
+    .await?;
     Ok(if prunes { preview.dropped } else { Vec::new() })
 }
 
@@ -209,6 +238,7 @@ fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
         source,
         file,
         volume_sources,
+        compose,
     } = serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
     Ok(DeployRequest {
         spec: plan.spec,
@@ -218,6 +248,7 @@ fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
         unsaid: BTreeMap::new(),
         file,
         volume_sources,
+        compose,
     })
 }
 
@@ -242,8 +273,8 @@ pub async fn deploy_paths(
         Box::pin(needs::check(session, &request, Some(&sources), waits)).await?;
         upload::upload_sources(session, &mut request.spec, &sources).await?;
         preflight(session, &request, &sources.secrets, false).await?;
-        imported_secrets::store(session, &request.spec, &sources.secrets).await?;
-        deploy(session, &request, limit, &[]).await?;
+        imported_secrets::store(session, &request.spec, &sources.secrets, true).await?;
+        deploy(session, &request, limit, &[], false).await?;
     }
     Ok(())
 }
@@ -376,6 +407,7 @@ pub async fn build_request_from_source(
             unsaid: parsed.inherited,
             file: Some(source.identity()),
             volume_sources: source.volume_sources(),
+            compose: source.compose_source(),
         },
         SourceDirs {
             base: source.base_dir.clone(),
@@ -385,19 +417,32 @@ pub async fn build_request_from_source(
     ))
 }
 
+/// Deploys a request and follows it. With `pulls`, the server pulls every tag first.
 pub(super) async fn deploy(
     session: &Session,
     request: &DeployRequest,
     limit: Option<Duration>,
     to_prune: &[WorkloadKey],
+    pulls: bool,
 ) -> Result<(), Failure> {
     let ProjectSpec {
         project,
         environment,
-        workloads: _,
+        workloads,
     } = &request.spec;
     let headline = format!("cannot deploy {project} to {environment}");
-    let response = deploy_request::send(session, &[], request, &headline).await?;
+    let query = Vec::from_iter(pulls.then(|| ("newest", "true".to_owned())));
+    let response = deploy_request::send(session, &query, request, &headline).await?;
+    let mut unchanged = response
+        .value
+        .unchanged
+        .iter()
+        .filter_map(|key| workloads.get(&key.workload));
+    if !pulls && unchanged.any(stack_update::is_unchecked) {
+        session
+            .terminal
+            .note("the registry was not checked for newer images; add --pull to update them");
+    }
     prune::note_rename(&session.terminal, request, &response.value);
     let follow = Box::pin(follow_and_report(
         session,

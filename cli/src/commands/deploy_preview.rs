@@ -40,9 +40,9 @@ pub(super) async fn dry_run(
         "cannot plan the deploy",
     )
     .await;
-    let (planned, reports) = planned
-        .map(|plan| (plan.value.workloads, plan.value.reports))
-        .unwrap_or_else(|_| (vec![], response.reports.clone()));
+    let (planned, reports, public) = planned
+        .map(|plan| (plan.value.workloads, plan.value.reports, plan.value.public))
+        .unwrap_or_else(|_| (vec![], response.reports.clone(), vec![]));
     warn_of_obstacles(session, &planned);
     prune::note_rename(&session.terminal, request, &response);
     let mut plan = Vec::new();
@@ -143,6 +143,7 @@ pub(super) async fn dry_run(
                 .line(&format!("  and {} more", changes.len() - DIFFERENCES_MAX))?;
         }
     }
+    super::plan::print_public(&public, &session.terminal)?;
     if prunes {
         prune::show_overrides(session, &response.dropped).await?;
         for key in &response.dropped {

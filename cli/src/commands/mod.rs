@@ -88,6 +88,7 @@ pub mod setup_questions;
 pub(crate) mod signal;
 pub(crate) mod stack;
 mod stack_backup;
+mod stack_update;
 pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod support_bundle;

@@ -3,15 +3,15 @@
 use std::fs;
 use std::path::PathBuf;
 
-use optimus_api_types::v1::{ChangeReport, PlanResponse, PlannedWorkload};
+use optimus_api_types::v1::{ChangeReport, PlanResponse, PlannedWorkload, PublicAddress};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{
-    Session, deploy_request, existing_stack, imported_secrets, unsaved_files, upload,
+    Session, deploy_request, existing_stack, imported_secrets, last_deploy, unsaved_files, upload,
 };
 use crate::commands::{deploy, env, prune};
 use crate::flags::{GlobalArgs, ScopeArgs};
-use crate::project::{ComposeArgs, ProjectFile};
+use crate::project::ComposeArgs;
 use crate::ui::change_report;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, pluralize};
@@ -38,6 +38,9 @@ pub struct PlanFile {
     /// The volume of each mount source of a Compose file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_sources: Option<Vec<optimus_common::spec::VolumeSource>>,
+    /// The Compose files that were converted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compose: Option<optimus_common::spec::ComposeSource>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -56,8 +59,13 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal);
-    let source = ProjectFile::read_as(&args.path, args.compose)?;
     let cluster = session.as_ref().ok();
+    let source = Box::pin(last_deploy::read_project(
+        cluster,
+        &args.path,
+        &args.compose,
+    ))
+    .await?;
     let (mut request, sources) =
         deploy::build_request_from_source(&source, &args.scope, cluster, &terminal, |_| {}).await?;
     let session = session?;
@@ -95,6 +103,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         source: request.source,
         file: request.file,
         volume_sources: request.volume_sources,
+        compose: request.compose,
     };
     if let Some(path) = &args.out {
         let failed = |cause: String| {
@@ -133,6 +142,31 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 pub fn print_workloads(plan: &PlanResponse, terminal: &Terminal) -> Result<(), Failure> {
     for workload in &plan.workloads {
         print_workload_plan(workload, plan.reports.get(&workload.key.workload), terminal)?;
+    }
+    print_public(&plan.public, terminal)
+}
+
+/// Lists the URLs and ports that will be reachable from outside the cluster.
+pub fn print_public(addresses: &[PublicAddress], terminal: &Terminal) -> Result<(), Failure> {
+    for PublicAddress {
+        workload,
+        address,
+        restrictions,
+        is_new,
+    } in addresses
+    {
+        let visitors = match restrictions.is_empty() {
+            true => "open to everyone".to_owned(),
+            false => restrictions.join(", "),
+        };
+        let text = escape_control(&format!(
+            "{workload}: {address} ({visitors}{})",
+            if *is_new { "; new" } else { "" }
+        ));
+        terminal.line(&format!(
+            "{} {text}",
+            terminal.stdout_paint().bold("public")
+        ))?;
     }
     Ok(())
 }

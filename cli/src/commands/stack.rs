@@ -12,7 +12,7 @@ use optimus_common::text::counted;
 use optimus_common::{Name, WorkloadKey};
 use serde_json::json;
 
-use super::stack_backup;
+use super::{stack_backup, stack_update};
 use crate::client::Session;
 use crate::client::follow::UNREACHABLE_MAX;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
@@ -26,6 +26,7 @@ use crate::ui::wait::WaitNotice;
 pub const EXAMPLES: &str = "Examples:
   optimus stack stop               stop the stack of this directory
   optimus stack start shop/prod    start it again, in dependency order
+  optimus stack update shop/prod   deploy its newer images
   optimus stack backup shop/prod   back up all of its data
   optimus stack restore --at 2h    restore all of its data
   optimus stack rm shop/dev        remove it; keep volumes and secrets";
@@ -54,6 +55,9 @@ enum StackCommand {
     /// Restart all workloads in dependency order
     #[command(after_help = "Examples:\n  optimus stack restart\n  optimus stack restart shop/dev")]
     Restart(StackArgs),
+    /// Pull the tags of an environment's images, back up its data, and deploy the newer images
+    #[command(after_help = "Examples:\n  optimus stack update\n  optimus stack update shop/prod")]
+    Update(stack_update::Args),
     /// Back up the data of all workloads of an environment
     #[command(after_help = "Examples:\n  optimus stack backup\n  optimus stack backup shop/prod")]
     Backup(StackArgs),
@@ -120,6 +124,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             )
             .await
         }
+        StackCommand::Update(args) => Box::pin(stack_update::run(args, global, terminal)).await,
         StackCommand::Backup(args) => Box::pin(stack_backup::back_up(args, global, terminal)).await,
         StackCommand::Restore(args) => {
             Box::pin(stack_backup::restore(args, global, terminal)).await

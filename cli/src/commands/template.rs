@@ -178,7 +178,10 @@ async fn search(session: &Session, words: &str) -> Result<(), Failure> {
         let rows = page.items.iter().map(|template| {
             vec![
                 escape_control(&template.id),
-                escape_control(&template.description),
+                escape_control(&match template.needs.is_empty() {
+                    true => template.description.clone(),
+                    false => format!("[needs a change] {}", template.description),
+                }),
             ]
         });
         terminal.table(&["TEMPLATE", "DESCRIPTION"], rows.collect())?;
@@ -435,6 +438,6 @@ async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
         secrets.insert(name.clone(), imported);
     }
     super::deploy::preflight(session, &converted.request, &secrets, false).await?;
-    imported_secrets::store(session, &converted.request.spec, &secrets).await?;
-    super::deploy::deploy(session, &converted.request, args.wait.limit(), &[]).await
+    imported_secrets::store(session, &converted.request.spec, &secrets, true).await?;
+    super::deploy::deploy(session, &converted.request, args.wait.limit(), &[], false).await
 }

@@ -30,7 +30,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
-    let source = ProjectFile::read_as(&args.path, args.compose)?;
+    let source = ProjectFile::read_as(&args.path, &args.compose)?;
     let first = source.parse(args.environment.as_ref(), args.project.as_ref())?;
     let mut projects = vec![first];
     if args.environment.is_none() {

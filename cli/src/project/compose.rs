@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use optimus_common::secret::SECRET_MAX;
-use optimus_common::spec::{StackStorage, VolumeSource};
+use optimus_common::spec::{ComposeSource, StackStorage, VolumeSource};
 use optimus_import::compose::{self, Options};
 use optimus_import::{Imported, Origins, Severity};
 
@@ -12,14 +12,55 @@ use super::ProjectFile;
 use crate::ui::error::{Failure, escape_control};
 
 /// The flags of the commands that accept Compose files.
-#[derive(Debug, Clone, Copy, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub struct ComposeArgs {
     /// Use the directory's Compose files, including the override file, even if it has a Dockerfile or optimus.toml
     #[arg(long)]
     pub compose: bool,
+    /// Use optimus.toml or the detected application, although the environment was deployed from Compose files
+    #[arg(long, conflicts_with_all = ["compose", "files", "env_files"])]
+    pub no_compose: bool,
+    /// Compose file to use; repeat to merge several [default: COMPOSE_FILE, or the files of the last deploy]
+    #[arg(long = "file", short = 'f', value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// File to read instead of .env; repeatable [default: COMPOSE_ENV_FILES, or the files of the last deploy]
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub env_files: Vec<PathBuf>,
     /// List every difference from Docker Compose, including the minor ones
     #[arg(long)]
     pub all_notes: bool,
+}
+
+impl ComposeArgs {
+    /// Returns the flags, with the shell's `COMPOSE_FILE` and `COMPOSE_ENV_FILES` in place of those that are absent.
+    pub fn with_shell_defaults(&self, path: &Path) -> Self {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let list = |name: &str, separator: &str| -> Vec<PathBuf> {
+            let text = variable(name).unwrap_or_default();
+            text.split(separator)
+                .map(str::trim)
+                .filter(|item| !item.is_empty())
+                .map(PathBuf::from)
+                .collect()
+        };
+        let mut flags = self.clone();
+        if flags.env_files.is_empty() {
+            flags.env_files = list("COMPOSE_ENV_FILES", ",");
+        }
+        // The variable may be meant for `docker compose` alone, so it does not displace a project file.
+        if flags.files.is_empty()
+            && path.is_dir()
+            && !flags.no_compose
+            && (flags.compose || !path.join(super::FILE_NAME).exists())
+        {
+            let separator = variable("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".into());
+            flags.files = list("COMPOSE_FILE", &separator)
+                .iter()
+                .map(|file| path.join(file))
+                .collect();
+        }
+        flags
+    }
 }
 
 /// How a project file was converted from Compose files.
@@ -35,14 +76,25 @@ pub(super) struct Conversion {
     volume_sources: Vec<VolumeSource>,
     pub origins: Origins,
     development_sign: Option<String>,
+    /// The Compose files that were merged.
+    files: Vec<String>,
 }
 
-/// Converts the Compose file at `path`, or the default files in that directory.
+/// Converts the Compose files that the flags name, or else the file at `path`, or the default files in that directory.
 pub(super) fn project_file(
     path: &Path,
     repository: Option<&Path>,
-    flags: ComposeArgs,
+    flags: &ComposeArgs,
 ) -> Result<ProjectFile, Failure> {
+    if !flags.files.is_empty() && !path.is_dir() {
+        return Err(
+            Failure::usage("a file argument cannot be combined with --file")
+                .hint("name each Compose file with -f"),
+        );
+    }
+    let locate = |file: &PathBuf| repository.map_or_else(|| file.clone(), |root| root.join(file));
+    let first = flags.files.first().map(locate);
+    let path = first.as_deref().unwrap_or(path);
     let file = compose::find_file(path).map_or_else(|| path.to_owned(), |name| path.join(name));
     let display = file
         .strip_prefix("./")
@@ -63,12 +115,19 @@ pub(super) fn project_file(
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned();
+    let relative = |files: &[PathBuf]| {
+        let paths = files
+            .iter()
+            .map(|file| relative_to(&base_dir, &locate(file)));
+        paths
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|cause| cannot_read(&display, cause))
+    };
+    let mut files = Vec::from_iter((!path.is_dir()).then(|| file_name.clone()));
+    files.extend(relative(flags.files.get(1..).unwrap_or_default())?);
     let options = Options {
-        files: if path.is_dir() {
-            Vec::new()
-        } else {
-            vec![file_name.clone()]
-        },
+        files,
+        env_files: relative(&flags.env_files)?,
         environment: if repository.is_some() {
             BTreeMap::new()
         } else {
@@ -86,6 +145,7 @@ pub(super) fn project_file(
         volume_sources: Vec::new(),
         origins: Origins::default(),
         development_sign: None,
+        files: Vec::new(),
     };
     convert(display, base_dir, conversion)
 }
@@ -135,6 +195,7 @@ fn convert(
     conversion.skipped = skipped.map(str::to_owned).collect();
     conversion.volume_sources = imported.volume_sources;
     conversion.origins = imported.origins;
+    conversion.files = imported.files;
     conversion.development_sign = imported.development_sign;
     Ok(ProjectFile {
         secrets: imported.secrets,
@@ -168,6 +229,30 @@ impl ProjectFile {
     /// Returns the volume of each mount source, if the file was converted from Compose files.
     pub fn volume_sources(&self) -> Option<Vec<VolumeSource>> {
         Some(self.conversion.as_ref()?.volume_sources.clone())
+    }
+
+    /// Returns the files for the environment to remember, if the file was converted from Compose files on this machine.
+    pub fn compose_source(&self) -> Option<ComposeSource> {
+        let conversion = self
+            .conversion
+            .as_ref()
+            .filter(|done| done.options.confine_to.is_none())?;
+        let portable = |files: &[String]| {
+            files
+                .iter()
+                .map(|file| portable_path(&self.base_dir, file))
+                .collect()
+        };
+        let source = ComposeSource {
+            directory: super::directory_identity(&self.base_dir),
+            files: portable(&conversion.files),
+            env_files: portable(&conversion.options.env_files),
+            has_default_files: conversion.options.files.is_empty(),
+            ignores_project_file: [&self.base_dir, Path::new(".")]
+                .iter()
+                .any(|dir| dir.join(super::FILE_NAME).exists()),
+        };
+        source.is_valid().then_some(source)
     }
 
     /// Converts the Compose files again for an environment, so that each unset password refers to the stored secret of
@@ -255,4 +340,15 @@ pub fn relative_to(base_dir: &Path, file: &Path) -> Result<String, String> {
         .join(file.file_name().unwrap_or_default())
         .display()
         .to_string())
+}
+
+/// Rewrites the path of a file in the repository of `base_dir` with `..`, so that it is valid in every clone.
+fn portable_path(base_dir: &Path, file: &str) -> String {
+    let is_root = |dir: &Path| dir.join(".git").exists();
+    let depth = base_dir.ancestors().position(is_root).unwrap_or(0);
+    let mut parents = base_dir.ancestors().take(depth + 1).enumerate();
+    let relative = parents.find_map(|(up, dir)| {
+        Some("../".repeat(up) + Path::new(file).strip_prefix(dir).ok()?.to_str()?)
+    });
+    relative.unwrap_or_else(|| file.to_owned())
 }

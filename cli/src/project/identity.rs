@@ -54,6 +54,12 @@ impl ProjectFile {
     }
 }
 
+/// Returns the start that the identities of all files in a canonical directory share.
+pub fn directory_identity(dir: &Path) -> String {
+    let identity = identity_of(&dir.join(FILE_NAME));
+    identity.trim_end_matches(FILE_NAME).to_owned()
+}
+
 fn identity_of(file: &Path) -> String {
     let in_repository = file
         .ancestors()

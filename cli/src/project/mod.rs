@@ -6,6 +6,7 @@ pub mod remote_source;
 mod scope;
 
 pub use compose::ComposeArgs;
+pub use identity::directory_identity;
 pub use scope::Scope;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,12 +80,20 @@ impl ProjectFile {
     /// # Errors
     /// Exit code 2 if the file cannot be read, or is missing and cannot be generated.
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        ProjectFile::read_as(path, ComposeArgs::default())
+        ProjectFile::read_as(path, &ComposeArgs::default())
     }
 
     /// Like [`ProjectFile::read`], with the flags that select and report on Compose files.
-    pub fn read_as(path: &Path, flags: ComposeArgs) -> Result<Self, Failure> {
-        ProjectFile::read_with(path, None, flags)
+    pub fn read_as(path: &Path, flags: &ComposeArgs) -> Result<Self, Failure> {
+        let file = ProjectFile::read_with(path, None, &flags.with_shell_defaults(path))?;
+        if file.conversion.is_none() && !flags.env_files.is_empty() {
+            return Err(Failure::usage(format!(
+                "--env-file applies only to Compose files, not to {}",
+                file.display_name
+            ))
+            .hint("add --compose, or store the variables with `optimus secret import FILE`"));
+        }
+        Ok(file)
     }
 
     /// Like [`ProjectFile::read`], for a path in a checked-out `repository`. A Compose file in it gets neither the
@@ -92,7 +101,7 @@ impl ProjectFile {
     pub fn read_in_repository(
         repository: &Path,
         path: &Path,
-        flags: ComposeArgs,
+        flags: &ComposeArgs,
     ) -> Result<Self, Failure> {
         ProjectFile::read_with(&repository.join(path), Some(repository), flags)
     }
@@ -100,7 +109,7 @@ impl ProjectFile {
     fn read_with(
         path: &Path,
         repository: Option<&Path>,
-        flags: ComposeArgs,
+        flags: &ComposeArgs,
     ) -> Result<Self, Failure> {
         let given = path;
         let path = compose::template_dir_or(given);
@@ -109,7 +118,7 @@ impl ProjectFile {
         } else {
             path.to_owned()
         };
-        if flags.compose || path != given || is_compose_file(&file) {
+        if flags.compose || !flags.files.is_empty() || path != given || is_compose_file(&file) {
             return compose::project_file(path, repository, flags);
         }
         if path.is_dir() && matches!(file.try_exists(), Ok(false)) {
@@ -120,12 +129,12 @@ impl ProjectFile {
                     }));
                     return Ok(found);
                 }
-                (_, Some(_)) => {
+                (_, Some(_)) if !flags.no_compose => {
                     return compose::project_file(path, repository, flags)
                         .map(ProjectFile::with_development_warning);
                 }
-                (Err(failure), None) => return Err(failure),
-                (Ok(None), None) => {}
+                (Err(failure), _) => return Err(failure),
+                (Ok(None), _) => {}
             }
         }
         let display = file

@@ -70,7 +70,7 @@ impl RemoteSourceArgs {
     pub fn open(
         &self,
         path: &Path,
-        flags: ComposeArgs,
+        flags: &ComposeArgs,
         project: impl FnOnce() -> Option<Name>,
         terminal: &Terminal,
     ) -> Result<Option<RemoteSource>, Failure> {
@@ -179,7 +179,7 @@ fn checkout(
     url: &str,
     reference: Option<&str>,
     path: &Path,
-    flags: ComposeArgs,
+    flags: &ComposeArgs,
     terminal: &Terminal,
 ) -> Result<RemoteSource, Failure> {
     let public_url = display_url(url);

@@ -106,11 +106,15 @@ impl ConfinedDir {
                 .file_name()
                 .map(PathBuf::from)
         };
-        let top = path
-            .file_name()
-            .map(PathBuf::from)
-            .or_else(real)
-            .unwrap_or_else(|| PathBuf::from("root"));
+        // As with `docker cp`, a path that ends in `/.` stands for the directory's contents.
+        let top = match path.as_os_str().as_encoded_bytes().ends_with(b"/.") {
+            true => PathBuf::from("."),
+            false => path
+                .file_name()
+                .map(PathBuf::from)
+                .or_else(real)
+                .unwrap_or_else(|| PathBuf::from("root")),
+        };
         let mut packer = Packer {
             tar: tar::Builder::new(out),
             entries: 0,

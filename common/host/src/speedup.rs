@@ -11,6 +11,8 @@ use std::time::Duration;
 pub const SPEEDUP_ENV: &str = "OPTIMUS_TEST_SPEEDUP";
 /// The environment variable that holds the factor for the startup check, which would add seconds to each deploy of a test.
 pub const STARTUP_CHECK_SPEEDUP_ENV: &str = "OPTIMUS_TEST_STARTUP_CHECK_SPEEDUP";
+/// The environment variable that holds the seconds between two checks of an image's tag.
+pub const IMAGE_CHECK_SECONDS_ENV: &str = "OPTIMUS_TEST_IMAGE_CHECK_SECONDS";
 /// A higher factor would repeat work more often than agents take samples.
 const FACTOR_MAX: u32 = 10;
 
@@ -24,6 +26,14 @@ pub fn shorten(interval: Duration) -> Duration {
 pub fn startup_check_factor() -> u32 {
     static FACTOR: LazyLock<u32> = LazyLock::new(|| read_factor(STARTUP_CHECK_SPEEDUP_ENV));
     *FACTOR
+}
+
+/// Returns the interval that a test has chosen for the daily check of images, which no factor would shorten enough.
+pub fn image_check_interval() -> Option<Duration> {
+    let text = std::env::var(IMAGE_CHECK_SECONDS_ENV)
+        .ok()
+        .filter(|_| cfg!(debug_assertions))?;
+    Some(Duration::from_secs(text.parse().ok()?))
 }
 
 fn read_factor(variable: &str) -> u32 {

@@ -20,6 +20,8 @@ pub struct Imported {
     pub workloads: Vec<ImportedWorkload>,
     /// Settings that were dropped or changed in the conversion.
     pub lost: Vec<ImportWarning>,
+    /// The notes in `lost` that do not apply on a node which allows the access.
+    pub consent_notes: Vec<ImportWarning>,
     /// The secrets that the workloads refer to, by name. Their values are never part of the project file.
     pub secrets: BTreeMap<String, ImportedSecret>,
     /// The secrets that the cluster generates at the first deploy. They are not in `secrets`.
@@ -29,6 +31,8 @@ pub struct Imported {
     /// The volume that each mount source of a Compose file gets, for the deploy to record.
     pub volume_sources: Vec<VolumeSource>,
     pub origins: Origins,
+    /// The Compose files that were merged, relative to the project directory.
+    pub files: Vec<String>,
     /// Evidence that a Compose file is meant for development, such as `web mounts its source code`.
     pub development_sign: Option<String>,
 }

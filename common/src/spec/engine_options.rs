@@ -95,6 +95,12 @@ pub struct EngineOptions {
     /// Whether the image's `HEALTHCHECK` is the readiness check.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub image_health: bool,
+    /// Whether each deploy pulls the image's tag.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pull_on_deploy: bool,
+    /// Whether the daily check for a newer image leaves this container out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skip_update_check: bool,
 }
 
 impl EngineOptions {
@@ -104,7 +110,7 @@ impl EngineOptions {
 }
 
 /// Access that gives a container control of its node, and that the node's operator must therefore allow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HostAccess {
     Privileged,
@@ -216,6 +222,8 @@ impl SpecReader<'_> {
             engine_dns: flag(self, "engine_dns"),
             image_volumes: flag(self, "image_volumes"),
             image_health: flag(self, "image_health"),
+            pull_on_deploy: flag(self, "pull_on_deploy"),
+            skip_update_check: flag(self, "skip_update_check"),
         }
     }
 }

@@ -49,6 +49,10 @@ fields! {
     "container.pull", "missing, always or never", "missing", "container = { pull = \"always\" }", true,
         "The image pull policy: pull if the node does not have the image, also before every restart and job run, or never. A \
          rollback always returns to the image that its release recorded.";
+    "container.pull_on_deploy", "true or false", "false", "container = { pull_on_deploy = true }", true,
+        "Pulls the image's tag at each deploy, as `optimus deploy --pull` does. A restart keeps the release's image.";
+    "container.skip_update_check", "true or false", "false", "container = { skip_update_check = true }", true,
+        "Turns off the daily request to the registry that reports a newer image of the tag.";
     "container.pull_timeout", "a duration, 1s to 1h", "5m", "container = { pull_timeout = \"10m\" }", true,
         "The time after which a pull that makes no progress is aborted. A pull that advances can take up to 12 hours.";
     "container.auth", "the name of a registry login", "none", "container = { auth = \"company\" }", true,
@@ -456,6 +460,9 @@ fields! {
         "Whether a web service is served at WORKLOAD.ENVIRONMENT.PROJECT under the cluster's base domain. A web service has a \
          `domain`, an `ingress.port`, or a host port named `http`, which `port` defines.";
     "ingress.port", "the name of a port", "the port named http, else the first port", "ingress = { port = \"admin\" }", true, "The port that receives HTTP requests. It can be an exposed port.";
+    "ingress.ports", "a table of port names by domain", "`ingress.port` for every domain",
+        "domain = [\"example.com\", \"api.example.com\"]\nexpose = { api = 9000 }\ningress = { ports = { \"api.example.com\" = \"api\" } }", true,
+        "The ports of the `domain` entries that do not lead to `ingress.port`.";
     "ingress.timeout", "a duration, 100ms to 24h", "60s", "ingress = { timeout = \"5m\" }", true, "The timeout for the response headers, counted from the last byte of the request.";
     "ingress.hold", "a duration, at most 5m", "15s", "ingress = { hold = \"30s\" }", true, "How long a request waits for a ready replica, for example during a stop-first update.";
     "ingress.max_body", "a size, at most 1T", "no limit", "ingress = { max_body = \"10M\" }", true, "The maximum size of a request body.";

@@ -13,6 +13,7 @@ pub mod backup;
 pub mod build;
 mod check;
 mod command;
+mod compose_source;
 pub mod config_template;
 mod container;
 mod container_options;
@@ -64,6 +65,7 @@ pub use backup::{BackupPolicy, Consistency, ContinuousDatabase, DrillPolicy, Ret
 pub use check::{check, secret_name_error};
 pub(crate) use check::{is_variable_name, variable_name_error};
 pub use command::parse_line;
+pub use compose_source::{ComposeSource, OpenRoutes, UNPROTECTED_LABEL};
 pub use container::{Container, ContainerNetwork, PullPolicy};
 pub use container_options::{BIND_NODE, PortProtocol, Ulimit};
 pub use cron::{CronError, CronOccurrence, CronSchedule};
@@ -93,7 +95,9 @@ pub use placement::{
 pub use promote::{PromotedSpec, promote_spec};
 pub use read::{DEFAULT_ENVIRONMENT, MIN_READY_UNCHECKED};
 pub use read_build::BuildSource;
-pub use resolved_image::{PULL_DURATION_MAX, RECORDED_IMAGES_ATTRIBUTE, ResolvedImage};
+pub use resolved_image::{
+    PULL_DURATION_MAX, RECORDED_IMAGES_ATTRIBUTE, REGISTRY_CHECKS_ATTRIBUTE, ResolvedImage,
+};
 pub use runtime::{RuntimeSpec, SandboxProfile, Sidecar};
 pub use storage::{
     MountedVolume, StackStorage, VOLUME_SOURCE_LENGTH_MAX, VOLUME_SOURCES_MAX, VolumeSource,

@@ -10,6 +10,8 @@ use crate::time::{Span, Timestamp};
 
 /// The node attribute of agents that start the image which a release recorded.
 pub const RECORDED_IMAGES_ATTRIBUTE: &str = "agent.recorded_images";
+/// The node attribute of agents that answer an inspection with [`ResolvedImage::queries_registry`].
+pub const REGISTRY_CHECKS_ATTRIBUTE: &str = "agent.registry_checks";
 /// Maximum duration of a pull that keeps advancing.
 pub const PULL_DURATION_MAX: Span = Span::secs(12 * 3600);
 
@@ -38,6 +40,10 @@ pub struct ResolvedImage {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(ignore)]
     pub has_tag_moved: bool,
+    /// Set only in an inspection. The node pulls nothing, and responds with the digest that the registry has for the tag.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(ignore)]
+    pub queries_registry: bool,
 }
 
 impl ResolvedImage {

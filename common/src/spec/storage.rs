@@ -66,6 +66,8 @@ pub struct StackStorage {
     pub mounts: Vec<MountedVolume>,
     /// Each workload with the names of the secrets that it uses.
     pub secret_users: Vec<(Name, Vec<String>)>,
+    /// The routes that each service keeps, even if the conversion would now close them.
+    pub open_routes: std::collections::BTreeMap<Name, super::OpenRoutes>,
 }
 
 impl WorkloadSpec {

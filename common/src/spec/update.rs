@@ -243,6 +243,11 @@ impl WorkloadSpec {
             };
             // A release can get its record while its replicas run.
             relevant.set_recorded_image(None);
+            // Only the control plane reads these options.
+            if let super::Driver::Container(container) = &mut relevant.driver {
+                container.options.pull_on_deploy = false;
+                container.options.skip_update_check = false;
+            }
             relevant
         };
         // A database sizes its buffers at startup, from the memory limit.

@@ -294,6 +294,8 @@ pub fn table() -> &'static [Route] {
             route!(v1::stacks => start_stack, Restart, Normal),
             route!(v1::stacks => restart_stack, Restart, Normal),
             route!(v1::stacks => remove_stack, Remove, Normal),
+            route!(v1::stack_updates => update_stack, Deploy, Normal),
+            route!(v1::stack_updates => list_compose_stacks, View, Normal, PerRow),
             route!(v1::templates => list_templates, View, Normal, PerRow),
             route!(v1::templates => list_template_sources, View, Normal, PerRow),
             route!(v1::templates => get_template_source, View, Normal, PerRow),

@@ -49,6 +49,7 @@ pub mod routing_table;
 pub mod scheduler;
 pub mod settings;
 pub mod shared_writers;
+pub mod stack_updates;
 pub mod stacks;
 pub mod standby;
 pub mod state;

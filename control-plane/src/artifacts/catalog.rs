@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use optimus_common::artifact::Digest;
+use optimus_common::spec::HostAccess;
 use optimus_host::bundle::compute_digest;
 use optimus_host::telemetry::ErrorChain;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,12 @@ pub struct CatalogEntry {
     pub tags: Vec<String>,
     /// The text of each file by its name.
     pub files: BTreeMap<String, String>,
+    /// The access to its node that the template needs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_access: Vec<HostAccess>,
+    /// The reasons why the template will not work as it is, on any cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<String>,
 }
 
 fn describe(error: impl std::error::Error + 'static) -> String {

@@ -153,6 +153,25 @@ impl Identity {
     }
 }
 
+impl dyn SecretBox {
+    /// Adds the value of the secret with which the image of `spec` is pulled.
+    pub fn add_registry_login(
+        &self,
+        state: &State,
+        key: &optimus_common::WorkloadKey,
+        spec: &mut optimus_common::spec::WorkloadSpec,
+    ) {
+        let login = spec
+            .container()
+            .and_then(|container| container.auth_secret.clone());
+        spec.secret_values.extend(login.and_then(|name| {
+            let secret = SecretKey::for_workload(key, &name);
+            let version = state.secrets.get(&secret)?.versions.last()?;
+            Some((name, self.open(state, &secret, version).ok()?))
+        }));
+    }
+}
+
 impl SecretBox for Identity {
     fn sign_site_token(&self, claims: &SiteClaims) -> String {
         claims.encode(|message| self.site_key().sign(message).as_ref().to_vec())

@@ -19,6 +19,7 @@ mod dns_records;
 pub mod driver;
 mod exports;
 mod http_client;
+mod image_checks;
 pub mod membership;
 pub mod notifications;
 mod prefetch;
@@ -102,6 +103,10 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
         }),
         LeaderLoop::new(deps, |d| {
             database_checkups::CheckupTask::new(d.agents.clone())
+        }),
+        LeaderLoop::new(deps, |d| image_checks::ImageCheckTask {
+            agents: d.agents.clone(),
+            secrets: d.identity.clone(),
         }),
         LeaderLoop::new(deps, |_| database_upgrades::UpgradeTask),
         LeaderLoop::new(deps, |d| {

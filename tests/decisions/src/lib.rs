@@ -80,6 +80,7 @@ mod retention_journeys;
 mod rollouts;
 mod routing;
 mod secrets;
+mod stack_updates;
 mod stacks;
 mod standby_monitor;
 mod unprotected;

@@ -1370,6 +1370,42 @@ fn stack_commands() -> [(&'static str, Command); 18] {
             Command::Batch(vec![Command::StopWorkload { key: key() }]),
         ),
         (
+            "record_stack_origin",
+            Command::RecordStack {
+                environment: optimus_core::state::EnvironmentKey::for_workload(&key()),
+                change: optimus_core::state::StackChange::Deployed(
+                    optimus_core::state::StackOrigin::Compose(
+                        optimus_common::spec::ComposeSource {
+                            directory: "shop:deploy/".into(),
+                            files: vec!["compose.yaml".into()],
+                            env_files: vec![".env.prod".into()],
+                            has_default_files: true,
+                            ignores_project_file: true,
+                        },
+                    ),
+                ),
+            },
+        ),
+        (
+            "record_stack_project_file",
+            Command::RecordStack {
+                environment: optimus_core::state::EnvironmentKey::for_workload(&key()),
+                change: optimus_core::state::StackChange::Deployed(
+                    optimus_core::state::StackOrigin::ProjectFile,
+                ),
+            },
+        ),
+        (
+            "record_image_check",
+            Command::RecordStack {
+                environment: optimus_core::state::EnvironmentKey::for_workload(&key()),
+                change: optimus_core::state::StackChange::ImageChecked {
+                    reference: "app:1".into(),
+                    digests: vec!["sha256:01".into()],
+                },
+            },
+        ),
+        (
             "record_volume_sources",
             Command::RecordVolumeSources {
                 environment: optimus_core::state::EnvironmentKey::for_workload(&key()),

@@ -20,6 +20,8 @@ const COMPOSE = `services:
       DB_PASSWORD: \${DB_PASSWORD}
 `;
 
+const WATCHER = "services:\n  web: {image: 127.0.0.1:1/acme/watcher, pull_policy: never, volumes: ['/var/run/docker.sock:/var/run/docker.sock']}\n";
+
 async function remove(world, page, stack, { secrets }) {
   const dialog = page.getByRole("dialog");
   await page.goto(`${world.origin}/environments?project=${stack.split("/")[0]}`);
@@ -33,7 +35,7 @@ async function remove(world, page, stack, { secrets }) {
 }
 
 export async function newFromComposeAndTemplate(world, page) {
-  const repository = await serveRepository(world, "templates", { "templates/compose/notes.yaml": `# slogan: Keeps your notes\n# tags: wiki\n${COMPOSE}` });
+  const repository = await serveRepository(world, "templates", { "templates/compose/notes.yaml": `# slogan: Keeps your notes\n# tags: wiki\n${COMPOSE}`, "templates/compose/watcher.yaml": WATCHER });
   const dialog = page.getByRole("dialog");
   const secrets = () => api(world, "/v1/secrets?project=pasted").items.map(({ name }) => name);
   try {
@@ -61,6 +63,19 @@ export async function newFromComposeAndTemplate(world, page) {
     assert.deepEqual(secrets(), ["DB_PASSWORD"]);
     await remove(world, page, "pasted/prod", { secrets: true });
     assert.deepEqual(secrets(), []);
+
+    // The local repository stands in for the public one.
+    await page.route("**/v1/template-sources/coolify", (route) => {
+      assert.equal(route.request().postDataJSON().url, "https://github.com/coollabsio/coolify.git");
+      return route.continue({ postData: JSON.stringify({ url: repository.url }) });
+    });
+    await page.goto(`${world.origin}/new/template`);
+    await button(page, "Add Dokploy's templates").waitFor();
+    await button(page, "Add Coolify's templates").click();
+    await page.getByRole("listitem").filter({ hasText: "watcher" }).getByText("no node allows engine-socket").waitFor();
+    assert.equal(await page.getByText("Needs a change").count(), 1);
+    await noViolations(page, "the templates");
+    run(world, "template", "source", "rm", "coolify");
 
     await page.goto(`${world.origin}/settings?tab=templates`);
     await button(page, "Add source").click();

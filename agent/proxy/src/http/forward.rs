@@ -13,6 +13,7 @@ use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper_util::rt::TokioIo;
+use optimus_common::Name;
 
 use super::abandoned::PendingRequest;
 use super::early_response::ReplicaStream;
@@ -46,12 +47,14 @@ enum AttemptError {
     TimedOut,
 }
 
-/// Forwards a request whose headers are final. Its version selects the protocol to the replica.
+/// Forwards a request whose headers are final. Its version selects the protocol to the replica. `port` replaces the service's
+/// HTTP port.
 ///
 /// `last` is set to each replica that is tried, so the caller knows it even if this future is dropped.
 pub async fn forward(
     shared: &Shared,
     mut attempts: Attempts,
+    port: Option<&Name>,
     mut request: Request<RequestBody>,
     last: &mut Option<Endpoint>,
 ) -> Result<Response<ReplicaBody>, Failure> {
@@ -68,25 +71,26 @@ pub async fn forward(
                 reason: reason.to_owned(),
             })
         };
-        let pooled =
-            endpoint
-                .health
-                .pool
-                .lock()
-                .take(request.version(), is_repeatable, Instant::now());
+        let pooled = endpoint.health.pool.lock().of_port(port).take(
+            request.version(),
+            is_repeatable,
+            Instant::now(),
+        );
         let is_reused = pooled.is_some();
         let mut sender = match pooled {
             Some(sender) => sender,
             // Boxed, because most requests reuse a connection and should not carry this future's size.
-            None => match Box::pin(connect(shared, &backend, endpoint, request.version())).await {
-                Ok(sender) => sender,
-                Err(error) => {
-                    tracing::debug!(%error, replica = endpoint.replica().map(|replica| &replica.name), "failed to connect");
-                    endpoint.report(Outcome::Unreachable);
-                    attempts.failed(shared, endpoint);
-                    continue;
+            None => {
+                match Box::pin(connect(shared, &backend, endpoint, port, request.version())).await {
+                    Ok(sender) => sender,
+                    Err(error) => {
+                        tracing::debug!(%error, replica = endpoint.replica().map(|replica| &replica.name), "failed to connect");
+                        endpoint.report(Outcome::Unreachable);
+                        attempts.failed(shared, endpoint);
+                        continue;
+                    }
                 }
-            },
+            }
         };
         let copy = (is_repeatable && repeats < REPEATS_MAX).then(|| copy_head(&request));
         let error = match exchange(
@@ -113,6 +117,7 @@ pub async fn forward(
                 return Ok(response.map(|body| ReplicaBody {
                     body,
                     lease,
+                    port: port.cloned(),
                     connection: Some(sender),
                     has_ended: false,
                     is_success,
@@ -203,9 +208,10 @@ async fn connect(
     shared: &Shared,
     backend: &Backend,
     endpoint: &Endpoint,
+    port: Option<&Name>,
     version: Version,
 ) -> io::Result<Sender> {
-    let stream = upstream::dial_http(shared, backend, endpoint).await?;
+    let stream = upstream::dial_http(shared, backend, endpoint, port).await?;
     let io = TokioIo::new(ReplicaStream::new(stream));
     if version == Version::HTTP_2 {
         let (sender, connection) = limits::http2_client()

@@ -38,6 +38,8 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// A request that matched a route.
 struct Routed {
+    /// The route's entry in `ingress.ports`.
+    port: Option<optimus_common::Name>,
     backend: Arc<Backend>,
     origin: Origin,
     authority: Authority,
@@ -228,7 +230,10 @@ fn route(
         .api
         .as_ref()
         .filter(|_| backend.service.is_none());
+    let port = (backend.service.as_ref())
+        .and_then(|service| service.policy.port_for(service.all_routes(), &host, prefix));
     Ok(Routed {
+        port: port.cloned(),
         backend: Arc::clone(backend),
         origin,
         prefix_length: prefix.len(),
@@ -343,7 +348,7 @@ async fn serve(
     };
     let forwarded = tokio::select! {
         biased;
-        forwarded = forward(shared, attempts, request, &mut guard.endpoint) => Some(forwarded),
+        forwarded = forward(shared, attempts, routed.port.as_ref(), request, &mut guard.endpoint) => Some(forwarded),
         () = &mut revocation => None,
     };
     let endpoint = guard.disarm();

@@ -28,6 +28,8 @@ pub enum ResponseBody {
 pub struct ReplicaBody {
     pub body: Incoming,
     pub lease: Lease,
+    /// The port of the connection, unless it is the service's HTTP port.
+    pub port: Option<optimus_common::Name>,
     pub connection: Option<Sender>,
     pub has_ended: bool,
     /// The response has been counted as a success, which a broken body revokes.
@@ -131,6 +133,7 @@ impl Drop for ReplicaBody {
                 .health
                 .pool
                 .lock()
+                .of_port(self.port.as_ref())
                 .put(connection, Instant::now());
         }
     }

@@ -3,11 +3,14 @@
 //! A connection carries one request at a time, also with HTTP/2. gRPC calls therefore share neither a server's stream limit
 //! nor a flow-control window.
 
+use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use http::Version;
 use hyper::client::conn::{http1, http2};
+
+use optimus_common::Name;
 
 use super::body::{RequestBody, Upload};
 
@@ -49,9 +52,19 @@ pub struct Pool {
     idle: Vec<(Sender, Instant)>,
     /// The replica has left the routing table, so connections are closed after use.
     is_retired: bool,
+    /// The connections to the ports in `ingress.ports`.
+    other_ports: BTreeMap<Name, Pool>,
 }
 
 impl Pool {
+    /// Returns the connections to a domain's own port or, for `None`, to the service's HTTP port.
+    pub fn of_port(&mut self, port: Option<&Name>) -> &mut Pool {
+        let Some(port) = port else { return self };
+        let pool = self.other_ports.entry(port.clone()).or_default();
+        pool.is_retired = self.is_retired;
+        pool
+    }
+
     pub fn take(&mut self, version: Version, is_repeatable: bool, now: Instant) -> Option<Sender> {
         // An HTTP/2 server announces that it will close a connection.
         let idle_max = if is_repeatable || version == Version::HTTP_2 {
@@ -75,6 +88,9 @@ impl Pool {
     }
 
     pub fn prune(&mut self, now: Instant) {
+        self.other_ports
+            .values_mut()
+            .for_each(|pool| pool.prune(now));
         self.idle.retain(|(sender, since)| {
             !sender.is_closed() && now.saturating_duration_since(*since) < IDLE_TIMEOUT
         });
@@ -83,6 +99,7 @@ impl Pool {
     /// Closes the idle connections.
     pub fn clear(&mut self) {
         self.idle = vec![];
+        self.other_ports.clear();
     }
 
     pub fn retire(&mut self) {

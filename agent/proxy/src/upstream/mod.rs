@@ -51,11 +51,12 @@ enum Via {
     Tunnel,
 }
 
-/// Connects to the HTTP port of one of a backend's endpoints.
+/// Connects to one of a backend's endpoints, at `port` or else at its HTTP port.
 pub async fn dial_http(
     shared: &Shared,
     backend: &Backend,
     endpoint: &Endpoint,
+    port: Option<&Name>,
 ) -> io::Result<Stream> {
     match (&backend.service, &*endpoint.destination) {
         (Some(service), Destination::Replica(replica)) => {
@@ -63,7 +64,7 @@ pub async fn dial_http(
                 shared,
                 &service.key,
                 replica,
-                &service.http_port,
+                port.unwrap_or(&service.http_port),
                 &Caller::Ingress,
             )
             .await

@@ -168,7 +168,10 @@ fn authorize(shared: &Shared, request: &Open) -> Option<Option<u16>> {
 
 fn permits(service: &Service, request: &Open) -> bool {
     match &request.caller {
-        Caller::Ingress => !service.all_routes().is_empty() && service.http_port == request.port,
+        Caller::Ingress => {
+            let mut ports = service.policy.ports.values().chain([&service.http_port]);
+            !service.all_routes().is_empty() && ports.any(|port| *port == request.port)
+        }
         Caller::PublishedPort => service
             .published
             .iter()

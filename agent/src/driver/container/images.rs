@@ -73,7 +73,7 @@ struct Ledger {
 
 /// The images in this node's engine that the agent manages.
 pub struct Images {
-    engine: Arc<Engine>,
+    pub(super) engine: Arc<Engine>,
     /// Holds the ledger.
     dir: PathBuf,
     pub(super) logins: NodeLogins,

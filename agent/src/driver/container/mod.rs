@@ -518,6 +518,13 @@ impl Shared {
             .auth_secret
             .as_ref()
             .and_then(|name| spec.secret_values.get(name));
+        if let Some(recorded) = spec.recorded_image().filter(|image| image.queries_registry) {
+            let newest = Box::pin(self.images.query_registry(container, recorded, login)).await?;
+            return Ok(ImageDeclarations {
+                resolved: Some(Box::new(newest)),
+                ..ImageDeclarations::default()
+            });
+        }
         let has_tag = self.images.has(&container.image).await;
         let uses_tag =
             has_tag.map_err(start::engine_start_error)? || container.pull == PullPolicy::Always;

@@ -8,10 +8,10 @@ use optimus_common::reason::Reason;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::{Container, Kind, PullPolicy, ResolvedImage, WorkloadSpec};
 
-use super::engine::EngineError;
+use super::engine::{CALL_TIMEOUT, EngineError};
 use super::exit_status::parse_time;
 use super::images::Images;
-use super::login::repository_and_tag;
+use super::login::{credentials_for, repository_and_tag};
 use super::start::engine_start_error;
 use crate::driver::{StartError, StartRequest};
 
@@ -41,6 +41,7 @@ pub fn describe(reference: &str, image: &ImageInspect) -> ResolvedImage {
         created_at: parse_time(image.created.as_deref()),
         node: None,
         has_tag_moved: false,
+        queries_registry: false,
     }
 }
 
@@ -134,6 +135,56 @@ impl Images {
             found = self.find(required).await.map_err(engine_start_error)?;
         }
         found.ok_or_else(|| unavailable(required, failure))
+    }
+
+    /// Returns the image that a restart last ran, for when its tag cannot be pulled.
+    pub(super) async fn last_pulled(&self, spec: &WorkloadSpec) -> Option<ImageInspect> {
+        let recorded = spec.recorded_image()?;
+        match self.try_inspect(&recorded.reference).await.ok()? {
+            Some(image) => Some(image),
+            None => self.find(recorded).await.ok()?,
+        }
+    }
+
+    /// Returns `recorded` with the digests that its tag has in the registry now. It downloads no layer.
+    pub(super) async fn query_registry(
+        &self,
+        container: &Container,
+        recorded: &ResolvedImage,
+        secret: Option<&SecretValue>,
+    ) -> Result<ResolvedImage, StartError> {
+        let step = format!("check image {}", container.image);
+        let credentials = credentials_for(
+            &self.logins,
+            &container.image,
+            container.auth.as_deref(),
+            secret,
+        )
+        .await
+        .map_err(|why| StartError::step(&step, why))?;
+        let (repository, tag) = repository_and_tag(&container.image);
+        let name = format!("{repository}:{tag}");
+        let query = self.engine.call(CALL_TIMEOUT, |docker| async move {
+            docker.inspect_registry_image(&name, credentials).await
+        });
+        let found = query
+            .await
+            .map_err(|error| StartError::step(&step, error))?;
+        let digest = (found.descriptor.digest)
+            .ok_or_else(|| StartError::step(&step, "the registry sent no digest"))?;
+        // An index also changes for other platforms. A pull then adds its digest to the image that the node already has.
+        let local = self.find(recorded).await.map_err(engine_start_error)?;
+        let suffix = format!("@{digest}");
+        let is_known = (local.and_then(|image| image.repo_digests))
+            .is_some_and(|all| all.iter().any(|entry| entry.ends_with(&suffix)));
+        Ok(ResolvedImage {
+            digests: if is_known {
+                recorded.digests.clone()
+            } else {
+                vec![digest]
+            },
+            ..recorded.clone()
+        })
     }
 
     /// Looks for a recorded image on the node, without pulling.

@@ -112,7 +112,19 @@ impl Shared {
             .artifact
             .map(|_| Container::from_image(&container.image));
         let source = built.as_ref().unwrap_or(container);
-        let image = Box::new(Box::pin(self.images.obtain(source, required, secret)).await?);
+        let image = match Box::pin(self.images.obtain(source, required, secret)).await {
+            Ok(image) => Box::new(image),
+            // An outage of the registry must not keep a restart from running.
+            Err(error) if required.is_none() => {
+                let image = Box::pin(self.images.last_pulled(spec)).await;
+                let Some(image) = image else {
+                    return Err(error);
+                };
+                tracing::warn!(image = container.image, error = %error.reason, "failed to pull; starting the node's image");
+                Box::new(image)
+            }
+            Err(error) => return Err(error),
+        };
         if spec.image_tag().is_some() {
             self.images.keep(&image).await;
         }

@@ -1,6 +1,7 @@
 //! The server's implementation of [`SourceAnalyzer`]: reads a directory that a browser or a pipeline uploaded, the way
 //! `optimus deploy` reads a local one. Every path is looked up in the upload, never in the server's file system.
 
+mod catalog;
 mod compose;
 #[cfg(test)]
 mod compose_tests;
@@ -26,7 +27,7 @@ use optimus_control_plane::artifacts::sources::{
 use optimus_detect::{self as detect, Entry, Listing, Options};
 use optimus_host::bundle::{PackOptions, pack, read_contents};
 use optimus_import::Origins;
-use optimus_import::templates::{self, Template};
+use optimus_import::templates;
 
 use compose::{ComposeUpload, Converted, UploadCopy};
 use parts::UploadParts;
@@ -294,19 +295,10 @@ impl SourceAnalyzer for UploadedSourceReader {
     ) -> Result<Vec<CatalogEntry>, SourceAnalysisError> {
         let files = read_contents(&bundle, UPLOADED_MAX, FILES_MAX).map_err(invalid)?;
         let copy = UploadCopy::new("templates", directory, &files).map_err(invalid)?;
-        let entry = |Template {
-                         name,
-                         description,
-                         tags,
-                         files,
-                         ..
-                     }| CatalogEntry {
-            name,
-            description,
-            tags,
-            files,
-        };
-        Ok(templates::list(&copy.root).into_iter().map(entry).collect())
+        Ok(templates::list(&copy.root)
+            .into_iter()
+            .map(catalog::entry)
+            .collect())
     }
 }
 
@@ -376,6 +368,7 @@ impl Upload<'_> {
             if_plan: None,
             file: None,
             volume_sources: None,
+            compose: None,
             unsaid: inherited_fields,
         };
         Ok(SourceAnalysis {

@@ -98,6 +98,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         unsaid: parsed.inherited,
         file: None,
         volume_sources: None,
+        compose: None,
     };
     if exists {
         // Only a deploy reports that a workload is being removed.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use optimus_common::ids::{Name, WorkloadKey};
-use optimus_common::spec::{InheritedFields, ProjectSpec, VolumeSource};
+use optimus_common::spec::{ComposeSource, InheritedFields, ProjectSpec, VolumeSource};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -39,6 +39,9 @@ pub struct DeployRequest {
     /// if one differs from the environment's record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_sources: Option<Vec<VolumeSource>>,
+    /// The files of a converted Compose project, which the environment remembers for the next deploy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compose: Option<ComposeSource>,
 }
 
 /// The body of `POST /v1/project-files:read`: a project file to parse, optionally with its directory.
@@ -94,5 +97,8 @@ pub struct DeployResponse {
     /// The changed settings, overrides and removals of each workload that existed before.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reports: BTreeMap<Name, ChangeReport>,
+    /// The workloads whose tag now stands for another image. With `newest`, also those that have another tag.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub updated_images: Vec<Name>,
     pub index: u64,
 }

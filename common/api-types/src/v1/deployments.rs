@@ -274,6 +274,9 @@ pub struct PlanResponse {
     /// The changed settings, overrides and removals of each workload that existed before.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reports: BTreeMap<Name, ChangeReport>,
+    /// The URLs and ports that will be reachable from outside the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public: Vec<PublicAddress>,
     /// The planned spec, so that the plan can be deployed without the project file.
     pub spec: ProjectSpec,
 }
@@ -436,4 +439,17 @@ pub struct ReplicaTraffic {
     /// on.
     #[serde(default)]
     pub latency: Vec<u64>,
+}
+
+/// A URL or port that a planned deploy makes reachable from outside the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PublicAddress {
+    pub workload: Name,
+    /// A URL, or a description such as `host port 8080/tcp`.
+    pub address: String,
+    /// The limits on who is admitted, such as `login`. If empty, everyone is.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restrictions: Vec<String>,
+    /// Whether the current release lacks the address, or restricts it differently.
+    pub is_new: bool,
 }

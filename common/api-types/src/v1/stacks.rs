@@ -1,8 +1,10 @@
 //! API types for a stack: everything that runs in one environment of a project.
 
+use std::collections::BTreeMap;
+
 use optimus_common::Timestamp;
 use optimus_common::ids::Name;
-use optimus_common::spec::{MountedVolume, StackStorage, VolumeSource};
+use optimus_common::spec::{ComposeSource, MountedVolume, OpenRoutes, StackStorage, VolumeSource};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -28,6 +30,15 @@ pub struct Stack {
     /// The volumes that the current releases mount.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<MountedVolume>,
+    /// The routes without authentication or an allow-list, by workload. A conversion of Compose files keeps them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub open_routes: BTreeMap<Name, OpenRoutes>,
+    /// The workloads with a backup policy. Back them up before an update of images.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with_backups: Vec<Name>,
+    /// The workloads with data that no backup policy covers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without_backups: Vec<Name>,
 }
 
 impl Stack {
@@ -36,6 +47,7 @@ impl Stack {
             volumes: self.volumes.clone(),
             sources: self.volume_sources.clone(),
             mounts: self.mounts.clone(),
+            open_routes: self.open_routes.clone(),
             secret_users: self
                 .workloads
                 .iter()
@@ -44,6 +56,14 @@ impl Stack {
                 .collect(),
         }
     }
+}
+
+/// An environment that was last deployed from Compose files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ComposeStack {
+    pub project: Name,
+    pub environment: Name,
+    pub source: ComposeSource,
 }
 
 /// The optional body of `stack:stop`.

@@ -47,4 +47,7 @@ pub struct Template {
     pub name: String,
     pub description: String,
     pub tags: Vec<String>,
+    /// What must change, in the template or in this cluster, before the template runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<String>,
 }

@@ -3,4 +3,5 @@
 pub mod dns;
 pub mod metadata;
 pub mod namespace;
+mod ping;
 pub mod steering;

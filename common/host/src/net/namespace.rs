@@ -172,6 +172,9 @@ fn set_up_egress(
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
+    if let Err(error) = super::ping::refuse_outside() {
+        tracing::warn!(%error, "failed to add routing rules, so every address will reply to ping in this network");
+    }
     // Any port works, because nothing connects to this address directly.
     let connections = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     let dns_socket = dns::bind(RESOLVER)?;
@@ -192,45 +195,41 @@ fn set_up_egress(
 
 /// Performs `ip route add local default dev lo` over netlink.
 fn route_all_to_loopback() -> io::Result<()> {
-    #[repr(C)]
-    struct Request {
-        head: libc::nlmsghdr,
-        family: u8,
-        destination_length: u8,
-        source_length: u8,
-        service: u8,
-        table: u8,
-        protocol: u8,
-        scope: u8,
-        kind: u8,
-        flags: u32,
-        attribute: libc::nlattr,
-        interface: u32,
-    }
     const LOOPBACK: u32 = 1; // the first interface of every namespace
-    let request = Request {
-        head: libc::nlmsghdr {
-            nlmsg_len: size_of::<Request>() as u32,
-            nlmsg_type: libc::RTM_NEWROUTE,
-            nlmsg_flags: (libc::NLM_F_REQUEST | libc::NLM_F_CREATE | libc::NLM_F_ACK) as u16,
-            nlmsg_seq: 1,
-            nlmsg_pid: 0,
-        },
-        family: libc::AF_INET as u8,
-        destination_length: 0,
-        source_length: 0,
-        service: 0,
-        table: libc::RT_TABLE_LOCAL,
-        protocol: libc::RTPROT_BOOT,
-        scope: libc::RT_SCOPE_HOST,
-        kind: libc::RTN_LOCAL,
-        flags: 0,
-        attribute: libc::nlattr {
-            nla_len: 8,
-            nla_type: libc::RTA_OIF,
-        },
-        interface: LOOPBACK,
-    };
+    // This is `struct rtmsg`, followed by one attribute.
+    let mut body = vec![
+        libc::AF_INET as u8,
+        0,
+        0,
+        0,
+        libc::RT_TABLE_LOCAL,
+        libc::RTPROT_BOOT,
+        libc::RT_SCOPE_HOST,
+        libc::RTN_LOCAL,
+        0,
+        0,
+        0,
+        0,
+    ];
+    body.extend(8u16.to_ne_bytes());
+    body.extend(libc::RTA_OIF.to_ne_bytes());
+    body.extend(LOOPBACK.to_ne_bytes());
+    netlink_request(libc::RTM_NEWROUTE, libc::NLM_F_CREATE, &body)
+}
+
+/// Sends one routing request to the kernel, and waits for its acknowledgement.
+pub(super) fn netlink_request(kind: u16, flags: i32, body: &[u8]) -> io::Result<()> {
+    let length = (size_of::<libc::nlmsghdr>() + body.len()) as u32;
+    let flags = (libc::NLM_F_REQUEST | libc::NLM_F_ACK | flags) as u16;
+    // The sequence number and the sender's ID are 0.
+    let request = [
+        &length.to_ne_bytes()[..],
+        &kind.to_ne_bytes(),
+        &flags.to_ne_bytes(),
+        &[0; 8],
+        body,
+    ]
+    .concat();
     // SAFETY: a fresh socket, owned from here on.
     let socket = unsafe {
         let socket = libc::socket(
@@ -248,8 +247,8 @@ fn route_all_to_loopback() -> io::Result<()> {
     let received = unsafe {
         if libc::send(
             socket.as_raw_fd(),
-            (&raw const request).cast(),
-            size_of::<Request>(),
+            request.as_ptr().cast(),
+            request.len(),
             0,
         ) < 0
         {

@@ -48,6 +48,18 @@ pub(super) fn convert(
         }
         path if is_engine_socket(path) || SOCKET_DIRS.contains(&path) => {
             options::needs_consent(project, node, "engine-socket");
+            let image = service.node.peek()["image"].as_str().unwrap_or_default();
+            let name = image
+                .rsplit('/')
+                .next()
+                .and_then(|last| last.split([':', '@']).next());
+            if matches!(name, Some("traefik" | "caddy-docker-proxy")) {
+                project.note(
+                    Severity::Breaks,
+                    &service.node,
+                    "the ingress replaces this proxy and reads its labels; remove the service",
+                );
+            }
             format!("{source} controls the node's engine, where containers have no Compose labels")
         }
         path if is_system_path(path) => return,
@@ -58,7 +70,7 @@ pub(super) fn convert(
             format!("{source} must exist on every node that runs a replica, and is not backed up")
         }
         _ => format!(
-            "{source} must exist on the node and is not backed up; the services that use it stay on one node, unless \
+            "{source} must exist on the node (`mkdir -p {source}`) and is not backed up; the services that use it stay on one node, unless \
              `x-optimus: {{container: {{shared_paths: [{source}]}}}}` says that all nodes share it"
         ),
     };

@@ -143,7 +143,7 @@ fn networks(project: &mut Project<'_>, services: &[Service<'_>]) {
             .as_str()
             .is_some_and(|value| !FALSE.contains(&value))
         {
-            let why = "the engine's networks are not joined, so only the workloads of this environment can be reached by name";
+            let why = "the engine's networks are not joined, so only the workloads of this environment can be reached by name; to reach another stack's service at NAME.ENV.PROJECT.internal, add `x-optimus: {allow_from: PROJECT}` to that service";
             project.report_as(Severity::Differs, &network.get("external"), why);
         }
     }

@@ -60,9 +60,14 @@ pub(super) fn convert<'s>(
     }
     let policy = node.get("pull_policy");
     if !policy.accept(&["missing", "if_not_present"]) && !is_built {
+        // Compose pulls at `up`, but not when it restarts a container.
+        service.set_some(
+            "container.pull_on_deploy",
+            policy.accept(&["always"]).then_some(true),
+        );
         service.set_some(
             "container.pull",
-            policy.read(|text| matches!(text, "always" | "never").then(|| text.to_owned())),
+            policy.accept(&["never"]).then_some("never"),
         );
     }
     if is_built {

@@ -146,6 +146,19 @@ fn restart_policy(project: &mut Project<'_>, service: &mut Service<'_>, restarts
         None => restarts_by_default || service.node.get("deploy").get("restart_policy").exists(),
         Some("always" | "unless-stopped" | "any") => true,
         Some("on-failure") => false,
+        Some(text)
+            if !FALSE.contains(&text)
+                && !matches!(text, "" | "none" | "never")
+                && !text.starts_with("on-failure:") =>
+        {
+            project.refuse(
+                stated,
+                format!(
+                    "`{text}` is not a restart policy; use no, always, unless-stopped or on-failure"
+                ),
+            );
+            false
+        }
         Some(_) => {
             project.note(
                 Severity::Detail,

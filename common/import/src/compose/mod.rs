@@ -8,6 +8,7 @@ mod coolify;
 mod development;
 mod dokploy;
 mod environment;
+mod exposure;
 mod extension;
 mod files;
 mod format;
@@ -200,7 +201,15 @@ fn convert_once(
             )
         })
         .collect();
-    let mut scope = loader.scope(".", &options.env_files, &shell)?;
+    let is_on = |name: &str| {
+        shell
+            .get(name)
+            .is_some_and(|variable| matches!(variable.value.to_lowercase().as_str(), "1" | "true"))
+    };
+    let mut scope = match options.env_files.is_empty() && is_on("COMPOSE_DISABLE_ENV_FILE") {
+        true => shell.clone(),
+        false => loader.scope(".", &options.env_files, &shell)?,
+    };
     let setting = |name: &str| {
         scope
             .get(name)
@@ -209,7 +218,11 @@ fn convert_once(
     };
     let project_name = setting("COMPOSE_PROJECT_NAME");
     let profiles = setting("COMPOSE_PROFILES").unwrap_or_default();
-    let files = select_files(&dir, &options.files, setting("COMPOSE_FILE"), &mut imported)?;
+    let separator = setting("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".into());
+    let listed =
+        setting("COMPOSE_FILE").map(|list| list.split(&separator).map(str::to_owned).collect());
+    let files = select_files(&dir, &options.files, listed, &mut imported)?;
+    imported.files.clone_from(&files);
     let dir_name = dir
         .path
         .file_name()
@@ -282,7 +295,7 @@ fn convert_once(
 fn select_files(
     dir: &ProjectDir,
     given: &[String],
-    variable: Option<String>,
+    variable: Option<Vec<String>>,
     imported: &mut Imported,
 ) -> Result<Vec<String>, String> {
     let default = FILE_NAMES.into_iter().find(|name| dir.is_file(name));
@@ -296,7 +309,7 @@ fn select_files(
         );
     }
     Ok(match (given, variable) {
-        ([], Some(list)) => list.split(':').map(str::to_owned).collect(),
+        ([], Some(list)) => list,
         ([], None) => [default.ok_or("the directory has no Compose file")?]
             .into_iter()
             .chain(overrides)
@@ -434,6 +447,7 @@ fn convert<'s>(
         command::write(project, service);
         environment::write(project, service);
         extension::apply(project, service);
+        exposure::restrict(project, service, storage);
         update_order::convert(service);
     }
     if !project.has_domains

@@ -85,7 +85,12 @@ pub(super) fn needs_consent(project: &mut Project<'_>, node: &Node<'_>, permissi
     let why = format!(
         "the service does not start until a node allows this, with `allow = [\"{permission}\"]` under [container] in its node.toml"
     );
+    let before = project.imported.lost.len();
     project.note(Severity::Breaks, node, why);
+    let imported = &mut project.imported;
+    imported
+        .consent_notes
+        .extend_from_slice(&imported.lost[before..]);
 }
 
 fn network(project: &mut Project<'_>, service: &mut Service<'_>) {

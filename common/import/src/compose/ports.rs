@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::project::{Project, Service};
 use super::{Format, command, extension, known_images, shared_network};
-use crate::model::{Severity, set_ports, unused_name};
+use crate::model::{Severity, field_mut, set_ports, unused_name};
 use crate::source::Node;
 
 /// The most host ports, and the most private ports, that a workload can have.
@@ -58,7 +58,14 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         let routed = private.first().filter(|port| {
             service.is_routed() && service.routing.port.is_none_or(|routed| routed == **port)
         });
-        if let Some(&target) = routed {
+        let is_protected = service.routing.guard.is_some() || !service.routing.allow.is_empty();
+        if let Some(target) = routed.filter(|_| is_protected) {
+            let why = format!(
+                "the service needs UDP, so its route needs a host port, which would bypass the protection in its labels; to accept that, list {target} in `ports`"
+            );
+            project.note(Severity::Breaks, &node.get("ports"), why);
+            service.routing.domains.clear();
+        } else if let Some(&target) = routed {
             project.warn(&node.get("ports"), format!("port {target} is also published on a free host port, because the service needs UDP"));
             published.push(Published {
                 target,
@@ -146,7 +153,20 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         project.note(
             severity,
             &node,
-            "it runs in a private network, so it can use TCP and DNS, but not other UDP or ping",
+            "it runs in a private network, so it can use TCP and DNS, but not other UDP or ping; the names of services always answer ping",
+        );
+    }
+    if first.is_some() {
+        // An application that reads PORT may then choose another of its ports than under Compose.
+        let is_ambiguous = named.len() + private.len() > 1 && !service.env.contains_key("PORT");
+        project.note(
+            if is_ambiguous {
+                Severity::Differs
+            } else {
+                Severity::Detail
+            },
+            &node,
+            "it also gets PORT_NAME for each port, and PORT unless the file or the image sets that",
         );
     }
     // The port of a shared network may belong to a service that starts only after this one is ready.
@@ -204,6 +224,7 @@ fn private_ports(
         .port
         .or(port_variable.filter(|_| needs_route))
         .into_iter()
+        .chain(service.routing.other_ports.values().copied())
         .collect();
     for item in service.node.get("expose").items() {
         if item
@@ -443,6 +464,13 @@ fn route(project: &mut Project<'_>, service: &mut Service<'_>, ports: &[(String,
     service.set("ingress.port", name.as_str());
     if !service.routing.domains.is_empty() {
         service.set("domain", service.routing.domains.clone());
+        for (domain, wanted) in std::mem::take(&mut service.routing.other_ports) {
+            match ports.iter().find(|(_, port)| *port == wanted) {
+_ if !service.routing.domains.contains(&domain) => {}
+Some((name, _)) => field_mut(&mut service.fields, "ingress.ports")[&domain] = json!(name),
+None => project.refuse(&service.node.get("labels"), format!("{domain} leads to port {wanted}, which the ingress cannot reach; list it in `ports`")),
+}
+        }
         service.set("ingress.default_url", false);
         service.set_some(
             "ingress.strip_prefix",

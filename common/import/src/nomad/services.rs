@@ -174,13 +174,21 @@ fn route(workload: &mut Workload<'_, '_>, service: &Node<'_>, port: Option<&Port
             ),
         );
     }
-    let routing = routing::convert(&labels);
+    let mut routing = routing::convert(&labels, &[]);
+    for domain in std::mem::take(&mut routing.domains) {
+        match &routing.guard {
+Some(guard) if routing.is_closed(&domain) => workload.warn(&tags, format!("{domain} is not routed, because `{}` may protect it; set `domain`, with `ingress.auth` or `ingress.basic_auth`", guard.label)),
+_ if routing.other_ports.contains_key(&domain) => workload.warn(&tags, format!("{domain} is not routed, because it leads to another port; set `domain` and `ingress.ports`")),
+_ => routing.domains.push(domain),
+}
+    }
     routing
         .lost
         .iter()
         .for_each(|(key, why)| workload.warn(&tags, format!("`{key}` is skipped: {why}")));
     if routing.domains.is_empty()
         && routing.lost.is_empty()
+        && routing.guard.is_none()
         && labels
             .iter()
             .any(|(key, value)| key == "traefik.enable" && value == "true")
@@ -201,11 +209,14 @@ fn route(workload: &mut Workload<'_, '_>, service: &Node<'_>, port: Option<&Port
         .map_or(port, |number| workload.task.port(&number.to_string()));
     for (domain, strip_prefix) in routes {
         let ingress = port.map(|port| {
+            let mut ingress = json!({ "port": port.name });
             if strip_prefix {
-                json!({ "port": port.name, "strip_prefix": true })
-            } else {
-                json!({ "port": port.name })
+                ingress["strip_prefix"] = json!(true);
             }
+            if !routing.allow.is_empty() {
+                ingress["allow"] = json!(routing.allow);
+            }
+            ingress
         });
         match ingress.filter(|ingress| workload.fields.get("ingress").is_none_or(|earlier| earlier == ingress)) {
             Some(_) if workload.fields.get("domain").and_then(Value::as_array).is_some_and(|known| known.contains(&json!(domain))) => {}

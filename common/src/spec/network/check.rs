@@ -170,6 +170,7 @@ fn check_published(rules: &mut Validator, spec: &WorkloadSpec) {
 fn check_policy(rules: &mut Validator, spec: &WorkloadSpec) {
     let IngressPolicy {
         port,
+        ports,
         timeout,
         hold,
         max_body,
@@ -177,6 +178,19 @@ fn check_policy(rules: &mut Validator, spec: &WorkloadSpec) {
         allow,
         ..
     } = &spec.network.ingress;
+    rules.require(ports.len() <= ENTRIES_MAX, "ingress.ports", || {
+        format!("`ingress.ports` can have at most {ENTRIES_MAX} entries")
+    });
+    for (domain, name) in ports.iter().take(ENTRIES_MAX) {
+        if let Err(why) = domain.parse::<super::Route>() {
+            rules.require(false, "ingress.ports", || format!("`ingress.ports`: {why}"));
+        }
+        rules.require(
+            spec.port_names().any(|port| port == name),
+            "ingress.ports",
+            || unknown_port("ingress.ports", name, spec),
+        );
+    }
     if let Some(name) = port {
         rules.require(
             spec.port_names().any(|port| port == name),

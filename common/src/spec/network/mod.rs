@@ -24,6 +24,9 @@ use crate::ids::{Name, WorkloadKey};
 use crate::time::Span;
 use crate::units::Bytes;
 
+/// The node attribute of agents whose proxy supports `ingress.ports`.
+pub const DOMAIN_PORTS_ATTRIBUTE: &str = "agent.domain_ports";
+
 /// A workload's private ports, access grants and routes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -137,6 +140,9 @@ pub struct IngressPolicy {
     /// The port that receives requests. Defaults to the port named `http`, or else the first one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<Name>,
+    /// The ports of the domains that do not lead to `port`, by host and path prefix.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, Name>,
     /// The longest wait for the response headers, counted from the last byte of the request.
     pub timeout: Span,
     /// The longest wait for a ready replica.
@@ -185,6 +191,7 @@ impl Default for IngressPolicy {
         IngressPolicy {
             default_url: true,
             port: None,
+            ports: BTreeMap::new(),
             timeout: Span::secs(60),
             hold: Span::secs(15),
             max_body: None,
@@ -208,6 +215,20 @@ impl Default for IngressPolicy {
 impl IngressPolicy {
     pub fn is_default(&self) -> bool {
         *self == IngressPolicy::default()
+    }
+
+    /// Returns the entry of `ports` for a request to `host` that matched a route with this path prefix.
+    pub fn port_for(&self, routes: &[Route], host: &str, prefix: &str) -> Option<&Name> {
+        if self.ports.is_empty() {
+            return None;
+        }
+        let find = |host: &str| {
+            routes
+                .iter()
+                .find(|route| route.host == host && route.path == prefix)
+        };
+        let route = find(host).or_else(|| find(&format!("*.{}", host.split_once('.')?.1)))?;
+        self.ports.get(&route.to_string())
     }
 }
 

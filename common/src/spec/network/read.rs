@@ -24,7 +24,7 @@ impl SpecReader<'_> {
             .first()
             .map(|port| &port.name)
             .or(expose.first().map(|port| &port.name));
-        NetworkSpec {
+        let network = NetworkSpec {
             publish: f
                 .get("publish")
                 .map(|node| self.publish(node, first_port))
@@ -50,7 +50,39 @@ impl SpecReader<'_> {
                 .map(|node| self.one_or_many("aliases", node, |name| Ok(name.to_ascii_lowercase())))
                 .unwrap_or_default(),
             expose,
+        };
+        let is_domain = |text: &String| {
+            network
+                .domains
+                .iter()
+                .any(|route| route.to_string() == *text)
+        };
+        if let Some(node) = f.get("ingress")
+            && let Some(unknown) = network.ingress.ports.keys().find(|text| !is_domain(text))
+        {
+            let message = format!(
+                "`ingress.ports`: `{}` is not an entry of `domain`",
+                printable(unknown)
+            );
+            self.error(&node.span, Some("ingress"), message);
         }
+        network
+    }
+
+    /// Parses a table of port names by domain.
+    fn domain_ports(&mut self, node: &Node) -> BTreeMap<String, Name> {
+        let mut ports = BTreeMap::new();
+        for (domain, port) in self.string_table("ports", node) {
+            match parse::<Name>(&port) {
+                Ok(name) => _ = ports.insert(domain.trim_end_matches('/').to_owned(), name),
+                Err(error) => {
+                    let message = format!("`ingress.ports`: invalid port name: {error}");
+                    self.error(&node.span, Some("ports"), message).hint =
+                        Some("name the ports, as in `expose = { api = 9000 }`".into());
+                }
+            }
+        }
+        ports
     }
 
     /// Parses a string or a list of strings.
@@ -197,6 +229,10 @@ impl SpecReader<'_> {
                     .get("maintenance_page")
                     .and_then(|n| r.html_page("maintenance_page", n)),
                 port: f.get("port").and_then(|n| r.name("port", n)),
+                ports: f
+                    .get("ports")
+                    .map(|n| r.domain_ports(n))
+                    .unwrap_or_default(),
                 timeout: f
                     .get("timeout")
                     .and_then(|n| r.span("timeout", n))

@@ -68,6 +68,7 @@ plain_fields! {
     "ingress.maintenance_page" => network.ingress.maintenance_page;
     "ingress.max_body" => network.ingress.max_body;
     "ingress.port" => network.ingress.port;
+    "ingress.ports" => network.ingress.ports;
     "ingress.rate_limit" => network.ingress.rate_limit;
     "ingress.redirect_from" => network.ingress.redirect_from;
     "ingress.sticky" => network.ingress.sticky;

@@ -12,21 +12,22 @@ use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::shared_writers::SKIP_MARKER;
 use optimus_core::state::command::DeployItem;
 use optimus_core::state::{
-    ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, State,
-    VolumeKey,
+    ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, StackChange,
+    State, VolumeKey,
 };
-use optimus_core::{settings, volume_continuity};
+use optimus_core::{settings, stack_updates, volume_continuity};
 use optimus_insight::view::{self, OperationRow};
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 
+use super::image_declarations::Pulls;
 use super::patch;
 use super::plan::{build_plan, check_planned, differences};
 use super::workloads::find_workload;
 use crate::auth::{Permission, Scope};
 use crate::json;
 use crate::problem::ApiError;
-use crate::request::commit::{ChangeQuery, commit};
+use crate::request::commit::{ChangeQuery, Committed, commit};
 use crate::request::context::Ctx;
 use crate::request::idempotency::RequestFingerprint;
 
@@ -51,6 +52,9 @@ pub(crate) struct DeployQuery {
     /// In a dry run, also pull the images that a deploy pulls before it is accepted.
     #[serde(default)]
     pull: bool,
+    /// Pull the tag of every image, so that a moved tag becomes a new release.
+    #[serde(default)]
+    newest: bool,
 }
 
 /// Deploy the workloads of a project file. A deployment starts for each workload that changed.
@@ -60,7 +64,16 @@ pub(crate) struct DeployQuery {
 #[utoipa::path(post, path = "/v1/deploy", tag = "workloads", operation_id = "deploy", params(DeployQuery),
     request_body = DeployRequest, responses((status = 200, body = DeployResponse)))]
 pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let DeployQuery { dry_run, pull } = ctx.query()?;
+    let DeployQuery {
+        dry_run,
+        pull,
+        newest,
+    } = ctx.query()?;
+    let pulls = match (pull || !dry_run, newest) {
+        (false, _) => Pulls::None,
+        (true, false) => Pulls::Needed,
+        (true, true) => Pulls::Newest,
+    };
     let query = ChangeQuery { dry_run };
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
@@ -82,9 +95,10 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         unsaid: inherited,
         file,
         volume_sources,
+        compose,
     } = request;
     super::first_node::wait(&ctx, &spec).await;
-    super::image_declarations::record(&ctx, &mut spec, pull || !dry_run).await?;
+    super::image_declarations::record(&ctx, &mut spec, pulls).await?;
     let declared = DeclaredWorkloads::new(&spec, file.as_deref());
     let source: Option<Arc<str>> = source.map(Into::into);
     let env = ctx.store().env.clone();
@@ -99,6 +113,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         )?;
         let spec = apply_environment_defaults(state, spec, &inherited)?;
         check_dependencies(state, &with_overrides(state, &spec)?)?;
+        check_site_passwords(&ctx, state, &spec)?;
         // With `if_plan`, the plan must still be the same, and nothing may change between this check and the commit.
         let mut revision = if_revision;
         if let Some(digest) = &if_plan {
@@ -133,18 +148,41 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         })
     })
     .await?;
-    let ApplyResult::Deployed {
-        index,
-        deployments,
-        unchanged,
-    } = committed.applied.clone()
-    else {
-        return Err(ApiError::internal("unexpected result for a deploy command"));
-    };
     let state = &committed.state;
     if let Some(sources) = volume_sources.filter(|_| !query.dry_run) {
         record_mounts(&ctx, state, declared.environment.clone(), sources).await?;
     }
+    let origin =
+        stack_updates::origin_after(state, &declared.environment, file.as_deref(), compose);
+    if let Some(origin) = origin
+        .filter(|_| !query.dry_run && !committed.replayed && state.supports(Feature::StackUpdates))
+    {
+        let command = Command::RecordStack {
+            environment: declared.environment.clone(),
+            change: StackChange::Deployed(origin),
+        };
+        ctx.store().propose(command).await?;
+    }
+    respond(&ctx, &committed, declared.dropped(state), newest).await
+}
+
+/// Describes a committed deploy. With `newest`, a changed tag counts as an updated image.
+pub(super) async fn respond(
+    ctx: &Ctx,
+    committed: &Committed,
+    dropped: Vec<WorkloadKey>,
+    newest: bool,
+) -> Result<Response, ApiError> {
+    let state = &committed.state;
+    let (index, deployments, unchanged) = match committed.applied.clone() {
+        ApplyResult::Deployed {
+            index,
+            deployments,
+            unchanged,
+        } => (index, deployments, unchanged),
+        ApplyResult::Unchanged { index } => (index, vec![], vec![]),
+        _ => return Err(ApiError::internal("unexpected result for a deploy command")),
+    };
     // For a retry, the deployments may have progressed or been removed. Return each in its current state.
     let rows: Vec<&Arc<Deployment>> = deployments
         .iter()
@@ -152,8 +190,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         .collect();
     let mut reports = reports(state, &committed.applied);
     let deployed = rows.iter().map(|row| &row.key).collect();
-    for (workload, warning) in
-        super::backup_inspection::deploy_warnings(&ctx, state, deployed).await
+    for (workload, warning) in super::backup_inspection::deploy_warnings(ctx, state, deployed).await
     {
         reports
             .entry(workload)
@@ -161,31 +198,37 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
             .backup_warnings
             .push(warning);
     }
-    let changes = rows.iter().filter_map(|row| {
-        let spec = |release| {
-            state
-                .release(&row.key, release)
-                .map(|release| &*release.spec)
-        };
-        Some((
-            row.key.workload.clone(),
-            differences(
+    let pairs = || {
+        rows.iter().filter_map(|row| {
+            let spec = |release| {
+                state
+                    .release(&row.key, release)
+                    .map(|release| &*release.spec)
+            };
+            Some((
+                row.key.workload.clone(),
                 spec(row.replaces.or(row.release.checked_sub(1))?)?,
                 spec(row.release)?,
-            ),
-        ))
+            ))
+        })
+    };
+    let changes = pairs().map(|(name, old, new)| (name, differences(old, new)));
+    let updated = pairs().filter(|(_, old, new)| match old.image_tag() == new.image_tag() {
+        true => old.has_other_image_than(new),
+        false => newest,
     });
     let deployments = rows
         .iter()
         .map(|row| view::deployment(state, row))
         .collect();
     let response = committed.respond(
-        &ctx,
+        ctx,
         &DeployResponse {
+            updated_images: updated.map(|(name, ..)| name).collect(),
             deployments,
             unchanged,
             changes: changes.collect(),
-            dropped: declared.dropped(state),
+            dropped,
             reports,
             index,
         },
@@ -195,7 +238,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         [row] => Some(OperationRow::Deployment(row)),
         _ => None,
     };
-    Ok(committed.with_operation_location(&ctx, response, operation))
+    Ok(committed.with_operation_location(ctx, response, operation))
 }
 
 /// Records the volumes of a Compose file's mount sources, after its deploy or promotion has been committed.
@@ -444,6 +487,17 @@ pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> 
             vec![error],
         ));
     }
+    if request
+        .compose
+        .as_ref()
+        .is_some_and(|source| !source.is_valid())
+    {
+        return Err(ApiError::bad_request(format!(
+            "`compose` must have a directory and 1 to {} files, each of at most {} bytes",
+            spec::ComposeSource::FILES_MAX,
+            spec::ComposeSource::PATH_MAX
+        )));
+    }
     let workloads = request.spec.workloads.len();
     if workloads == 0 || workloads > WORKLOADS_PER_DEPLOY_MAX {
         let message = format!(
@@ -543,6 +597,37 @@ pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<()
             )
         },
     )
+}
+
+/// Rejects a new `ingress.basic_auth` whose secret admits nobody, as when it has the hashes of an htpasswd file.
+fn check_site_passwords(ctx: &Ctx, state: &State, project: &ProjectSpec) -> Result<(), ApiError> {
+    let unusable = project.workloads.iter().find_map(|(workload, spec)| {
+        let name = spec.network.ingress.basic_auth.as_ref()?;
+        let key = WorkloadKey {
+            project: project.project.clone(),
+            environment: project.environment.clone(),
+            workload: workload.clone(),
+        };
+        let current = state
+            .configured_release(&key)
+            .and_then(|release| release.spec.network.ingress.basic_auth.as_ref());
+        let secret = SecretKey::for_workload(&key, name);
+        let version = state
+            .secrets
+            .get(&secret)?
+            .versions
+            .last()
+            .filter(|_| current != Some(name))?;
+        let value = ctx.shared.deps.secrets.open(state, &secret, version).ok()?;
+        optimus_common::gate::password_digests(&key, value.reveal())
+            .is_empty()
+            .then_some(name)
+    });
+    unusable.map_or(Ok(()), |name| {
+let detail = format!("secret {name} has no plain USER:PASSWORD line, so `ingress.basic_auth` would admit nobody; htpasswd hashes are not supported");
+let hint = format!("store the password itself: `optimus secret set {name} --project {} --env {}`", project.project, project.environment);
+Err(ApiError::conflict(detail).hint(hint))
+})
 }
 
 fn reject_missing(

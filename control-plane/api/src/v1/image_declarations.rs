@@ -15,7 +15,8 @@ use optimus_common::spec::{
 };
 use optimus_core::image_declarations::inspecting_nodes;
 use optimus_core::recorded_images::is_leftover;
-use optimus_core::state::{Feature, SecretKey, State};
+use optimus_core::stack_updates::follows_tag;
+use optimus_core::state::{Feature, State};
 use optimus_insight::diagnosis::pull_fix;
 
 use crate::problem::ApiError;
@@ -29,16 +30,27 @@ const NODES_MAX: usize = 8;
 const DEADLINE: Duration = Duration::from_secs(12);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Records the image in each spec, and the declarations in those that use them. Only for these, and only with
-/// `may_pull`, are missing images pulled. An image that no node can get is left to the deployment, which reports why.
+/// The images that an inspection may pull.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pulls {
+    None,
+    /// Those that the deploy needs, and those whose containers ask for it.
+    Needed,
+    /// Also the present image of every tag.
+    Newest,
+}
+
+/// Records the image in each spec, and the declarations in those that use them. Only for these are missing images
+/// pulled. An image that no node can get is left to the deployment, which reports why.
 ///
 /// # Errors
 /// Fails with a retryable error while an image is being pulled, and if an image that is always pulled cannot be.
 pub(super) async fn record(
     ctx: &Ctx,
     project: &mut ProjectSpec,
-    may_pull: bool,
+    pulls: Pulls,
 ) -> Result<(), ApiError> {
+    let may_pull = pulls != Pulls::None;
     let is_pulled = |spec: &WorkloadSpec| spec.build.is_none() && spec.container().is_some();
     for spec in project.workloads.values_mut() {
         spec.set_recorded_image(None);
@@ -58,24 +70,34 @@ pub(super) async fn record(
         let mut merged = state.merged_spec(&key, spec);
         let current = state.current_image(&key, &merged).cloned();
         merged.set_recorded_image(current);
-        let records = records_at_deploy(&state, &key, &merged);
+        let pulls_on_deploy = merged
+            .container()
+            .is_some_and(|found| found.options.pull_on_deploy);
+        let updates =
+            may_pull && follows_tag(&merged) && (pulls == Pulls::Newest || pulls_on_deploy);
+        let records = updates || records_at_deploy(&state, &key, &merged);
         let declares = spec.container().is_some_and(Container::uses_declarations);
         // Without a pull, a node's tag says nothing about an image that is always pulled.
         let trusts_nodes = merged
             .container()
             .is_some_and(|found| found.pull != PullPolicy::Always);
-        let is_needed = declares || (records && trusts_nodes);
+        let is_needed = declares || updates || (records && trusts_nodes);
         if !is_needed {
             continue;
         }
         let state = &state;
         requests.push(async move {
-            // A deploy waits for a pull only if it needs the declarations.
+            // A deploy waits for a pull only if it needs the result.
             let image = merged
                 .container()
-                .filter(|_| declares)
+                .filter(|_| declares || updates)
                 .map(|found| found.image.clone());
-            let request = inspect(ctx, state, &key, merged, may_pull && declares);
+            let request = async {
+                match updates {
+                    true => Box::pin(inspect_newest(ctx, state, &key, merged)).await,
+                    false => inspect(ctx, state, &key, merged, may_pull && declares).await,
+                }
+            };
             let mut inspection = tokio::time::timeout_at(deadline, request)
                 .await
                 .unwrap_or(Some(ImageInspection::Pulling));
@@ -98,7 +120,7 @@ pub(super) async fn record(
             }
             (Some(ImageInspection::Pulling), _) => pending.extend(image),
             (Some(ImageInspection::Unavailable(why)), _) => {
-                let detail = format!("{name} always pulls its image, but that failed: {why}");
+                let detail = format!("the image of {name} must be pulled, but that failed: {why}");
                 return Err(
                     ApiError::new(StatusCode::CONFLICT, code::MISSING_DEPENDENCY, detail)
                         .hint(pull_fix(&why)),
@@ -137,7 +159,10 @@ pub(super) async fn pull_newest(
         }
         _ => return Ok(()),
     };
-    add_login(ctx, state, key, &mut spec);
+    ctx.shared
+        .deps
+        .secrets
+        .add_registry_login(state, key, &mut spec);
     let pulls = state.allocs_of(key).filter(|alloc| alloc.run).map(|alloc| {
         tokio::time::timeout(
             DEADLINE,
@@ -162,21 +187,6 @@ pub(super) async fn pull_newest(
     Ok(())
 }
 
-/// Adds the value of the secret with which the image is pulled.
-fn add_login(ctx: &Ctx, state: &State, key: &WorkloadKey, spec: &mut WorkloadSpec) {
-    let login = spec
-        .container()
-        .and_then(|container| container.auth_secret.clone());
-    spec.secret_values.extend(login.and_then(|name| {
-        let secret = SecretKey::for_workload(key, &name);
-        let version = state.secrets.get(&secret)?.versions.last()?;
-        Some((
-            name,
-            ctx.shared.deps.secrets.open(state, &secret, version).ok()?,
-        ))
-    }));
-}
-
 fn pending(detail: String) -> ApiError {
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::IMAGE_PENDING, detail).retry(RETRY_AFTER)
 }
@@ -194,6 +204,33 @@ fn records_at_deploy(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> b
         && (has_several || spec.recorded_image().is_some())
 }
 
+/// Pulls the tag of `spec`. A release whose image came from no registry keeps the node's image if that fails.
+async fn inspect_newest(
+    ctx: &Ctx,
+    state: &State,
+    key: &WorkloadKey,
+    spec: WorkloadSpec,
+) -> Option<ImageInspection> {
+    let mut pulled = spec.clone();
+    if let Driver::Container(container) = &mut pulled.driver {
+        container.pull = PullPolicy::Always;
+    }
+    match inspect(ctx, state, key, pulled, true).await {
+        Some(ImageInspection::Unavailable(_))
+            if spec
+                .recorded_image()
+                .is_some_and(|image| image.digests.is_empty()) =>
+        {
+            inspect(ctx, state, key, spec, false).await
+        }
+        // Otherwise the deploy would report that nothing has changed.
+        None if spec.recorded_image().is_some() => Some(ImageInspection::Unavailable(
+            "no node that could run it is connected".into(),
+        )),
+        inspection => inspection,
+    }
+}
+
 /// Returns the first result of a node that has the image or is pulling it.
 async fn inspect(
     ctx: &Ctx,
@@ -205,19 +242,25 @@ async fn inspect(
     let deps = &ctx.shared.deps;
     let nodes = inspecting_nodes(state, key, &spec);
     if may_pull {
-        add_login(ctx, state, key, &mut spec);
+        ctx.shared
+            .deps
+            .secrets
+            .add_registry_login(state, key, &mut spec);
     }
-    for (index, node) in nodes.into_iter().take(NODES_MAX).enumerate() {
+    let mut has_response = false;
+    for node in nodes.into_iter().take(NODES_MAX) {
         if let Driver::Container(container) = &mut spec.driver {
             // One failed pull is enough.
-            container.pull = if may_pull && index == 0 {
+            container.pull = if may_pull && !has_response {
                 container.pull
             } else {
                 PullPolicy::Never
             };
         }
         let must_pull = spec.container()?.pull == PullPolicy::Always;
-        match deps.agents.inspect_image(node, &spec).await {
+        let response = deps.agents.inspect_image(node, &spec).await;
+        has_response |= response.is_ok();
+        match response {
             Ok(ImageInspection::Unavailable(_)) if !must_pull => {}
             Err(_) => {}
             Ok(ImageInspection::Found(mut declared)) => {

@@ -77,6 +77,7 @@ pub(crate) mod security_policy;
 pub(crate) mod sessions;
 mod settings;
 pub(crate) mod site_tokens;
+pub(crate) mod stack_updates;
 pub(crate) mod stacks;
 pub(crate) mod stream;
 pub(crate) mod system;

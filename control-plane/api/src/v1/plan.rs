@@ -52,7 +52,12 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
         ),
     )?;
     super::first_node::wait(&ctx, &request.spec).await;
-    super::image_declarations::record(&ctx, &mut request.spec, false).await?;
+    super::image_declarations::record(
+        &ctx,
+        &mut request.spec,
+        super::image_declarations::Pulls::None,
+    )
+    .await?;
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();
     let sources = request.volume_sources.as_deref();
@@ -171,7 +176,15 @@ pub(super) fn describe(
         planned.unmet_need = spec.and_then(|spec| view::planned_need(state, &planned.key, spec));
         planned.downloads = spec.map_or(vec![], |spec| view::planned_downloads(state, spec));
     }
+    let public = plan.workloads.iter().filter_map(|planned| {
+        Some(view::public_addresses(
+            state,
+            &planned.key,
+            merged.workloads.get(&planned.key.workload)?,
+        ))
+    });
     Ok(PlanResponse {
+        public: public.flatten().collect(),
         index: plan.index,
         digest,
         cut_short: plan.truncated,

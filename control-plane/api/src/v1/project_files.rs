@@ -75,6 +75,7 @@ async fn parse_text_only(
         if_plan: None,
         file: None,
         volume_sources: None,
+        compose: None,
         unsaid: parsed.inherited,
     };
     Ok(ReadFileResponse {

@@ -7,6 +7,7 @@ use optimus_api_types::v1::{
     Page, RemoveResponse, Template, TemplateSource, TemplateSourceRequest,
 };
 use optimus_common::Name;
+use optimus_common::spec::HostAccess;
 use optimus_control_plane::artifacts::catalog::{self, CatalogEntry};
 use optimus_control_plane::egress_policy;
 use optimus_control_plane::git::{RemoteUrl, is_ref_name};
@@ -150,6 +151,22 @@ async fn entries(
         })
 }
 
+/// Returns what must change before a template runs on this cluster.
+fn needs(state: &State, host_access: &[HostAccess], mut faults: Vec<String>) -> Vec<String> {
+    let is_allowed = |access: &HostAccess| {
+        let attribute = access.attribute();
+        state
+            .nodes
+            .values()
+            .any(|node| node.facts.attributes.contains_key(&attribute))
+    };
+    let missing = host_access.iter().filter(|access| !is_allowed(access));
+    faults.extend(
+        missing.map(|access| format!("no node allows {}; {}", access.as_str(), access.remedy())),
+    );
+    faults
+}
+
 /// List the templates of all sources by ID.
 #[utoipa::path(get, path = "/v1/templates", tag = "templates", operation_id = "list_templates", params(TemplatesQuery),
     responses((status = 200, body = Page<Template>)))]
@@ -166,6 +183,8 @@ pub(crate) async fn list_templates(ctx: Ctx) -> Result<Response, ApiError> {
             description,
             tags,
             files: _,
+            host_access,
+            faults,
         } in entries(&ctx, source, row).await?
         {
             let id = format!("{source}/{name}");
@@ -177,6 +196,7 @@ pub(crate) async fn list_templates(ctx: Ctx) -> Result<Response, ApiError> {
                     name,
                     description,
                     tags,
+                    needs: needs(&state, &host_access, faults),
                 });
             }
         }

@@ -11,7 +11,7 @@ use optimus_common::spec::overrides::Cause;
 
 use super::*;
 use crate::deployments::restore::Kept;
-use crate::deployments::{RELAPSES_MAX, needs_release_command, strategy_of};
+use crate::deployments::{RELAPSES_MAX, needs_release_command, rollback, strategy_of};
 use crate::future_timestamps::is_far_future;
 use crate::state::{Departure, Pause};
 
@@ -222,6 +222,9 @@ impl Applier<'_> {
         let Some(row) = self.deployment_mut(id) else {
             return;
         };
+        if row.is_overdue() {
+            row.reason = None;
+        }
         row.phase = phase;
         row.since = Some(at);
         row.paused = None;
@@ -405,6 +408,9 @@ impl Applier<'_> {
                     return false;
                 };
                 row.progress = row.progress.max(ready);
+                if row.is_overdue() {
+                    row.reason = None;
+                }
                 row.progress_at = at;
             }
             DeploymentStep::EnterPhase {
@@ -430,6 +436,10 @@ impl Applier<'_> {
                 self.promote(&deployment);
             }
             DeploymentStep::Succeed { .. } => {
+                // The deployments that have waited for a slow start get their whole deadline.
+                if rollback::may_be_migrating(self.state, &deployment) {
+                    self.extend_deadlines_for_pull(&deployment.key, deployment.release);
+                }
                 self.watch_succeeded(&deployment, &workload);
                 self.put_workload(Workload {
                     stable: Some(deployment.release),
@@ -440,6 +450,15 @@ impl Applier<'_> {
                 self.end_deployment(id, DeploymentPhase::Succeeded, None);
             }
             DeploymentStep::Fail { reason, .. } => {
+                if matches!(reason, Reason::DeadlinePassed { .. })
+                    && rollback::may_be_migrating(self.state, &deployment)
+                {
+                    let Some(row) = self.deployment_mut(id).filter(|row| !row.is_overdue()) else {
+                        return false;
+                    };
+                    row.reason = Some(reason);
+                    return true;
+                }
                 // During a rollback only the rollback's own deadline counts, because the plan that started it may be
                 // proposed twice.
                 if deployment.phase == DeploymentPhase::RollingBack
@@ -599,7 +618,9 @@ impl Applier<'_> {
                 };
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason));
             }
-            Some(previous) if auto => {
+            Some(previous)
+                if auto && !rollback::would_downgrade(self.state, key, previous.number) =>
+            {
                 let rest = self.plan_rest(&workload, deployment.release, Some(previous.number));
                 self.roll_back(deployment, workload, previous.number, reason);
                 self.roll_back_rest(rest, false);

@@ -61,6 +61,7 @@ impl Applier<'_> {
                 .any(|owner| in_environment(&owner.project, &owner.environment));
         if has_default_rules && !used && !self.holds_grants(key) {
             self.state.environments.remove(key);
+            self.state.stack_records.remove(key);
         }
     }
 
@@ -162,6 +163,7 @@ impl Applier<'_> {
             });
         }
         self.state.environments.remove(&key);
+        self.state.stack_records.remove(&key);
         self.remove_database_passwords(&key);
         self.forget_healing_policy(&key);
         let project = Some(key.project.clone());

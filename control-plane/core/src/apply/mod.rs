@@ -59,6 +59,7 @@ mod secrets;
 mod security_policy;
 mod servers;
 mod side_effects;
+mod stack_records;
 mod standby;
 mod standby_backups;
 mod subscribers;
@@ -404,6 +405,10 @@ impl Applier<'_> {
                 environment,
                 sources,
             } => self.record_volume_sources(environment, &sources),
+            Command::RecordStack {
+                environment,
+                change,
+            } => self.record_stack(environment, change),
             Command::TemplateSource { name, change } => self.change_template_source(name, change),
         }
     }

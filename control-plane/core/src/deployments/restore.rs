@@ -30,12 +30,13 @@ impl Kept {
 }
 
 /// The fields that say how to start and reach one version of a program, and so return with its code.
-const CODE_FIELDS: [&str; 10] = [
+const CODE_FIELDS: [&str; 11] = [
     "before",
     "expose",
     "health",
     "image",
     "ingress.port",
+    "ingress.ports",
     "liveness",
     "ports",
     "publish",

@@ -30,6 +30,10 @@ pub(crate) struct RolloutObservation<'a> {
     pub gate: &'a ReleaseCommandGate,
     /// The replicas fail repeatedly, in place or on one node after another.
     pub failing_repeatedly: bool,
+    /// See [`super::rollback::may_be_migrating`].
+    pub may_be_migrating: bool,
+    /// The deployment waits for a service that may be migrating its data.
+    pub awaits_migration: bool,
     /// A required replica exists but is not yet healthy, for a reason other than a lost node or a migration.
     pub unhealthy: bool,
     pub traffic: Option<&'a Traffic>,
@@ -93,6 +97,8 @@ impl StepEvaluator<'_> {
         {
             return if s.failing_repeatedly {
                 self.fail(None)
+            } else if s.awaits_migration && self.now >= s.deadline_at {
+                StepDecision::Wait(None)
             } else {
                 self.steps_or_deadline(vec![])
             };
@@ -118,7 +124,7 @@ impl StepEvaluator<'_> {
                 DeploymentStep::Succeed { id }
             }]);
         }
-        if s.failing_repeatedly && !rolling_back {
+        if s.failing_repeatedly && !rolling_back && !s.may_be_migrating {
             return self.fail(None);
         }
         if let Some(what) = self.regression() {
@@ -263,6 +269,8 @@ impl StepEvaluator<'_> {
         }
         if self.now < self.observation.deadline_at {
             StepDecision::Wait(Some(self.observation.deadline_at))
+        } else if self.observation.may_be_migrating && self.deployment.is_overdue() {
+            StepDecision::Wait(None)
         } else {
             self.fail(None)
         }

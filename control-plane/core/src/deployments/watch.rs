@@ -139,6 +139,9 @@ pub(crate) fn restorable_release(
     now: Timestamp,
 ) -> Option<u64> {
     let previous = state.release(&deployment.key, previous_release(state, deployment, now)?)?;
+    if super::rollback::would_downgrade(state, &previous.key, previous.number) {
+        return None;
+    }
     // Only a user may bring back a route on a host that another environment serves.
     if !state
         .enforced_host_owners(&previous.key, previous.number)

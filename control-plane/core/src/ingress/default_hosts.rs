@@ -20,7 +20,7 @@ const HASH_DIGITS: usize = 20;
 const PREFIX_MAX: usize = LABEL_MAX - HASH_SEPARATOR.len() - HASH_DIGITS;
 
 /// Returns the host of the default URL that users are shown.
-pub(super) fn default_host(settings: &IngressSettings, key: &WorkloadKey) -> Option<String> {
+pub fn default_host(settings: &IngressSettings, key: &WorkloadKey) -> Option<String> {
     if settings.flat_urls {
         under_base(settings, &flat_label(key))
     } else {

@@ -23,6 +23,7 @@ pub use certificates::{
     is_orderable,
 };
 pub(crate) use conflicts::{check_deploy, check_settings};
+pub use default_hosts::default_host;
 pub use dns_settings::update_dns_records;
 pub(crate) use ports::check_ports;
 pub use rotation::is_out_of_service;

@@ -252,6 +252,8 @@ fn confine_options(options: &mut EngineOptions, removed: &mut Removed) {
         new_privileges: _,
         image_volumes: _,
         image_health: _,
+        pull_on_deploy: _,
+        skip_update_check: _,
         shared_paths: _,
         engine_dns: _,
     } = options;
@@ -274,6 +276,7 @@ fn confine_network(network: &mut NetworkSpec, removed: &mut Removed) {
     // The URL under the base domain replaces the custom domains.
     ingress.default_url |= !domains.is_empty();
     removed.note("`domain`", !take(domains).is_empty());
+    ingress.ports.clear();
     removed.note(
         "`ingress.redirect_from`",
         !take(&mut ingress.redirect_from).is_empty(),

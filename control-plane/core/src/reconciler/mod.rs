@@ -620,6 +620,7 @@ impl<'a> ReconcilePass<'a> {
         match deployments::deadline_at(self.state, deployment) {
             _ if deployment.paused.is_some() => {}
             until if self.now < until && !is_fatal => self.wake(until),
+            _ if !is_fatal && deployments::rollback::awaits_migration(self.state, deployment) => {}
             _ => {
                 let reason = if is_fatal {
                     blocked_by

@@ -79,6 +79,8 @@ impl Rollout<'_> {
             failing_repeatedly: self.unfetchable
                 || self.startup.has_failed
                 || self.is_failing_repeatedly(),
+            may_be_migrating: deployments::rollback::may_be_migrating(self.state, self.deployment),
+            awaits_migration: deployments::rollback::awaits_migration(self.state, self.deployment),
             unhealthy: self.has_unhealthy_replica(),
             traffic: Some(&self.deployment.traffic),
             routed: crate::endpoints::acknowledged(self.state, &self.workload.key, self.now),

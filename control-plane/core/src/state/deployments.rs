@@ -154,6 +154,11 @@ impl Deployment {
         }
     }
 
+    /// Returns whether the deployment continues after its deadline, because its replica may be migrating data.
+    pub fn is_overdue(&self) -> bool {
+        self.phase.is_forward() && matches!(self.reason, Some(Reason::DeadlinePassed { .. }))
+    }
+
     /// Returns the release that `reason` is about. The failure of a rollback replaces the failure that caused it.
     pub fn release_of_reason(&self) -> u64 {
         let has_failed_rollback =

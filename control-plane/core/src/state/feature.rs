@@ -221,6 +221,8 @@ features! {
     WalRetention = 9;
     /// The cluster has a bucket for its state, its artifacts and all data without another destination.
     ClusterBucket = 9;
+    /// Environments remember their Compose files, images are checked for updates, and a Compose service with data may start slowly.
+    StackUpdates = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 
@@ -255,6 +257,11 @@ features! {
     AppVolumes = 9, agent: AgentCapability::Attribute {
         name: optimus_common::spec::APP_VOLUMES_ATTRIBUTE,
         reason: "a relative mount path requires a newer agent",
+    };
+    /// Each domain can lead to its own port.
+    DomainPorts = 9, agent: AgentCapability::Attribute {
+        name: optimus_common::spec::network::DOMAIN_PORTS_ATTRIBUTE,
+        reason: "`ingress.ports` requires a newer agent",
     };
     /// The agent refuses to run a replica as root if the security policy forbids it.
     NonRoot = 1, agent: AgentCapability::Attribute {

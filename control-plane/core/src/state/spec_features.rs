@@ -67,6 +67,9 @@ pub(crate) fn required_features(
                 require(host_access_feature(access), &|| true);
             }
             require(Feature::RecordedImages, &|| container.resolved.is_some());
+            require(Feature::StackUpdates, &|| {
+                container.options.pull_on_deploy || container.options.skip_update_check
+            });
             require(Feature::LocalData, &|| {
                 !container.options.shared_paths.is_empty()
             });
@@ -140,6 +143,7 @@ pub(crate) fn required_features(
         let mut rules = monitoring.alerts.values();
         rules.any(|rule| rule.search.is_some())
     });
+    require(Feature::DomainPorts, &|| !network.ingress.ports.is_empty());
     require(Feature::SiteSettings, &|| {
         network.ingress.has_site_settings()
     });

@@ -154,6 +154,9 @@ pub struct State {
     /// The volume that each mount source of an environment's Compose files got.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub volume_sources: OrdMap<super::EnvironmentKey, Arc<Vec<optimus_common::spec::VolumeSource>>>,
+    /// The Compose files of each environment, and the last checks of its images.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub stack_records: OrdMap<super::EnvironmentKey, Arc<super::StackRecord>>,
     /// The nodes of each workload's host paths and engine volumes, including those of removed workloads.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub local_data: OrdMap<WorkloadKey, Arc<super::LocalData>>,

@@ -198,6 +198,9 @@ impl<'a> Checker<'a> {
     /// Each failed deployment gets its own alert, even if it follows another within one evaluation.
     fn deployment_failed(&self, workload: &WorkloadFacts<'a>, reading: Reading<'a>) -> Reading<'a> {
         let Health { state, now, .. } = *self.health;
+        if let Some(overdue) = self.problem(codes::DEPLOYMENT_OVERDUE) {
+            return Reading::breach(overdue.summary.clone(), overdue.next_step.clone());
+        }
         if !matches!(reading, Reading::Breach(_)) {
             return reading;
         }

@@ -33,6 +33,7 @@ mod replicas;
 mod repositories;
 mod requests;
 mod spread;
+mod stacks;
 mod stalled_jobs;
 mod standbys;
 mod suspects;
@@ -218,6 +219,7 @@ impl<'a> Health<'a> {
             found.extend(new_errors::problem(self.observation, facts.row));
             found.extend(unprotected::volumes(facts));
             found.extend(private_sites::problems(self.state, key));
+            found.extend(stacks::problems(facts));
             found.extend(releases::secrets_rolled_back(self.state, facts.row));
         }
         found.extend(releases::deployment_failed(self, facts));
@@ -247,6 +249,8 @@ impl<'a> Health<'a> {
                 || rejections(seen, key).is_some()
         }) || self.logged_oom_kill(key).is_some()
             || self.has_recorded_problem(key)
+            || features.is_unprotected
+            || optimus_core::stack_updates::outdated_image(self.state, key).is_some()
             || self.suspected(key).is_some()
             || (may_be_private && !private_sites::problems(self.state, key).is_empty())
             || (has_references && !references::problems(self.state, key, self.now).is_empty())
@@ -295,6 +299,7 @@ impl<'a> Health<'a> {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SpecFeatures {
     is_private: bool,
+    is_unprotected: bool,
     has_bindings: bool,
 }
 
@@ -313,6 +318,10 @@ impl SpecFeatures {
             .filter_map(|number| state.release(&row.key, number))
         {
             features.is_private |= release.spec.network.ingress.is_private();
+            features.is_unprotected |= release
+                .spec
+                .labels
+                .contains_key(optimus_common::spec::UNPROTECTED_LABEL);
             features.has_bindings |= !release.spec.bindings.is_empty();
         }
         features

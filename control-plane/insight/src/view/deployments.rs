@@ -3,7 +3,7 @@
 use optimus_api_types::v1 as api;
 use optimus_api_types::v1::{DeploymentPhase, DeploymentStepView, ReasonView};
 use optimus_common::Reason;
-use optimus_common::reason::InfeasibleNode;
+use optimus_common::reason::{InfeasibleNode, InfeasibleReason};
 use optimus_common::spec::{Kind, Strategy};
 use optimus_core::deployments::{
     self, ReleaseCommandGate, analysis, preflight, release_command_gate,
@@ -194,7 +194,7 @@ fn steps(state: &State, row: &Deployment, current: u32) -> Vec<DeploymentStepVie
 /// Returns when the deployment times out without progress, or when its bake time ends. Returns `None` if it is not
 /// waiting for a time.
 fn deadline_at(state: &State, row: &Deployment) -> Option<optimus_common::Timestamp> {
-    if row.phase.is_final() || row.paused.is_some() {
+    if row.phase.is_final() || row.paused.is_some() || row.is_overdue() {
         return None;
     }
     match row.phase {
@@ -230,7 +230,7 @@ pub(super) fn deployment_reason(state: &State, row: &Deployment) -> Option<Reaso
     let own = row
         .reason
         .clone()
-        .filter(|_| is_held || !row.phase.is_forward());
+        .filter(|_| is_held || row.is_overdue() || !row.phase.is_forward());
     // A `Held` deployment has no reason until its gates are evaluated, because clients stop waiting when it gets one.
     own.or_else(|| {
         state
@@ -310,6 +310,7 @@ fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
         _ => reconciler::unplaced_slots(state, workload, row.progress_at, 1)
             .pop()
             .map(|(_, reason)| reason)
+            .filter(|reason| !awaits_own_volume(state, row, reason))
             .or_else(|| startup_wait(state, row))
             .or_else(|| {
                 // An old replica keeps its slot while its replacement does not fit, so no slot reports this.
@@ -320,6 +321,21 @@ fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
                 conflict.or_else(|| full_disk(state, row))
             }),
     }
+}
+
+/// Returns whether a replica only waits for its predecessor to stop and release a volume, as in every such update.
+fn awaits_own_volume(state: &State, row: &Deployment, reason: &Reason) -> bool {
+    let Reason::NoNodeFits { nodes, .. } = reason else {
+        return false;
+    };
+    let is_stopping = |subject: &str| {
+        state
+            .all_allocs_of(&row.key)
+            .any(|alloc| !alloc.run && alloc.subject() == subject)
+    };
+    nodes.iter().any(
+        |node| matches!(&node.reason, InfeasibleReason::VolumeInUse { by, .. } if is_stopping(by)),
+    )
 }
 
 /// Reports a full disk on the node that a volume ties the replacement to.

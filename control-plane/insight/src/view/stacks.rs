@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use optimus_api_types::v1::{Stack, StackWorkload};
+use optimus_common::Name;
 use optimus_common::spec::database::password_owner;
-use optimus_common::spec::image_volume_name;
-use optimus_core::state::{EnvironmentKey, State, Workload};
+use optimus_common::spec::{Kind, OpenRoutes, image_volume_name};
+use optimus_core::backups;
+use optimus_core::stack_updates::has_data;
+use optimus_core::state::{EnvironmentKey, Release, State, VolumeKey, Workload};
 use optimus_core::volume_continuity;
 
 /// Returns `None` if the environment does not exist and has left nothing behind.
@@ -16,7 +19,24 @@ pub fn stack(state: &State, key: &EnvironmentKey) -> Option<Stack> {
         .keys()
         .filter(|volume| volume.project == key.project && volume.environment == key.environment);
     let secrets = state.secrets_in(key).map(|(name, _)| name);
+    let releases = || {
+        let rows = state
+            .workloads_in(&key.project, &key.environment)
+            .filter(|row| !row.removing);
+        rows.filter_map(|row| state.release(&row.key, row.release))
+    };
+    let names = |is_listed: &dyn Fn(&Release) -> bool| {
+        releases()
+            .filter(|release| is_listed(release))
+            .map(|release| release.key.workload.clone())
+            .collect()
+    };
     let stack = Stack {
+        open_routes: releases()
+            .filter_map(|release| Some((release.key.workload.clone(), open_routes(release)?)))
+            .collect(),
+        with_backups: names(&|release| has_backups(state, release)),
+        without_backups: names(&|release| lacks_backups(state, key, release)),
         project: key.project.clone(),
         environment: key.environment.clone(),
         protected: row.is_some_and(|row| row.rules.protected),
@@ -34,6 +54,47 @@ pub fn stack(state: &State, key: &EnvironmentKey) -> Option<Stack> {
         mounts: state.mounted_volumes(key),
     };
     (row.is_some() || !stack.volumes.is_empty() || !stack.secrets.is_empty()).then_some(stack)
+}
+
+/// Returns the routes of a release, unless its file restricts them. A conversion must not keep those without the restriction.
+fn open_routes(release: &Release) -> Option<OpenRoutes> {
+    let spec = release.file_spec();
+    let ingress = &spec.network.ingress;
+    let is_open =
+        spec.is_web_service() && !ingress.is_private() && ingress.allow.is_empty() && !release.held;
+    is_open.then(|| OpenRoutes {
+        domains: spec
+            .network
+            .domains
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        default_url: ingress.default_url,
+    })
+}
+
+fn has_backups(state: &State, release: &Release) -> bool {
+    backups::policy(state, &release.key).is_some_and(|(_, policy)| {
+        // A volume that no replica has created yet cannot be backed up.
+        let mut volumes = VolumeKey::all_of(&release.key, &release.spec);
+        let has_volumes =
+            release.spec.kind != Kind::Job && volumes.any(|key| state.volumes.contains_key(&key));
+        has_volumes || policy.dump.is_some() || !policy.directories.is_empty()
+    })
+}
+
+/// Returns whether a workload has data that neither its own backups nor those of a volume's other users contain.
+fn lacks_backups(state: &State, key: &EnvironmentKey, release: &Release) -> bool {
+    let is_covered = |volume: &Name| {
+        let rows = state.workloads_in(&key.project, &key.environment);
+        let mut others = rows.filter_map(|row| state.release(&row.key, row.release));
+        others
+            .any(|other| other.spec.placement.volumes.contains(volume) && has_backups(state, other))
+    };
+    let volumes = &release.spec.placement.volumes;
+    has_data(&release.spec)
+        && backups::policy(state, &release.key).is_none()
+        && (volumes.is_empty() || !volumes.iter().all(is_covered))
 }
 
 /// Returns the engine's names of the volumes that the current releases use.

@@ -574,7 +574,20 @@ pub(super) async fn abort(stage: &Stage) -> StageResult {
             .state
             .workload(&row.key)
             .is_some_and(|workload| workload.held.or(workload.deployment) == Some(row.id));
-        if is_newest && row.phase.is_forward() {
+        let would_downgrade = |from| {
+            optimus_core::deployments::rollback::would_downgrade(&stage.state, &row.key, from)
+        };
+        if is_newest
+            && row.phase.is_forward()
+            && row.prepared
+            && row.from_release.is_some_and(would_downgrade)
+        {
+            let note = format!(
+                "Not aborting the deployment of {}, because it may be migrating its data",
+                row.key
+            );
+            stage.note(note).await?;
+        } else if is_newest && row.phase.is_forward() {
             let caller = stage.idempotent_caller(&format!("abort {}", release.workload));
             match stage
                 .deps

@@ -182,6 +182,14 @@ async fn request(stage: &Stage, key: &WorkloadKey, change: Change) -> StageResul
             ));
         }
     }
+    if change.from.is_some_and(|from| {
+        optimus_core::deployments::rollback::would_downgrade(&stage.state, key, from)
+    }) {
+        return Ok(format!(
+            "Not rolling back {workload}, because {}",
+            optimus_core::state::LeftAlone::HasData
+        ));
+    }
     let caller = stage.idempotent_caller(&format!("roll back {workload}"));
     let mut request = DeploymentActionRequest {
         reason: Some(format!(

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use optimus_tests::harness::{CliOutput, wait_for};
 
-use super::{deploy, derive_image, exec, fixture};
+use super::{derive_image, exec, fixture};
 use crate::engine::Engine;
 use crate::images::cluster;
 
@@ -82,6 +82,8 @@ fn containers_observe_the_same_as_under_docker_compose() {
     for line in [
         "reaches private:7002",
         "resolves the_store",
+        "pings private",
+        "variable APP_EMPTY=",
         "once ran 1 times",
         "retried ran 2 times",
         "/scratch 8192",
@@ -92,7 +94,28 @@ fn containers_observe_the_same_as_under_docker_compose() {
         );
     }
 
-    deploy(&sandbox, &dir).expect(0);
-    let observed = observe(|service, script| exec(&sandbox, &service.replace('_', "-"), script));
+    let notes = sandbox
+        .run(&["deploy", dir.to_str().unwrap(), "--all-notes"])
+        .expect(0)
+        .stderr;
+    let mut observed =
+        observe(|service, script| exec(&sandbox, &service.replace('_', "-"), script));
+    // These variables are the only additions, and the conversion or the reference announces them.
+    let is_added = |line: &str| {
+        let name = line
+            .strip_prefix("variable ")
+            .and_then(|rest| rest.split('=').next())
+            .unwrap_or_default();
+        name.starts_with("OPTIMUS_") || name.starts_with("PORT_") || line == "variable PORT=7001"
+    };
+    observed.retain(|line| !is_added(line));
     assert_eq!(observed, expected);
+    assert!(
+        notes.contains("PORT_NAME") && notes.contains("not other UDP or ping"),
+        "{notes}"
+    );
+
+    // A private network has only a loopback interface, so these packets stay in it.
+    let outside = "busybox ping -c 1 -W 2 198.51.100.1 >/dev/null 2>&1 || echo fails";
+    assert_eq!(exec(&sandbox, "private", outside), "fails\n");
 }

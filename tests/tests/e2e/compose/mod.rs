@@ -3,9 +3,11 @@
 mod applications;
 mod changes;
 mod differential;
+mod exposure;
 mod moved_tags;
 mod runtime;
 mod second_node;
+mod updates;
 
 use std::path::{Path, PathBuf};
 

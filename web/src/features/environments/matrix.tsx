@@ -16,6 +16,7 @@ import { HealthBadge } from "../workloads/health-badge";
 import { EnvironmentTag, isProduction, WorkloadLink } from "../workloads/links";
 import { deleteEnvironmentAction, editRulesAction } from "./actions";
 import { useStackActions } from "./stack-actions";
+import { updateStackAction } from "./update-action";
 
 const isPromotionTarget = ({ name, rules }: Environment) => Boolean(rules.protected) || isProduction(name);
 
@@ -122,7 +123,7 @@ function EnvironmentHeader({ environment }: { environment: Environment }) {
         {rules.require_login && <Tag>Login required</Tag>}
         {frozen && <StatusBadge status="frozen" tone="warn" title={humane(frozen.message)} />}
         <span className="-mr-2 ml-auto">
-          <ActionMenu label={`Actions for ${project}/${name}`} actions={[{ label: "View logs", icon: "logs", needs: ["logs", { project, environment: name }], link: { to: "/logs", search: { project, environment: name } } }, editRulesAction(environment), ...stackActions, deleteEnvironmentAction(environment)]} button={{ variant: "ghost", size: "sm" }} />
+          <ActionMenu label={`Actions for ${project}/${name}`} actions={[{ label: "View logs", icon: "logs", needs: ["logs", { project, environment: name }], link: { to: "/logs", search: { project, environment: name } } }, editRulesAction(environment), updateStackAction(project, name), ...stackActions, deleteEnvironmentAction(environment)]} button={{ variant: "ghost", size: "sm" }} />
         </span>
       </div>
       {notes && <p className="pb-1 text-xs break-words text-soft">{notes}</p>}

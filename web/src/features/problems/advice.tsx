@@ -9,6 +9,7 @@ import { backUpAction } from "../backups/actions";
 import { scheduleAction } from "../backups/schedule-action";
 import { confirmAction } from "../configure/form";
 import { scalar } from "../configure/settings";
+import { updateStackAction } from "../environments/update-action";
 import { rollbackAction } from "../rollback/actions";
 import { restartAction } from "../workloads/actions";
 import { workloadLink } from "../workloads/links";
@@ -34,6 +35,8 @@ function actionOf({ kind, key, value = "" }: Step, workload?: Workload): Action 
       return confirmAction(key, { label: `Set ${kind === "cpu" ? "CPU" : kind} to ${value}` }, `This will change the limits of ${key.workload}.`, { set: { [kind]: scalar(value) } });
     case "backup":
       return { ...backUpAction(key), label: "Start backup" };
+    case "update":
+      return updateStackAction(key.project, key.environment);
     case "schedule":
       return { ...scheduleAction(key, false), label: "Add backup schedule" };
   }

@@ -13,6 +13,7 @@ const COMMANDS = {
   cpu: /^scale (\S+) --cpu (\S+)$/,
   backup: /^backup run (\S+)$/,
   schedule: /^set (\S+) backup='[^']*'$/,
+  update: /^stack update (\S+)$/,
 };
 
 export interface Step {
@@ -26,6 +27,9 @@ function parseCommand(command: string): Step | undefined {
     const [, name = "", value] = pattern.exec(command) ?? [];
     const [, project, environment, workload] = /^([\w-]+)\/([\w-]+)\/([\w-]+)$/.exec(name) ?? [];
     if (project && environment && workload) return { kind: kind as Step["kind"], key: { project, environment, workload }, value };
+    // This step applies to a whole environment.
+    const [, stackProject, stackEnvironment] = /^([\w-]+)\/([\w-]+)$/.exec(name) ?? [];
+    if (kind === "update" && stackProject && stackEnvironment) return { kind, key: { project: stackProject, environment: stackEnvironment, workload: "" } };
   }
   return undefined;
 }

@@ -42,6 +42,23 @@ export const addSourceAction = (): Action => ({
   success: "Fetching the templates.",
 });
 
+const CATALOGUES = [
+  { name: "coolify", title: "Coolify", url: "https://github.com/coollabsio/coolify.git" },
+  { name: "dokploy", title: "Dokploy", url: "https://github.com/Dokploy/templates.git" },
+];
+
+/** Offers the public catalogues that the cluster has not fetched yet. */
+export const catalogueActions = (sources: TemplateSource[]): Action[] =>
+  CATALOGUES.filter(({ name, url }) => !sources.some((source) => (source.name === name || source.url === url) && (source.fetching || source.templates > 0))).map(({ name, title, url }) => ({
+    label: `Add ${title}'s templates`,
+    icon: "plus",
+    needs: ["admin"],
+    request: () => ({ path: sourcePath(name), body: { url }, cli: optimus("template", "source", "add", name, url) }),
+    success: `Fetching ${title}'s templates.`,
+  }));
+
+export const useTemplateSources = () => useGet<Page<TemplateSource>>("/v1/template-sources", {}, POLL_MS);
+
 const updateAction = ({ name, url, branch }: TemplateSource): Action => ({
   label: "Update templates",
   icon: "restart",
@@ -82,7 +99,7 @@ const COLUMNS: Column<TemplateSource>[] = [
 export function TemplateSources() {
   return (
     <Card flush>
-      <Loaded of={useGet<Page<TemplateSource>>("/v1/template-sources", {}, POLL_MS)}>
+      <Loaded of={useTemplateSources()}>
         {({ items }) => (
           <Table
             label="Template sources"

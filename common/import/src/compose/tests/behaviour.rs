@@ -127,7 +127,7 @@ services:
     assert_eq!(notes.shown[1].what, "a.dns, z.dns");
     assert_eq!(
         notes.folded.as_deref(),
-        Some("3 notes about minor differences")
+        Some("4 notes about minor differences")
     );
 }
 

@@ -3,6 +3,7 @@
 
 mod accounting;
 mod behaviour;
+mod exposure;
 mod loading;
 mod nodes;
 mod profiles;

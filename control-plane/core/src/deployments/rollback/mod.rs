@@ -12,6 +12,7 @@
 //!   operation.
 
 mod report;
+mod running_data;
 mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,8 @@ pub use self::report::not_returned_with;
 pub use self::report::partly_deployed;
 pub use self::report::returned_with;
 pub use self::report::rolled_back_with;
+pub(crate) use self::running_data::awaits_migration;
+pub use self::running_data::{may_be_migrating, would_downgrade};
 pub(crate) use self::targets::{
     Symptom, earlier_baseline, previous_release, release_before, rollout_fallback,
 };
@@ -266,7 +269,16 @@ impl<'a> Planner<'a> {
             to = earlier;
             best = check(to).or(best);
         }
-        best
+        match best {
+            Ok(to)
+                if self.initiator == Initiator::Failure
+                    && key != self.named
+                    && would_downgrade(state, key, to) =>
+            {
+                Err(LeftAlone::HasData)
+            }
+            best => best,
+        }
     }
 
     fn reason_to_stay(

@@ -475,6 +475,11 @@ pub enum Command {
     },
     /// Changes the cluster's bucket.
     Bucket(super::BucketChange),
+    /// Records the Compose files of an environment, or the result of checking one of its images.
+    RecordStack {
+        environment: super::EnvironmentKey,
+        change: super::StackChange,
+    },
 }
 
 impl Command {
@@ -504,6 +509,7 @@ impl Command {
                 | Command::CountTraffic { .. }
                 | Command::Autoscale(_)
                 | Command::RecordVolumeSources { .. }
+                | Command::RecordStack { .. }
                 | Command::Audit(_)
                 | Command::Council(super::CouncilChange::Record { .. })
                 | Command::Audited { .. }

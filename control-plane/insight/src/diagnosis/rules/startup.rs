@@ -17,6 +17,9 @@ const START_MAX: Span = Span::secs(900);
 /// A starting program that has logged within this time is making progress.
 const PROGRESS_WINDOW: Span = Span::secs(10);
 
+/// Docker's error for a mount of a host path that does not exist. The path follows.
+const MISSING_BIND_SOURCE: &str = "bind source path does not exist:";
+
 fn is_refused(replica: &Replica<'_>) -> bool {
     replica.check_result().is_some_and(|result| {
         result.starts_with("connection refused") || result.starts_with("nothing is listening")
@@ -49,11 +52,11 @@ pub fn pull_fix(error: &str) -> &'static str {
         "load that image on the node, or pull the tag there and deploy again"
     } else if error.contains("manifest unknown") {
         "correct the image's name and tag, or push the image first"
-    } else if ["unauthorized", "no basic auth"]
+    } else if ["unauthorized", "no basic auth", "docker login"]
         .iter()
         .any(|text| error.contains(text))
     {
-        "store a valid login in a secret, and name it in `container.auth_secret`"
+        "Optimus does not use `docker login`; store USER:PASSWORD with `optimus secret set REGISTRY_LOGIN`, and set `container.auth_secret` to that name"
     } else {
         "check the image's name and tag, `container.auth_secret`, and that the node can reach the registry"
     }
@@ -148,7 +151,11 @@ pub(super) fn cannot_execute(_: &Case<'_>, replica: &Replica<'_>) -> Option<Proo
         )
         .subcause("missing_toolchain")
         .quote([error.as_str()]),
-        Reason::StartFailed { step, error } if step == "open a volume" => {
+        Reason::StartFailed { error, .. } if error.contains(MISSING_BIND_SOURCE) => {
+let path = error.split_once(MISSING_BIND_SOURCE)?.1.trim();
+proof(High, &format!("the mounted path {path} does not exist on the node"), &format!("run `mkdir -p {path}` on the node, or mount a named volume"))
+}
+Reason::StartFailed { step, error } if step == "open a volume" => {
             let (problem, fix) = error.rsplit_once("; ")?;
             proof(High, problem, fix)
         }

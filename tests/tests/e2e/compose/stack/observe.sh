@@ -1,6 +1,9 @@
 #!/bin/sh
 # Prints what a container observes, without the values that differ between two containers under Docker Compose.
-env | busybox grep -E '^(APP_|PORT=4321|PORT=6543)' | busybox sort
+env | busybox sort | busybox sed 's/^/variable /'
+for target in 127.0.0.1 my_store private; do
+  busybox ping -c 1 -W 2 "$target" >/dev/null 2>&1 && echo "pings $target"
+done
 echo "user $(id -u) $(id -G) in $(pwd) on $(busybox hostname)"
 busybox grep -E '^(CapBnd|NoNewPrivs)' /proc/self/status
 echo "somaxconn $(cat /proc/sys/net/core/somaxconn)"
