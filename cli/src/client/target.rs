@@ -133,6 +133,12 @@ fn choose(
     }
 }
 
+/// Returns whether an environment has the name of a pull request's preview.
+fn is_preview(environment: &Name) -> bool {
+    let number = environment.as_str().strip_prefix("pr-");
+    number.is_some_and(|number| number.parse::<u64>().is_ok())
+}
+
 /// Resolves `text` to a workload or replica. `scope` comes from `--project` and `--env`.
 ///
 /// # Errors
@@ -189,6 +195,20 @@ pub async fn resolve_for(
             &defaults.or(&project::detected_dir_scope()),
             &keys,
         ),
+        resolution => resolution,
+    };
+    let resolution = match resolution {
+        Resolution::Several(keys) if purpose == Purpose::Read => {
+            let lasting: Vec<WorkloadKey> = keys
+                .iter()
+                .filter(|key| !is_preview(&key.environment))
+                .cloned()
+                .collect();
+            match choose(&target, &scope, defaults, &lasting) {
+                one @ Resolution::One(_) => one,
+                _ => Resolution::Several(keys),
+            }
+        }
         resolution => resolution,
     };
     match resolution {

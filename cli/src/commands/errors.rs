@@ -40,6 +40,9 @@ pub struct Args {
     /// List only errors that first appeared in the running release
     #[arg(long)]
     new: bool,
+    /// Also list the error lines that have no stack trace
+    #[arg(long)]
+    lines: bool,
     /// Show the latest stack trace of this group
     #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     id: Option<String>,
@@ -58,6 +61,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let scope = HistoryScope::resolve_workload(&session, args.workload.as_deref()).await?;
     let mut query = range.query();
     query.extend(args.release.map(|release| ("release", release.to_string())));
+    query.extend(args.lines.then(|| ("lines", "true".to_owned())));
     let mut errors: ErrorGroups = scope.get(&session.client, "errors", query).await?;
     let has_errors = !errors.groups.is_empty();
     errors.groups.retain(|group| group.is_new || !args.new);
@@ -102,7 +106,7 @@ fn print_table(
     let label = |group: &ErrorGroup| scope.label(&group.environment, &group.workload);
     let mut header = vec!["ID"];
     header.extend(groups.first().and_then(label).map(|_| "WORKLOAD"));
-    header.extend(["COUNT", "ERROR", "FIRST RELEASE", "LAST SEEN", "LOCATION"]);
+    header.extend(["COUNT", "ERROR", "LAST SEEN", "LOCATION", "FIRST RELEASE"]);
     let now = now();
     let rows = groups.iter().map(|group| {
         let mut row = vec![plain_text(&group.id).chars().take(ID_SHOWN).collect()];
@@ -110,9 +114,9 @@ fn print_table(
         row.extend([
             group.count.to_string(),
             title(group),
-            first_release(group, terminal.stdout_paint()),
             ago(group.last_at, now),
             file_and_line(&location(group)).to_owned(),
+            first_release(group, terminal.stdout_paint()),
         ]);
         row
     });

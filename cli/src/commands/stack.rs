@@ -87,6 +87,9 @@ pub struct RemoveArgs {
     /// Also delete the secrets, including generated passwords
     #[arg(long, requires = "volumes")]
     secrets: bool,
+    /// Also disconnect the project's repository, so that no push deploys the stack again
+    #[arg(long)]
+    disconnect: bool,
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -455,6 +458,11 @@ fn removal_warning(stack: &Stack, args: &RemoveArgs) -> String {
             join(&stack.secrets)
         );
     }
+    if stack.deployed_by_push && args.disconnect {
+        text += " It will disconnect the project's repository, and remove its runs and previews.";
+    } else if stack.deployed_by_push {
+        text += " The next push to the project's repository will deploy it again, unless you pass --disconnect.";
+    }
     text + match (args.volumes, args.secrets) {
         (false, _) => " Volumes, secrets and backups are kept.",
         (true, false) => " Secrets and backups are kept.",
@@ -490,6 +498,25 @@ pub async fn remove(
         {
             return Err(failure);
         }
+    }
+    let project = &target.project;
+    if stack.deployed_by_push && args.disconnect {
+        target
+            .session
+            .client
+            .delete::<RemoveResponse>(
+                &format!("/v1/projects/{project}/repository"),
+                "cannot disconnect the repository",
+            )
+            .await?;
+        terminal.note(&format!("disconnected the repository of project {project}"));
+    } else if stack.deployed_by_push {
+        warn(
+            &terminal,
+            &format!(
+                "the next push will deploy {target} again; to prevent that, run `optimus repo disconnect -p {project}`"
+            ),
+        );
     }
     let headline = format!("cannot remove {target}");
     let response = target

@@ -22,8 +22,11 @@ pub struct Repository {
     /// Describes whose pushes can deploy to each environment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deploy_access: Vec<String>,
-    /// Whether an access token is stored. The token is never returned.
+    /// Whether the connection has an access token. The token is never returned.
     pub has_token: bool,
+    /// The git host whose stored token the connection uses, because it has none of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub git_host: Option<Name>,
     /// The public half of the deploy key, in OpenSSH format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deploy_key: Option<String>,
@@ -37,6 +40,9 @@ pub struct Repository {
     /// Set while commit statuses cannot be sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report_failure: Option<RepositoryFailure>,
+    /// Set if the last comment on a pull request could not be written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comment_failure: Option<RepositoryFailure>,
 }
 
 /// The request to connect a repository to a project, or to replace the project's connection.
@@ -66,7 +72,8 @@ pub struct ConnectRepositoryRequest {
     /// The names in `variables` to mark for the build.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub build_variables: Vec<String>,
-    /// An access token for fetching, registering the webhook and sending commit statuses.
+    /// An access token for fetching, registering the webhook and sending commit statuses. Without one, the connection
+    /// uses the stored token of its git host, if that is granted to the project for this repository.
     #[schema(value_type = Option<String>, format = Password)]
     #[serde(serialize_with = "optimus_common::secret::sent")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,6 +103,9 @@ pub struct ConnectRepositoryRequest {
     /// The URL at which the git host reaches the cluster. Defaults to the API domain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub webhook_url: Option<String>,
+    /// Start a run for the branch's commit now, unless it has had one. By default, the next poll does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deploy_now: bool,
 }
 
 /// The response to connecting a repository.

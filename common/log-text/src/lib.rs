@@ -12,7 +12,7 @@ mod level;
 pub mod routes;
 
 pub use filter::{Filter, FilterError, quote};
-pub use kind::{Kind, level};
+pub use kind::{Kind, LevelCounter, level};
 pub use level::{Level, ParseLevelError};
 
 /// Returns the longest prefix of `text` that has at most `bytes` bytes.

@@ -69,6 +69,16 @@ pub struct PreviewSettings {
     /// Whether every preview requires login at the ingress, whatever its project file says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub require_login: bool,
+    /// Whether a preview gets the default environment's workers and jobs, empty databases and the references to them.
+    /// If a request omits this or one of the next two, a new connection gets `true`, and an existing one keeps its value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherit: Option<bool>,
+    /// Whether one comment on the pull request shows the preview's URLs and state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comment: Option<bool>,
+    /// Whether the web services of an idle preview scale to zero.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scale_to_zero: Option<bool>,
 }
 
 impl Default for PreviewSettings {
@@ -83,6 +93,9 @@ impl Default for PreviewSettings {
             max: 10,
             quota,
             require_login: false,
+            inherit: None,
+            comment: None,
+            scale_to_zero: None,
         }
     }
 }

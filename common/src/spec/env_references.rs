@@ -230,6 +230,19 @@ impl WorkloadSpec {
         names.collect()
     }
 
+    /// Returns whether a variable's value refers to services or databases, and to no secret.
+    pub fn is_workload_reference(&self, variable: &str) -> bool {
+        let value = self.env.get(variable).map_or("", String::as_str);
+        self.variable_refers_to(variable, &|_| true)
+            && !references(value).any(|reference| matches!(reference, Reference::Secret { .. }))
+    }
+
+    /// Returns whether a variable's value has any text beside its references.
+    pub fn has_literal_text(&self, variable: &str) -> bool {
+        let value = self.env.get(variable).map_or("", String::as_str);
+        split(value).any(|piece| !piece.text.is_empty())
+    }
+
     /// Returns whether the value of a variable refers to a workload for which `is_missing` holds.
     pub fn variable_refers_to(&self, variable: &str, is_missing: &dyn Fn(&Name) -> bool) -> bool {
         let mut all = self

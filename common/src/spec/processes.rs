@@ -1,9 +1,15 @@
-//! Records which process of a detected application a service runs.
+//! Records which process of a detected application a service runs, and whose code a follower shares.
 
 use super::{Kind, WorkloadSpec};
+use crate::ids::Name;
 
 /// The label that holds `APPLICATION/PROCESS`. An application's only service has none if it has the application's name.
 pub const PROCESS_LABEL: &str = "optimus-process";
+/// The label of a follower. It names the workload whose code and variables the follower has.
+pub const EXTENDS_LABEL: &str = "optimus-extends";
+/// The first line of a project file that was generated for a deploy, and exists in no directory or repository.
+pub const GENERATED_HEADER: &str =
+    "# Generated for this deploy. The project has no optimus.toml.\n";
 /// The process that serves requests.
 pub const WEB_PROCESS: &str = "web";
 /// Heroku's name of a replica. In a value such as `web.1`, the agent puts the replica's own number.
@@ -12,6 +18,11 @@ pub const DYNO: &str = "DYNO";
 pub const SOURCE_VERSION: &str = "SOURCE_VERSION";
 
 impl WorkloadSpec {
+    /// Returns the workload whose deploys this one follows.
+    pub fn extends(&self) -> Option<Name> {
+        Name::new(self.labels.get(EXTENDS_LABEL)?.as_str()).ok()
+    }
+
     /// Returns the application and the process that the spec's label records.
     pub fn detected_process(&self) -> Option<(&str, &str)> {
         self.labels.get(PROCESS_LABEL)?.split_once('/')

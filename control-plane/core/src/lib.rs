@@ -31,6 +31,7 @@ pub mod deployments;
 pub mod drain;
 pub mod dry_run;
 pub mod endpoints;
+pub mod followers;
 pub mod future_timestamps;
 pub mod grants;
 pub mod healing;

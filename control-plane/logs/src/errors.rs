@@ -10,7 +10,8 @@ use std::ops::Range;
 use optimus_api_types::v1::{ErrorGroup, LogGap};
 use optimus_common::protocol::LogPosition;
 use optimus_common::{Span, Timestamp, WorkloadKey};
-use optimus_log_text::exceptions::{Exception, Extractor};
+use optimus_log_text::Level;
+use optimus_log_text::exceptions::{Exception, Extractor, error_line};
 
 use crate::gap::{GapReason, describe_gap};
 use crate::line::LineId;
@@ -37,9 +38,47 @@ struct Start {
 struct Unfinished {
     workload: WorkloadKey,
     extractor: Extractor<Start>,
+    /// The previous line, if it reports an error. It counts by itself unless a trace follows.
+    error_line: Option<Exception<Start>>,
     last_at: Timestamp,
     /// The end of the last frame that was read.
     end: LogPosition,
+}
+
+impl Unfinished {
+    /// Returns the error in progress.
+    fn finish(&mut self) -> Option<Exception<Start>> {
+        let line = self.error_line.take();
+        self.extractor.finish().or(line)
+    }
+
+    /// Reads a line, and returns the errors that it completes.
+    fn push(
+        &mut self,
+        text: &str,
+        has_lines: bool,
+        start: impl Fn() -> Start,
+    ) -> [Option<Exception<Start>>; 2] {
+        let traced = self.extractor.push(text, &start);
+        let is_in_trace = !self.extractor.is_idle();
+        if !has_lines {
+            return [traced, None];
+        }
+        // A line belongs to a trace that begins at it or right after it.
+        if let Some(traced) = &traced {
+            let is_explained = |line: &mut Exception<Start>| line.tag.id <= traced.tag.id;
+            self.error_line.take_if(is_explained);
+        }
+        let is_traced = traced
+            .as_ref()
+            .is_some_and(|traced| traced.tag.id == start().id);
+        let line = error_line(text, start).filter(|_| !is_traced);
+        let earlier = match is_in_trace && line.is_none() {
+            true => None,
+            false => std::mem::replace(&mut self.error_line, line),
+        };
+        [traced, earlier]
+    }
 }
 
 /// The groups found so far.
@@ -55,6 +94,7 @@ struct Groups {
 pub struct ErrorScan {
     groups: Groups,
     seen: Seen,
+    has_lines: bool,
     unfinished: BTreeMap<(SourceId, bool), Unfinished>,
     /// The size and the number of suspects with which each server's segment was last read.
     read: BTreeMap<(StreamKey, u64, u64), (u64, u64)>,
@@ -72,9 +112,17 @@ impl ErrorScan {
                 is_cut: false,
             },
             seen: Seen::default(),
+            has_lines: false,
             unfinished: BTreeMap::new(),
             read: BTreeMap::new(),
         }
+    }
+
+    /// Also groups the error lines that have no trace. Such a scan reads every segment in its range, and cannot be continued.
+    #[must_use]
+    pub fn with_error_lines(mut self) -> Self {
+        self.has_lines = true;
+        self
     }
 
     /// Reads the new output of one workload, or of all, and returns what could not be read.
@@ -101,7 +149,11 @@ impl ErrorScan {
             let continues = (self.unfinished.values()).any(|trace| {
                 trace.workload == part.key.workload && info.first <= trace.last_at + TRACE_SILENCE
             });
-            if info.suspects == suspects && !(continues && (info.size != size || id.is_none())) {
+            let may_have_lines = self.has_lines && info.last >= self.groups.times.start;
+            if info.suspects == suspects
+                && !may_have_lines
+                && !(continues && (info.size != size || id.is_none()))
+            {
                 continue;
             }
             if query.is_overdue() {
@@ -133,6 +185,7 @@ impl ErrorScan {
                 let keys = [(header.source, false), (header.source, true)];
                 if unseen.is_empty()
                     || (header.suspects == 0
+                        && !(self.has_lines && header.count_from(Level::Error) > 0)
                         && !keys.iter().any(|key| self.unfinished.contains_key(key)))
                 {
                     continue;
@@ -141,33 +194,35 @@ impl ErrorScan {
                     self.unfinished.remove(&key).unwrap_or_else(|| Unfinished {
                         workload: workload.clone(),
                         extractor: Extractor::default(),
+                        error_line: None,
                         last_at: header.first,
                         end: header.start,
                     })
                 });
                 for trace in &mut traces {
                     if trace.end.attempt != header.start.attempt || trace.end > header.end() {
-                        self.groups.add(workload, trace.extractor.finish());
+                        self.groups.add(workload, trace.finish());
                     }
                     trace.end = header.end();
                 }
                 scan.lines_in(part, frame, &unseen, |line| {
                     let trace = &mut traces[usize::from(line.is_stderr)];
                     if line.id.at.since(trace.last_at) > TRACE_SILENCE {
-                        self.groups.add(workload, trace.extractor.finish());
+                        self.groups.add(workload, trace.finish());
                     }
                     trace.last_at = line.id.at;
                     let start = || Start {
                         id: line.id,
                         release: header.release.unwrap_or_default(),
                     };
-                    self.groups
-                        .add(workload, trace.extractor.push(&line.text, start));
+                    for error in trace.push(&line.text, self.has_lines, start) {
+                        self.groups.add(workload, error);
+                    }
                 });
                 let open = keys
                     .into_iter()
                     .zip(traces)
-                    .filter(|(_, trace)| !trace.extractor.is_idle());
+                    .filter(|(_, trace)| !trace.extractor.is_idle() || trace.error_line.is_some());
                 self.unfinished.extend(open);
             }
         });
@@ -178,7 +233,8 @@ impl ErrorScan {
         self.unfinished.retain(|_, trace| {
             let has_ended = now.since(trace.last_at) > TRACE_SILENCE;
             if has_ended {
-                self.groups.add(&trace.workload, trace.extractor.finish());
+                let exceptions = trace.finish();
+                self.groups.add(&trace.workload, exceptions);
             }
             !has_ended
         });

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use optimus_common::Timestamp;
 use optimus_common::protocol::{LogPiece, LogPosition};
-use optimus_log_text::{Kind, exceptions};
+use optimus_log_text::{Kind, LevelCounter, exceptions};
 
 use crate::line::{StoredLine, line_end};
 use crate::record::{self, Decompressor, FrameHeader, Header, Record};
@@ -48,6 +48,7 @@ impl Frame {
         let mut runs: Vec<(FrameHeader, Range<usize>)> = Vec::new();
         let mut previous_at = self.header.first;
         let mut end = 0;
+        let mut levels = LevelCounter::default();
         while end < self.text.len() {
             let start = end;
             end = line_end(&self.text, start);
@@ -59,6 +60,7 @@ impl Frame {
             }
             if runs.last().is_none_or(|(_, run)| run.end != start) {
                 runs.push((self.empty_header(start, at), start..start));
+                levels = LevelCounter::default();
             }
             let Some((header, run)) = runs.last_mut() else {
                 continue;
@@ -70,7 +72,7 @@ impl Frame {
             header.last = header.last.max(at);
             header.lines += 1;
             header.splits += u64::from(line.is_split());
-            if let Some(level) = kind.level(&text) {
+            if let Some(level) = levels.next(kind, &text) {
                 header.levels[level as usize] += 1;
             }
             header.suspects += u64::from(kind == Kind::Output && exceptions::may_start(&text));

@@ -23,6 +23,9 @@ const CONTEXT_SPAN: Span = Span::secs(3600);
 const TAILS_LINES_MAX: usize = 50_000;
 const TAILS_TEXT_MAX: usize = 16 << 20;
 const TAILS_PAGE: usize = 2000;
+/// Maximum number of lines that are added to a trace, and the time in which they were written.
+const TRACE_LINES_MAX: usize = 300;
+const TRACE_SPAN: Span = Span::secs(5);
 /// Maximum number of fields shown for a line.
 const FIELDS_MAX: usize = 64;
 
@@ -241,6 +244,50 @@ impl Snapshot {
             lines.insert(hit.id, hit);
         }
         page.hits = lines.into_values().collect();
+    }
+
+    /// Adds the rest of each stack trace that begins at a hit, as long as the page's size and the deadline allow.
+    pub fn add_traces(&self, page: &mut Page, query: &Query) {
+        let mut added: BTreeMap<LineId, Hit> = BTreeMap::new();
+        let mut text = 0;
+        for hit in &page.hits {
+            if text > PAGE_TEXT_MAX || query.is_overdue() {
+                break;
+            }
+            let is_output = hit.stream.kind() == Kind::Output;
+            if !is_output
+                || added.contains_key(&hit.id)
+                || !optimus_log_text::exceptions::may_start(&hit.text)
+            {
+                continue;
+            }
+            let after = Query {
+                since: hit.id.at,
+                until: hit.id.at + TRACE_SPAN,
+                only: Some(BTreeSet::from([hit.id.source])),
+                ..Query::default()
+            };
+            let mut lines = self
+                .search(&after, Order::Oldest, Some(hit.id), TRACE_LINES_MAX)
+                .hits;
+            lines.retain(|line| line.is_stderr == hit.is_stderr);
+            let following = lines.iter().map(|line| line.text.as_str());
+            lines.truncate(optimus_log_text::exceptions::trace_length(
+                &hit.text, following,
+            ));
+            for line in lines {
+                text += line.text.len();
+                added.insert(
+                    line.id,
+                    Hit {
+                        is_context: true,
+                        ..line
+                    },
+                );
+            }
+        }
+        added.extend(page.hits.drain(..).map(|hit| (hit.id, hit)));
+        page.hits = added.into_values().collect();
     }
 
     /// Returns the last `count` selected lines of each source.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use optimus_api_types::v1::{LogBucket, LogGap, ReleaseRequests, RequestRoute, RequestStats};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 use optimus_log_text::routes::{Latency, RouteStats, RouteTable};
-use optimus_log_text::{Level, access};
+use optimus_log_text::{Level, LevelCounter, access};
 
 use crate::gap::{GapReason, describe_gap};
 use crate::scan::{Part, Query, Scan, StoredFrame};
@@ -43,9 +43,12 @@ impl Snapshot {
                     return;
                 }
                 let has_problems = header.count_from(Level::Warn) > 0;
+                let mut levels = LevelCounter::default();
                 scan.lines_in(part, frame, &unseen, |line| {
                     if let Some(bucket) = buckets.get_mut(index(line.id.at)) {
-                        let level = has_problems.then(|| kind.level(&line.text)).flatten();
+                        let level = has_problems
+                            .then(|| levels.next(kind, &line.text))
+                            .flatten();
                         bucket.lines += 1;
                         bucket.warnings += u64::from(level == Some(Level::Warn));
                         bucket.errors += u64::from(level >= Some(Level::Error));

@@ -5,6 +5,7 @@
 //! template sources.
 
 mod api;
+mod commenter;
 mod deps;
 mod host_jobs;
 mod poller;
@@ -27,6 +28,7 @@ pub fn loops(deps: &PipelineDeps) -> Vec<LeaderLoop> {
         leader_loop(deps, previews::PreviewTask::new),
         leader_loop(deps, poller::PollTask::new),
         leader_loop(deps, reporter::ReportTask::new),
+        leader_loop(deps, commenter::CommentTask::new),
         leader_loop(deps, template_sources::TemplateSourceTask::new),
     ]
 }

@@ -14,7 +14,7 @@ use optimus_common::{Name, Timestamp};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
 use optimus_control_plane::store::Store;
 use optimus_core::access::{Permission, Scope};
-use optimus_core::previews::{PreviewTarget, confine};
+use optimus_core::previews::{PreviewTarget, confine, inherit, scale_to_zero};
 use optimus_core::state::{
     ApplyResult, Command, CommandError, PipelineChange, PipelineError, PipelineRun, Preview,
     SecretKey, SecretScope, State, Volume,
@@ -57,7 +57,7 @@ pub(crate) async fn prepare(deps: &PipelineDeps, run: &PipelineRun) -> Result<Na
 /// Parses the project file of a pull request or an isolated run, in place of `PipelineApi::read_project_file`. `source`
 /// is the file's text, or empty for detection.
 ///
-/// The result targets the preview environment. It has the `[env.preview]` overlay, and lacks the settings that could
+/// The result targets the preview environment. It has the `[env.preview]` overlay and what it inherits, and lacks the settings that could
 /// reach another environment, which its `warnings` name. Build and test jobs must be derived from it too.
 pub(crate) async fn read_project(
     deps: &PipelineDeps,
@@ -77,15 +77,36 @@ pub(crate) async fn read_project(
     );
     let request = ReadFileRequest {
         source,
-        project: template.project,
-        environment: template.environment,
+        project: template.project.clone(),
+        environment: template.environment.clone(),
         files: Some(files),
         volumes_of: Some(preview.environment.clone()),
     };
     let mut response = deps.api.read_project_file(reader, &request).await?;
+    let state = deps.store.state();
+    let settings = (state.repository(&run.project))
+        .filter(|_| run.pull_request.is_some())
+        .map(|repository| &repository.settings);
+    if let Some(settings) = settings.filter(|settings| settings.previews.inherit == Some(true)) {
+        let from = SecretScope {
+            project: run.project.clone(),
+            environment: settings.environment.clone(),
+        };
+        let variables = state.environments.get(&template).filter(|_| !preview.fork);
+        inherit(
+            &state,
+            &from,
+            variables.map(|row| &row.rules),
+            preview.fork,
+            &mut response.request,
+        );
+    }
     response
         .warnings
         .extend(confine(&mut response.request.spec, &preview).map_err(conflict)?);
+    if settings.is_some_and(|settings| settings.previews.scale_to_zero == Some(true)) {
+        scale_to_zero(&mut response.request.spec);
+    }
     Ok(response)
 }
 

@@ -48,7 +48,8 @@ impl LeaderTask for ReportTask {
     async fn pass(&mut self, store: &Store) -> NextPass {
         let state = store.state();
         let interval = |row: &Repository| {
-            (row.reports_statuses() && next_run(&state, row).is_some()).then_some(Duration::ZERO)
+            (state.can_write_to_host(row) && next_run(&state, row).is_some())
+                .then_some(Duration::ZERO)
         };
         let job = |repository| report_next(self.deps.clone(), self.git.clone(), repository);
         let next = self

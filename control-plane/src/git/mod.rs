@@ -21,9 +21,10 @@ mod workspace;
 
 use std::sync::{Arc, OnceLock};
 
+use optimus_common::Name;
 use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
-use optimus_core::state::{Repository, RepositorySecret, State};
+use optimus_core::state::{GitHost, Repository, RepositorySecret, State};
 use tokio::sync::Semaphore;
 
 use crate::identity::SecretBox;
@@ -47,6 +48,7 @@ pub struct Git {
     /// Created on first use, because many clusters have no repository.
     client: Arc<OnceLock<reqwest::Client>>,
     lfs_cache: Arc<lfs_cache::LfsCache>,
+    rate_limits: Arc<hosts::RateLimits>,
 }
 
 impl Git {
@@ -57,6 +59,7 @@ impl Git {
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             client: Arc::default(),
             lfs_cache: Arc::default(),
+            rate_limits: Arc::default(),
         }
     }
 }
@@ -74,6 +77,21 @@ pub struct Remote {
     pub deploy_key: Option<SecretValue>,
     /// The host's pinned SSH keys, in `known_hosts` format. SSH URLs require them; see [`Git::scan_known_hosts`].
     pub known_hosts: Option<String>,
+    /// Set if `token` is the stored token of a git host, which only some repositories may receive.
+    pub grant: Option<TokenGrant>,
+}
+
+/// A project's right to use the stored token of a git host.
+#[derive(Debug, Clone)]
+pub struct TokenGrant {
+    host: Arc<GitHost>,
+    project: Name,
+}
+
+fn undecryptable(error: impl std::fmt::Display) -> GitError {
+    GitError::Local(format!(
+        "failed to decrypt the repository's credentials: {error}"
+    ))
 }
 
 impl Remote {
@@ -86,7 +104,44 @@ impl Remote {
             token: None,
             deploy_key: None,
             known_hosts: None,
+            grant: None,
         }
+    }
+
+    /// Returns a remote with the stored token of a git host, which reaches everything that the token does.
+    pub fn on_host(
+        secrets: &dyn SecretBox,
+        state: &State,
+        (name, host): (&Name, &GitHost),
+        url: RemoteUrl,
+    ) -> Result<Self, GitError> {
+        let token = secrets.open(state, &GitHost::secret_key(name), &host.token);
+        Ok(Remote {
+            api_url: Some(host.api_url.clone()),
+            token: Some(token.map_err(undecryptable)?),
+            ..Remote::new(url, host.kind)
+        })
+    }
+
+    /// Gives a remote without a token that of its git host, if the project may use it for this repository. The API
+    /// URL is then the stored one, so that a connection cannot direct the token elsewhere.
+    pub fn with_granted_token(
+        self,
+        secrets: &dyn SecretBox,
+        state: &State,
+        project: &Name,
+    ) -> Result<Self, GitError> {
+        let granted = state.granted_git_host(project, &self.url.to_string());
+        let Some((name, host)) = granted.filter(|_| self.token.is_none()) else {
+            return Ok(self);
+        };
+        Ok(Remote {
+            grant: Some(TokenGrant {
+                host: host.clone(),
+                project: project.clone(),
+            }),
+            ..Remote::on_host(secrets, state, (name, host), self.url)?
+        })
     }
 
     /// Unseals the credentials of a stored connection.
@@ -100,20 +155,18 @@ impl Remote {
                 .sealed(secret)
                 .map(|(key, version)| secrets.open(state, &key, version))
                 .transpose();
-            opened.map_err(|error| {
-                GitError::Local(format!(
-                    "failed to decrypt the repository's credentials: {error}"
-                ))
-            })
+            opened.map_err(undecryptable)
         };
-        Ok(Remote {
+        let remote = Remote {
             url: RemoteUrl::parse(&repository.settings.url)?,
             host: repository.settings.host,
             api_url: repository.settings.api_url.clone(),
             token: open(RepositorySecret::Token)?,
             deploy_key: open(RepositorySecret::DeployKey)?,
             known_hosts: repository.credentials.known_hosts.clone(),
-        })
+            grant: None,
+        };
+        remote.with_granted_token(secrets, state, &repository.project)
     }
 
     /// Returns the user name and password for HTTP.
@@ -139,7 +192,8 @@ impl Remote {
             .web_origin()
     }
 
-    /// Returns a remote for another URL. It has only the credentials that are meant for that scheme, host and port.
+    /// Returns a remote for another URL. It has only the credentials that are meant for that scheme, host and port,
+    /// and a stored token only if its grant covers the URL.
     fn with_url(&self, url: RemoteUrl) -> Remote {
         let is_same_host = match url.is_ssh() {
             true => {
@@ -147,7 +201,9 @@ impl Remote {
             }
             false => url.web_origin() == self.web_origin(),
         };
-        if is_same_host {
+        let is_granted = (self.grant.as_ref())
+            .is_none_or(|grant| grant.host.allows(&grant.project, &url.to_string()));
+        if is_same_host && is_granted {
             return Remote {
                 url,
                 ..self.clone()

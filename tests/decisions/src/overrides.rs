@@ -518,3 +518,15 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_recreated_site_keeps_the_protection_of_the_removed_one() {
+    let mut world = running("");
+    let private = file("ingress.auth = 'login'");
+    edit(&mut world, &private, &[]);
+    world.apply(Command::RemoveWorkload { key: key("web") });
+    world.run(60);
+    assert!(world.state.workload(&key("web")).is_none());
+    deploy(&mut world, "");
+    assert_eq!(current(&world.state).spec.ingress, private.ingress);
+}

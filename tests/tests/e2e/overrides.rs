@@ -63,7 +63,8 @@ fn settings_survive_deploys_until_the_file_changes_them() {
     wait_for_variables(&sandbox, &["LEVEL=debug", "API_KEY=zebra"]);
 
     write("env.LEVEL = 'warn'\n");
-    run(&sandbox, &["plan", dir], "backup is overridden by");
+    let plan = sandbox.run(&["plan", dir]).all();
+    assert!(!plan.contains("is overridden by"), "{plan}");
     run(
         &sandbox,
         &["deploy", dir],

@@ -8,8 +8,9 @@ use optimus_common::protocol::Message;
 use optimus_core::state::{
     AccessChange, AlertChange, ArtifactChange, AutoscaleStep, BackupStep, BackupTask, BucketChange,
     BuildStep, Command, CouncilChange, DatabaseChange, DeploymentAction, DeploymentStep,
-    IngressChange, NodeChange, OtlpChange, PairChange, PipelineChange, ReceiverChange, RunStep,
-    StageStep, TemplateSourceChange, Transition, UpgradeChange, VolumeMoveStep, WebhookChange,
+    GitHostChange, IngressChange, NodeChange, OtlpChange, PairChange, PipelineChange,
+    ReceiverChange, RunStep, StageStep, TemplateSourceChange, Transition, UpgradeChange,
+    VolumeMoveStep, WebhookChange,
 };
 use optimus_tests::harness::repo_root;
 use serde::Serialize;
@@ -98,6 +99,7 @@ fn every_command_variant_has_a_golden_file() {
         DatabaseChange: Command::Database { change, .. } => [change];
         DeploymentAction: Command::ControlDeployment { action, .. } => [action];
         DeploymentStep: Command::Plan(plan) => &plan.deployments;
+        GitHostChange: Command::GitHost { change, .. } => [change];
         IngressChange: Command::Ingress(change) => [change];
         NodeChange: Command::ChangeNode { change, .. } => [change];
         OtlpChange: Command::Otlp(change) => [change];

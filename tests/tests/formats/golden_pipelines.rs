@@ -11,8 +11,8 @@ use optimus_api_types::v1::QuotaLimits;
 use optimus_common::artifact::Digest;
 use optimus_common::{BuildId, DeploymentId, Name, Span, Timestamp, WorkloadKey};
 use optimus_core::state::{
-    Command, NewPipelineRun, PipelineChange, RepositoryCredentials, SecretVersion, StageRecord,
-    StageStep, WrappedDataKey,
+    Command, GitHostChange, NewPipelineRun, PipelineChange, RepositoryCredentials, SecretVersion,
+    StageRecord, StageStep, WrappedDataKey,
 };
 use uuid::Uuid;
 
@@ -54,6 +54,9 @@ fn connect() -> PipelineChange {
                 expiry: Span::secs(3600),
                 max: 3,
                 require_login: false,
+                inherit: None,
+                comment: None,
+                scale_to_zero: None,
                 quota,
             },
             cluster_url: Some("https://optimus.example.com".into()),
@@ -75,6 +78,48 @@ fn connect() -> PipelineChange {
         hook_id: Some(9),
         by: "user ana".into(),
     }
+}
+
+fn connect_with_preview_options() -> PipelineChange {
+    let mut change = connect();
+    if let PipelineChange::Connect { settings, .. } = &mut change {
+        settings.previews.inherit = Some(true);
+        settings.previews.comment = Some(false);
+        settings.previews.scale_to_zero = Some(true);
+    }
+    change
+}
+
+fn git_host_commands() -> [(&'static str, Command); 3] {
+    let set = GitHostChange::Set {
+        url: "https://git.example.com".into(),
+        kind: GitHostKind::Gitea,
+        api_url: "https://git.example.com/api/v1".into(),
+        sealed: vec![1, 2],
+        data_key: WrappedDataKey {
+            id: vec![3],
+            key_sealed: vec![4],
+            root_key: vec![],
+        },
+    };
+    let grant = GitHostChange::Grant {
+        project: name("shop"),
+        repositories: vec!["acme/*".into()],
+    };
+    [
+        ("git_host_set", set),
+        ("git_host_grant", grant),
+        ("git_host_remove", GitHostChange::Remove),
+    ]
+    .map(|(sample, change)| {
+        (
+            sample,
+            Command::GitHost {
+                name: name("gitea"),
+                change,
+            },
+        )
+    })
 }
 
 fn record() -> StageRecord {
@@ -248,14 +293,33 @@ pub fn commands() -> impl Iterator<Item = (&'static str, Command)> {
             "pipeline_forget_preview",
             PipelineChange::ForgetPreview { number },
         ),
-    ];
-    changes.into_iter().map(|(sample, change)| {
         (
-            sample,
-            Command::Pipeline {
-                project: name("shop"),
-                change,
+            "pipeline_commented",
+            PipelineChange::Commented {
+                revision: 3,
+                number,
+                comment: optimus_core::state::PreviewComment {
+                    id: Some(9),
+                    digest: Digest([7; 32]),
+                },
+                error: Some("status 403".into()),
             },
-        )
-    })
+        ),
+        (
+            "pipeline_connect_preview_options",
+            connect_with_preview_options(),
+        ),
+    ];
+    changes
+        .into_iter()
+        .map(|(sample, change)| {
+            (
+                sample,
+                Command::Pipeline {
+                    project: name("shop"),
+                    change,
+                },
+            )
+        })
+        .chain(git_host_commands())
 }

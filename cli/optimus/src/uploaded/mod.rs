@@ -191,6 +191,9 @@ impl SourceAnalyzer for UploadedSourceReader {
                 analysis.response.warnings.extend(found.volume_notes());
                 analysis.response.warnings.extend(found.app.warnings());
                 analysis.response.found = Some(found.title);
+                if let Some(source) = &mut analysis.response.request.source {
+                    source.insert_str(0, optimus_common::spec::processes::GENERATED_HEADER);
+                }
                 Ok(analysis)
             }
             (Err(_), Some(_)) => {

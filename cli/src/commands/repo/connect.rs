@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use optimus_api_types::pipelines::{
     ConnectRepositoryRequest, ConnectRepositoryResponse, GitHostKind, PreviewSettings, Repository,
 };
 use optimus_api_types::v1::QuotaLimits;
+use optimus_common::secret::SecretValue;
 use optimus_common::{Bytes, Millicores, Name, Span};
 use optimus_host::files::read_bounded;
 
@@ -16,6 +17,7 @@ use crate::commands::login::read_password;
 use crate::project::project_name_from_dir;
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 use crate::ui::remote_text::escaped_line;
 
 pub const EXAMPLES: &str = "Examples:
@@ -38,7 +40,7 @@ pub struct Args {
     /// Clone URL, over HTTPS or SSH
     url: String,
     /// Kind of git host: gitea includes Forgejo, and git is any other server [default: detected]
-    #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new(HOSTS.map(GitHostKind::as_str)).map(host_kind))]
+    #[arg(long, value_name = "KIND", value_parser = host_parser())]
     host: Option<GitHostKind>,
     /// Base URL of the host's API [default: derived from the URL]
     #[arg(long, value_name = "URL")]
@@ -106,11 +108,34 @@ pub struct Args {
     /// Replica quota of each preview [default: 10]
     #[arg(long, value_name = "N", requires = "previews")]
     preview_replicas: Option<u32>,
+    /// Give previews the default environment's workers and jobs, and empty databases [default: true for a new connection]
+    #[arg(long, value_name = "BOOL", requires = "previews")]
+    preview_inherit: Option<bool>,
+    /// Keep a comment with the preview's URLs on the pull request [default: true for a new connection]
+    #[arg(long, value_name = "BOOL", requires = "previews")]
+    preview_comment: Option<bool>,
+    /// Stop the web services of idle previews [default: true for a new connection]
+    #[arg(long, value_name = "BOOL", requires = "previews")]
+    preview_scale_to_zero: Option<bool>,
+    /// Deploy the branch at once, and not with the next poll
+    #[arg(long)]
+    deploy_now: bool,
 }
 
 fn parse_variable(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
+}
+
+pub(super) fn host_parser() -> impl TypedValueParser<Value = GitHostKind> {
+    PossibleValuesParser::new(HOSTS.map(GitHostKind::as_str)).map(host_kind)
+}
+
+pub(super) fn read_token(terminal: &Terminal) -> Result<SecretValue, Failure> {
+    read_password("Access token: ", terminal).map_err(|failure| Failure {
+        summary: "cannot read an access token".into(),
+        ..failure
+    })
 }
 
 fn host_kind(name: String) -> GitHostKind {
@@ -143,15 +168,14 @@ impl Args {
 
     fn preview_settings(&self) -> PreviewSettings {
         let PreviewSettings {
-            enabled: _,
-            require_login: _,
-            expiry,
-            max,
-            quota,
+            expiry, max, quota, ..
         } = PreviewSettings::default();
         PreviewSettings {
             enabled: true,
             require_login: self.preview_login,
+            inherit: self.preview_inherit,
+            comment: self.preview_comment,
+            scale_to_zero: self.preview_scale_to_zero,
             expiry: self.preview_expiry.unwrap_or(expiry),
             max: self.preview_max.unwrap_or(max),
             quota: QuotaLimits {
@@ -174,12 +198,6 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
     let project = project.ok_or_else(|| {
         Failure::usage("cannot derive a project name from the URL").hint("pass --project NAME")
     })?;
-    let read_token = || {
-        read_password("Access token: ", &terminal).map_err(|failure| Failure {
-            summary: "cannot read an access token".into(),
-            ..failure
-        })
-    };
     let request = ConnectRepositoryRequest {
         variables: args
             .variable
@@ -203,7 +221,10 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
             .as_deref()
             .map(read_known_hosts)
             .transpose()?,
-        token: args.token_stdin.then(read_token).transpose()?,
+        token: args
+            .token_stdin
+            .then(|| read_token(&terminal))
+            .transpose()?,
         poll_interval: args.poll,
         role: args.role.clone(),
         environments: args.allowed_environments.clone(),
@@ -211,6 +232,7 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
         untrusted_authors: args.untrusted_authors.clone(),
         previews: args.previews.then(|| args.preview_settings()),
         webhook_url: args.webhook_url.clone(),
+        deploy_now: args.deploy_now,
     };
     let headline = format!("cannot connect a repository to project {project}");
     let warn = |warning: &String| {
@@ -256,11 +278,11 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
         .filter(|warning| !widened.contains(warning))
         .for_each(warn);
     // The first poll runs the default branch, so a manual run would deploy the same commit twice.
-    let hint = match response.repository.settings.poll_interval {
-        Some(_) => {
+    let hint = match args.deploy_now || response.repository.settings.poll_interval.is_some() {
+        true => {
             format!("runs start automatically; list them with `optimus pipelines -p {project}`")
         }
-        None => format!(
+        false => format!(
             "a commit that has had no run is deployed within minutes; to start now, run `optimus pipelines run -p {project}`"
         ),
     };

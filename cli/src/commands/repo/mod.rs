@@ -1,6 +1,7 @@
 //! `optimus repo`: connects git repositories to projects, and shows the connections.
 
 mod connect;
+mod token;
 
 use optimus_api_types::pipelines::{Repository, RepositoryFailure};
 use optimus_api_types::v1::{Page, RemoveResponse};
@@ -51,6 +52,9 @@ enum RepoCommand {
         #[arg(long, short)]
         yes: bool,
     },
+    /// Store a git host's access token once, and grant it to projects
+    #[command(subcommand, after_help = token::EXAMPLES)]
+    Token(token::Command),
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -66,6 +70,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         RepoCommand::Ls => list(&session).await,
         RepoCommand::Connect(args) => connect::run(&session, args).await,
         RepoCommand::Show => show(&session).await,
+        RepoCommand::Token(command) => token::run(&session, command).await,
         RepoCommand::Disconnect { force, yes } => disconnect(&session, *force, *yes).await,
     }
 }
@@ -146,6 +151,7 @@ fn errors(repository: &Repository) -> Vec<String> {
     [
         ("polling", &repository.poll_failure),
         ("sending statuses", &repository.report_failure),
+        ("commenting", &repository.comment_failure),
     ]
     .into_iter()
     .filter_map(describe)
@@ -210,14 +216,11 @@ fn print(repository: &Repository, terminal: Terminal) -> Result<(), Failure> {
         ),
         (
             "token",
-            Some(
-                if repository.has_token {
-                    "stored"
-                } else {
-                    "none"
-                }
-                .to_owned(),
-            ),
+            Some(match &repository.git_host {
+                Some(host) => format!("granted by git host {host}"),
+                None if repository.has_token => "stored".to_owned(),
+                None => "none".to_owned(),
+            }),
         ),
         (
             "deploy key",

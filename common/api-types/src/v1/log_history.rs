@@ -117,6 +117,7 @@ pub struct ErrorGroup {
     pub id: String,
     pub environment: Name,
     pub workload: Name,
+    /// `log` for error lines without a trace.
     pub language: String,
     /// The exception's type, such as `KeyError`.
     #[schema(value_type = String)]

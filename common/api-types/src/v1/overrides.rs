@@ -48,6 +48,9 @@ pub struct Override {
     /// The principal that made the setting, as named in the audit log.
     pub author: String,
     pub at: Timestamp,
+    /// Whether a project file sets another value for the field. If not, this is an ordinary setting.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub conflict: bool,
 }
 
 /// A DNS record that directs a domain to an ingress node.
@@ -177,17 +180,21 @@ impl ChangeReport {
             .collect()
     }
 
-    /// Returns a sentence for each override that is in force, or whose value the project file now has, and for each new tie.
+    /// Returns a sentence for each override that conflicts with the project file, or whose value the project file now has, and for each new tie.
     pub fn notes(&self) -> Vec<String> {
-        let kept = self.overrides.iter().map(|kept| {
-            format!(
-                "{} is overridden by {}: {} (project file: {})",
-                kept.field,
-                kept.author,
-                or_unset(&kept.value),
-                or_unset(&kept.file_value)
-            )
-        });
+        let kept = self
+            .overrides
+            .iter()
+            .filter(|kept| kept.conflict)
+            .map(|kept| {
+                format!(
+                    "{} is overridden by {}: {} (project file: {})",
+                    kept.field,
+                    kept.author,
+                    or_unset(&kept.value),
+                    or_unset(&kept.file_value)
+                )
+            });
         let adopted = self
             .replaced
             .iter()

@@ -28,6 +28,9 @@ pub struct Stack {
     /// The volumes that the current releases mount.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<MountedVolume>,
+    /// Whether the project's connected repository deploys here, so that a push would recreate a removed stack.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deployed_by_push: bool,
 }
 
 impl Stack {

@@ -82,6 +82,23 @@ impl<T> Extractor<T> {
     }
 }
 
+/// Returns how many of the `following` lines belong to the trace that begins at `first`.
+pub fn trace_length<'l>(first: &str, following: impl IntoIterator<Item = &'l str>) -> usize {
+    let Current::Open(mut open) = start(&ansi::strip(first), || ()) else {
+        return 0;
+    };
+    let mut length = 0;
+    for (count, text) in (1..).zip(following) {
+        match open.feed(&ansi::strip(text)) {
+            Some(Step::Part) => length = count,
+            Some(Step::Last) => return count,
+            Some(Step::Unknown) => {}
+            None => break,
+        }
+    }
+    length
+}
+
 fn start<T>(text: &str, tag: impl FnOnce() -> T) -> Current<T> {
     let line = line::without_prefix(text);
     let mut sample = Sample::default();

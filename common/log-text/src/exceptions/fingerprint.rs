@@ -30,7 +30,7 @@ pub fn of(chain: &Chain) -> u64 {
 }
 
 /// The hashers of the standard library may change between Rust versions.
-fn fnv1a(bytes: &[u8]) -> u64 {
+pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })

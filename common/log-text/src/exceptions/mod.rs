@@ -7,6 +7,7 @@ mod frame;
 mod header;
 mod line;
 mod message;
+mod plain;
 mod sample;
 mod structured;
 mod trace;
@@ -15,7 +16,8 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-pub use extractor::Extractor;
+pub use extractor::{Extractor, trace_length};
+pub use plain::error_line;
 
 /// An exception or panic, with its causes.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -60,6 +60,8 @@ enum Test {
     Level(Level),
     /// The ID of a request.
     Request(String),
+    /// Terms that were joined with `OR`.
+    Any(Vec<Term>),
 }
 
 /// Returns whether `text` has `id` as a whole, and not as a part of a longer ID.
@@ -80,6 +82,41 @@ fn mentions(text: &str, id: &str) -> bool {
     })
 }
 
+/// Returns the rest of a query that starts with the operator `OR`.
+fn after_or(query: &str) -> Option<&str> {
+    let rest = query
+        .strip_prefix("OR")?
+        .strip_prefix(char::is_whitespace)?;
+    Some(rest.trim_start()).filter(|rest| !rest.is_empty())
+}
+
+impl Term {
+    fn new(negated: bool, condition: &query::Condition<'_>) -> Result<Self, FilterError> {
+        let test = match condition {
+            query::Condition::Level(level) => Test::Level(*level),
+            query::Condition::Phrase(phrase) => Test::Text(pattern::compile_phrase(phrase)?),
+            query::Condition::Regex(source) => Test::Text(pattern::compile(source)?),
+            query::Condition::Field(test) => Test::Field(test.clone()),
+            query::Condition::Request(id) => Test::Request(id.clone()),
+        };
+        Ok(Term { negated, test })
+    }
+
+    fn matches(&self, kind: Kind, text: &str) -> bool {
+        let holds = match &self.test {
+            Test::Text(regex) => regex.is_match(text),
+            Test::Field(test) => test.matches(kind, text),
+            Test::Level(level) => kind.level(text) >= Some(*level),
+            Test::Request(id) if kind == Kind::Output => mentions(text, id),
+            Test::Request(id) => {
+                crate::access::parse(text).is_some_and(|request| request.request_id == Some(id))
+            }
+            Test::Any(choices) => choices.iter().any(|term| term.matches(kind, text)),
+        };
+        holds != self.negated
+    }
+}
+
 impl Filter {
     /// Parses a query: a list of terms that must all match.
     ///
@@ -93,6 +130,7 @@ impl Filter {
     /// | `@level:warn` | this level or a worse one |
     /// | `@request:ID` | the request with this ID, and the output that has the ID as a whole word |
     /// | `-term` | the lines that `term` does not match |
+    /// | `term OR term` | the lines that either term matches |
     ///
     /// # Errors
     /// Returns the first invalid term, or the bound that the query exceeds.
@@ -104,8 +142,24 @@ impl Filter {
         let mut rest = query.trim_start();
         while !rest.is_empty() {
             let (term, after) = query::next_term(rest)?;
-            filter = filter.and(term.negated, term.condition)?;
             rest = after.trim_start();
+            if after_or(rest).is_none() {
+                filter = filter.and(term.negated, term.condition)?;
+                continue;
+            }
+            let mut choices = vec![Term::new(term.negated, &term.condition)?];
+            while let Some(next) = after_or(rest) {
+                let (term, after) = query::next_term(next)?;
+                if filter.term_count() + choices.len() >= TERMS_MAX {
+                    return Err(FilterError::TooManyTerms);
+                }
+                choices.push(Term::new(term.negated, &term.condition)?);
+                rest = after.trim_start();
+            }
+            filter.terms.push(Term {
+                negated: false,
+                test: Test::Any(choices),
+            });
         }
         Ok(filter)
     }
@@ -126,21 +180,16 @@ impl Filter {
     }
 
     fn and(mut self, negated: bool, condition: query::Condition<'_>) -> Result<Self, FilterError> {
-        if self.terms.len() >= TERMS_MAX {
+        if self.term_count() >= TERMS_MAX {
             return Err(FilterError::TooManyTerms);
         }
-        let test = match &condition {
-            query::Condition::Level(level) if !negated => return Ok(self.and_level(*level)),
-            query::Condition::Level(level) => Test::Level(*level),
-            query::Condition::Phrase(phrase) => Test::Text(pattern::compile_phrase(phrase)?),
-            query::Condition::Regex(source) => Test::Text(pattern::compile(source)?),
-            query::Condition::Field(test) => Test::Field(test.clone()),
-            query::Condition::Request(id) => Test::Request(id.clone()),
-        };
+        if let (query::Condition::Level(level), false) = (&condition, negated) {
+            return Ok(self.and_level(*level));
+        }
+        self.terms.push(Term::new(negated, &condition)?);
         if !negated {
             self.prefilter.require(&condition);
         }
-        self.terms.push(Term { negated, test });
         // Text tests are cheaper than parsing the line, so they run first.
         self.terms
             .sort_by_key(|term| !matches!(term.test, Test::Text(_)));
@@ -158,18 +207,16 @@ impl Filter {
     }
 
     pub fn matches(&self, kind: Kind, text: &str) -> bool {
-        let has_level = |level| kind.level(text) >= Some(level);
-        let holds = |term: &Term| match &term.test {
-            Test::Text(regex) => regex.is_match(text),
-            Test::Field(test) => test.matches(kind, text),
-            Test::Level(level) => has_level(*level),
-            Test::Request(id) if kind == Kind::Output => mentions(text, id),
-            Test::Request(id) => {
-                crate::access::parse(text).is_some_and(|request| request.request_id == Some(id))
-            }
+        self.terms.iter().all(|term| term.matches(kind, text))
+            && (self.min_level).is_none_or(|level| kind.level(text) >= Some(level))
+    }
+
+    fn term_count(&self) -> usize {
+        let count = |term: &Term| match &term.test {
+            Test::Any(choices) => choices.len(),
+            _ => 1,
         };
-        self.terms.iter().all(|term| holds(term) != term.negated)
-            && self.min_level.is_none_or(has_level)
+        self.terms.iter().map(count).sum()
     }
 
     /// Returns an offset inside the next line of `block` that may match, or `None` if no further line can match.

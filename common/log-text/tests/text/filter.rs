@@ -139,3 +139,23 @@ fn prefilter_skips_to_the_matching_line() {
         );
     }
 }
+
+#[test]
+fn or_joins_the_terms_beside_it() {
+    check(
+        Kind::Output,
+        "ERROR connection refused",
+        &[
+            "timeout OR refused",
+            "a1 OR b2 OR @level:error",
+            "connection timeout OR -slow",
+            "refused OR",
+        ],
+        &[
+            "timeout OR reset",
+            "missing timeout OR refused",
+            "timeout or refused",
+            "timeout \"OR\" refused",
+        ],
+    );
+}

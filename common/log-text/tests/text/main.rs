@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod crashes;
+mod entries;
 mod exceptions;
 mod fields;
 mod filter;

@@ -126,7 +126,10 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
             file: file.clone(),
             deployment: DeploymentId(env.new_id()),
         });
-        let items = items.collect();
+        let mut items: Vec<DeployItem> = items.collect();
+        items.extend(optimus_core::followers::of_deploy(state, &items, || {
+            DeploymentId(env.new_id())
+        }));
         Ok(match revision {
             Some(revision) => Command::DeployIf { items, revision },
             None => Command::Deploy { items },

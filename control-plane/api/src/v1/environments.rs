@@ -15,6 +15,7 @@ use optimus_common::reason::code;
 use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::deployments::migrations;
+use optimus_core::followers;
 use optimus_core::state::{
     ApplyResult, Command, CommandError, DeployItem, EnvironmentKey, Quota, QuotaKey, Release,
     ReleaseOriginRecord, State, Workload,
@@ -391,9 +392,13 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
                 spec: Arc::new(spec),
                 deployment: DeploymentId(env.new_id()),
             });
+        let mut items: Vec<DeployItem> = items.collect();
+        items.extend(followers::of_deploy(state, &items, || {
+            DeploymentId(env.new_id())
+        }));
         // The state read here must be unchanged when the command is applied.
         Ok(Command::Promote {
-            items: items.collect(),
+            items,
             origins,
             revision: state.index,
         })
@@ -662,10 +667,36 @@ fn prepare_promotion(
         );
         promotion.spec.workloads.insert(name, spec);
     }
+    rebase_followers(state, &mut promotion.spec)?;
     deploy::check_spec(&promotion.spec)?;
     let mounted = promoted_volume_sources(state, &request.from, &promotion.spec);
     deploy::check_mounts(state, &promotion.spec, Some(&mounted), None, None)?;
     Ok(promotion)
+}
+
+/// Gives promoted followers the variables that their base has in the target, in place of those of the source.
+fn rebase_followers(state: &State, project: &mut ProjectSpec) -> Result<(), ApiError> {
+    let promoted = project.workloads.clone();
+    for (name, spec) in &mut project.workloads {
+        let Some(workload) = spec.extends() else {
+            continue;
+        };
+        let key = WorkloadKey {
+            project: project.project.clone(),
+            environment: project.environment.clone(),
+            workload,
+        };
+        let current = || Some(WorkloadSpec::clone(&state.configured_release(&key)?.spec));
+        let base = (promoted.get(&key.workload))
+            .map(|file| state.merged_spec(&key, file))
+            .or_else(current)
+            .ok_or_else(|| {
+                ApiError::conflict(format!("{name} follows {key}, which does not exist"))
+                    .hint("promote both")
+            })?;
+        followers::inherit_variables(spec, &base);
+    }
+    Ok(())
 }
 
 /// Returns the source environment's records of the volumes that a promotion mounts. The target may have given the same

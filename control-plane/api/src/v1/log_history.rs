@@ -70,8 +70,8 @@ macro_rules! selects {
 macro_rules! filters {
     ($name:ident { $($fields:tt)* }) => {
         selects! { $name {
-            /// Terms that must all match: `word`, `"a phrase"`, `/regex/`, `-term`, `@field:value`, `@field:>500` and
-            /// `@level:warn`.
+            /// Terms that must all match: `word`, `"a phrase"`, `/regex/`, `-term`, `@field:value`, `@field:>500`,
+            /// `@level:warn` and `term OR term`.
             pub q: Option<String>,
             /// A regular expression that must match.
             pub grep: Option<String>,
@@ -108,6 +108,8 @@ filters! {
         pub context: Option<u32>,
         /// Return the line with this id and its `context`, whatever the filters and the range.
         pub around: Option<String>,
+        /// Also return the rest of each stack trace that begins at a match, as context.
+        pub traces: Option<bool>,
     }
 }
 
@@ -118,7 +120,12 @@ filters! {
     }
 }
 
-selects! { ErrorsQuery {} }
+selects! {
+    ErrorsQuery {
+        /// Also group the lines with the level `error` or `fatal` that have no stack trace.
+        pub lines: Option<bool>,
+    }
+}
 
 selects! {
     RoutesQuery {
@@ -339,6 +346,7 @@ pub(crate) async fn search_logs(ctx: Ctx) -> Result<Response, ApiError> {
     }
     let (state, reading) = selection.read(&ctx, parameters.fresh()).await?;
     let query = selection.query.clone();
+    let adds_traces = parameters.traces == Some(true) && !query.filter.is_empty();
     let scan = reading.scan(move |snapshot| {
         let mut page = match around {
             Some(id) => snapshot.around(id, context),
@@ -346,6 +354,9 @@ pub(crate) async fn search_logs(ctx: Ctx) -> Result<Response, ApiError> {
         };
         if context > 0 && around.is_none() {
             snapshot.add_context(&mut page, &query, order, context);
+        }
+        if adds_traces {
+            snapshot.add_traces(&mut page, &query);
         }
         let lines = page.hits.into_iter().map(Hit::into_line).collect();
         (lines, page.next, page.gaps)
@@ -412,6 +423,9 @@ pub(crate) async fn list_errors(ctx: Ctx) -> Result<Response, ApiError> {
         selection.query.since..selection.query.until,
         parameters.release,
     );
+    if parameters.lines == Some(true) {
+        errors = errors.with_error_lines();
+    }
     let everything = Query {
         until: selection.scope.until,
         deadline: selection.query.deadline,
@@ -427,11 +441,13 @@ pub(crate) async fn list_errors(ctx: Ctx) -> Result<Response, ApiError> {
     });
     let (mut groups, unread) = scan.await;
     for group in &mut groups {
-        group.is_new = ctx
-            .shared
-            .deps
-            .logs
-            .is_new(&state, &selection.project, group);
+        // The first occurrence of a line is not searched for before the range.
+        group.is_new = group.language != "log"
+            && ctx
+                .shared
+                .deps
+                .logs
+                .is_new(&state, &selection.project, group);
     }
     let coverage = reading.coverage(&selection.query, unread);
     respond(&ctx, &state, &ErrorGroups { groups, coverage })

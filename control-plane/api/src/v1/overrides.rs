@@ -136,6 +136,7 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
     let env = ctx.store().env.clone();
     let mut response = UpdateSettingsResponse::default();
     let mut previous = None;
+    let mut concerns_followers = false;
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let base = edit_base(state, &key)?;
         let change = prepare(state, base, &request, &mut response.warnings)?;
@@ -158,6 +159,12 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
             base.clone(),
             count.filter(|_| change.set.contains("replicas")),
         ));
+        concerns_followers = change.set.iter().chain(&change.reset).any(|field| {
+            matches!(
+                field.split('.').next(),
+                Some("env" | "secrets" | "build_variables" | "image" | "user")
+            )
+        });
         let command = Command::Override {
             key: key.clone(),
             based_on: base.number,
@@ -189,6 +196,12 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
         ));
     };
     let state = &committed.state;
+    if concerns_followers && !query.dry_run {
+        let bases = std::slice::from_ref(&key);
+        response
+            .warnings
+            .extend(super::followers::follow_edit(&ctx, state, bases).await);
+    }
     let row = deployments.first().and_then(|id| state.deployments.get(id));
     let after = row.map_or_else(
         || state.edit_base(&key),

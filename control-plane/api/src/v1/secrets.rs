@@ -2,8 +2,10 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use optimus_api_types::project_setup::CopySecretRequest;
 use optimus_api_types::v1::{self, Page, RemoveResponse, SecretRequest, SecretResponse};
 use optimus_common::secret::SecretValue;
+use optimus_common::spec::database::password_owner;
 use optimus_common::text::counted;
 use optimus_common::{DeploymentId, Name};
 use optimus_core::state::{
@@ -384,4 +386,51 @@ fn check_kept_releases(state: &State, key: &SecretKey) -> Result<(), ApiError> {
         "to remove it and give up those rollbacks: `optimus secret rm {}/{} --force`",
         key.scope, key.name
     )))
+}
+
+/// Copy a secret's newest value from another environment of the project, for example to `preview`.
+///
+/// Code in the target can read the copy, so the caller needs `secrets` and `deploy` in the source, and
+/// `environments:admin` if the source is protected.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}:copy", tag = "secrets", operation_id = "copy_secret",
+    params(ChangeQuery), request_body = CopySecretRequest, responses((status = 200, body = v1::Secret)))]
+pub(crate) async fn copy_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ChangeQuery = ctx.query()?;
+    let key = secret_key(&ctx)?;
+    let (bytes, CopySecretRequest { from }) = super::settings::read_body(&mut ctx).await?;
+    let scope = Scope::Environment(key.scope.project.clone(), from.clone());
+    ctx.require(Permission::Secrets, &scope)?;
+    ctx.require(Permission::Deploy, &scope)?;
+    if password_owner(&key.name).is_some() {
+        return Err(ApiError::bad_request(
+            "the password of a managed database cannot be copied",
+        ));
+    }
+    let mut original = key.clone();
+    original.scope.environment = from;
+    let secrets = &ctx.shared.deps.secrets;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        if (state.environments.get(&original.scope)).is_some_and(|row| row.rules.protected) {
+            ctx.require(Permission::Environments, &scope)?;
+        }
+        let newest = state
+            .secrets
+            .get(&original)
+            .and_then(|row| row.versions.last());
+        let newest = newest.ok_or_else(|| CommandError::NoSuchSecret(original.clone()))?;
+        let value = secrets
+            .open(state, &original, newest)
+            .map_err(ApiError::internal)?;
+        let (sealed, data_key) = secrets
+            .seal(state, &key, &value)
+            .map_err(|error| ApiError::conflict(error.to_string()))?;
+        Ok(Command::SetSecret {
+            key: key.clone(),
+            sealed,
+            data_key,
+        })
+    })
+    .await?;
+    committed.respond(&ctx, &to_api(&committed.state, &key)?)
 }

@@ -34,6 +34,7 @@ mod environments;
 mod event_repeats;
 mod eviction;
 mod frozen;
+mod git_hosts;
 mod images;
 mod ingress;
 mod jobs;
@@ -355,6 +356,7 @@ impl Applier<'_> {
             },
             Command::Backup { key, step } => self.backup_step(key, step),
             Command::Bucket(change) => self.change_bucket(change),
+            Command::GitHost { name, change } => self.change_git_host(name, change),
             Command::AttachRepository {
                 environment,
                 repository,

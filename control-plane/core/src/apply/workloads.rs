@@ -821,6 +821,7 @@ impl Applier<'_> {
         if workload.removing {
             return self.unchanged();
         }
+        self.record_removed_site(&key);
         self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Cancelled);
         self.end_running(
             &workload,
@@ -842,6 +843,23 @@ impl Applier<'_> {
             None,
         );
         self.done()
+    }
+
+    /// Keeps the protection of a workload that is being removed, in place of an earlier record.
+    fn record_removed_site(&mut self, key: &WorkloadKey) {
+        if !self.state.supports(Feature::KeptProtection) {
+            return;
+        }
+        let site = self.state.removed_site(key, self.at);
+        let sites = &mut self.state.removed_sites;
+        sites.remove(key);
+        sites.extend(site.map(|site| (key.clone(), Arc::new(site))));
+        if sites.len() > crate::state::REMOVED_SITES_MAX {
+            let oldest = sites.iter().min_by_key(|(_, site)| site.removed_at);
+            if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
+                sites.remove(&oldest);
+            }
+        }
     }
 
     fn kind_of(&self, key: &WorkloadKey) -> Option<Kind> {

@@ -5,8 +5,10 @@
 
 mod confine;
 mod grants;
+mod inherit;
 #[cfg(test)]
 mod tests;
 
 pub use confine::{PREVIEW_WORKLOADS_MAX, PreviewTarget, confine};
 pub(crate) use grants::{effective_grants, services_with_changed_grants};
+pub use inherit::{inherit, scale_to_zero};

@@ -4,6 +4,7 @@ mod build_warnings;
 mod edit;
 mod local_data;
 mod report;
+pub mod shared;
 #[cfg(test)]
 mod tests;
 mod toml;

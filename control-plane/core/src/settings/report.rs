@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use optimus_api_types::v1::{ChangeReport, DeploymentPhase, Override, SettingChange};
 use optimus_common::spec::build::changed_variables;
 use optimus_common::spec::overrides::{Cause, removals};
-use optimus_common::spec::{ImageStorage, Kind, WorkloadSpec};
+use optimus_common::spec::processes::GENERATED_HEADER;
+use optimus_common::spec::{ImageStorage, Kind, ParseContext, WorkloadSpec, parse_toml};
 use optimus_common::{Name, WorkloadKey};
 use serde_json::{Map, Value, json};
 
@@ -33,8 +34,37 @@ pub fn overrides(release: &Release) -> Vec<Override> {
         file_value: value_of(&file, field),
         author: entry.by.clone(),
         at: entry.at,
+        conflict: value_of(&file, field).is_some() && is_set_in_file(release, field),
     });
     entries.collect()
+}
+
+/// Returns whether a field's value comes from a project file, and not from detection or from a default.
+fn is_set_in_file(release: &Release, field: &str) -> bool {
+    let Some(source) = release.source.as_deref() else {
+        return release.spec.extends().is_none();
+    };
+    if source.starts_with(GENERATED_HEADER) {
+        return false;
+    }
+    // The limits are the only defaults that `values` writes out.
+    if field != "cpu" && field != "memory" {
+        return true;
+    }
+    let context = ParseContext {
+        default_project: Some(release.key.project.clone()),
+        base_dir: "/".into(),
+        environment: Some(release.key.environment.clone()),
+    };
+    let parsed = parse_toml("optimus.toml", source, &context).ok();
+    let omitted = parsed.and_then(|mut parsed| parsed.inherited.remove(&release.key.workload));
+    !omitted.is_some_and(|omitted| {
+        if field == "cpu" {
+            omitted.cpu
+        } else {
+            omitted.memory
+        }
+    })
 }
 
 /// Returns the value of an override's field as TOML.

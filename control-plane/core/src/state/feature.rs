@@ -221,6 +221,10 @@ features! {
     WalRetention = 9;
     /// The cluster has a bucket for its state, its artifacts and all data without another destination.
     ClusterBucket = 9;
+    /// Git hosts have stored tokens, previews have comments and inherit services, and workloads can follow another.
+    ConsoleProjects = 9;
+    /// A site that is removed and deployed again keeps its login and its list of allowed addresses.
+    KeptProtection = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -1,4 +1,5 @@
-//! Decides which overrides a new workload starts with: those of its application, or its environment's initial variables.
+//! Decides which overrides a new workload starts with: those of its application or its environment's initial variables,
+//! and the protection of a removed site.
 
 use optimus_common::WorkloadKey;
 use optimus_common::model::pipelines::is_pipeline_job;
@@ -13,10 +14,21 @@ const FIRST_RELEASE: u64 = 1;
 impl State {
     /// Returns the layers of a workload's first release, or `None` if it starts without overrides.
     pub(super) fn initial_layers(&self, key: &WorkloadKey, file: &WorkloadSpec) -> Option<Layers> {
+        let variables = self.variable_layers(key, file);
+        if self.removed_sites.is_empty() {
+            return variables;
+        }
+        let mut layers = variables.unwrap_or_else(|| Layers::new(file, None));
+        self.restore_protection(key, &mut layers, FIRST_RELEASE);
+        (!layers.overrides.entries.is_empty()).then_some(layers)
+    }
+
+    fn variable_layers(&self, key: &WorkloadKey, file: &WorkloadSpec) -> Option<Layers> {
         if !self.supports(Feature::BuildVariables)
             || file.artifact.is_none()
             || file.database.is_some()
             || is_pipeline_job(file)
+            || (self.supports(Feature::ConsoleProjects) && file.extends().is_some())
         {
             return None;
         }

@@ -12,7 +12,7 @@ use optimus_common::model::pipelines::{
 use optimus_common::spec::pipeline::StageSpec;
 use serde::{Deserialize, Serialize};
 
-use super::{RepositoryCredentials, WrappedDataKey};
+use super::{PreviewComment, RepositoryCredentials, WrappedDataKey};
 
 /// A change to one project's pipeline, proposed as `Command::Pipeline { project, change }`. Commands are short-lived,
 /// so the large variants are not boxed.
@@ -106,6 +106,13 @@ pub enum PipelineChange {
     /// while the environment has workloads or a stage is being aborted.
     ForgetPreview {
         number: u64,
+    },
+    /// Records the comment on a pull request, and sets or clears the connection's failure to comment.
+    Commented {
+        revision: u64,
+        number: u64,
+        comment: PreviewComment,
+        error: Option<String>,
     },
 }
 

@@ -7,8 +7,8 @@ use imbl::OrdMap;
 use optimus_common::artifact::Digest;
 use optimus_common::commit::CommitInfo;
 use optimus_common::model::pipelines::{
-    GitHostKind, GitRef, PipelineStage, PipelineStatus, PipelineTrigger, PullRequestInfo,
-    RepositoryFailure, RepositorySettings, StageStatus,
+    GitRef, PipelineStage, PipelineStatus, PipelineTrigger, PullRequestInfo, RepositoryFailure,
+    RepositorySettings, StageStatus,
 };
 use optimus_common::spec::pipeline::StageKind;
 use optimus_common::{Name, Timestamp};
@@ -32,6 +32,8 @@ pub const PREVIEWS_MAX: u32 = 100;
 pub const POLLED_REFS_MAX: usize = 2000;
 /// Number of closed pull requests that are remembered, so that a late delivery does not recreate a preview.
 pub const CLOSED_PULL_REQUESTS_KEPT: usize = 200;
+/// Number of comments that are remembered. It exceeds [`PREVIEWS_MAX`], so that every preview can keep its own.
+pub const COMMENTS_KEPT: usize = 200;
 /// Number of environments per project whose latest run is remembered.
 pub const DEPLOYED_ENVIRONMENTS_KEPT: usize = 500;
 /// Number of notes kept per stage.
@@ -141,6 +143,11 @@ pub struct Repository {
     pub poll_failure: Option<RepositoryFailure>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report_failure: Option<RepositoryFailure>,
+    /// The comments on pull requests, by the request's number.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub comments: BTreeMap<u64, PreviewComment>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comment_failure: Option<RepositoryFailure>,
     /// The latest run that has started to deploy to each environment.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub deployed: BTreeMap<Name, u64>,
@@ -150,6 +157,15 @@ pub struct Repository {
     /// The repository was disconnected. The row remains until its jobs and previews have been removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disconnecting: bool,
+}
+
+/// The last attempt to write the comment about a preview.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PreviewComment {
+    /// The git host's ID of the comment, once it exists.
+    pub id: Option<u64>,
+    /// The digest of the text.
+    pub digest: Digest,
 }
 
 impl Repository {
@@ -183,11 +199,6 @@ impl Repository {
     /// Returns the pipeline's name in the audit log.
     pub fn identity(&self) -> String {
         format!("pipeline:{}", self.project)
-    }
-
-    /// Returns whether commit statuses can be sent to the git host.
-    pub fn reports_statuses(&self) -> bool {
-        self.settings.host != GitHostKind::Git && self.credentials.token.is_some()
     }
 }
 

@@ -163,6 +163,12 @@ pub struct State {
     /// The nodes that a volume has left by any move, including an adoption. Like the files, an entry outlives its volume.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub former_volume_nodes: OrdMap<VolumeKey, Arc<std::collections::BTreeSet<NodeId>>>,
+    /// The git hosts that have a stored token, by name.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub git_hosts: OrdMap<Name, Arc<super::GitHost>>,
+    /// The protection that private sites had outside their project files when they were last removed.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub removed_sites: OrdMap<WorkloadKey, Arc<super::RemovedSite>>,
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,
 }

@@ -226,6 +226,7 @@ impl<'a> Health<'a> {
         found.extend(failover::recent(facts, self.now));
         found.extend(failover::blocked(self.state, key, self.now));
         found.extend(references::problems(self.state, key, self.now));
+        found.extend(references::outdated_secret(self.state, key));
         found.extend(backups::incomplete_restore(self.state, key, self.now));
         found.extend(backups::problems(self.state, key, self.now));
         found.extend_from_slice(self.certificate_problems(Some(key)));
@@ -250,6 +251,7 @@ impl<'a> Health<'a> {
             || self.suspected(key).is_some()
             || (may_be_private && !private_sites::problems(self.state, key).is_empty())
             || (has_references && !references::problems(self.state, key, self.now).is_empty())
+            || references::outdated_secret(self.state, key).is_some()
             || !self.certificate_problems(Some(key)).is_empty()
             || self
                 .firing

@@ -1,8 +1,9 @@
 //! Detects variables that no longer match what they refer to, and password rotations that do not finish.
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
+use optimus_common::spec::database::password_owner;
 use optimus_common::{Span, Timestamp, WorkloadKey};
-use optimus_core::state::State;
+use optimus_core::state::{SecretKey, State};
 use optimus_core::{bindings, databases};
 
 use super::codes;
@@ -50,4 +51,40 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
         ));
     }
     found
+}
+
+/// Returns a notice if a service runs with an older version of a secret than another workload of its environment.
+pub(super) fn outdated_secret(state: &State, key: &WorkloadKey) -> Option<Problem> {
+    if state.secrets.is_empty() {
+        return None;
+    }
+    let row = state
+        .workload(key)
+        .filter(|row| !row.stopped && row.held.is_none())?;
+    let release = state
+        .release(key, row.release)
+        .filter(|release| !release.secrets.is_empty())?;
+    let (name, other) = release.secrets.iter().find_map(|(name, version)| {
+        let newest = state
+            .secrets
+            .get(&SecretKey::for_workload(key, name))?
+            .newest;
+        if *version >= newest || password_owner(name).is_some() {
+            return None;
+        }
+        let mut others = state.workloads_in(&key.project, &key.environment);
+        let other = others.find(|other| {
+            let stable = other
+                .stable
+                .and_then(|number| state.release(&other.key, number));
+            stable.is_some_and(|stable| stable.secrets.get(name) == Some(&newest))
+        })?;
+        Some((name, &other.key.workload)).filter(|_| other.key != *key)
+    })?;
+    Some(Problem::new(
+        codes::SECRET_OUTDATED,
+        ProblemSeverity::Notice,
+        format!("it still has an earlier value of the secret {name} than {other}"),
+        format!("optimus restart {key}"),
+    ))
 }

@@ -68,6 +68,15 @@ pub(super) fn problems(state: &State, repository: &Repository) -> Vec<Problem> {
             format!("optimus repo show -p {project}"),
         ))
     }));
+    found.extend(repository.comment_failure.iter().map(|failure| Problem {
+        severity: ProblemSeverity::Notice,
+        ..warning(
+            codes::PREVIEW_COMMENT_FAILED,
+            Some(failure.since),
+            format!("the comment about a preview was not written: {}", failure.error),
+            "let the access token write comments on pull requests, or turn the connection's comments off".to_owned(),
+        )
+    }));
     found
 }
 

@@ -4,7 +4,7 @@ use optimus_api_types::pipelines as api;
 use optimus_common::model::builds::BuildPhase;
 use optimus_core::state::{PipelineRun, Preview, Repository, State};
 
-pub fn repository(row: &Repository) -> api::Repository {
+pub fn repository(state: &State, row: &Repository) -> api::Repository {
     let Repository {
         project,
         settings,
@@ -17,16 +17,21 @@ pub fn repository(row: &Repository) -> api::Repository {
         heads: _,
         poll_failure,
         report_failure,
+        comments: _,
+        comment_failure,
         deployed: _,
         closed: _,
         disconnecting: _,
     } = row;
+    let git_host = state.git_host_of(row).map(|(name, _)| name.clone());
     api::Repository {
         project: project.clone(),
         settings: settings.clone(),
         identity: row.identity(),
         deploy_access: optimus_core::pipelines::authority::describe_access(settings),
-        has_token: credentials.token.is_some(),
+        has_token: credentials.token.is_some() || git_host.is_some(),
+        git_host,
+        comment_failure: comment_failure.clone(),
         deploy_key: credentials.public_key.clone(),
         webhook_registered: hook_id.is_some(),
         connected_by: connected_by.clone(),

@@ -32,6 +32,10 @@ pub fn stack(state: &State, key: &EnvironmentKey) -> Option<Stack> {
             .collect(),
         volume_sources: state.volume_sources_of(key),
         mounts: state.mounted_volumes(key),
+        deployed_by_push: state.repository(&key.project).is_some_and(|row| {
+            row.settings.environment == key.environment
+                || row.deployed.contains_key(&key.environment)
+        }),
     };
     (row.is_some() || !stack.volumes.is_empty() || !stack.secrets.is_empty()).then_some(stack)
 }

@@ -46,6 +46,11 @@ async fn read_project(
         .filter_map(|(name, spec)| Some((name.clone(), spec.database.as_ref()?.engine)))
         .collect();
     let mut stand_ins = BTreeMap::new();
+    // A follower has the build of its base.
+    request
+        .spec
+        .workloads
+        .retain(|_, spec| spec.extends().is_none());
     let mut stages = stage.run.stages.iter().map(|other| &other.spec);
     let target = stages
         .find(|other| other.kind == StageKind::Deploy)

@@ -1,4 +1,4 @@
-//! The calls to a host's REST API: commit statuses, webhooks, deploy keys and pull requests.
+//! The calls to a host's REST API: commit statuses, comments, webhooks, deploy keys and pull requests.
 
 use http::Method;
 use optimus_common::model::pipelines::GitHostKind;
@@ -292,6 +292,51 @@ impl HostApi {
             .ok_or_else(|| unexpected("a pull request with a head commit"))
     }
 
+    /// Writes the one comment on a pull request that starts with `marker`, and returns its ID. Without a known ID, the
+    /// comment is searched for first, because the response that created it may have been lost.
+    pub async fn write_comment(
+        &self,
+        number: u64,
+        known: Option<u64>,
+        marker: &str,
+        text: &str,
+    ) -> Result<u64, GitError> {
+        let (comments, order) = if self.is_gitlab() {
+            (format!("merge_requests/{number}/notes"), "sort=asc&")
+        } else {
+            (format!("issues/{number}/comments"), "")
+        };
+        let own = |json: Value| {
+            json["id"].as_u64().filter(|_| {
+                json["body"]
+                    .as_str()
+                    .is_some_and(|body| body.starts_with(marker))
+            })
+        };
+        let existing = match known {
+            Some(id) => Some(id),
+            None => self
+                .list(&format!("{comments}?{order}"), own)
+                .await?
+                .first()
+                .copied(),
+        };
+        let body = json!({ "body": format!("{marker}\n{text}") });
+        if let Some(id) = existing {
+            let (method, path) = if self.is_gitlab() {
+                (Method::PUT, format!("{comments}/{id}"))
+            } else {
+                (Method::PATCH, format!("issues/comments/{id}"))
+            };
+            match self.call(method, &path, Some(&body)).await {
+                // A user has deleted the comment.
+                Err(GitError::NotFound(_)) => {}
+                result => return result.map(|_| id),
+            }
+        }
+        self.create(&comments, &body).await
+    }
+
     fn is_gitlab(&self) -> bool {
         self.remote.host == GitHostKind::Gitlab
     }
@@ -343,7 +388,7 @@ impl HostApi {
             let Value::Array(found) = reply.json else {
                 return Err(unexpected("a list"));
             };
-            items.extend(found.into_iter().take(PAGE_SIZE).filter_map(&read));
+            items.extend(found.into_iter().filter_map(&read).take(PAGE_SIZE));
             if !reply.has_next_page {
                 break;
             }
@@ -368,7 +413,7 @@ impl HostApi {
     }
 }
 
-fn unexpected(expected: &str) -> GitError {
+pub(super) fn unexpected(expected: &str) -> GitError {
     GitError::Invalid(format!(
         "the host's API did not return {expected}; check the kind of host and the API URL"
     ))

@@ -10,6 +10,7 @@ use optimus_insight::notifications::text::one_line;
 use reqwest::{Client, redirect};
 use serde_json::Value;
 
+use super::rate_limits::quota;
 use crate::egress_policy::{FilteringResolver, check_url};
 use crate::git::{Git, GitError, Remote};
 use crate::leader::webhooks::send::root_cause;
@@ -55,11 +56,17 @@ impl Git {
     ) -> Result<Reply, GitError> {
         let url = check_url(url, self.allow_loopback)
             .map_err(|why| GitError::Invalid(format!("cannot use the host's API URL: {why}")))?;
+        let token = remote.checked_token()?;
+        let quota = quota(&url.origin().ascii_serialization(), token);
+        if self.rate_limits.is_exceeded(&quota) {
+            return Err(GitError::Unavailable(
+                "the rate limit of the host's API is exceeded".into(),
+            ));
+        }
         let mut request = self
             .client()?
             .request(method, url)
             .header(ACCEPT, "application/json");
-        let token = remote.checked_token()?;
         if let Some(token) = token {
             let scheme = if remote.host == GitHostKind::Gitea {
                 "token"
@@ -110,6 +117,11 @@ impl Git {
                 .get("x-ratelimit-remaining")
                 .is_some_and(|left| left == "0")
             || message.to_ascii_lowercase().contains("rate limit");
+        if status == StatusCode::TOO_MANY_REQUESTS
+            || (status == StatusCode::FORBIDDEN && is_throttled)
+        {
+            self.rate_limits.record(quota, headers);
+        }
         let mut cause = format!("the host's API returned {status}");
         if !message.is_empty() {
             let message =

@@ -265,7 +265,6 @@ async fn only_outages_and_rate_limits_are_transient() {
         ),
     };
     let server = StandIn::start(respond).await;
-    let api = api(&server, Github);
     for (number, is_transient) in [
         (1, true),
         (2, true),
@@ -276,7 +275,7 @@ async fn only_outages_and_rate_limits_are_transient() {
         (403, false),
         (404, false),
     ] {
-        let error = api.pull_request(number).await.unwrap_err();
+        let error = api(&server, Github).pull_request(number).await.unwrap_err();
         assert!(
             error.is_transient() == is_transient && !error.to_string().contains(TOKEN),
             "{number}: {error:?}"
@@ -368,4 +367,110 @@ async fn gitlab_status_ends_in_the_pipeline_where_it_began() {
     assert!(requests[0].line.contains("/statuses?name=optimus%2Fshop&"));
     assert_eq!(body(&requests[1])["pipeline_id"], 7);
     assert_eq!(body(&requests[1])["ref"], "main");
+}
+
+#[tokio::test]
+async fn no_request_is_sent_while_the_rate_limit_is_exceeded() {
+    for (host, status) in [(Github, 403), (Gitlab, 429)] {
+        let server =
+            StandIn::start(move |_| Response::new(status, "{}").header("retry-after", "30")).await;
+        let git = client();
+        for _ in 0..3 {
+            let error = git
+                .list_repositories(&server.remote(host), 1)
+                .await
+                .unwrap_err();
+            assert!(error.is_transient(), "{error:?}");
+        }
+        assert_eq!(server.take_requests().len(), 1);
+        let other_token = Remote {
+            token: Some(secret("other")),
+            ..server.remote(host)
+        };
+        git.list_repositories(&other_token, 1).await.unwrap_err();
+        assert_eq!(server.take_requests().len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn repositories_are_listed_by_page() {
+    let server = StandIn::start(|request| {
+        let field = if request.line.contains("/v4/") {
+            "path_with_namespace"
+        } else {
+            "full_name"
+        };
+        let response = Response::new(200, json!([{ field: "acme/shop" }]));
+        match request.line.ends_with("&page=1") {
+            true => response.header("link", r#"<https://git.example/?page=2>; rel="next""#),
+            false => response.header("link", r#"<https://git.example/?page=1>; rel="prev""#),
+        }
+    })
+    .await;
+    for (host, route) in [
+        (Github, "/api/v3/user/repos?per_page=100"),
+        (Gitea, "/api/v1/user/repos?limit=50"),
+        (
+            Gitlab,
+            "/api/v4/projects?membership=true&simple=true&order_by=id&per_page=100",
+        ),
+    ] {
+        for number in [1, 2] {
+            let page = client()
+                .list_repositories(&server.remote(host), number)
+                .await
+                .unwrap();
+            assert_eq!(
+                (page.names, page.has_next_page),
+                (vec!["acme/shop".to_owned()], number == 1)
+            );
+            assert_eq!(
+                server.take_requests()[0].line,
+                format!("GET {route}&page={number}")
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn comment_is_found_on_a_later_page_and_recreated_after_its_deletion() {
+    let server = StandIn::start(|request| match request.line.split(' ').next().unwrap() {
+        "GET" if request.line.ends_with("&page=1") => {
+            Response::new(200, json!([{ "id": 3, "body": "> <!-- own -->" }]))
+                .header("link", r#"<https://git.example/?page=2>; rel="next""#)
+        }
+        "GET" => Response::new(200, json!([{ "id": 4, "body": "<!-- own -->\nold" }])),
+        "POST" => Response::new(201, json!({ "id": 9 })),
+        _ if request.line.ends_with("/4") => Response::new(200, json!({ "id": 4 })),
+        _ => Response::new(404, "{}"),
+    })
+    .await;
+    for (host, base) in HOSTS {
+        let (create, update) = match host {
+            Gitlab => (
+                "merge_requests/7/notes",
+                format!("PUT {base}/merge_requests/7/notes/4"),
+            ),
+            _ => (
+                "issues/7/comments",
+                format!("PATCH {base}/issues/comments/4"),
+            ),
+        };
+        let api = api(&server, host);
+        assert_eq!(
+            api.write_comment(7, None, "<!-- own -->", "new").await,
+            Ok(4)
+        );
+        let request = server.take_requests().pop().unwrap();
+        assert_eq!(body(&request), json!({ "body": "<!-- own -->\nnew" }));
+        assert_eq!(request.line, update);
+        assert_eq!(
+            api.write_comment(7, Some(5), "<!-- own -->", "new").await,
+            Ok(9)
+        );
+        assert_eq!(
+            server.take_requests().pop().unwrap().line,
+            format!("POST {base}/{create}")
+        );
+    }
 }

@@ -301,3 +301,48 @@ fn empty_error_line_is_not_taken_for_the_cause() {
     let error = explain("error:\nerror: not authorized\n", None, GitError::Invalid);
     assert_eq!(error.to_string(), "error: not authorized");
 }
+
+#[test]
+fn stored_token_reaches_only_granted_submodules() {
+    use std::sync::Arc;
+
+    use optimus_common::{Name, Timestamp};
+    use optimus_core::state::{GitHost, SecretVersion};
+
+    let project = Name::new("shop").unwrap();
+    let host = Arc::new(GitHost {
+        url: "https://git.example".into(),
+        kind: GitHostKind::Gitea,
+        api_url: "https://git.example/api/v1".into(),
+        token: Arc::new(SecretVersion {
+            number: 1,
+            sealed: vec![],
+            created_at: Timestamp(0),
+        }),
+        grants: [(project.clone(), vec!["acme/shop".into(), "libs/*".into()])].into(),
+        changed_at: Timestamp(0),
+    });
+    let connection = Remote {
+        token: Some(secret(TOKEN)),
+        grant: Some(crate::git::TokenGrant { host, project }),
+        ..Remote::new(
+            RemoteUrl::parse("https://git.example/acme/shop").unwrap(),
+            GitHostKind::Gitea,
+        )
+    };
+    for (reference, has_token) in [
+        ("../../libs/ui.git", true),
+        ("https://git.example/Libs/UI", true),
+        ("https://git.example/acme/shop.git/info/lfs", true),
+        ("../payroll.git", false),
+        ("../shop-2", false),
+        ("https://git.example/libs/../acme/payroll", false),
+        ("https://git.example/libs/..%2Facme%2Fpayroll", false),
+        ("https://git.example/libs/x/acme/payroll", false),
+        ("https://git.example:8443/libs/ui", false),
+        ("http://git.example/libs/ui", false),
+    ] {
+        let remote = connection.with_url(connection.url.join(reference).unwrap());
+        assert_eq!(remote.token.is_some(), has_token, "{reference}");
+    }
+}

@@ -7,7 +7,8 @@ use axum::response::Response;
 use http::{HeaderMap, Uri};
 use optimus_api_types::pipelines::{
     ConnectRepositoryRequest, ConnectRepositoryResponse, DEFAULT_PIPELINE_ENVIRONMENT,
-    DEFAULT_PIPELINE_ROLE, GitHostKind, RepositorySettings,
+    DEFAULT_PIPELINE_ROLE, GitHostKind, GitRef, PipelineTrigger, PreviewSettings,
+    RepositorySettings,
 };
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Span};
@@ -18,8 +19,8 @@ use optimus_control_plane::git::{
 use optimus_core::ingress;
 use optimus_core::pipelines::authority::{excluded_branch_warning, widened_access};
 use optimus_core::state::{
-    ApplyResult, Command, EnvironmentKey, PipelineChange, Repository, RepositoryCredentials,
-    RepositorySecret, SecretVersion, State, WrappedDataKey,
+    ApplyResult, Command, EnvironmentKey, Feature, NewPipelineRun, PipelineChange, Repository,
+    RepositoryCredentials, RepositorySecret, SecretVersion, State, WrappedDataKey,
 };
 use optimus_insight::view;
 use tokio::time::Instant;
@@ -39,6 +40,8 @@ use crate::v1::environments::check_rules;
 
 /// Time limit for all calls to the git host before the connection is stored.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(18);
+/// Time limit for finding the commit of the first run.
+const FIRST_RUN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The poll interval of a plain git host, which sends no webhooks.
 const POLL_INTERVAL_DEFAULT: Span = Span::secs(60);
 /// The default branch of a repository that is empty or cannot be read yet.
@@ -48,7 +51,7 @@ const FALLBACK_BRANCH: &str = "main";
 ///
 /// The caller must hold all permissions of the pipeline's role in the project. If the repository is already connected,
 /// its token, host, deploy key, host keys, webhook URL and webhook secret are kept unless the request replaces them.
-/// All other omitted settings return to their defaults.
+/// So are the `inherit`, `comment` and `scale_to_zero` of its previews. All other omitted settings return to their defaults.
 #[utoipa::path(post, path = "/v1/projects/{project}/repository", tag = "pipelines", operation_id = "connect_repository",
     params(ChangeQuery), request_body = ConnectRepositoryRequest, responses((status = 200, body = ConnectRepositoryResponse)))]
 pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -71,6 +74,7 @@ pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiErro
         require_role(&ctx, &before, &project, &previous.settings.role)?;
     }
 
+    let deploys_now = request.deploy_now && !query.dry_run;
     let mut connector = Connector {
         ctx: &ctx,
         git: git_client(&ctx),
@@ -106,7 +110,7 @@ pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiErro
             row.settings.cluster_url.as_deref().unwrap_or_default()
         )
     });
-    let repository = view::repository(row);
+    let repository = view::repository(&committed.state, row);
     let index = committed.index();
     let mut response = ConnectRepositoryResponse {
         repository,
@@ -143,12 +147,31 @@ pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiErro
             .set_up_webhook(&committed.state, row, deadline, &mut response)
             .await?;
     }
+    if deploys_now && let Err(error) = connector.start_first_run(&committed.state, row).await {
+        connector
+            .warnings
+            .push(format!("the first run starts with the next poll: {error}"));
+    }
     response.warnings = connector.warnings;
     response
         .warnings
         .extend(excluded_branch_warning(&row.settings));
     response.warnings.extend(response.widened_access.clone());
     committed.respond(&ctx, &response)
+}
+
+/// Fills in the options that a request omits. They are on for a new connection, and an existing one keeps its own.
+fn complete_previews(state: &State, project: &Name, requested: PreviewSettings) -> PreviewSettings {
+    let on = state.supports(Feature::ConsoleProjects).then_some(true);
+    let previous = state.repository(project).map(|row| &row.settings.previews);
+    PreviewSettings {
+        inherit: requested.inherit.or(previous.map_or(on, |row| row.inherit)),
+        comment: requested.comment.or(previous.map_or(on, |row| row.comment)),
+        scale_to_zero: requested
+            .scale_to_zero
+            .or(previous.map_or(on, |row| row.scale_to_zero)),
+        ..requested
+    }
 }
 
 /// Returns the command that adds the request's variables to the initial variables of its environment.
@@ -224,16 +247,28 @@ impl Connector<'_> {
                 ..Remote::new(url, GitHostKind::Git)
             },
         };
-        remote.token = request.token.or(remote.token);
+        // The stored token of a git host is never copied to the connection, so that revoking its grant takes effect.
+        let own_token = request
+            .token
+            .or(remote.token.take().filter(|_| remote.grant.is_none()));
+        remote.token.clone_from(&own_token);
+        remote.grant = None;
         remote.known_hosts = request.known_hosts.or(remote.known_hosts);
-        remote.host = match request.host.or(kept.map(|row| row.settings.host)) {
+        let mut remote = remote
+            .with_granted_token(&*self.ctx.shared.deps.secrets, state, self.project)
+            .map_err(ApiError::internal)?;
+        let granted_kind = remote.grant.as_ref().map(|_| remote.host);
+        remote.host = match granted_kind
+            .or(request.host)
+            .or(kept.map(|row| row.settings.host))
+        {
             Some(host) => host,
             None => tokio::time::timeout_at(deadline, self.git.detect_host(&remote))
                 .await
                 .unwrap_or(GitHostKind::Git),
         };
         let is_plain_git = remote.host == GitHostKind::Git;
-        let previews = request.previews.unwrap_or_default();
+        let previews = complete_previews(state, self.project, request.previews.unwrap_or_default());
         if is_plain_git && previews.enabled {
             let error = ApiError::bad_request(
                 "previews need pull requests, which a plain git host does not have",
@@ -295,7 +330,7 @@ impl Connector<'_> {
             secret => secret,
         };
         let credentials = RepositoryCredentials {
-            token: sealer.seal(RepositorySecret::Token, remote.token)?,
+            token: sealer.seal(RepositorySecret::Token, own_token)?,
             deploy_key: sealer.seal(RepositorySecret::DeployKey, remote.deploy_key)?,
             public_key,
             webhook_secret,
@@ -308,6 +343,46 @@ impl Connector<'_> {
             hook_id: None,
             by: self.ctx.principal().name().to_string(),
         })
+    }
+
+    /// Starts the run that the next poll would start.
+    async fn start_first_run(&self, state: &State, row: &Repository) -> Result<(), String> {
+        let branch = &row.settings.default_branch;
+        let remote = Remote::open(&*self.ctx.shared.deps.secrets, state, row)
+            .map_err(|error| error.to_string())?;
+        let name = format!("refs/heads/{branch}");
+        let head = before_deadline(
+            Instant::now() + FIRST_RUN_TIMEOUT,
+            self.git.resolve_ref(&remote, &name),
+        )
+        .await;
+        let Some(sha) = head.map_err(|error| error.to_string())? else {
+            return Ok(());
+        };
+        let run = NewPipelineRun {
+            git_ref: GitRef::Branch {
+                name: branch.clone(),
+            },
+            sha: Some(sha),
+            pull_request: None,
+            reopened: false,
+            trigger: PipelineTrigger::Poll,
+            by: None,
+        };
+        let command = Command::Pipeline {
+            project: self.project.clone(),
+            change: PipelineChange::Start(run),
+        };
+        match self
+            .ctx
+            .store()
+            .propose(command)
+            .await
+            .map_err(|error| error.to_string())?
+        {
+            ApplyResult::Refused(refusal) => Err(refusal.to_string()),
+            _ => Ok(()),
+        }
     }
 
     /// Adds a new deploy key at the git host. Returns false if the user has to add it.

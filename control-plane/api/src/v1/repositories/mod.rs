@@ -2,7 +2,7 @@
 
 pub(super) mod approval;
 pub(crate) mod connect;
-mod validate;
+pub(super) mod validate;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +90,7 @@ pub(crate) async fn list_repositories(ctx: Ctx) -> Result<Response, ApiError> {
         state.index,
         rows,
         |row| row.project.to_string(),
-        |row| Some(view::repository(row)),
+        |row| Some(view::repository(&state, row)),
     )?)
 }
 
@@ -103,7 +103,7 @@ pub(crate) async fn get_repository(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     ctx.object(
         &state,
-        &view::repository(find_repository(&state, &project)?),
+        &view::repository(&state, find_repository(&state, &project)?),
     )
 }
 
@@ -211,7 +211,7 @@ pub(super) async fn before_deadline<T>(
 }
 
 /// Reports a git failure without a 5xx status, on which clients would retry against other servers.
-fn git_error(error: GitError) -> ApiError {
+pub(super) fn git_error(error: GitError) -> ApiError {
     let hint = match error {
         GitError::Invalid(detail) => return ApiError::bad_request(detail),
         GitError::Unavailable(_) => "check that the servers can reach the git host, then try again",

@@ -163,7 +163,7 @@ fn normalize_allowed_refs(request: &mut ConnectRepositoryRequest) -> Result<(), 
 }
 
 /// Returns a URL that paths can be appended to. The error does not quote the URL, which may contain a token.
-fn base_url(field: &str, text: &str) -> Result<String, ApiError> {
+pub(in crate::v1) fn base_url(field: &str, text: &str) -> Result<String, ApiError> {
     let is_base = |url: &Url| {
         let has_extras = !url.username().is_empty()
             || url.password().is_some()

@@ -87,6 +87,10 @@ async fn handle(
         _ if state.is_down => (503, String::new()),
         _ if is_git => (200, advertised_refs()),
         ("GET", "/api/v1/version") => (200, json!({"version": "1.24.0"}).to_string()),
+        ("GET", "/api/v1/user/repos") => (
+            200,
+            json!([{"full_name": "acme/shop"}, {"full_name": "acme/payroll"}]).to_string(),
+        ),
         ("GET", "pulls/5") => (200, state.pull_request.to_string()),
         ("GET", "hooks") => (200, "[]".to_owned()),
         ("POST", "hooks") if state.rejects_hooks => (403, String::new()),

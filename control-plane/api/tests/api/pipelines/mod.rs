@@ -7,6 +7,7 @@ mod git_host;
 mod hooks;
 mod repositories;
 mod runs;
+mod tokens;
 
 use ring::hmac;
 use serde_json::{Value, json};

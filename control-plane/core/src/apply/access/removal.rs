@@ -29,7 +29,11 @@ impl Applier<'_> {
             .map(|binding| &binding.scope)
             .chain(access.keys.values().flat_map(|row| &row.scopes))
             .chain(access.invitations.values().map(|row| &row.scope));
-        self.state.supports(Feature::RevokeOnRemoval) && scopes.any(|scope| ending.covers(scope))
+        let mut hosts = self.state.git_hosts.values();
+        let has_git_grant = matches!(ending, Scope::Project(_))
+            && hosts.any(|host| host.grants.contains_key(&key.project));
+        self.state.supports(Feature::RevokeOnRemoval)
+            && (has_git_grant || scopes.any(|scope| ending.covers(scope)))
     }
 
     /// Removes an environment at a user's request, with the role bindings, key scopes and invitations that end with it.
@@ -50,6 +54,9 @@ impl Applier<'_> {
     }
 
     fn revoke_scope(&mut self, ending: &Scope) {
+        if let Scope::Project(project) = ending {
+            self.revoke_git_grants(project);
+        }
         let before = Arc::clone(&self.state.access);
         retain(&mut self.access().invitations, |_, row| {
             !ending.covers(&row.scope)

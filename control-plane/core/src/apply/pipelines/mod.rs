@@ -106,6 +106,27 @@ impl Applier<'_> {
             PipelineChange::ClosePullRequest { number } => self.close_pull_request(project, number),
             PipelineChange::ExpirePreview { number } => Ok(self.expire_preview(project, number)),
             PipelineChange::ForgetPreview { number } => Ok(self.forget_preview(project, number)),
+            PipelineChange::Commented {
+                revision,
+                number,
+                comment,
+                error,
+            } => {
+                let open: Vec<u64> = (self.state.previews(project))
+                    .map(|preview| preview.pull_request.number)
+                    .collect();
+                Ok(self.update_repository(project, Some(revision), |row| {
+                    row.comments.insert(number, comment);
+                    let oldest = row.comments.keys().find(|number| !open.contains(number));
+                    if let Some(oldest) = oldest
+                        .copied()
+                        .filter(|_| row.comments.len() > COMMENTS_KEPT)
+                    {
+                        row.comments.remove(&oldest);
+                    }
+                    set_failure(&mut row.comment_failure, at, error);
+                }))
+            }
         }
     }
 
@@ -161,6 +182,12 @@ impl Applier<'_> {
             heads,
             poll_failure: None,
             report_failure: None,
+            // After a failure, the comments are found and written again with the new credentials.
+            comments: same_repository
+                .filter(|row| row.comment_failure.is_none())
+                .map(|row| row.comments.clone())
+                .unwrap_or_default(),
+            comment_failure: None,
             deployed: previous
                 .as_ref()
                 .map(|row| row.deployed.clone())

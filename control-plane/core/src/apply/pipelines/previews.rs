@@ -84,7 +84,10 @@ impl Applier<'_> {
                 });
             let mut rules = EnvironmentRules::default();
             // The variables can refer to secrets, which a fork does not receive.
-            if let Some(template) = template.filter(|_| !pull_request.fork) {
+            // With `inherit`, each run reads them instead.
+            if let Some(template) =
+                template.filter(|_| !pull_request.fork && settings.inherit != Some(true))
+            {
                 rules
                     .initial_variables
                     .clone_from(&template.rules.initial_variables);
@@ -191,6 +194,12 @@ impl Applier<'_> {
             self.state.data_keys.remove(&key);
         }
         self.state.quotas.remove(&quota_key(&key));
+        // Only an open pull request can be pushed to again.
+        if (self.state.repository(project)).is_none_or(|row| row.closed.contains(&number)) {
+            retain(&mut self.state.removed_sites, |site, _| {
+                EnvironmentKey::for_workload(site) != key
+            });
+        }
         self.state
             .pipelines
             .previews

@@ -475,6 +475,11 @@ pub enum Command {
     },
     /// Changes the cluster's bucket.
     Bucket(super::BucketChange),
+    /// Changes the stored token of a git host, or a grant of it.
+    GitHost {
+        name: Name,
+        change: super::GitHostChange,
+    },
 }
 
 impl Command {

@@ -391,14 +391,21 @@ impl Gated for PipelineChange {
             | Self::ClosePullRequest { .. }
             | Self::ExpirePreview { .. }
             | Self::ForgetPreview { .. } => Feature::Pipelines,
+            Self::Commented { .. } => Feature::ConsoleProjects,
             Self::Connect { settings, .. } => {
                 let limits_trust =
                     !settings.allowed_refs.is_empty() || !settings.untrusted_authors.is_empty();
+                let previews = &settings.previews;
+                let options = [previews.inherit, previews.comment, previews.scale_to_zero];
                 newest_used(
                     Feature::Pipelines,
                     [
                         (Feature::PipelineTrust, limits_trust),
                         (Feature::PrivateSites, settings.previews.require_login),
+                        (
+                            Feature::ConsoleProjects,
+                            options.iter().any(Option::is_some),
+                        ),
                     ],
                 )
             }

@@ -125,6 +125,7 @@ impl Gated for Command {
             Self::RecordVolumeSources { .. } => Feature::VolumeSources,
             Self::AttachRepository { .. } => Feature::AttachedBackups,
             Self::Bucket(_) => Feature::ClusterBucket,
+            Self::GitHost { .. } => Feature::ConsoleProjects,
             Self::Deploy { items } => newest(Feature::Base, items.iter().map(Gated::feature)),
             Self::DeployIf { items, .. } => {
                 newest(Feature::Orchestration, items.iter().map(Gated::feature))
