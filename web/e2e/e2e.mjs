@@ -103,6 +103,7 @@ try {
   await tabTo(page, page.getByRole("button", { name: "More actions" }));
   await page.keyboard.press("Enter");
   await page.getByRole("menuitem", { name: "Scale" }).press("Enter");
+  await page.getByLabel("Save the count").press("Space");
   await page.getByRole("spinbutton", { name: "Replicas" }).fill("3");
   await page.keyboard.press("Enter");
   await graph.getByRole("link", { name: /^web Ready 3\/3/ }).waitFor();
@@ -387,6 +388,7 @@ try {
   const work = async (theirs, copies, backups) => {
     const dialog = theirs.getByRole("dialog");
     await choose(theirs, "More actions", "Scale");
+    await theirs.getByLabel("Save the count").uncheck();
     await theirs.getByRole("spinbutton", { name: "Replicas" }).fill(copies);
     await expectToast(theirs, "Scaling python-web/dev/web.", () => theirs.keyboard.press("Enter"));
     // The terminal opens in any running replica, which must not be one that is about to stop.

@@ -268,6 +268,7 @@ const web = "/services/python-web/dev/web";
 export const PAGES = [
   ["projects", "/"],
   ["project", "/?project=python-web&environment=dev"],
+  ["project-settings", "/projects/python-web/settings"],
   ["overview", "/overview"],
   ["overview-scoped", "/overview?project=python-web&environment=dev"],
   ["services", "/services"],
@@ -279,7 +280,7 @@ export const PAGES = [
   ["service-replica", `${web}?tab=replicas&replica=web-0`],
   ...["metrics", "logs", "terminal", "diagnosis"].map((view) => [`service-replica-${view}`, `${web}?tab=replicas&replica=web-0&view=${view}`]),
   ["new", "/new"],
-  ...["git", "image", "database", "compose", "template"].map((source) => [`new-${source}`, `/new/${source}`]),
+  ...["git", "image", "database", "compose", "template", "worker", "cron"].map((source) => [`new-${source}`, `/new/${source}`]),
   ["deploy", "/deploy"],
   ["change", "/deploy?project=python-web&environment=dev&workload=web"],
   ["pipelines", "/pipelines"],
@@ -316,7 +317,7 @@ export const PAGES = [
   ["audit", "/audit"],
   ["audit-entry", "/audit?row=1"],
   ["settings", "/settings"],
-  ...["keys", "webhooks", "templates", "rebalancing", "requests"].map((tab) => [`settings-${tab}`, `/settings?tab=${tab}`]),
+  ...["keys", "webhooks", "git", "templates", "rebalancing", "requests"].map((tab) => [`settings-${tab}`, `/settings?tab=${tab}`]),
   ["nothing", "/no/such/page"],
 ];
 

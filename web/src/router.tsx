@@ -85,10 +85,19 @@ const pages = [
   createRoute({ getParentRoute, path: "/new/compose", validateSearch: only("project", "environment", "template"), component: lazyRouteComponent(() => import("./features/new/compose-page"), "ComposePage") }),
   createRoute({ getParentRoute, path: "/new/template", validateSearch: only("find"), component: lazyRouteComponent(() => import("./features/templates/templates-page"), "TemplatesPage") }),
   createRoute({ getParentRoute, path: "/new/database", component: lazyRouteComponent(() => import("./features/databases/create-page"), "CreateDatabasePage") }),
+  createRoute({ getParentRoute, path: "/new/worker", component: lazyRouteComponent(() => import("./features/new/follower-page"), "WorkerPage") }),
+  createRoute({ getParentRoute, path: "/new/cron", component: lazyRouteComponent(() => import("./features/new/follower-page"), "CronJobPage") }),
+  createRoute({ getParentRoute, path: "/projects/$project/settings", component: lazyRouteComponent(() => import("./features/projects/settings-page"), "ProjectSettingsPage") }),
   createRoute({ getParentRoute, path: "/new/progress", validateSearch: only("deployments", "repository", "after"), component: lazyRouteComponent(() => import("./features/new/progress-page"), "ProgressPage") }),
   createRoute({ getParentRoute, path: "/databases", validateSearch: list, component: lazyRouteComponent(() => import("./features/databases/databases-page"), "DatabasesPage") }),
   createRoute({ getParentRoute, path: "/jobs", validateSearch: list, component: lazyRouteComponent(() => import("./features/jobs/jobs-page"), "JobsPage") }),
-  createRoute({ getParentRoute, path: "/jobs/$project/$environment/$workload", component: lazyRouteComponent(() => import("./features/jobs/job-page"), "JobPage") }),
+  createRoute({
+    getParentRoute,
+    path: "/jobs/$project/$environment/$workload",
+    beforeLoad: ({ params }) => {
+      throw redirect({ to: "/services/$project/$environment/$workload", params, replace: true });
+    },
+  }),
   createRoute({ getParentRoute, path: "/domains", validateSearch: only("tab", "find", "host"), component: lazyRouteComponent(() => import("./features/domains/domains-page"), "DomainsPage") }),
   createRoute({ getParentRoute, path: "/nodes", validateSearch: only("view", "state", "find", "order", "zoom"), component: lazyRouteComponent(() => import("./features/nodes/nodes-page"), "NodesPage") }),
   createRoute({ getParentRoute, path: "/nodes/$node", validateSearch: only("range"), component: lazyRouteComponent(() => import("./features/nodes/node-page"), "NodePage") }),

@@ -113,7 +113,7 @@ export async function settingsSurvivePush(world, page) {
     await until("the new commit, with the secret, at the domain", async () => (await visit()) === "second hunter2");
     await page.reload();
     await page.getByText("Sundays at 03:00 (UTC)").waitFor();
-    await page.getByRole("region", { name: "Overrides" }).getByText(`domain.${host}`).waitFor();
+    await page.getByRole("region", { name: /^(Overrides|Saved settings)$/ }).getByText(`domain.${host}`).waitFor();
     await page.getByText("Copy as TOML").click();
     await page.locator("main pre", { hasText: 'schedule = "0 3 * * 0"' }).waitFor();
     await inspect(page, "settings");

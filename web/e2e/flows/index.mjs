@@ -18,6 +18,7 @@ import { activityGroupsJobRuns, firingAlertIsProblem, healthBannerShowsServerPro
 import { alertOnPhone, installableWithoutLogin } from "./phone.mjs";
 import { pipelineRun } from "./pipelines.mjs";
 import { privatePreview } from "./private-sites.mjs";
+import { projectWithoutFile } from "./project.mjs";
 import { rejectedRelease, rollBackCodeOnly, rollBackWholeDeploy } from "./rollback.mjs";
 import { canaryReplica, lastExit, limitSliders, pendingReplicas, topology } from "./service.mjs";
 import { newFromComposeAndTemplate, stopAndStartStack } from "./stacks.mjs";
@@ -64,6 +65,7 @@ const FLOWS = [
   twoFactorLogin,
   concurrentSecretWrites,
   newFromGit,
+  projectWithoutFile,
   newFromImage,
   newFromComposeAndTemplate,
   stopAndStartStack,

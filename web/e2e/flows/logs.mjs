@@ -233,7 +233,7 @@ export async function errorsAndRequests(world, page) {
     await group.getByText("Traceback (most recent call last)").waitFor();
     await noViolations(page, "an error group");
     await group.getByRole("link", { name: "Show surrounding lines" }).click();
-    await page.getByRole("log").locator("[aria-current]").getByText("Traceback").waitFor();
+    await page.getByRole("log").locator("[aria-current]").getByText("KeyError").waitFor();
 
     await page.getByRole("button", { name: "Requests", exact: true }).click();
     const routes = page.getByRole("region", { name: "Routes" });

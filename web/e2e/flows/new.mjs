@@ -108,7 +108,7 @@ async function correctVariableAsDeveloper(world, progressUrl) {
   await page.getByLabel("Username").fill("dora");
   await page.getByLabel("Password").fill(password);
   await button(page, "Log in").click();
-  await button(page, "Edit initial variables").click();
+  await button(page, "Edit shared variables").click();
   await dialog.getByRole("group", { name: "Variable TOOL" }).getByLabel("Value").fill("linker");
   await addVariable(dialog, "MAIL_PASSWORD", "hush-hush");
   await save(page, { name: "initial-variables", button: "Save variables", outcome: "The variables are saved" });
@@ -117,7 +117,7 @@ async function correctVariableAsDeveloper(world, progressUrl) {
   await button(page, "Retry run").click();
   await button(dialog, "Retry run").click();
   await page.getByText("the linker is missing", { exact: true }).first().waitFor();
-  await button(page, "Edit initial variables").waitFor();
+  await button(page, "Edit shared variables").waitFor();
   await inspect(page, "failed-first-build");
   assert.equal(await page.locator('a[href^="/nodes"]').count(), 0);
 

@@ -146,6 +146,10 @@ export type LiveJoinToken = Schemas["LiveJoinToken"];
 
 export type CommitInfo = Schemas["CommitInfo"];
 export type Repository = Schemas["Repository"];
+export type GitHost = Schemas["GitHost"];
+export type HostedRepositories = Schemas["HostedRepositories"];
+export type RepositoryBranches = Schemas["RepositoryBranches"];
+export type DnsCheck = Schemas["DnsCheck"];
 export type ConnectRepositoryResponse = Schemas["ConnectRepositoryResponse"];
 export type PipelineRun = Schemas["PipelineRun"];
 export type PipelineRunResponse = Schemas["PipelineRunResponse"];

@@ -12,7 +12,7 @@ import { statusLabel } from "../lib/phases";
 import { Combobox, type ComboboxOption } from "../ui/combobox";
 import { Modal } from "../ui/dialog";
 import { useGet } from "../ui/query";
-import { isHidden, isNewForm, SECTIONS, SUBPAGES, sectionOf } from "./navigation";
+import { isHidden, isNewForm, KEYWORDS, SECTIONS, SUBPAGES, sectionOf } from "./navigation";
 
 const MAX_RESULTS = 12;
 const MAX_DEPLOYMENTS = 5;
@@ -50,7 +50,7 @@ export function CommandPalette({ commands, onClose }: { commands: ComboboxOption
     ...commands,
   ];
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
-  const describe = ({ label, detail }: ComboboxOption) => `${label} ${detail}`.toLowerCase();
+  const describe = ({ label, detail }: ComboboxOption) => `${label} ${detail} ${KEYWORDS[label] ?? ""}`.toLowerCase();
   const options = all
     .filter((option) => words.every((word) => describe(option).includes(word)))
     .filter((option, index, matches) => matches.findIndex((other) => describe(other) === describe(option)) === index)

@@ -61,6 +61,8 @@ export const SUBPAGES = [
   { label: "Install a template", to: "/new/template", tab: undefined },
   { label: "Deploy a folder or project file", to: "/deploy", tab: undefined },
   { label: "Create a database", to: "/new/database", tab: undefined },
+  { label: "Create a worker", to: "/new/worker", tab: undefined },
+  { label: "Create a cron job", to: "/new/cron", tab: undefined },
   { label: "Alert rules", to: "/alerts", tab: "rules" },
   { label: "Silences", to: "/alerts", tab: "silences" },
   { label: "Notification receivers", to: "/alerts", tab: "receivers" },
@@ -86,6 +88,29 @@ export const SUBPAGES = [
   { label: "Servers", to: "/settings", tab: undefined },
   { label: "Certificates and keys", to: "/settings", tab: "keys" },
   { label: "Webhooks", to: "/settings", tab: "webhooks" },
+  { label: "Git hosts", to: "/settings", tab: "git" },
   { label: "Template sources", to: "/settings", tab: "templates" },
   { label: "Rebalancing", to: "/settings", tab: "rebalancing" },
 ] as const;
+
+/** Other words that users search for, by the label of a page or an action. */
+export const KEYWORDS: Record<string, string> = {
+  Access: "team members users people",
+  "Add domain": "dns hostname url",
+  "Create a database": "postgres mysql mariadb redis valkey",
+  "Create a worker": "background queue",
+  Domains: "dns ssl https",
+  "Git hosts": "github gitlab gitea token",
+  Invitations: "invite team members",
+  Jobs: "cron schedule",
+  "Manage project": "settings members delete",
+  "Notification receivers": "slack discord email",
+  "Preview environments": "pull request pr",
+  Restart: "redeploy",
+  "Roll back": "rollback revert undo",
+  "Run pipeline": "redeploy rebuild",
+  Scale: "replicas instances",
+  Secrets: "env variables passwords",
+  "Open terminal": "shell ssh exec",
+  "Two-factor login": "2fa mfa totp",
+};

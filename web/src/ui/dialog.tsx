@@ -28,23 +28,26 @@ interface DialogProps {
   /** Buttons, with the primary one last. */
   footer?: ReactNode;
   onClose: () => void;
+  /** Called by Escape and the close button. If it returns false, the dialog stays open. */
+  mayClose?: () => boolean;
   children: ReactNode;
 }
 
 /** It is anchored at the top, so that its controls stay in place while content loads below them. */
-export function Dialog({ title, size = "md", footer, onClose, children }: DialogProps) {
+export function Dialog({ title, size = "md", footer, onClose, mayClose = () => true, children }: DialogProps) {
   const titleId = useId();
   return (
     <Modal
       aria-labelledby={titleId}
       onClose={onClose}
+      onCancel={(event) => event.target === event.currentTarget && !mayClose() && event.preventDefault()}
       className={`mx-auto mt-[4dvh] max-h-[92dvh] max-w-[calc(100vw-1.5rem)] scroll-pb-20 rounded-xl border border-line bg-card shadow-overlay motion-safe:animate-enter ${WIDTHS[size]}`}
     >
       <div className="flex items-start justify-between gap-3 px-5 pt-4">
         <h2 id={titleId} className="min-w-0 pt-0.5 text-lg font-semibold break-words">
           {title}
         </h2>
-        <Button variant="ghost" size="sm" icon="close" aria-label="Close dialog" className="-mr-1.5" onClick={onClose} />
+        <Button variant="ghost" size="sm" icon="close" aria-label="Close dialog" className="-mr-1.5" onClick={() => mayClose() && onClose()} />
       </div>
       <div className="space-y-4 px-5 pt-2.5 pb-5 break-words">{children}</div>
       {footer && <div className="sticky bottom-0 flex flex-wrap justify-end gap-2 border-t border-line bg-subtle px-5 py-3">{footer}</div>}

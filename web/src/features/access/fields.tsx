@@ -1,5 +1,7 @@
+import { useState } from "react";
 import type { Place } from "../../api/types";
 import { Checkbox, Field, Input, optionalText } from "../../ui/form";
+import { ScopeInput, useEnvironmentNames } from "../environments/name-input";
 import { allPermissions, useRoles } from "./roles";
 
 export function PasswordField({ label, name = "password", required, hint = "" }: { label: string; name?: string; required?: boolean; hint?: string }) {
@@ -10,15 +12,21 @@ export function PasswordField({ label, name = "password", required, hint = "" }:
   );
 }
 
-export function ScopeFields({ project, environment }: Place) {
+/** An unknown name gets a warning and no error, because a role may be granted before the first deploy. */
+export function ScopeFields(initial: Place) {
+  const [project, setProject] = useState(initial.project ?? "");
+  const [environment, setEnvironment] = useState(initial.environment ?? "");
+  const known = useEnvironmentNames();
+  const isUnknown = !!project && !!known && !known.next_page_token && !known.items.some((item) => item.project === project && (!environment || item.name === environment));
   return (
     <div className="grid grid-cols-1 gap-3 sm:grid-cols-2">
       <Field label="Project (optional)">
-        <Input name="project" placeholder="All projects" defaultValue={project ?? ""} />
+        <ScopeInput name="project" placeholder="All projects" value={project} onChange={(event) => setProject(event.target.value)} />
       </Field>
       <Field label="Environment (optional)">
-        <Input name="environment" placeholder="All environments" defaultValue={environment ?? ""} />
+        <ScopeInput within={project} name="environment" placeholder="All environments" value={environment} onChange={(event) => setEnvironment(event.target.value)} />
       </Field>
+      {isUnknown && <p className="text-sm text-warn wrap-anywhere sm:col-span-2">{scopeArgument({ project, environment })} does not exist yet.</p>}
     </div>
   );
 }

@@ -1,6 +1,7 @@
 import { useState } from "react";
 import { optimus } from "../../api/client";
 import type { Binding } from "../../api/types";
+import { is } from "../../lib/filter";
 import { type Action, ActionButton } from "../../ui/action";
 import { Tag } from "../../ui/badge";
 import { Card } from "../../ui/card";
@@ -11,6 +12,7 @@ import { Time } from "../../ui/time";
 import { List } from "../../ui/virtual-list";
 import { scopeText } from "../workloads/links";
 import { formScope, ScopeFields, scopeArgument } from "./fields";
+import { inviteAction } from "./invitations";
 import { useRoles } from "./roles";
 
 const bindingCommand = (command: "grant" | "revoke", { user, group, role, ...scope }: Omit<Binding, "id" | "since">) =>
@@ -95,12 +97,14 @@ const COLUMNS: Column<Binding>[] = [
   { header: "Granted", showFrom: "md", align: "right", width: "8rem", cell: (binding) => <Time at={binding.since} /> },
 ];
 
-export function Bindings() {
+/** Lists all role bindings, or the members of one project. */
+export function Bindings({ project }: { project?: string }) {
   return (
-    <Card flush title="Role bindings" actions={<ActionButton action={grantAction()} />}>
+    <Card flush title={project ? "Members" : "Role bindings"} actions={<ActionButton action={project ? inviteAction({ project }) : grantAction()} />}>
       <List<Binding>
         label="Role bindings"
         path="/v1/bindings"
+        query={{ filter: is("project", project) }}
         rowKey={(binding) => binding.id}
         columns={COLUMNS}
         rowMenu={{ name: (binding) => `${binding.role} role of ${subject(binding)}`, actions: (binding) => [revokeAction(binding)] }}

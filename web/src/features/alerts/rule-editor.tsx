@@ -117,7 +117,7 @@ function RuleFields({ initial, isEditing, gauges }: RuleEditorProps & { gauges: 
       <div>
         <div className={GRID}>
           <Field label="Metric or condition">
-            <Select required {...bind("signal")} value={gauge?.metric ?? condition ?? (isSearch ? SEARCH : "")}>
+            <Select required onChange={({ target }) => setValues({ ...values, signal: target.value, ...(target.value === SEARCH && { threshold: "", duration: "0s" }) })} value={gauge?.metric ?? condition ?? (isSearch ? SEARCH : "")}>
               {!gauge && !condition && !isSearch && <option value="">Select one</option>}
               <optgroup label="Metrics">
                 <NameOptions names={metrics.map(({ metric }) => metric)} />

@@ -1,18 +1,33 @@
 import { Link } from "@tanstack/react-router";
 import { useState } from "react";
-import type { Domain, Key } from "../../api/types";
+import type { DnsCheck, Domain, Key } from "../../api/types";
 import type { Scope } from "../../app/scope";
 import { ActionButton, ActionMenu } from "../../ui/action";
+import { Banner } from "../../ui/banner";
 import { Card } from "../../ui/card";
 import { EmptyState } from "../../ui/empty-state";
 import { Disclosure, Field, Input } from "../../ui/form";
 import { useGet } from "../../ui/query";
+import { useDebounced } from "../../ui/use-debounced";
 import { DnsRecords } from "../domains/dns-records";
 import { CertificateBadge } from "../domains/parts";
 import { domainPath } from "../domains/renew-action";
+import { environmentPath } from "../environments/actions";
 import { ChangePreview, confirmAction, type FormProps, settingsAction } from "./form";
 import { OverrideNote } from "./overrides";
 import { domainRoute, overridesOf, type Settings } from "./settings";
+
+function DnsStatus({ workload: { project, environment }, route }: { workload: Key; route: string }) {
+  const [host = ""] = useDebounced(route).split("/");
+  const check = useGet<DnsCheck>(/^([a-z0-9]([a-z0-9-]*[a-z0-9])?\.)+[a-z]{2,}$/.test(host) ? `${environmentPath(project, environment)}/dns-check` : undefined, { host }).data;
+  if (!check || check.status === "unknown") return null;
+  if (check.status === "matches") return <Banner tone="good" title={`${host} points to this cluster`} />;
+  return (
+    <Banner tone="warn" title={check.status === "missing" ? `${host} has no DNS record` : `${host} points to ${check.addresses.join(", ")}`}>
+      You can add the domain now, but it will work only when its requests reach this cluster.
+    </Banner>
+  );
+}
 
 function DomainForm({ edit }: FormProps) {
   const [text, setText] = useState("");
@@ -23,6 +38,7 @@ function DomainForm({ edit }: FormProps) {
       <Field label="Domain" hint="A host name, with an optional path prefix such as example.com/api." error={exists && `${edit.workload.workload} already has this domain.`}>
         <Input required inputMode="url" placeholder="shop.example.com" value={text} onChange={(event) => setText(event.target.value)} />
       </Field>
+      <DnsStatus workload={edit.workload} route={route} />
       <ChangePreview edit={edit} change={route && !exists ? { add: { domain: [route] } } : undefined} />
     </>
   );

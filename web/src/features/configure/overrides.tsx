@@ -28,13 +28,13 @@ function Author({ override: { author, at } }: { override: Override }) {
   );
 }
 
-/** Marks an overridden value with the author of its latest override. */
+/** Names the author of a value's latest override. Only a value that differs from one in the project file is marked. */
 export function OverrideNote({ overrides }: { overrides: Override[] }) {
   const [latest] = [...overrides].sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
   if (!latest) return null;
   return (
     <span className="inline-block">
-      <Tag tone="accent">Overridden</Tag> <Author override={latest} />
+      {overrides.some(({ conflict }) => conflict) ? <Tag tone="accent">Overridden</Tag> : <span className="text-xs text-soft">Set</span>} <Author override={latest} />
     </span>
   );
 }
@@ -55,20 +55,21 @@ const COLUMNS: Column<Override>[] = [
 
 export function OverridesCard({ workload, settings: { overrides, overrides_toml } }: { workload: Key; settings: Settings }) {
   const exists = overrides.length > 0;
+  const hasConflict = overrides.some(({ conflict }) => conflict);
   const toml = (
     <Disclosure summary="Copy as TOML" className="w-full">
       <CodeBlock label="overrides as TOML">{overrides_toml}</CodeBlock>
     </Disclosure>
   );
   return (
-    <Card flush title="Overrides" description="Each survives deploys, pushes and promotions until the project file changes that field." actions={exists && <ActionButton action={resetAllAction(workload)} />} footer={exists && toml}>
+    <Card flush title={hasConflict ? "Overrides" : "Saved settings"} description={`Each survives deploys, pushes and promotions${hasConflict ? " until the project file changes that field" : ""}.`} actions={exists && <ActionButton action={resetAllAction(workload)} />} footer={exists && toml}>
       <Table
-        label="Overrides"
+        label={hasConflict ? "Overrides" : "Saved settings"}
         rows={overrides}
         rowKey={({ field }) => field}
-        columns={COLUMNS}
+        columns={hasConflict ? COLUMNS : COLUMNS.slice(0, -1)}
         rowMenu={{ name: ({ field }) => field, actions: ({ field }) => [resetAction(workload, field)] }}
-        empty={<EmptyState title="No overrides">Settings that you change in the console will be listed here.</EmptyState>}
+        empty={<EmptyState title="No saved settings">Settings that you change in the console will be listed here.</EmptyState>}
       />
     </Card>
   );

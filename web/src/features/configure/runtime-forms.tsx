@@ -100,3 +100,17 @@ export function ImageForm({ edit }: FormProps) {
     </>
   );
 }
+
+export function CommandForm({ edit }: FormProps) {
+  const { values } = edit.base;
+  const { draft, bind } = useDraft({ run: typeof values.run === "string" ? values.run : "" });
+  const run = draft.run.trim();
+  return (
+    <>
+      <Field label="Start command" hint="It runs in a shell, so it can use variables such as $PORT.">
+        <Input required {...bind("run")} className="font-mono" />
+      </Field>
+      <ChangePreview edit={edit} change={run ? changeTo(values, { run }) : undefined} />
+    </>
+  );
+}

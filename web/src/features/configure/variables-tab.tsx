@@ -41,7 +41,7 @@ function Variables({ workload, settings }: { workload: Workload; settings: Setti
             <code className="text-xs font-semibold wrap-anywhere">{variable.name}</code>
             {settings.build_variables?.includes(variable.name) && <Tag tone="busy">Build</Tag>}
           </span>
-          {overrides(variable).length > 0 && <span className="text-xs text-soft md:hidden">Overridden</span>}
+          {overrides(variable).some(({ conflict }) => conflict) && <span className="text-xs text-soft md:hidden">Overridden</span>}
         </>
       ),
     },

@@ -13,6 +13,7 @@ import { useDebounced } from "../../ui/use-debounced";
 import { FieldRow } from "../configure/form";
 import { changeRequest, type Settings, settingsPath } from "../configure/settings";
 import { READ_PATH } from "../deploy/project-editor";
+import { ScopeInput } from "../environments/name-input";
 import { NAME_INPUT, type Send, SourceForm } from "../new/source-form";
 import { progressLink } from "../new/sources";
 import { ServiceField, useClientChoices, VariableField } from "./connect";
@@ -77,10 +78,10 @@ export function CreateDatabasePage() {
     <SourceForm title="Database" description="The database will get a volume, a private port, a generated password and daily backups." submitLabel="Create database" disabledReason={denied || (!!client && !settings && "The service's settings have not loaded")} submit={submit}>
       <FieldRow>
         <Field label="Project">
-          <Input {...NAME_INPUT} value={project} onChange={(event) => setProject(event.target.value)} />
+          <ScopeInput {...NAME_INPUT} value={project} onChange={(event) => setProject(event.target.value)} />
         </Field>
         <Field label="Environment">
-          <Input {...NAME_INPUT} value={environment} onChange={(event) => setEnvironment(event.target.value)} />
+          <ScopeInput within={project} {...NAME_INPUT} value={environment} onChange={(event) => setEnvironment(event.target.value)} />
         </Field>
         <Field label="Database name">
           <Input {...NAME_INPUT} value={name} onChange={(event) => setName(event.target.value)} />

@@ -104,7 +104,7 @@ export function deleteEnvironmentAction({ project, name, workloads, secret_count
     title: `Delete ${project}/${name}`,
     danger: true,
     hidden: workloads.length > 0,
-    disabledReason: secret_count > 0 && "Delete the environment's secrets first",
+    disabledReason: secret_count > 0 && "Delete its secrets first, with Remove stack or on the Secrets page",
     needs: ["environments:admin", { project, environment: name }],
     dialog: <p>This will delete the environment, its rules and its log history. It will revoke the roles, API key scopes and invitations of the environment, and those of the project if this is its last environment. Volumes, backups and a connected repository will stay.</p>,
     request: () => ({ method: "DELETE", path: environmentPath(project, name), cli: `optimus env rm ${project}/${name}` }),

@@ -5,11 +5,12 @@ import { useRef, useState } from "react";
 import { get, optimus, send } from "../../api/client";
 import { type Needs, useDenied } from "../../api/me";
 import type { Environment, Stack, StackActionResponse } from "../../api/types";
-import type { Action } from "../../ui/action";
+import type { Action, ActionRequest } from "../../ui/action";
 import { Banner, ErrorBanner } from "../../ui/banner";
 import { Checkbox, ConfirmName } from "../../ui/form";
 import { isMissing, Loaded, useGet } from "../../ui/query";
 import { progressLink } from "../new/sources";
+import { disconnectRequest } from "../pipelines/connect-request";
 import { environmentPath } from "./actions";
 
 const POLL_MS = 500;
@@ -23,7 +24,7 @@ interface Data {
 const NO_DATA: Data = { volumes: [], secrets: [] };
 
 /** Resolves when no replica runs, and for a removal when no workload is left. Then deletes `data`. */
-async function finish(path: string, isRemoval: boolean, data: Data, signal: AbortSignal) {
+export async function finish(path: string, isRemoval: boolean, data: Data, signal: AbortSignal) {
   const ignoreMissing = (error: unknown) => (isMissing(error) ? undefined : Promise.reject(error));
   for (;;) {
     const workloads = (await get<Stack>(`${path}/stack`, {}, signal).catch(ignoreMissing))?.workloads ?? [];
@@ -78,6 +79,7 @@ function RemovalFields({ environment: { project, name } }: { environment: Enviro
                   onChange={(event) => setSecrets(event.target.checked)}
                 />
               )}
+              {stack.deployed_by_push && <Checkbox name="disconnect" defaultChecked label="Disconnect the repository" hint={`Otherwise the next push will deploy the stack again. Disconnecting stops all pipelines of ${project} and removes its previews.`} />}
               {volumes && hidden("volume", stack.volumes)}
               {secrets && !keepsData && hidden("secret", stack.secrets)}
             </div>
@@ -133,7 +135,8 @@ export function useStackActions(environment: Environment): Action<StackActionRes
       request: (form) => {
         data.current = { volumes: form.getAll("volume").map(String), secrets: form.getAll("secret").map(String) };
         const flags = form.has("secret") ? ["--volumes", "--secrets"] : [form.has("volume") && "--volumes"];
-        return { method: "DELETE", path: `${path}/stack`, cli: optimus("stack", "rm", stack, ...flags) };
+        const removal: ActionRequest = { method: "DELETE", path: `${path}/stack`, cli: optimus("stack", "rm", stack, ...flags) };
+        return form.has("disconnect") ? [disconnectRequest(project), removal] : removal;
       },
       result: ({ index }) => <Outcome path={path} isRemoval data={data.current} index={index} />,
     },

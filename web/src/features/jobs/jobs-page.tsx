@@ -34,7 +34,7 @@ const COLUMNS: Column<Job>[] = [
     sortBy: "workload",
     cell: ({ project, environment, workload }) => (
       <NameCell scope={{ project, environment }}>
-        <Link to="/jobs/$project/$environment/$workload" params={{ project, environment, workload }} className="name-link">
+        <Link to="/services/$project/$environment/$workload" params={{ project, environment, workload }} className="name-link">
           {workload}
         </Link>
       </NameCell>

@@ -23,7 +23,7 @@ export function ErrorList({ groups, scope }: { groups: ErrorGroup[]; scope: LogS
   if (groups.length === 0) {
     return (
       <EmptyState icon="success" title="No errors in this range">
-        Exceptions and stack traces in the logs will appear here, grouped by their cause.
+        Exceptions and error lines in the logs will appear here, grouped by their cause.
       </EmptyState>
     );
   }

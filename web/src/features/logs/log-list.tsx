@@ -1,8 +1,9 @@
 import { useVirtualizer } from "@tanstack/react-virtual";
-import { type ReactNode, useCallback, useEffect, useLayoutEffect, useRef, useState } from "react";
+import { type ReactNode, useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState } from "react";
 import type { HistoryLine } from "../../api/types";
 import { count } from "../../lib/format";
 import { Button } from "../../ui/button";
+import { foldTraces } from "./entries";
 import { LogRow, type RowOptions } from "./log-row";
 
 const ROW_PX = 24;
@@ -27,7 +28,8 @@ interface LogListProps {
 }
 
 /** A virtualized list of log lines. It follows new lines until the user scrolls up, and then counts them. */
-export function LogList({ lines, options, replicas, startAtEnd, isLive, selected, isLoadingMore, onLoadMore, empty }: LogListProps) {
+export function LogList({ lines: loaded, options, replicas, startAtEnd, isLive, selected, isLoadingMore, onLoadMore, empty }: LogListProps) {
+  const lines = useMemo(() => foldTraces(loaded, selected), [loaded, selected]);
   const viewport = useRef<HTMLDivElement>(null);
   const pinnedAt = useRef(0);
   const [following, setFollowing] = useState(startAtEnd);
@@ -35,7 +37,7 @@ export function LogList({ lines, options, replicas, startAtEnd, isLive, selected
   const getItemKey = useCallback((index: number) => lines[index]?.id ?? index, [lines]);
   const padding = onLoadMore && { [startAtEnd ? "paddingStart" : "paddingEnd"]: MORE_PX };
   const virtualizer = useVirtualizer({ count: lines.length, getScrollElement: () => viewport.current, estimateSize: () => ROW_PX, getItemKey, overscan: 20, ...padding });
-  const indexOf = (id?: string) => lines.findLastIndex((line) => line.id === id);
+  const indexOf = (id?: string) => lines.findLastIndex((line) => line.id === id || line.trace?.some((frame) => frame.id === id));
 
   // While following, the virtualizer must not correct the scroll position, which would look like the user scrolling up.
   virtualizer.shouldAdjustScrollPositionOnItemSizeChange = following ? () => false : undefined;
@@ -54,7 +56,18 @@ export function LogList({ lines, options, replicas, startAtEnd, isLive, selected
   });
   const unseen = following || lastSeen.current === undefined ? 0 : lines.length - 1 - indexOf(lastSeen.current);
   // Scrolling to a selected or expanded line at the end must not resume following.
-  const isReading = !!selected || expanded.size > 0;
+  const [hasSelection, setHasSelection] = useState(false);
+  const isReading = !!selected || expanded.size > 0 || hasSelection;
+  useEffect(() => {
+    const pause = () => {
+      const selection = getSelection();
+      const isInside = !!selection && !selection.isCollapsed && !!viewport.current?.contains(selection.anchorNode);
+      setHasSelection(isInside);
+      if (isInside) setFollowing(false);
+    };
+    document.addEventListener("selectionchange", pause);
+    return () => document.removeEventListener("selectionchange", pause);
+  }, []);
   const follow = () => {
     pinnedAt.current = 0;
     setFollowing(true);

@@ -37,7 +37,8 @@ const TERM = /(-?)(?:(@[^\s:]+:)?"((?:\\.|[^"\\])*)"|\/(\S+|(?:\\.|[^/\\])+)\/(?
 
 export function addTerms(query: string | undefined, terms: string): string {
   const split = (text = "") => [...text.matchAll(TERM)].map(([term]) => term);
-  return [...new Set([...split(query), ...split(terms)])].join(" ");
+  const existing = split(query);
+  return [...existing, ...new Set(split(terms).filter((term) => existing.includes("OR") || !existing.includes(term)))].join(" ");
 }
 
 /** Returns whether a query requires a field of the ingress's requests. An application can log the same fields. */
@@ -46,7 +47,7 @@ export const hasRequestField = (query = "") => [...query.matchAll(TERM)].some(([
 /** Returns a pattern for the text that a query looks for. Fields, exclusions and patterns that browsers cannot compile are left out. */
 export function highlighter(query = ""): RegExp | undefined {
   const sources = [...query.matchAll(TERM)].flatMap(([, negated, field, phrase, regex, word = ""]) => {
-    if (negated || field || word.startsWith("@")) return [];
+    if (negated || field || word.startsWith("@") || word === "OR") return [];
     if (regex === undefined) return escapeRegex(phrase?.replace(/\\(.)/g, "$1") ?? word) || [];
     try {
       return new RegExp(regex.replace("(?i)", "")).source;

@@ -2,6 +2,7 @@ import { Link } from "@tanstack/react-router";
 import { type MouseEvent, memo } from "react";
 import type { HistoryLine } from "../../api/types";
 import { plain } from "../../lib/ansi";
+import { count } from "../../lib/format";
 import type { Tone } from "../../lib/phases";
 import { StatusDot } from "../../ui/badge";
 import { buttonClass } from "../../ui/button";
@@ -11,6 +12,7 @@ import { toast } from "../../ui/toast";
 import { RoleTag } from "../replicas/badges";
 import type { Rollout } from "../replicas/replicas";
 import { AnsiText } from "./ansi-text";
+import { type Entry, headline } from "./entries";
 import { formatDay, formatJson, formatTime, isJsonObject } from "./log-line";
 import { addTerms, fieldTerm, requestId, requestSearch } from "./log-query";
 import { LogLink, useLogParameters } from "./log-scope";
@@ -29,7 +31,7 @@ export interface RowOptions {
 }
 
 interface LogRowProps extends RowOptions {
-  line: HistoryLine;
+  line: Entry;
   /** The replica's position in the list of replicas, which selects its colour. */
   replicaIndex: number;
   selected: boolean;
@@ -51,7 +53,9 @@ function copyLink(event: MouseEvent<HTMLAnchorElement>) {
 
 export const LogRow = memo(function LogRow({ line, replicaIndex, selected, expanded, project, wrap, utc, showDate, showEnvironment, highlight, linkPrefix, rollout, onToggle }: LogRowProps) {
   const json = expanded && isJsonObject(line.text) && formatJson(line.text);
-  const tone = LEVEL_TONES[line.level ?? ""];
+  const full = json || [line, ...(line.trace ?? [])].map(({ text }) => text).join("\n");
+  const level = line.level ?? line.trace?.findLast((frame) => frame.level)?.level;
+  const tone = LEVEL_TONES[level ?? ""];
   const toggle = ({ currentTarget }: MouseEvent) => {
     onToggle(line);
     requestAnimationFrame(() => currentTarget.closest("[data-index]")?.scrollIntoView({ block: "nearest" }));
@@ -70,15 +74,16 @@ export const LogRow = memo(function LogRow({ line, replicaIndex, selected, expan
           {`${showEnvironment ? `${line.environment}/` : ""}${line.stream === "access" ? line.workload : line.replica}`}
           {line.release != null && <RoleTag release={line.release} deployment={rollout} />}
         </span>
-        <span className="grid h-6 w-2.5 shrink-0 place-content-center" title={line.level ?? undefined}>
+        <span className="grid h-6 w-2.5 shrink-0 place-content-center" title={level ?? undefined}>
           {tone && <StatusDot tone={tone} />}
         </span>
         <div className={`min-w-0 flex-1 py-0.5 ${wrap ? "whitespace-pre-wrap wrap-anywhere max-md:basis-full max-md:pl-7" : "whitespace-pre"}`}>
-          {line.stream !== "stdout" && <span className={`mr-2 rounded px-1 select-none ${line.stream === "stderr" ? "bg-bad-soft text-bad" : "bg-idle-soft"}`}>{line.stream}</span>}
-          <AnsiText text={json || line.text} highlight={highlight} />
+          {line.stream !== "stdout" && <span className="mr-2 rounded bg-idle-soft px-1 select-none">{line.stream}</span>}
+          <AnsiText text={expanded ? full : headline(line)} highlight={highlight} />
+          {line.trace && !expanded && <span className="ml-2 text-soft select-none">+{count(line.trace.length, "line", "lines")}</span>}
         </div>
       </div>
-      {expanded && <LineDetails project={project} line={line} text={plain(json || line.text)} />}
+      {expanded && <LineDetails project={project} line={line} text={plain(full)} />}
     </div>
   );
 });

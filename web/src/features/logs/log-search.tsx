@@ -9,6 +9,7 @@ const SYNTAX = [
   ["timeout", "Lines that contain the word, in any case"],
   ['"connection reset"', "Lines that contain the phrase"],
   ["/5\\d\\d/", "Lines that match the regular expression"],
+  ["timeout OR refused", "Lines that match either term"],
   ["-healthz", "Lines that do not match the term"],
   ["@user:42", "A field of a JSON, logfmt or access log line"],
   ["@path:/api/*", "A field with a wildcard"],

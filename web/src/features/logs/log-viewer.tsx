@@ -1,8 +1,9 @@
+import { useMutation } from "@tanstack/react-query";
 import { Link } from "@tanstack/react-router";
 import { useMemo, useState } from "react";
-import { ApiError, save, withQuery } from "../../api/client";
+import { ApiError, get, type Query, save, withQuery } from "../../api/client";
 import { useDenied, useScopesWith } from "../../api/me";
-import type { ErrorGroups, HistoryLine, LogHistogram, RequestRoutes, Workload } from "../../api/types";
+import type { ErrorGroups, HistoryLine, LogHistogram, LogPage, RequestRoutes, Workload } from "../../api/types";
 import { plain } from "../../lib/ansi";
 import { count } from "../../lib/format";
 import { StatusBadge } from "../../ui/badge";
@@ -15,6 +16,7 @@ import { Icon } from "../../ui/icons";
 import { Loaded, useGet } from "../../ui/query";
 import { Skeleton } from "../../ui/skeleton";
 import { SegmentedControl, selectedOption } from "../../ui/tabs";
+import { toast } from "../../ui/toast";
 import { useIsNarrow } from "../../ui/use-narrow";
 import { RANGES } from "../metrics/range";
 import { activeRollout, type Rollout } from "../replicas/replicas";
@@ -37,6 +39,8 @@ import { usePreference } from "./use-preference";
 const PAGE_LINES = 500;
 /** A link of an earlier version has only its line's time, so the first page must be long enough to reach the line. */
 const LEGACY_LINK_LINES = 5_000;
+const DOWNLOAD_PAGE_LINES = 5_000;
+const MAX_DOWNLOAD_LINES = 2_000_000;
 const CONTEXT_LINES = 100;
 const SUMMARY_MS = 60_000;
 
@@ -81,15 +85,26 @@ export function LogViewer(props: LogViewerProps) {
   );
 }
 
-function download(lines: HistoryLine[], { project, environment, workload, replica }: LogScope) {
-  const text = lines.map((line) => `${line.at} ${environment ? "" : `${line.environment}/`}${line.replica} ${line.stream} ${plain(line.text)}\n`);
-  save(new Blob(text, { type: "text/plain" }), `${[project, environment, replica ?? workload].filter(Boolean).join("-")}.log`);
+/** Saves every matching line of the range, and not only the loaded ones. */
+async function download(path: string, query: Query, only: string | undefined, { project, environment, workload, replica }: LogScope) {
+  const parts: Blob[] = [];
+  const until = query.until ?? new Date().toISOString();
+  let [cursor, total]: [string | null | undefined, number] = [undefined, 0];
+  do {
+    const page: LogPage = await get(path, { ...query, until, order: "oldest", limit: DOWNLOAD_PAGE_LINES, cursor });
+    const lines = page.lines.filter(({ stream }) => !only || stream === only);
+    parts.push(new Blob(lines.map((line) => `${line.at} ${environment ? "" : `${line.environment}/`}${line.replica} ${line.stream} ${plain(line.text)}\n`)));
+    total += lines.length;
+    cursor = page.next_cursor;
+  } while (cursor && total < MAX_DOWNLOAD_LINES);
+  save(new Blob(parts, { type: "text/plain" }), `${[project, environment, replica ?? workload].filter(Boolean).join("-")}.log`);
+  if (cursor) toast(`The file has only the first ${count(total, "line", "lines")}. Select a shorter range for the rest.`, { error: true });
 }
 
 /** A range with an exact start is read from its start, and any other from its end. */
 function lineSearch(path: string, filters: LineSearch["query"], { around, line, since, until }: LogParameters): LineSearch {
   if (around) return { path, query: { environment: filters.environment, workload: filters.workload, around, context: CONTEXT_LINES }, follow: false };
-  return { path, query: { ...filters, order: isTimestamp(since) ? "oldest" : "newest", limit: line ? LEGACY_LINK_LINES : PAGE_LINES }, follow: !until };
+  return { path, query: { ...filters, traces: true, order: isTimestamp(since) ? "oldest" : "newest", limit: line ? LEGACY_LINK_LINES : PAGE_LINES }, follow: !until };
 }
 
 function Logs({ scope, rollout }: LogViewerProps) {
@@ -110,7 +125,7 @@ function Logs({ scope, rollout }: LogViewerProps) {
   const common = { environment, workload, since, until, release: scope.replica ? undefined : parameters.release };
   const filters = { ...common, q, level, replica, source: scope.replica ? undefined : parameters.source };
   const log = useLogLines(view === "lines" ? lineSearch(`${path}/logs`, filters, parameters) : undefined);
-  const errors = useGet<ErrorGroups>(view === "errors" ? `${path}/errors` : undefined, common, SUMMARY_MS);
+  const errors = useGet<ErrorGroups>(view === "errors" ? `${path}/errors` : undefined, { ...common, lines: true }, SUMMARY_MS);
   const requests = useGet<RequestRoutes>(view === "requests" ? `${path}/requests` : undefined, { ...common, q }, SUMMARY_MS);
   const { coverage, error } = view === "lines" ? log : view === "errors" ? { coverage: errors.data?.coverage, error: errors.error } : { coverage: requests.data?.coverage, error: requests.error };
   const queryError = q && view !== "errors" && !around && error instanceof ApiError && error.problem.status === 400 ? error.message.replace(/^query: q: /, "") : undefined;
@@ -130,6 +145,10 @@ function Logs({ scope, rollout }: LogViewerProps) {
   const showDate = !!lines[0] && formatDay(lines[0].at, utc) !== formatDay(Date.now(), utc);
   const isFiltered = !!(q || level || only || parameters.since || until || parameters.workload || filters.release || filters.source || (replica && !scope.replica));
 
+  const saving = useMutation({
+    mutationFn: () => download(`${path}/logs`, { ...filters, traces: true }, only, { ...scope, workload, replica }),
+    onError: ({ message }) => toast(`Could not download the logs: ${message}`, { error: true }),
+  });
   const setView = (next: string) => change({ view: next === "lines" ? undefined : next, error: undefined, order: undefined, compare: undefined });
   const viewPicker = isNarrow ? (
     <Select aria-label="View" value={view} onChange={(event) => setView(event.target.value)}>
@@ -193,7 +212,7 @@ function Logs({ scope, rollout }: LogViewerProps) {
                     View metrics
                   </Link>
                 )}
-                {view === "lines" && <Button variant="ghost" icon="download" aria-label="Download logs" disabledReason={lines.length === 0 && "No logs to download"} onClick={() => download(lines, { ...scope, workload, replica })} />}
+                {view === "lines" && <Button variant="ghost" icon="download" aria-label="Download logs" disabledReason={lines.length === 0 && "No logs to download"} loading={saving.isPending} onClick={() => saving.mutate()} />}
               </span>
             </div>
           )}

@@ -16,6 +16,7 @@ const latency = (ms: number) => `${number(ms)} ms`;
 
 const MEASURE_COLUMNS = [
   { header: "Requests", sortBy: "count", format: number },
+  { header: "4xx", sortBy: "client_errors", format: percent },
   { header: "5xx", sortBy: "errors", format: percent },
   { header: "p50", sortBy: "p50", format: latency },
   { header: "p95", sortBy: "p95", format: latency },
@@ -58,7 +59,7 @@ export function RouteTable({ routes, scope, since }: { routes: RequestRoute[]; s
     sortBy,
     align: "right",
     width: "7rem",
-    showFrom: sortBy === "p50" || sortBy === "p99" ? "md" : undefined,
+    showFrom: sortBy.startsWith("p") ? "md" : undefined,
     cell: ({ stats, baseline }) => (
       <>
         <span className={sortBy === "errors" && stats?.server_errors ? "font-semibold text-bad" : undefined}>{stats ? format(MEASURES[sortBy](stats)) : "–"}</span>

@@ -11,6 +11,7 @@ export interface RouteRow extends RequestRoute {
 
 export const MEASURES = {
   count: (stats: RequestStats) => stats.count,
+  client_errors: (stats: RequestStats) => share(stats.client_errors, stats.count),
   errors: (stats: RequestStats) => share(stats.server_errors, stats.count),
   p50: (stats: RequestStats) => stats.p50_ms,
   p95: (stats: RequestStats) => stats.p95_ms,

@@ -11,6 +11,7 @@ import { Loaded, useGet } from "../../ui/query";
 import { createStore } from "../../ui/store";
 import { Commit } from "../deployments/commit";
 import { connectAction, HostSetup } from "../pipelines/connect-action";
+import { MissingVariable } from "../pipelines/missing-variable";
 import { RunBadge } from "../pipelines/parts";
 import { RepositoryFailures } from "../pipelines/repository-card";
 import { runActions, startAction } from "../pipelines/run-actions";
@@ -18,7 +19,7 @@ import { RunBanners, useRun } from "../pipelines/run-page";
 import { currentStage, projectPath, runLink, runName, runPath } from "../pipelines/runs";
 import { StageDetails } from "../pipelines/stage-details";
 import { StageGraph } from "../pipelines/stage-graph";
-import { initialVariablesAction } from "../pipelines/variables-action";
+import { sharedVariablesAction } from "../pipelines/variables-action";
 import { MissingSecrets } from "../secrets/missing-secrets";
 import { POLL_MS, WorkloadProgress } from "./workload-progress";
 
@@ -84,13 +85,14 @@ function Run({ repository, listed }: { repository: Repository; listed: PipelineR
         <RunBadge run={run} />
       </span>
       <ActionButton action={approve} variant="primary" />
-      {isBlocked && <ActionButton action={initialVariablesAction(project)} />}
+      {isBlocked && <ActionButton action={sharedVariablesAction(project)} />}
       <ActionButton action={retry} />
       <ActionMenu label={`Actions for run ${runName(run)}`} actions={[{ label: "View run", icon: "pipelines", link: runLink(run) }, startAction([repository], () => {}), connectAction(project, repository), cancel]} />
     </>
   );
   return (
     <>
+      <MissingVariable run={run} />
       {latest.map(([name, release]) => (
         <WorkloadProgress key={name} target={release} deploymentId={release.deployment} />
       ))}

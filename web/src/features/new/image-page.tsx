@@ -5,6 +5,7 @@ import { useScope } from "../../app/scope";
 import { parseEnvFile } from "../../lib/env-file";
 import { Disclosure, Field, formText, Input, optionalText, Select, Textarea } from "../../ui/form";
 import { RequirePermission } from "../../ui/permitted";
+import { ScopeInput } from "../environments/name-input";
 import { Warnings } from "../configure/preview";
 import { READ_PATH } from "../deploy/project-editor";
 import { type Access, imageFile, imageName } from "./image-file";
@@ -65,10 +66,10 @@ export function ImagePage() {
           <Input name="name" {...NAME_INPUT} value={name} onChange={(event) => setName(event.target.value)} />
         </Field>
         <Field label="Project">
-          <Input name="project" {...NAME_INPUT} value={project} onChange={(event) => setProject(event.target.value)} />
+          <ScopeInput name="project" {...NAME_INPUT} value={project} onChange={(event) => setProject(event.target.value)} />
         </Field>
         <Field label="Environment">
-          <Input name="environment" {...NAME_INPUT} value={environment} onChange={(event) => setEnvironment(event.target.value)} />
+          <ScopeInput within={project} name="environment" {...NAME_INPUT} value={environment} onChange={(event) => setEnvironment(event.target.value)} />
         </Field>
         <Field label="Access" hint={access === "private" && "For services in the same environment."}>
           <Select name="access" value={access} onChange={(event) => setAccess(event.target.value as Access)}>

@@ -13,6 +13,8 @@ export const SOURCES: { label: string; description: string; icon: IconName; link
   { label: "Template", description: "Install a ready-made application, with generated passwords.", icon: "download", link: { to: "/new/template" } },
   { label: "Project file", description: "Upload a folder, open an optimus.toml or start from a sample.", icon: "folder", link: { to: "/deploy" } },
   { label: "Database", description: "Run PostgreSQL, MariaDB, Valkey or Redis, with backups.", icon: "databases", link: { to: "/new/database" } },
+  { label: "Worker", description: "Run a background process from a service's build.", icon: "activity", link: { to: "/new/worker" } },
+  { label: "Cron job", description: "Run a command from a service's build on a schedule.", icon: "jobs", link: { to: "/new/cron" } },
 ];
 
 /** The permission for entering the flow. Each form then checks the project and environment that the user enters. */

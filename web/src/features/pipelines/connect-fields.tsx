@@ -1,13 +1,21 @@
 /** The fields of the connect form. */
 import { type ReactNode, useState } from "react";
-import type { Repository } from "../../api/types";
+import type { GitHost, Repository } from "../../api/types";
 import { shortBytes } from "../../lib/format";
 import { Checkbox, Disclosure, Field, Input, PATTERNS, Select, Textarea } from "../../ui/form";
 import { RequirePermission } from "../../ui/permitted";
 import { useRoles } from "../access/roles";
 import { formatRefRules, repositoryName } from "./connect-request";
+import { API_HOSTS } from "./git-hosts";
+import { BranchField, type Picked, RepositoryPicker } from "./repository-picker";
 
-export const HOSTS: Record<Repository["host"], string> = { github: "GitHub", gitea: "Gitea or Forgejo", gitlab: "GitLab", git: "Other git server" };
+export const HOSTS: Record<Repository["host"], string> = { ...API_HOSTS, git: "Other git server" };
+
+const PREVIEW_OPTIONS = {
+  inherit: { label: "Give previews the databases and settings of the default environment", hint: "Databases start empty. Secrets are not copied." },
+  comment: { label: "Comment on pull requests with the preview's URLs" },
+  scale_to_zero: { label: "Stop idle previews until their next request" },
+};
 
 const DEFAULT_ROLE = "developer";
 const GRID = "grid grid-cols-1 gap-3 sm:grid-cols-2";
@@ -26,14 +34,21 @@ function Section({ summary, children }: { summary: string; children: ReactNode }
   );
 }
 
-/** `children` are shown before the advanced fields. */
-export function ConnectFields({ project, repository, children }: FieldsProps & { project?: string; children?: ReactNode }) {
+/** `children` are shown before the advanced fields. The repositories of `hosts` are offered in a list. */
+export function ConnectFields({ project, repository, hosts = [], children }: FieldsProps & { project?: string; hosts?: GitHost[]; children?: ReactNode }) {
   const [url, setUrl] = useState(repository?.url ?? "");
   const [name = repositoryName(url), setName] = useState(project);
+  const [lastPicked, setPicked] = useState<Picked>();
+  const picked = lastPicked?.url === url ? lastPicked : undefined;
+  const pick = (next?: Picked) => {
+    setPicked(next);
+    setUrl(next?.url ?? "");
+  };
   const isSsh = /^(ssh:\/\/|[^/:]+@[^/:]+:)/.test(url.trim());
   const keepsToken = repository?.has_token && url.trim() === repository.url;
   return (
     <>
+      {hosts.length > 0 && <RepositoryPicker hosts={hosts} picked={picked} onPick={pick} />}
       <Field label="Repository URL" hint={isSsh ? "The cluster will fetch with a generated deploy key." : "The HTTPS or SSH clone URL."}>
         <Input name="url" required value={url} onChange={(event) => setUrl(event.target.value)} placeholder="https://github.com/acme/shop" />
       </Field>
@@ -53,19 +68,25 @@ export function ConnectFields({ project, repository, children }: FieldsProps & {
         </Field>
       </div>
       {name && <RequirePermission needs={["deploy", { project: name }]} />}
-      <Field label="Access token (optional)" hint={keepsToken ? "Leave empty to keep the stored token." : "Used to fetch a private repository, register the webhook and send commit statuses."}>
-        <Input name="token" type="password" autoComplete="new-password" />
-      </Field>
-      <div className={GRID}>
-        <Field label="Default branch (optional)">
-          <Input name="default_branch" defaultValue={repository?.default_branch} placeholder="From the repository" />
+      {!picked && (
+        <Field label="Access token (optional)" hint={keepsToken ? "Leave empty to keep the stored token." : "Used to fetch a private repository, register the webhook and send commit statuses."}>
+          <Input name="token" type="password" autoComplete="new-password" />
         </Field>
+      )}
+      <div className={GRID}>
+        {picked ? (
+          <BranchField key={picked.url} picked={picked} />
+        ) : (
+          <Field label="Default branch (optional)">
+            <Input name="default_branch" defaultValue={repository?.default_branch} placeholder="From the repository" />
+          </Field>
+        )}
         <Field label="Default environment" hint="A push deploys here if the project file declares no stages.">
           <Input name="environment" required defaultValue={repository?.environment ?? "prod"} pattern={PATTERNS.name} />
         </Field>
       </div>
       {children}
-      <PreviewFields repository={repository} />
+      <PreviewFields repository={repository} isSuggested={!!picked} />
       <PermissionFields repository={repository} />
       <Section summary="Directory, polling and host settings">
         <div className={GRID}>
@@ -92,13 +113,14 @@ export function ConnectFields({ project, repository, children }: FieldsProps & {
   );
 }
 
-function PreviewFields({ repository }: FieldsProps) {
+function PreviewFields({ repository, isSuggested }: FieldsProps & { isSuggested: boolean }) {
   const { enabled: wasEnabled, expiry = "7d", max = 10, quota = { copies: 10 } }: Partial<Repository["previews"]> = repository?.previews ?? {};
-  const [enabled, setEnabled] = useState(!!wasEnabled);
+  const [enabled = isSuggested, setEnabled] = useState(wasEnabled);
   return (
     <>
       <Checkbox name="previews" checked={enabled} onChange={(event) => setEnabled(event.target.checked)} label="Deploy pull requests to preview environments" hint="Pull requests from forks need approval and receive no secrets." />
       {enabled && <Checkbox name="preview_login" defaultChecked={repository?.previews.require_login} label="Require login for previews" hint="Only users who may view a preview can open it. A pull request cannot turn this off." />}
+      {enabled && Object.entries(PREVIEW_OPTIONS).map(([name, text]) => <Checkbox key={name} name={name} defaultChecked={!wasEnabled || !!repository?.previews[name as keyof typeof PREVIEW_OPTIONS]} {...text} />)}
       {enabled && (
         <div className="grid grid-cols-2 items-end gap-3 sm:grid-cols-3">
           <Field label="Expiry after last run">

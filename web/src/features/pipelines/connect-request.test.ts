@@ -1,9 +1,8 @@
 import { expect, test } from "vitest";
-import type { Repository } from "../../api/types";
-import { connectRequest, formatRefRules, variablesRequest } from "./connect-request";
+import { connectRequest, formatRefRules } from "./connect-request";
 
 const REPOSITORY = { project: "shop", url: "https://git.example/acme/shop" };
-const PREVIEWS = { enabled: true, require_login: false, expiry: "2d", max: 3, quota: { copies: 4, disk: 1024 } };
+const PREVIEWS = { enabled: true, require_login: false, inherit: null, comment: null, scale_to_zero: null, expiry: "2d", max: 3, quota: { copies: 4, disk: 1024 } };
 
 function form(fields: Record<string, string>) {
   const data = new FormData();
@@ -30,9 +29,8 @@ test("editing keeps the limits on refs and authors", () => {
   expect(body).toMatchObject({ allowed_refs, untrusted_authors: ["renovate", "snyk-bot"] });
 });
 
-test("setting initial variables keeps the connection's settings", () => {
-  const settings = { url: REPOSITORY.url, host: "gitea" as const, default_branch: "trunk", environment: "live", role: "deployer", environments: ["live"], allowed_refs: { live: ["trunk"] }, previews: PREVIEWS };
-  const repository: Repository = { ...settings, project: "shop", identity: "pipeline:shop", connected_by: "user ana", changed_at: "then", has_token: true, webhook_registered: true };
-  const { body } = variablesRequest(repository, [{ name: "TOOL", value: "make", secret: false, build: true }]);
-  expect(body).toEqual({ ...settings, variables: { TOOL: "make" }, build_variables: ["TOOL"] });
+test("a cleared preview option is turned off, and not left as it was", () => {
+  const { body, cli } = connectRequest(form({ previews: "on", inherit: "on" }));
+  expect(body).toMatchObject({ previews: { inherit: true, comment: false, scale_to_zero: false } });
+  expect(cli).toContain("--preview-inherit true --preview-comment false --preview-scale-to-zero false");
 });

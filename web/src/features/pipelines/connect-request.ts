@@ -1,6 +1,5 @@
 /** Builds the request of the connect form. */
 import { optimus } from "../../api/client";
-import type { components } from "../../api/schema";
 import type { Repository } from "../../api/types";
 import { projectOf } from "../../lib/folder";
 import { parseBytes } from "../../lib/format";
@@ -42,7 +41,8 @@ export function connectRequest(form: FormData, previous?: Repository["previews"]
   const allowed_refs = refRules && parseRefRules(refRules);
   const enabled = form.has("previews");
   const require_login = form.has("preview_login") || undefined;
-  const previews = enabled ? { enabled, require_login, expiry, max, quota: { ...previous?.quota, cpu, memory: memory && parseBytes(memory), copies } } : { ...previous, enabled };
+  const options = { inherit: form.has("inherit"), comment: form.has("comment"), scale_to_zero: form.has("scale_to_zero") };
+  const previews = enabled ? { enabled, require_login, ...options, expiry, max, quota: { ...previous?.quota, cpu, memory: memory && parseBytes(memory), copies } } : { ...previous, enabled };
   const fields = Object.entries(TEXT_FIELDS);
   return {
     path: `${projectPath(project)}/repository`,
@@ -61,6 +61,7 @@ export function connectRequest(form: FormData, previous?: Repository["previews"]
       ["--untrusted-author", untrusted_authors?.join(",")],
       enabled && "--previews",
       require_login && "--preview-login",
+      ...Object.entries(enabled ? options : {}).map(([name, value]): [string, string] => [`--preview-${name.replaceAll("_", "-")}`, String(value)]),
       ["--preview-expiry", expiry],
       ["--preview-max", max],
       ["--preview-cpu", cpu],
@@ -76,14 +77,4 @@ export const variableFields = (variables: Variable[]) => ({
   build_variables: variables.filter(({ build }) => build).map(({ name }) => name),
 });
 
-/** Sets initial variables by connecting again, which a developer may do. The API keeps the credentials, but resets omitted settings. */
-export function variablesRequest(repository: Repository, variables: Variable[]): ActionRequest {
-  const { url, host, api_url, directory, default_branch, environment, poll_interval, role, environments, allowed_refs, untrusted_authors, previews } = repository;
-  const settings = { url, host, api_url, directory, default_branch, environment, poll_interval, role, environments, allowed_refs, untrusted_authors, previews } satisfies Record<RepeatedSetting, unknown>;
-  const path = `${projectPath(repository.project)}/repository`;
-  const body = { ...settings, ...variableFields(variables) };
-  return { path, body, cli: optimus("api", "POST", path, JSON.stringify(body)) };
-}
-
-/** A new setting fails the type check until `variablesRequest` repeats it. The API keeps the cluster's URL. */
-type RepeatedSetting = Exclude<keyof components["schemas"]["RepositorySettings"], "cluster_url">;
+export const disconnectRequest = (project: string): ActionRequest => ({ method: "DELETE", path: `${projectPath(project)}/repository`, cli: optimus("repo", "disconnect", "-p", project) });

@@ -1,4 +1,3 @@
-import { optimus } from "../../api/client";
 import type { PipelineRun, Repository } from "../../api/types";
 import { count, humane, person } from "../../lib/format";
 import { type Action, ActionButton, ActionMenu } from "../../ui/action";
@@ -11,9 +10,9 @@ import { Time } from "../../ui/time";
 import { EnvironmentTag } from "../workloads/links";
 import { connectAction } from "./connect-action";
 import { HOSTS } from "./connect-fields";
+import { disconnectRequest } from "./connect-request";
 import { startAction } from "./run-actions";
-import { projectPath } from "./runs";
-import { initialVariablesAction } from "./variables-action";
+import { sharedVariablesAction } from "./variables-action";
 
 const disconnectAction = ({ project }: Repository): Action => ({
   label: "Disconnect repository",
@@ -27,15 +26,16 @@ const disconnectAction = ({ project }: Repository): Action => ({
       <ConfirmName name={project} />
     </>
   ),
-  request: () => ({ method: "DELETE", path: `${projectPath(project)}/repository`, cli: optimus("repo", "disconnect", "-p", project) }),
+  request: () => disconnectRequest(project),
   success: "Repository disconnected.",
 });
 
 /** Warns that the git host cannot be polled or does not accept commit statuses. */
-export function RepositoryFailures({ repository: { project, poll_failure, report_failure } }: { repository: Repository }) {
+export function RepositoryFailures({ repository: { project, poll_failure, report_failure, comment_failure } }: { repository: Repository }) {
   const failures = [
     { title: `Cannot poll the repository of ${project}`, failure: poll_failure },
     { title: `Cannot send the commit statuses of ${project}`, failure: report_failure },
+    { title: `Cannot comment on the pull requests of ${project}`, failure: comment_failure },
   ];
   return failures.map(
     ({ title, failure }) =>
@@ -55,16 +55,16 @@ function triggers({ host, webhook_registered, poll_interval }: Repository) {
   return [webhook, poll_interval && `Polling every ${humane(poll_interval)}`].filter(Boolean).join(" · ");
 }
 
-export function RepositoryCard({ repository, onStarted }: { repository: Repository; onStarted: (run: PipelineRun) => void }) {
+export function RepositoryCard({ repository, title = repository.project, onStarted }: { repository: Repository; title?: string; onStarted: (run: PipelineRun) => void }) {
   const { project, url, host, directory, default_branch, environment, environments, identity, role, has_token, deploy_key, previews, connected_by, changed_at } = repository;
   const actions = (
     <>
       <ActionButton action={connectAction(project, repository)} size="sm" />
-      <ActionMenu label={`Actions for ${project}`} actions={[startAction([repository], onStarted), initialVariablesAction(project), disconnectAction(repository)]} button={{ variant: "ghost", size: "sm" }} />
+      <ActionMenu label={`Actions for ${project}`} actions={[startAction([repository], onStarted), sharedVariablesAction(project), disconnectAction(repository)]} button={{ variant: "ghost", size: "sm" }} />
     </>
   );
   return (
-    <Card title={project} description={<span className="wrap-anywhere">{url}</span>} actions={actions}>
+    <Card title={title} description={<span className="wrap-anywhere">{url}</span>} actions={actions}>
       <div className="space-y-4">
         <RepositoryFailures repository={repository} />
         <DescriptionList
@@ -78,7 +78,7 @@ export function RepositoryCard({ repository, onStarted }: { repository: Reposito
             ["Deploy access", repository.deploy_access?.map((line) => <div key={line}>{line}</div>)],
             ["Untrusted authors", repository.untrusted_authors?.join(", ")],
             ["Triggers", triggers(repository)],
-            ["Credentials", [has_token && "Access token", deploy_key && "Deploy key"].filter(Boolean).join(" · ") || "None"],
+            ["Credentials", [repository.git_host ? `Stored token ${repository.git_host}` : has_token && "Access token", deploy_key && "Deploy key"].filter(Boolean).join(" · ") || "None"],
             ["Identity", <span key="identity">{identity} <Tag>{role}</Tag></span>],
             ["Previews", previews.enabled ? `Up to ${count(previews.max ?? 0, "preview", "previews")}, expiring after ${humane(previews.expiry ?? "")}${previews.require_login ? ", login required" : ""}` : "Disabled"],
             ["Updated", <span key="updated"><Time at={changed_at} /> by {person(connected_by)}</span>],

@@ -13,12 +13,14 @@ import { Loaded, useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
 import { Commit } from "../deployments/commit";
 import { capitalize } from "../events/events";
+import { HostLink } from "./host-link";
+import { MissingVariable } from "./missing-variable";
 import { AppLink, Elapsed, RunBadge, runStatusLabel } from "./parts";
 import { runActions } from "./run-actions";
 import { currentStage, isLive, refLabel, runPath, statusTone } from "./runs";
 import { StageDetails } from "./stage-details";
 import { StageGraph } from "./stage-graph";
-import { initialVariablesAction } from "./variables-action";
+import { sharedVariablesAction } from "./variables-action";
 
 const POLL_MS = 1000;
 const TRIGGERS = { webhook: "Webhook", poll: "Polling", manual: "Manual" };
@@ -48,7 +50,7 @@ export function RunPage() {
         status={run && <span role="status"><RunBadge run={run} /></span>}
         description={run?.commit && <Commit commit={run.commit} />}
         primary={actions && (actions.retry.hidden ? actions.approve : actions.retry)}
-        actions={[run?.status === "failed" && !run.pull_request && initialVariablesAction(project), actions?.cancel]}
+        actions={[run?.status === "failed" && !run.pull_request && sharedVariablesAction(project), actions?.cancel]}
         cli={optimus("pipelines", "show", name)}
       >
         {run && <NotifyButton key={`${name} ${run.attempt}`} outcome={isLive(run) ? undefined : summary} />}
@@ -93,6 +95,7 @@ function Run({ run }: { run: PipelineRun }) {
   return (
     <div className="space-y-4">
       <RunBanners run={run} />
+      <MissingVariable run={run} />
       <Card>
         <StageGraph run={run} selected={selected} onSelect={(stage) => setSearch({ stage }, true)} />
         <div className="-mx-4 mt-4 border-t border-line px-4 pt-4">
@@ -101,6 +104,7 @@ function Run({ run }: { run: PipelineRun }) {
             items={[
               ["Ref", <span key="ref"><bdi>{refLabel(run)}</bdi> {pull_request?.fork && <Tag tone="warn">Fork</Tag>}</span>],
               ["Title", pull_request && <bdi>{pull_request.title}</bdi>],
+              ["Source", <HostLink key="source" project={project} sha={run.commit?.sha} pullRequest={pull_request?.number} />],
               ["Preview", preview_url && <AppLink url={preview_url} />],
               ["Trigger", TRIGGERS[trigger]],
               ["Triggered by", person(started_by)],

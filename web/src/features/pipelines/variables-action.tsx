@@ -1,7 +1,8 @@
-/** Edits the variables that a repository's new services start with. After a failed first build, no service has a Variables tab yet. */
+/** Edits the variables that all services of an environment share. After a failed first build, no service has a Variables tab yet. */
 import { useState } from "react";
+import { optimus } from "../../api/client";
 import { useDenied } from "../../api/me";
-import type { ConnectRepositoryResponse, Environment, Key, Page, Repository } from "../../api/types";
+import type { Environment, Repository } from "../../api/types";
 import { valueWarning } from "../../lib/env-file";
 import type { Action, ActionRequest } from "../../ui/action";
 import { Banner } from "../../ui/banner";
@@ -16,51 +17,47 @@ import { variablesOf } from "../configure/variables";
 import { environmentPath } from "../environments/actions";
 import { setSecretRequest } from "../secrets/actions";
 import { useSecretList, useWriteGuard } from "../secrets/write-guard";
-import { WorkloadLink } from "../workloads/links";
-import { variablesRequest } from "./connect-request";
-import { NOT_PIPELINE_JOB, projectPath } from "./runs";
+import { variableFields } from "./connect-request";
+import { projectPath } from "./runs";
 
-const MAX_LISTED = 10;
+/** The environment that holds the variables and secrets of all previews. */
+export const PREVIEW = "preview";
 
-function ExistingServices({ repository: { project, environment } }: { repository: Repository }) {
-  const workloads = useGet<Page<Key>>("/v1/workloads", { project, environment, filter: NOT_PIPELINE_JOB, fields: "project,environment,workload", page_size: MAX_LISTED }).data?.items ?? [];
-  if (workloads.length === 0) return null;
-  return (
-    <Banner tone="warn" title="Existing workloads will keep their variables">
-      <span className="flex flex-wrap gap-x-3 gap-y-1">
-        Change those on their own pages:
-        {workloads.map((key) => (
-          <WorkloadLink key={key.workload} workload={key} tab="variables" inline />
-        ))}
-      </span>
-    </Banner>
-  );
+interface FormProps {
+  project: string;
+  /** Defaults to the environment that pushes deploy to. */
+  environment?: string;
+  /** The name of a variable to add. */
+  missing?: string;
 }
 
-function Fields({ repository, rules }: { repository: Repository; rules?: Environment["rules"] }) {
-  const { project, environment } = repository;
+function Fields({ project, environment, missing, rules }: FormProps & { environment: string; rules?: Environment["rules"] }) {
+  const at = { project, environment };
   const current = variablesOf({ env: rules?.initial_variables, build_variables: rules?.initial_build_variables });
-  const stored = useSecretList(repository).data?.items.map(({ name }) => name) ?? [];
-  const [drafts, setDrafts] = useState(() => (current.length > 0 ? current.map(({ name }) => newDraft({ name, existing: true })) : [newDraft()]));
-  const { rows, changed, isValid } = resolveDrafts(drafts, current, stored);
-  const plain = changed.filter(({ secret }) => !secret);
-  const secrets = changed.filter(({ secret, value }) => secret && value);
-  const replaced = secrets.filter(({ isStored }) => isStored).map(({ name }) => `\`${name}\` will replace the stored secret for every workload that uses it.`);
-  const guard = useWriteGuard(repository, secrets.map(({ name }) => name));
-  const plainDenied = useDenied([rules?.protected ? "environments:admin" : "deploy", repository]);
-  const secretsDenied = useDenied(["secrets", repository]);
-  const denied = (plain.length > 0 && plainDenied) || (secrets.length > 0 && secretsDenied);
-  const requests: ActionRequest[] = secrets.map(({ name, value }) => setSecretRequest({ project, environment, name }, value, guard.precondition(name)));
-  if (plain.length > 0) requests.push(variablesRequest(repository, plain));
-  const blocked = denied || guard.blocked || (!isValid && "Correct the variables first") || (requests.length === 0 && "There are no changes");
+  const stored = useSecretList(at).data?.items.map(({ name }) => name) ?? [];
+  const [drafts, setDrafts] = useState(() => {
+    const existing = current.map(({ name }) => newDraft({ name, existing: true }));
+    const needsRow = missing ? !current.some(({ name }) => name === missing) : existing.length === 0;
+    return needsRow ? [newDraft({ name: missing ?? "" }), ...existing] : existing;
+  });
+  const { rows, changed, removed, isValid } = resolveDrafts(drafts, current, stored);
+  const { variables: set, build_variables } = variableFields(changed.filter(({ secret }) => !secret));
+  const secrets = changed.filter(({ secret }) => secret);
+  const written = secrets.filter(({ value }) => value);
+  const replaced = written.filter(({ isStored }) => isStored).map(({ name }) => `\`${name}\` will replace the stored secret for every workload that uses it.`);
+  const guard = useWriteGuard(at, written.map(({ name }) => name));
+  const plainDenied = useDenied([rules?.protected ? "environments:admin" : "deploy", at]);
+  const secretsDenied = useDenied(["secrets", at]);
+  const denied = plainDenied || (written.length > 0 && secretsDenied);
+  const path = `${environmentPath(project, environment)}/variables`;
+  const body = { set, build_variables, unset: [...removed, ...secrets.filter((row) => row.current).map(({ name }) => name)], secrets: secrets.map(({ name }) => name) };
+  const requests: ActionRequest[] = [...written.map(({ name, value }) => setSecretRequest({ ...at, name }, value, guard.precondition(name))), { path, body, cli: optimus("api", "POST", path, JSON.stringify(body)) }];
+  const blocked = denied || guard.blocked || (!isValid && "Correct the variables first") || (changed.length + removed.length === 0 && "There are no changes");
   return (
     <>
       <input type="hidden" name="requests" value={JSON.stringify(requests)} />
-      <p>
-        New services in {project}/{environment} will be built and started with these values. A saved variable can be changed or emptied here, but not removed.
-      </p>
-      <ExistingServices repository={repository} />
-      <VariableEditor rows={rows} onChange={setDrafts} buildVariables={[]} suggestions={stored} addOnly />
+      <p>{environment === PREVIEW ? `The previews of ${project} will be built and started with these values. Pull requests from forks receive no secrets.` : `The services in ${project}/${environment} will be built and started with these values. Running services will be deployed again.`}</p>
+      <VariableEditor rows={rows} onChange={setDrafts} buildVariables={[]} suggestions={stored} />
       <Warnings warnings={[...changed.flatMap((variable) => valueWarning(variable, variable.secret) ?? []), ...replaced]} />
       {guard.warning}
       {denied && <Banner tone="warn">{denied}.</Banner>}
@@ -69,35 +66,37 @@ function Fields({ repository, rules }: { repository: Repository; rules?: Environ
   );
 }
 
-function VariablesForm({ project }: { project: string }) {
-  const connection = useGet<Repository>(`${projectPath(project)}/repository`);
-  const repository = connection.data;
-  const environment = useGet<Environment>(repository && environmentPath(project, repository.environment));
+function VariablesForm(props: FormProps) {
+  const connection = useGet<Repository>(props.environment ? undefined : `${projectPath(props.project)}/repository`);
+  const name = props.environment ?? connection.data?.environment;
+  const environment = useGet<Environment>(name && environmentPath(props.project, name));
   // The form starts from fresh values. An environment may not exist before its first deploy, and then each refetch clears the error.
   const [isLoaded, setIsLoaded] = useState(false);
-  if (!isLoaded && connection.isFetchedAfterMount && environment.isFetchedAfterMount && (environment.isSuccess || isMissing(environment.error))) setIsLoaded(true);
-  if (repository && isLoaded) return <Fields repository={repository} rules={environment.data?.rules} />;
+  if (!isLoaded && environment.isFetchedAfterMount && (environment.isSuccess || isMissing(environment.error))) setIsLoaded(true);
+  if (name && isLoaded) return <Fields {...props} environment={name} rules={environment.data?.rules} />;
   return (
     <>
-      <Loaded<unknown> of={repository ? environment : connection}>{() => <Skeleton />}</Loaded>
+      <Loaded<unknown> of={name ? environment : connection}>{() => <Skeleton />}</Loaded>
       <PreventSubmit reason="The variables have not loaded" />
     </>
   );
 }
 
-export const initialVariablesAction = (project: string): Action<Partial<ConnectRepositoryResponse>> => ({
-  label: "Edit initial variables",
-  title: `Edit the initial variables of ${project}`,
+export const variableRequests = (form: FormData) => JSON.parse(formText(form, "requests") || "[]") as ActionRequest[];
+
+export const sharedVariablesAction = (project: string, environment?: string, missing?: string): Action<{ warnings?: string[] }> => ({
+  label: environment === PREVIEW ? "Edit preview variables" : "Edit shared variables",
+  title: `Edit the ${environment === PREVIEW ? "preview" : "shared"} variables of ${project}`,
   submitLabel: "Save variables",
   icon: "key",
   size: "lg",
-  needs: ["deploy", { project }],
-  dialog: <VariablesForm project={project} />,
-  request: (form) => JSON.parse(formText(form, "requests") || "[]") as ActionRequest[],
+  needs: ["deploy", { project, environment }],
+  dialog: <VariablesForm project={project} environment={environment} missing={missing} />,
+  request: variableRequests,
   result: ({ warnings }) => (
     <>
       <Banner tone="good" role="status" title="The variables are saved">
-        Retry the run, or push a commit, to use them.
+        The next run will use them.
       </Banner>
       <Warnings warnings={warnings} />
     </>

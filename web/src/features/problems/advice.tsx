@@ -56,7 +56,14 @@ function StepControl({ step }: { step: Step }) {
 /** Shows the server's advice, with a button or a link in place of each command that the console can carry out. */
 export function Advice({ about, children }: { about?: Key; children: string }) {
   return splitAdvice(children, about && address(about)).map((part, index) => {
-    if (typeof part !== "string") return <StepControl key={index} step={part} />;
+    if (typeof part !== "string") {
+      if ("kind" in part) return <StepControl key={index} step={part} />;
+      return (
+        <Link key={index} {...part.link} className="link">
+          {part.label}
+        </Link>
+      );
+    }
     return index === 0 ? <Text key={index}>{part}</Text> : <Message key={index}>{part}</Message>;
   });
 }

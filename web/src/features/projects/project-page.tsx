@@ -96,6 +96,7 @@ export function ProjectPage({ project, environment: selected }: { project: strin
   const needs = needsDeploy(project);
   const actions: ActionList = [
     { label: "Create database", icon: "databases", needs, link: { to: "/new/database", search } },
+    { label: "Manage project", icon: "settings", link: { to: "/projects/$project/settings", params: { project } } },
     { label: "Manage environments", icon: "environments", link: { to: "/environments" } },
     { label: "View secrets", icon: "secrets", link: { to: "/secrets", search } },
     { label: "View usage and traffic", icon: "overview", link: { to: "/overview", search } },

@@ -5,6 +5,7 @@ import { is } from "../../lib/filter";
 import type { Action } from "../../ui/action";
 import { Checkbox, ConfirmName, Field, formText, Input, Textarea } from "../../ui/form";
 import { PreventSubmit } from "../../ui/prevent-submit";
+import { ScopeInput } from "../environments/name-input";
 import { type Precondition, useWriteGuard } from "./write-guard";
 
 type SecretKey = Pick<Secret, "project" | "environment" | "name">;
@@ -50,10 +51,10 @@ export function addSecretAction(scope: Scope): Action {
       <>
         <div className="grid grid-cols-2 gap-3">
           <Field label="Project">
-            <Input name="project" defaultValue={scope.project} required />
+            <ScopeInput name="project" defaultValue={scope.project} required />
           </Field>
           <Field label="Environment">
-            <Input name="environment" defaultValue={scope.environment} required />
+            <ScopeInput within={scope.project ?? ""} name="environment" defaultValue={scope.environment} required />
           </Field>
         </div>
         <Field label="Name" hint="To change an existing secret, use Update value in its row.">

@@ -11,6 +11,7 @@ import { Suggestions } from "../council/open-recommendations";
 import { DatabaseCard } from "../databases/database-card";
 import { RolloutCard } from "../deployments/rollout-card";
 import { ActivityFeed } from "../events/activity-feed";
+import { JobRuns } from "../jobs/job-runs";
 import { WorkloadTotals } from "../metrics/workload-totals";
 import { ViewAll } from "../overview/view-all";
 import { WorkloadProblems } from "../problems/parts";
@@ -45,7 +46,7 @@ export function OverviewTab({ workload }: { workload: Workload }) {
     <>
       <WorkloadProblems workload={workload} />
       {workload.spec.database && <DatabaseCard workload={workload} />}
-      <Stats workload={workload} />
+      {workload.spec.kind === "job" ? <JobRuns workload={workload} /> : <Stats workload={workload} />}
       {needsDiagnosis && !unschedulable && <LikelyCause workload={workload} />}
       {placement && <FailedChecks placement={placement} limit={MAX_CHECKS} />}
       {/* A blocked deployment would repeat the scheduler's refusals. */}

@@ -146,19 +146,17 @@ function useActions(workload?: Workload, replica?: string) {
   const filter = all(is("phase", "running"), any(is("id", replica), is("name", replica)));
   const running = useGet<Page<Allocation>>(workload && `${workloadPath(workload)}/allocations`, { filter, page_size: 3, fields: "id,project,environment,workload,phase,database_role" }).data?.items.find(({ database_role }) => replica || database_role !== "standby");
   if (!workload) return {};
-  const { project, environment, workload: name } = workload;
   const isJob = workload.spec.kind === "job";
   const [edit, restart] = [editAction(workload), restartAction(workload)];
   const primary = workload.phase === "stopped" ? (isJob ? edit : restart) : isJob && runNowAction(workload);
   const actions: ActionList = [
     edit,
-    isJob && { label: "View runs", icon: "jobs", link: { to: "/jobs/$project/$environment/$workload", params: { project, environment, workload: name } } },
     scaleAction(workload),
     restart,
     rollbackAction(workload),
     running && terminalAction(running, mayExec, workload),
     stopAction(workload),
-    deleteAction(workload, () => void navigate({ to: listPath(!!workload.spec.database) })),
+    deleteAction(workload, () => void navigate({ to: isJob ? "/jobs" : listPath(!!workload.spec.database) })),
   ];
   return { primary, actions: actions.filter((action) => action !== primary) };
 }

@@ -1,8 +1,10 @@
 /** The lifecycle actions of a workload, shared by page headers and row menus. */
 import { address, workloadPath } from "../../api/client";
+import { useDenied } from "../../api/me";
 import type { Key, Workload } from "../../api/types";
 import type { Action } from "../../ui/action";
-import { ConfirmName, Field, Input } from "../../ui/form";
+import { Checkbox, ConfirmName, Field, Input } from "../../ui/form";
+import { settingsPath } from "../configure/settings";
 import { isProduction, workloadLink } from "./links";
 
 type Target = Key & Pick<Workload, "phase" | "copies_wanted" | "autoscaling"> & { spec: Pick<Workload["spec"], "kind" | "database"> };
@@ -11,6 +13,12 @@ export const lifecycleRequest = (workload: Key, command: "restart" | "stop") => 
 
 export function editAction({ project, environment, workload }: Key): Action {
   return { label: "Edit configuration", icon: "edit", needs: ["deploy", { project, environment }], link: { to: "/deploy", search: { project, environment, workload } } };
+}
+
+/** Saving the count is a deploy, which a role that may only scale cannot make. */
+function KeepCountField({ workload }: { workload: Key }) {
+  const denied = useDenied(["deploy", workload]);
+  return <Checkbox key={String(denied)} name="keep" label="Save the count in the service's settings" hint={denied || "Otherwise a deploy that sets a count will replace it."} defaultChecked={!denied} disabled={!!denied} />;
 }
 
 /** Sets the replica count. The API refuses a fixed count for an autoscaled service, so its action opens the settings. */
@@ -25,12 +33,16 @@ export function scaleAction(workload: Target, label = "Scale"): Action {
     hidden: workload.spec.kind !== "service" || !!workload.spec.database || workload.phase === "stopped",
     needs: ["scale", workload],
     dialog: (
-      <Field label="Replicas" hint={`Currently ${workload.copies_wanted}.`}>
-        <Input name="replicas" type="number" min={0} max={10_000} defaultValue={workload.copies_wanted} required />
-      </Field>
+      <>
+        <Field label="Replicas" hint={`Currently ${workload.copies_wanted}.`}>
+          <Input name="replicas" type="number" min={0} max={10_000} defaultValue={workload.copies_wanted} required />
+        </Field>
+        <KeepCountField workload={workload} />
+      </>
     ),
     request: (form) => {
       const copies = Number(form.get("replicas"));
+      if (form.has("keep")) return { path: settingsPath(workload), body: { set: { replicas: copies } }, cli: `optimus set ${name} replicas=${copies}` };
       return { path: `${workloadPath(workload)}:scale`, body: { copies }, cli: `optimus scale ${name} ${copies}` };
     },
     success: `Scaling ${name}.`,

@@ -87,6 +87,8 @@ function ActionRun({ run }: { run: Run }) {
   const [commands, setCommands] = useState<ActionRequest[]>();
   const [blocked, setBlocked] = useState<string>();
   const sent = useRef(false);
+  const isEdited = useRef(false);
+  const [asksToDiscard, setAsksToDiscard] = useState(false);
   useEffect(() => {
     if (action.dialog || sent.current) return;
     sent.current = true;
@@ -110,7 +112,25 @@ function ActionRun({ run }: { run: Run }) {
       </Dialog>
     );
   }
-  const footer = (
+  // The name that confirms a removal is not worth keeping.
+  const mayClose = () => {
+    const asks = isEdited.current && !action.danger && !asksToDiscard;
+    setAsksToDiscard(asks);
+    return !asks;
+  };
+  const footer = asksToDiscard ? (
+    <>
+      <p role="alert" className="min-w-0 flex-1 self-center text-sm">
+        Your changes will be lost.
+      </p>
+      <Button key="keep" autoFocus onClick={() => setAsksToDiscard(false)}>
+        Keep editing
+      </Button>
+      <Button key="discard" variant="danger" onClick={close}>
+        Discard changes
+      </Button>
+    </>
+  ) : (
     <>
       {/* A touch screen has no tooltips, and the cause can be scrolled out of view. */}
       {blocked && <p className="line-clamp-2 min-w-0 flex-1 self-center text-xs leading-4 text-soft">{blocked}</p>}
@@ -123,12 +143,16 @@ function ActionRun({ run }: { run: Run }) {
     </>
   );
   return (
-    <Dialog title={title} size={action.size} onClose={close} footer={footer}>
+    <Dialog title={title} size={action.size} onClose={close} mayClose={mayClose} footer={footer}>
       <form
         ref={form}
         id={formId}
         className="space-y-4"
-        onChange={refreshCommands}
+        onChange={() => {
+          isEdited.current = true;
+          setAsksToDiscard(false);
+          refreshCommands();
+        }}
         onClickCapture={refreshCommands}
         onSubmit={(event) => {
           event.preventDefault();

@@ -1,6 +1,5 @@
-import { useNavigate, useParams } from "@tanstack/react-router";
-import { address, workloadPath } from "../../api/client";
-import type { Job, JobRun, Workload } from "../../api/types";
+import { workloadPath } from "../../api/client";
+import type { Job, JobRun, Key } from "../../api/types";
 import { short, took } from "../../lib/format";
 import type { Action } from "../../ui/action";
 import { StatusBadge } from "../../ui/badge";
@@ -9,17 +8,13 @@ import { Card, Stat, StatGrid } from "../../ui/card";
 import { Message } from "../../ui/code";
 import type { Column } from "../../ui/columns";
 import { EmptyState } from "../../ui/empty-state";
-import { PageHeader } from "../../ui/page-header";
 import { useGet } from "../../ui/query";
 import { Time, useNow } from "../../ui/time";
 import { List } from "../../ui/virtual-list";
 import { cronLabel } from "../backups/cron-label";
 import { capitalize } from "../events/events";
-import { WorkloadProblems } from "../problems/parts";
-import { deleteAction, editAction, stopAction } from "../workloads/actions";
 import { workloadLink } from "../workloads/links";
-import { cancelRunAction, runNowAction } from "./actions";
-import { JobStatus } from "./job-status";
+import { cancelRunAction } from "./actions";
 
 const TRIGGERS = { schedule: "Schedule", deploy: "Deployment", request: "Manual" };
 
@@ -67,43 +62,25 @@ function JobSummary({ job: { schedule, next_at: next, last_run: run, active, wai
   );
 }
 
-export function JobPage() {
-  const key = useParams({ from: "/shell/jobs/$project/$environment/$workload" });
-  const navigate = useNavigate();
-  const path = workloadPath(key);
+/** The schedule and the runs of a job. */
+export function JobRuns({ workload }: { workload: Key }) {
+  const path = workloadPath(workload);
   const job = useGet<Job>(`${path}/job`);
-  const workload = useGet<Workload>(path).data;
-  const logs: Action = { label: "View logs", icon: "logs", needs: ["logs", key], link: workloadLink(key, { tab: "logs" }) };
-  const diagnose: Action = { label: "Diagnose", icon: "info", link: workloadLink(key, { tab: "diagnosis" }) };
-  const configuration: Action = { label: "View configuration", icon: "settings", link: workloadLink(key, { tab: "config" }) };
+  const logsAction = (run: JobRun): Action => ({ label: "View logs", icon: "logs", needs: ["logs", workload], link: workloadLink(workload, { tab: "logs", replica: run.copies.at(-1) }) });
+  if (job.isError && !job.data) return <ErrorBanner error={job.error} onRetry={() => void job.refetch()} />;
   return (
     <>
-      <PageHeader
-        title={key.workload}
-        breadcrumb={[{ label: "Jobs", link: { to: "/jobs" } }, { label: `${key.project}/${key.environment}` }]}
-        status={job.data && <JobStatus job={job.data} />}
-        primary={job.data && runNowAction(job.data)}
-        actions={workload ? [logs, diagnose, configuration, editAction(key), stopAction(workload), deleteAction(key, () => void navigate({ to: "/jobs" }))] : []}
-        cli={`optimus runs ${address(key)}`}
-      />
-      {job.isError && !job.data ? (
-        <ErrorBanner error={job.error} onRetry={() => void job.refetch()} />
-      ) : (
-        <div className="space-y-4">
-          <WorkloadProblems workload={key} />
-          {job.data && <JobSummary job={job.data} />}
-          <Card title="Runs" flush>
-            <List<JobRun>
-              label="Runs"
-              path={`${path}/runs`}
-              rowKey={({ id }) => id}
-              columns={COLUMNS}
-              rowMenu={{ name: ({ number }) => `run ${number}`, actions: (run) => [{ ...logs, link: workloadLink(key, { tab: "logs", replica: run.copies.at(-1) }) }, cancelRunAction(run)] }}
-              empty={<EmptyState icon="jobs" title="No runs yet">{job.data?.next_at ? `The first run is scheduled for ${short(job.data.next_at)}.` : "Select Run now to start the first run."}</EmptyState>}
-            />
-          </Card>
-        </div>
-      )}
+      {job.data && <JobSummary job={job.data} />}
+      <Card title="Runs" flush>
+        <List<JobRun>
+          label="Runs"
+          path={`${path}/runs`}
+          rowKey={({ id }) => id}
+          columns={COLUMNS}
+          rowMenu={{ name: ({ number }) => `run ${number}`, actions: (run) => [logsAction(run), cancelRunAction(run)] }}
+          empty={<EmptyState icon="jobs" title="No runs yet">{job.data?.next_at ? `The first run is scheduled for ${short(job.data.next_at)}.` : "Select Run now to start the first run."}</EmptyState>}
+        />
+      </Card>
     </>
   );
 }
