@@ -39,6 +39,9 @@ pub struct Stack {
     /// The workloads with data that no backup policy covers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without_backups: Vec<Name>,
+    /// Whether the project's connected repository deploys here, so that a push would recreate a removed stack.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deployed_by_push: bool,
 }
 
 impl Stack {

@@ -225,6 +225,10 @@ features! {
     RestoreBeforeTransaction = 9;
     /// Environments remember their Compose files, images are checked for updates, and a Compose service with data may start slowly.
     StackUpdates = 9;
+    /// Git hosts have stored tokens, previews have comments and inherit services, and workloads can follow another.
+    ConsoleProjects = 9;
+    /// A site that is removed and deployed again keeps its login and its list of allowed addresses.
+    KeptProtection = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -480,6 +480,11 @@ pub enum Command {
         environment: super::EnvironmentKey,
         change: super::StackChange,
     },
+    /// Changes the stored token of a git host, or a grant of it.
+    GitHost {
+        name: Name,
+        change: super::GitHostChange,
+    },
 }
 
 impl Command {

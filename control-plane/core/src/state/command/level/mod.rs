@@ -126,6 +126,7 @@ impl Gated for Command {
             Self::AttachRepository { .. } => Feature::AttachedBackups,
             Self::Bucket(_) => Feature::ClusterBucket,
             Self::RecordStack { .. } => Feature::StackUpdates,
+            Self::GitHost { .. } => Feature::ConsoleProjects,
             Self::Deploy { items } => newest(Feature::Base, items.iter().map(Gated::feature)),
             Self::DeployIf { items, .. } => {
                 newest(Feature::Orchestration, items.iter().map(Gated::feature))
