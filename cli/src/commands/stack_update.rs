@@ -170,12 +170,12 @@ async fn protect(
         // A plain deploy has never needed the permission to back up.
         Err(failure) if failure.exit == Exit::Denied && !update.is_requested => warn(&terminal, "the data is not backed up first, because that needs the `backup` permission"),
         Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),
-Err(failure) => {
-let mut failure = failure.context(format!("{name} was not updated, because its backup did not succeed"));
-failure.hint.get_or_insert_with(|| "repair the backup, or pass --no-backup to update without one".to_owned());
-return Err(failure);
-}
-Ok(()) => terminal.note(&format!(
+        Err(failure) => {
+            let mut failure = failure.context(format!("{name} was not updated, because its backup did not succeed"));
+            failure.hint.get_or_insert_with(|| "repair the backup, or pass --no-backup to update without one".to_owned());
+            return Err(failure);
+        }
+        Ok(()) => terminal.note(&format!(
             "backed up {name}; to undo the update, run `optimus rollback WORKLOAD` for each newer image, and then `optimus stack restore {name} --at {}`",
             now()
         )),

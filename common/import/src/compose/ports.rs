@@ -466,10 +466,10 @@ fn route(project: &mut Project<'_>, service: &mut Service<'_>, ports: &[(String,
         service.set("domain", service.routing.domains.clone());
         for (domain, wanted) in std::mem::take(&mut service.routing.other_ports) {
             match ports.iter().find(|(_, port)| *port == wanted) {
-_ if !service.routing.domains.contains(&domain) => {}
-Some((name, _)) => field_mut(&mut service.fields, "ingress.ports")[&domain] = json!(name),
-None => project.refuse(&service.node.get("labels"), format!("{domain} leads to port {wanted}, which the ingress cannot reach; list it in `ports`")),
-}
+                _ if !service.routing.domains.contains(&domain) => {}
+                Some((name, _)) => field_mut(&mut service.fields, "ingress.ports")[&domain] = json!(name),
+                None => project.refuse(&service.node.get("labels"), format!("{domain} leads to port {wanted}, which the ingress cannot reach; list it in `ports`")),
+            }
         }
         service.set("ingress.default_url", false);
         service.set_some(

@@ -177,10 +177,13 @@ fn route(workload: &mut Workload<'_, '_>, service: &Node<'_>, port: Option<&Port
     let mut routing = routing::convert(&labels, &[]);
     for domain in std::mem::take(&mut routing.domains) {
         match &routing.guard {
-Some(guard) if routing.is_closed(&domain) => workload.warn(&tags, format!("{domain} is not routed, because `{}` may protect it; set `domain`, with `ingress.auth` or `ingress.basic_auth`", guard.label)),
-_ if routing.other_ports.contains_key(&domain) => workload.warn(&tags, format!("{domain} is not routed, because it leads to another port; set `domain` and `ingress.ports`")),
-_ => routing.domains.push(domain),
-}
+            Some(guard) if routing.is_closed(&domain) => workload.warn(
+                &tags,
+                format!("{domain} is not routed, because `{}` may protect it; set `domain`, with `ingress.auth` or `ingress.basic_auth`", guard.label),
+            ),
+            _ if routing.other_ports.contains_key(&domain) => workload.warn(&tags, format!("{domain} is not routed, because it leads to another port; set `domain` and `ingress.ports`")),
+            _ => routing.domains.push(domain),
+        }
     }
     routing
         .lost
@@ -224,8 +227,7 @@ _ => routing.domains.push(domain),
                 workload.set("ingress", ingress);
                 workload.push("domain", domain);
             }
-            None => workload
-                .warn(&tags, format!("{domain} is skipped, because all domains of a workload need the same port and prefix handling")),
+            None => workload.warn(&tags, format!("{domain} is skipped, because all domains of a workload need the same port and prefix handling")),
         }
     }
 }

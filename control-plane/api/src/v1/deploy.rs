@@ -627,10 +627,10 @@ fn check_site_passwords(ctx: &Ctx, state: &State, project: &ProjectSpec) -> Resu
             .then_some(name)
     });
     unusable.map_or(Ok(()), |name| {
-let detail = format!("secret {name} has no plain USER:PASSWORD line, so `ingress.basic_auth` would admit nobody; htpasswd hashes are not supported");
-let hint = format!("store the password itself: `optimus secret set {name} --project {} --env {}`", project.project, project.environment);
-Err(ApiError::conflict(detail).hint(hint))
-})
+        let detail = format!("secret {name} has no plain USER:PASSWORD line, so `ingress.basic_auth` would admit nobody; htpasswd hashes are not supported");
+        let hint = format!("store the password itself: `optimus secret set {name} --project {} --env {}`", project.project, project.environment);
+        Err(ApiError::conflict(detail).hint(hint))
+    })
 }
 
 fn reject_missing(

@@ -133,16 +133,10 @@ pub(super) fn cannot_execute(_: &Case<'_>, replica: &Replica<'_>) -> Option<Proo
             "the command does not exist",
             "correct `run` and `dir`, or install the command on the node or in the image",
         ),
-        Reason::NotExecutable { .. } => proof(
-            High,
-            "the command is not executable",
-            "run `chmod +x` on the file and deploy again, or name its interpreter in `run`",
-        )
-        .subcause("cannot_execute"),
+        Reason::NotExecutable { .. } => proof(High, "the command is not executable", "run `chmod +x` on the file and deploy again, or name its interpreter in `run`").subcause("cannot_execute"),
         Reason::StartFailed { step, error } if step.starts_with(EXECUTE_STEP) => {
             let (problem, fix) = error.rsplit_once("; ")?;
-            proof(High, &format!("the command exists, but {problem}"), fix)
-                .subcause("cannot_execute")
+            proof(High, &format!("the command exists, but {problem}"), fix).subcause("cannot_execute")
         }
         Reason::StartFailed { step, error } if step == "provide the toolchain" => proof(
             High,
@@ -152,10 +146,14 @@ pub(super) fn cannot_execute(_: &Case<'_>, replica: &Replica<'_>) -> Option<Proo
         .subcause("missing_toolchain")
         .quote([error.as_str()]),
         Reason::StartFailed { error, .. } if error.contains(MISSING_BIND_SOURCE) => {
-let path = error.split_once(MISSING_BIND_SOURCE)?.1.trim();
-proof(High, &format!("the mounted path {path} does not exist on the node"), &format!("run `mkdir -p {path}` on the node, or mount a named volume"))
-}
-Reason::StartFailed { step, error } if step == "open a volume" => {
+            let path = error.split_once(MISSING_BIND_SOURCE)?.1.trim();
+            proof(
+                High,
+                &format!("the mounted path {path} does not exist on the node"),
+                &format!("run `mkdir -p {path}` on the node, or mount a named volume"),
+            )
+        }
+        Reason::StartFailed { step, error } if step == "open a volume" => {
             let (problem, fix) = error.rsplit_once("; ")?;
             proof(High, problem, fix)
         }
