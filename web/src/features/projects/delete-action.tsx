@@ -1,6 +1,7 @@
 /** Deletes a project step by step, with the requests that also delete its parts. An interrupted deletion can be repeated. */
 import { useQuery } from "@tanstack/react-query";
 import { Link } from "@tanstack/react-router";
+import { useRef } from "react";
 import { get, send } from "../../api/client";
 import type { Environment, Page, Secret, Volume } from "../../api/types";
 import { is } from "../../lib/filter";
@@ -104,10 +105,11 @@ function Outcome({ project, parts }: { project: string; parts: Parts }) {
   );
 }
 
-export function deleteProjectAction(project: string): Action {
-  let listed: Parts | undefined;
+export function useDeleteProjectAction(project: string): Action {
+  // The action is created again by each render, also after its fields are gone.
+  const listed = useRef<Parts>(undefined);
   const onListed = (parts: Parts) => {
-    listed = parts;
+    listed.current = parts;
   };
   return {
     label: "Delete project",
@@ -116,7 +118,7 @@ export function deleteProjectAction(project: string): Action {
     danger: true,
     needsAll: ["deploy", "remove", "volumes", "secrets", "environments:admin"].map((permission) => [permission, { project }]),
     dialog: <Fields project={project} onListed={onListed} />,
-    request: () => listed?.repositories.map(() => disconnectRequest(project)) ?? [],
-    result: () => listed && <Outcome project={project} parts={listed} />,
+    request: () => listed.current?.repositories.map(() => disconnectRequest(project)) ?? [],
+    result: () => listed.current && <Outcome project={project} parts={listed.current} />,
   };
 }

@@ -17,7 +17,7 @@ import { runLink } from "../pipelines/runs";
 import { PREVIEW, sharedVariablesAction } from "../pipelines/variables-action";
 import { secretPath } from "../secrets/actions";
 import { useSecretList } from "../secrets/write-guard";
-import { deleteProjectAction } from "./delete-action";
+import { useDeleteProjectAction } from "./delete-action";
 import { projectLink } from "./projects";
 
 /** The environments that pipelines create and remove. */
@@ -65,6 +65,7 @@ export function ProjectSettingsPage() {
   const repositories = useGet<Page<Repository>>("/v1/repositories", { project });
   const environments = useGet<Page<Environment>>("/v1/envs", { page_size: 200, filter: is("project", project) });
   const repository = repositories.data?.items[0];
+  const deleteAction = useDeleteProjectAction(project);
   const managesAccess = useMay(["access", { project }]);
   return (
     <>
@@ -94,7 +95,7 @@ export function ProjectSettingsPage() {
           </Loaded>
         </Card>
         {managesAccess && <Bindings project={project} />}
-        <Card title="Deletion" actions={<ActionButton action={deleteProjectAction(project)} />}>
+        <Card title="Deletion" actions={<ActionButton action={deleteAction} />}>
           <p className="text-sm text-soft">Deleting the project removes its workloads, volumes and secrets. Backups are kept.</p>
         </Card>
       </div>
