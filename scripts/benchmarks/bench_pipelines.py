@@ -46,8 +46,7 @@ def wait_for(what: str, condition: Callable[[], T | None]) -> T:
 
 
 def installed_gitea() -> Path:
-    cache = os.environ.get("OPTIMUS_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "optimus")
-    return Path(cache, "conda/gitea/bin/gitea")
+    return Path("/opt/optimus-test/gitea/installs/gitea/bin/gitea")
 
 
 @contextlib.contextmanager
@@ -150,7 +149,7 @@ def main(argv: list[str], build: Callable[[], None]) -> None:
         parser.error("--runs must be at least 1")
     if os.geteuid() != 0:
         raise SystemExit("bench: needs root, because the agent runs builds as other users")
-    subprocess.run([os.path.join(ROOT, "scripts/setup"), "pipelines"], check=True, stdout=sys.stderr)
+    subprocess.run([os.path.join(ROOT, "scripts/setup"), "test"], check=True, stdout=sys.stderr)
     build()
     columns = zip(*measure(args.runs), strict=True)
     if not args.json:

@@ -174,7 +174,7 @@ TOML
 
 sql() { host "optimus db shell db --admin -- -qAtc \"$1\""; }
 
-has_users() { curl --silent --show-error --insecure --location --max-time 10 --connect-to "::$ADDRESS:" shop.example.com | grep "\"users\": $1,"; }
+has_users() { curl --silent --show-error --insecure --location --max-time 10 --connect-to "::$ADDRESS:" shop.example.com | grep "\"users\": $1}"; }
 
 # Adds a row, and waits until the bucket has it.
 add_user() {

@@ -1350,7 +1350,7 @@ fn pair_commands() -> impl Iterator<Item = (&'static str, Command)> {
         })
 }
 
-fn stack_commands() -> [(&'static str, Command); 18] {
+fn stack_commands() -> [(&'static str, Command); 21] {
     use optimus_core::state::{TemplateCatalog, TemplateSourceChange as Change};
     let source = |change| Command::TemplateSource {
         name: key().project,

@@ -1,9 +1,9 @@
 // A project's whole life with a real Gitea, without the CLI and without a project file.
 import assert from "node:assert/strict";
 import { chmodSync } from "node:fs";
-import { hasGitea, startGitea } from "../gitea.mjs";
+import { startGitea } from "../gitea.mjs";
 import { choose, until } from "../harness.mjs";
-import { inspect } from "./configure.mjs";
+import { inspect, save } from "./configure.mjs";
 
 const REPOSITORY = "/repos/owner/store";
 
@@ -28,7 +28,6 @@ http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_fo
 const worker = (version) => `import time\nprint("worker ${version}", flush=True)\ntime.sleep(3600)\n`;
 
 export async function projectWithoutFile(world, page) {
-  if (!hasGitea) return console.log("    skipped: Gitea is missing; run `scripts/setup pipelines`");
   const gitea = await startGitea();
   const dialog = page.getByRole("dialog");
   const button = (name, within = page) => within.getByRole("button", { name, exact: true });
@@ -85,6 +84,7 @@ export async function projectWithoutFile(world, page) {
     const [node] = JSON.parse(await api("nodes")).items;
     await field("Version").fill(/^\d+/.exec(node.attributes["toolchain.postgres"] ?? "")?.[0] ?? assert.fail("PostgreSQL is not installed"));
     await field("Service to connect (optional)").selectOption("store");
+    await inspect(page, "new-database");
     await button("Create database").click();
     await page.getByText("The change is in effect.").waitFor();
     const production = (await read(url, "one postgres")).split(" ")[1];
@@ -110,6 +110,29 @@ export async function projectWithoutFile(world, page) {
     await button("Edit start command").waitFor();
     assert.equal(await page.getByText("Overridden").count(), 0);
     await inspect(page, "settings-without-file");
+    await button("Edit start command").click();
+    await field("Start command", dialog).fill("exec python3 app.py");
+    await save(page, { name: "start-command" });
+    // The test has no resolver, so the check's answer is given.
+    await page.route("**/dns-check?*", (route) => route.fulfill({ json: { host: "store.example.test", status: "missing", addresses: [] } }));
+    await button("Add domain").click();
+    await dialog.getByRole("textbox").first().fill("store.example.test");
+    await dialog.getByText("has no DNS record").waitFor();
+    await inspect(page, "dns-check");
+    await go("/services/store/prod/store?tab=logs&view=requests");
+    await page.getByRole("columnheader", { name: /4xx/ }).waitFor();
+    await inspect(page, "requests");
+    await go("/projects/store/settings");
+    await choose(page, "More actions for previews", "Copy secret from prod");
+    await inspect(page, "copy-secret");
+    await page.keyboard.press("Escape");
+    await button("Edit preview variables").click();
+    await field("Name", dialog).waitFor();
+    await inspect(page, "preview-variables");
+    await go("/environments?project=store");
+    await choose(page, "Actions for store/prod", "Remove stack");
+    await dialog.getByLabel("Disconnect the repository").waitFor();
+    await inspect(page, "remove-connected-stack");
 
     step("follows the comment to a preview");
     await commit({ "app.py": app("two") }, "Try a new page", "page");

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use optimus_tests::harness::{CliOutput, free_tcp_port, send_signal, wait_for};
@@ -30,17 +30,12 @@ pub struct Gitea {
     pub owner: User,
 }
 
-/// Returns the executable that `scripts/setup pipelines` installs.
+/// Returns the executable that `scripts/setup test` installs.
 pub(crate) fn installed_gitea() -> PathBuf {
-    let dir = |variable, below| std::env::var_os(variable).map(|dir| Path::new(&dir).join(below));
-    let cache = dir("OPTIMUS_CACHE", "")
-        .or_else(|| dir("XDG_CACHE_HOME", "optimus"))
-        .or_else(|| dir("HOME", ".cache/optimus"))
-        .unwrap();
-    let gitea = cache.join("conda/gitea/bin/gitea");
+    let gitea = PathBuf::from("/opt/optimus-test/gitea/installs/gitea/bin/gitea");
     assert!(
         gitea.exists(),
-        "Gitea is missing; run `scripts/setup pipelines`"
+        "Gitea is missing; run `scripts/setup test`"
     );
     gitea
 }

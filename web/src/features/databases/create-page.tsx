@@ -98,12 +98,17 @@ export function CreateDatabasePage() {
           </Select>
         </Field>
         <Field label="Version" hint="The major version. It cannot be changed later.">
-          <Input name="version" required value={version} onChange={(event) => setTypedVersions({ ...typedVersions, [engine]: event.target.value })} />
+          <Input name="version" list="versions" required value={version} onChange={(event) => setTypedVersions({ ...typedVersions, [engine]: event.target.value })} />
         </Field>
         <Field label="Memory (optional)" hint="Request..limit, or one size for both.">
           <Input name="memory" placeholder={defaults.memory} />
         </Field>
       </FieldRow>
+      <datalist id="versions">
+        {[...new Set([offer?.version ?? defaults.version, ...defaults.versions])].map((known) => (
+          <option key={known} value={known} />
+        ))}
+      </datalist>
       {offer?.unmet_need && (
         <Banner tone="warn" title={<Text>{offer.unmet_need.message}</Text>}>
           <Text>{offer.unmet_need.hint}</Text>

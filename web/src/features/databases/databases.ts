@@ -7,11 +7,11 @@ import { variablesChange } from "../configure/variables";
 export type Engine = Database["engine"];
 
 /** Each engine's name, and its default version, memory and variable. */
-export const ENGINES: Record<Engine, { title: string; version: string; memory: string; variable: string }> = {
-  postgres: { title: "PostgreSQL", version: "17", memory: "256M..1G", variable: "DATABASE_URL" },
-  mariadb: { title: "MariaDB", version: "11.8", memory: "256M..1G", variable: "DATABASE_URL" },
-  valkey: { title: "Valkey", version: "9", memory: "64M..512M", variable: "REDIS_URL" },
-  redis: { title: "Redis", version: "8", memory: "64M..512M", variable: "REDIS_URL" },
+export const ENGINES: Record<Engine, { title: string; version: string; versions: string[]; memory: string; variable: string }> = {
+  postgres: { title: "PostgreSQL", version: "17", versions: ["18", "17", "16", "15", "14"], memory: "256M..1G", variable: "DATABASE_URL" },
+  mariadb: { title: "MariaDB", version: "11.8", versions: ["11.8", "11.4", "10.11"], memory: "256M..1G", variable: "DATABASE_URL" },
+  valkey: { title: "Valkey", version: "9", versions: ["9", "8"], memory: "64M..512M", variable: "REDIS_URL" },
+  redis: { title: "Redis", version: "8", versions: ["8", "7"], memory: "64M..512M", variable: "REDIS_URL" },
 };
 
 export const engineLabel = ({ engine, version, running_version }: Pick<Database, "engine" | "version" | "running_version">) =>

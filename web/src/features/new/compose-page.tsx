@@ -14,6 +14,7 @@ import { Checkbox, Disclosure, Field, Input, PATTERNS, Textarea } from "../../ui
 import { FileInput } from "../../ui/text-file-field";
 import { useDebounced } from "../../ui/use-debounced";
 import { AllLosses } from "../deployments/report";
+import { ScopeInput } from "../environments/name-input";
 import { secretPath } from "../secrets/actions";
 import { COMPOSE_FILE, type Files, readFiles, withFiles } from "./compose-files";
 import { NAME_INPUT, type Send, SourceForm } from "./source-form";
@@ -86,10 +87,10 @@ function ComposeForm({ template, ...scope }: { template?: string; project?: stri
       {!template && <FileFields files={files} onChange={setFiles} />}
       <div className={GRID}>
         <Field label="Project">
-          <Input {...NAME_INPUT} value={project} onChange={(event) => setProject(event.target.value)} />
+          <ScopeInput {...NAME_INPUT} value={project} onChange={(event) => setProject(event.target.value)} />
         </Field>
         <Field label="Environment">
-          <Input {...NAME_INPUT} value={environment} onChange={(event) => setEnvironment(event.target.value)} />
+          <ScopeInput within={project} {...NAME_INPUT} value={environment} onChange={(event) => setEnvironment(event.target.value)} />
         </Field>
       </div>
       {hasInput && <VariableFields variables={variables} answers={answers} onChange={setAnswers} />}
