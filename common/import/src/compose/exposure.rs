@@ -131,6 +131,10 @@ fn close_guarded(
         } else {
             remove_domains(service, &domains, &closed);
             service.set_some("ingress.default_url", closes_default_url.then_some(false));
+            if kept.is_empty() && !service.fields.contains_key("domain") {
+                // Otherwise a domain that is added later would be public.
+                service.set("ingress.auth", "login");
+            }
             "stays closed"
         };
         let why = format!(

@@ -65,6 +65,10 @@ fn labels_that_are_not_known_to_be_harmless_close_the_route() {
             );
             assert_eq!(domains(&converted), "", "{labels}");
             assert!(
+                converted.workload("web").network.ingress.is_private(),
+                "{labels}"
+            );
+            assert!(
                 converted
                     .imported
                     .lost
