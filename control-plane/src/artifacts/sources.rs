@@ -28,6 +28,8 @@ const MAX_CONCURRENT: usize = 1;
 pub struct EnvironmentContents {
     /// The names of its secrets.
     pub secrets: BTreeSet<String>,
+    /// Its shared variables, which the references in a Compose file resolve to.
+    pub variables: BTreeMap<String, String>,
     pub storage: StackStorage,
     /// The workloads of its project, whose names detected processes keep.
     pub workloads: BTreeMap<WorkloadKey, Arc<WorkloadSpec>>,

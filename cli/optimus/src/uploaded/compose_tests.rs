@@ -165,3 +165,30 @@ fn symlinks_of_a_bundle_are_not_followed() {
         "x"
     );
 }
+
+#[test]
+fn shared_variables_resolve_the_references_of_an_uploaded_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = format!("{WEB}    environment: ['MODE=${{MODE:-default}}']\n");
+    std::fs::write(dir.path().join("compose.yaml"), text).unwrap();
+    let mut bundle = tempfile::tempfile().unwrap();
+    let packed = pack(dir.path(), &mut bundle, &PackOptions::source()).unwrap();
+    bundle.rewind().unwrap();
+    let request = ReadFileRequest {
+        source: String::new(),
+        project: Name::new("shop").unwrap(),
+        environment: Name::new("dev").unwrap(),
+        files: Some(packed.digest),
+        volumes_of: None,
+    };
+    let existing = EnvironmentContents {
+        variables: [("MODE".into(), "live".into())].into(),
+        ..EnvironmentContents::default()
+    };
+    let analysis = UploadedSourceReader.read(bundle, &request, true, &existing);
+    let spec = analysis.unwrap().response.request.spec;
+    assert_eq!(
+        spec.workloads[&Name::new("web").unwrap()].env["MODE"],
+        "live"
+    );
+}

@@ -200,7 +200,7 @@ impl SourceAnalyzer for UploadedSourceReader {
             (Err(_), Some(_)) => {
                 let compose =
                     ComposeUpload::new(&request.project, &files, existing).map_err(invalid)?;
-                let mut converted = compose.convert(&BTreeMap::new()).map_err(invalid)?;
+                let mut converted = compose.convert(&existing.variables).map_err(invalid)?;
                 let warning = converted.development_sign.take().map(|sign| {
                     format!(
                         "{} looks meant for development: {sign}; to deploy the application instead, add an optimus.toml",

@@ -162,6 +162,9 @@ async fn prepare<'c>(
         .secrets_in(&key)
         .map(|(name, _)| name.clone())
         .collect();
+    let variables = (state.environments.get(&key))
+        .map(|row| row.rules.initial_variables.clone())
+        .unwrap_or_default();
     let storage = optimus_insight::view::stack(&state, &key)
         .map(|stack| stack.storage())
         .unwrap_or_default();
@@ -180,6 +183,7 @@ async fn prepare<'c>(
         sources,
         EnvironmentContents {
             secrets,
+            variables,
             storage,
             workloads,
         },
