@@ -49,12 +49,17 @@ async function updateAndReturn(world) {
   const notices = () => JSON.parse(run(world, "api", "/v1/problems")).notices.map(({ code }) => code);
   await until("the engine", () => run(world, "nodes", "--json").includes("driver.container"));
   mkdirSync(join(dir, "shop"));
-  writeFileSync(join(dir, "shop/compose.yaml"), COMPOSE);
+  writeFileSync(join(dir, "shop/compose.yaml"), COMPOSE.replace(/^x-optimus.*\n/, ""));
   run(world, "deploy", join(dir, "shop"));
   assert.ok(!notices().includes("image_outdated"));
 
   await publish("two");
   await until("the notice", () => notices().includes("image_outdated"));
+  // A policy that arrives with the new image could not protect the data from it.
+  writeFileSync(join(dir, "shop/compose.yaml"), COMPOSE);
+  const refused = world.cli("deploy", join(dir, "shop"), "--pull");
+  assert.equal(refused.status, 1, refused.stderr);
+  run(world, ...refused.stderr.match(/`optimus (set [^`]+)`/)[1].split(" "));
   assert.equal(read("/version"), "one");
   run(world, "exec", "shop/dev/web", "--", "sh", "-c", "echo order >> /data/starts");
   const { page } = await open(world);
@@ -74,6 +79,8 @@ async function updateAndReturn(world) {
   run(world, "stack", "restore", "shop/dev", "--yes");
   assert.equal(read("/version"), "one");
   await until("the data from before the update", () => read("/data/starts") === "one order\none");
+  run(world, "deploy", join(dir, "shop"));
+  assert.equal(read("/version"), "one", "only an update follows the tag that an update moved");
 }
 
 writeFileSync(join(dir, "registry.yml"), `version: 0.1\nstorage: {filesystem: {rootdirectory: ${dir}/registry}}\nhttp: {addr: "${registry}"}\n`);

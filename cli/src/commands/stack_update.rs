@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use optimus_api_types::v1::{
     BackupRunResponse, CreateBackupRequest, DeployRequest, DeployResponse, Stack,
 };
-use optimus_common::WorkloadKey;
 use optimus_common::spec::{PullPolicy, WorkloadSpec};
+use optimus_common::{Name, WorkloadKey};
 use optimus_import::ImportedSecret;
 use serde_json::json;
 
@@ -126,9 +126,30 @@ pub(super) async fn before_deploy(
         Some(pull),
     ))
     .await?;
-    match preview.updated_images.is_empty() {
-        true => Ok(()),
-        false => protect(session, &stack, &preview, update).await,
+    if preview.updated_images.is_empty() {
+        return Ok(());
+    }
+    if update.is_requested && !update.no_backup {
+        require_deployed_policies(&stack, request)?;
+    }
+    protect(session, &stack, &preview, update).await
+}
+
+/// Refuses a deploy that adds a backup policy, because its first backup would come after the new image has started.
+fn require_deployed_policies(stack: &Stack, request: &DeployRequest) -> Result<(), Failure> {
+    let name = format!("{}/{}", stack.project, stack.environment);
+    let gains_policy = |workload: &&Name| {
+        let spec = request.spec.workloads.get(*workload);
+        spec.is_some_and(|spec| spec.backup.is_some())
+    };
+    match stack.without_backups.iter().find(gains_policy) {
+        None => Ok(()),
+        Some(workload) => Err(Failure::new(Exit::Failed, format!(
+            "{name} was not updated, because the backup policy of {workload} is not deployed yet"
+        ))
+        .hint(format!(
+            "run `optimus set {name}/{workload} backup=daily` and repeat this command, or pass --no-backup"
+        ))),
     }
 }
 

@@ -44,6 +44,10 @@ pub struct ResolvedImage {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(ignore)]
     pub queries_registry: bool,
+    /// An update pulled the image. That moved the node's tag, which the deploys of other workloads must not follow.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(ignore)]
+    pub is_from_update: bool,
 }
 
 impl ResolvedImage {

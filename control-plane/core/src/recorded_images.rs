@@ -134,6 +134,14 @@ pub fn is_leftover(found: &ResolvedImage, recorded: &ResolvedImage) -> bool {
         && !found.is_same_as(recorded)
 }
 
+/// Returns whether only an update has moved a node's tag from `recorded` to `found`. A deploy that followed it would update
+/// production after staging, or repeat an update that was rolled back.
+pub fn is_moved_by_update(state: &State, found: &ResolvedImage, recorded: &ResolvedImage) -> bool {
+    let mut images = (state.releases.values()).filter_map(|release| release.spec.recorded_image());
+    !found.is_same_as(recorded)
+        && images.any(|image| image.is_from_update && image.is_same_as(found))
+}
+
 fn always_pulls(spec: &WorkloadSpec) -> bool {
     spec.container()
         .is_some_and(|container| container.pull == PullPolicy::Always)

@@ -42,6 +42,7 @@ pub fn describe(reference: &str, image: &ImageInspect) -> ResolvedImage {
         node: None,
         has_tag_moved: false,
         queries_registry: false,
+        is_from_update: false,
     }
 }
 

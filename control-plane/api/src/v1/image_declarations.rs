@@ -14,7 +14,7 @@ use optimus_common::spec::{
     Container, Driver, ImageDeclarations, Kind, ProjectSpec, PullPolicy, WorkloadSpec,
 };
 use optimus_core::image_declarations::inspecting_nodes;
-use optimus_core::recorded_images::is_leftover;
+use optimus_core::recorded_images::{is_leftover, is_moved_by_update};
 use optimus_core::stack_updates::follows_tag;
 use optimus_core::state::{Feature, State};
 use optimus_insight::diagnosis::pull_fix;
@@ -247,6 +247,7 @@ async fn inspect(
             .secrets
             .add_registry_login(state, key, &mut spec);
     }
+    let is_pulled_by_hand = spec.container()?.pull == PullPolicy::Never;
     let mut has_response = false;
     for node in nodes.into_iter().take(NODES_MAX) {
         if let Driver::Container(container) = &mut spec.driver {
@@ -266,9 +267,14 @@ async fn inspect(
             Ok(ImageInspection::Found(mut declared)) => {
                 if let Some(found) = &mut declared.resolved {
                     found.node = Some(node);
+                    found.is_from_update = must_pull && state.supports(Feature::StackUpdates);
                 }
                 let images = declared.resolved.as_deref().zip(spec.recorded_image());
-                if must_pull || !images.is_some_and(|(found, known)| is_leftover(found, known)) {
+                let is_ignored = images.is_some_and(|(found, known)| {
+                    is_leftover(found, known)
+                        || (!is_pulled_by_hand && is_moved_by_update(state, found, known))
+                });
+                if must_pull || !is_ignored {
                     let declared = with_current_ids(state, key, &spec, declared);
                     return Some(ImageInspection::Found(declared));
                 }
