@@ -234,9 +234,9 @@ export async function settingsForms(world, page) {
     await save(page, { button: "Reset override" });
     const { cpu, memory } = settings("web").values;
     assert.deepEqual([cpu, memory], [original.cpu, "192M"]);
-    await click("Reset all overrides");
+    await click("Reset all settings");
     await dialog.getByRole("list", { name: "Removals" }).getByText("forms.example.com").waitFor();
-    await save(page, { name: "reset-all", button: "Reset all overrides" });
+    await save(page, { name: "reset-all", button: "Reset all settings" });
     await page.getByText("No overrides").waitFor();
     assert.deepEqual(settings("web").values, { ...original, env: { VERSION: "2" } });
   });

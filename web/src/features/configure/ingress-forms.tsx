@@ -1,3 +1,4 @@
+import { Banner } from "../../ui/banner";
 import { Checkbox, Field, Input, Textarea } from "../../ui/form";
 import { TextFileField } from "../../ui/text-file-field";
 import { ChangePreview, type FormProps } from "./form";
@@ -6,7 +7,7 @@ import { domainRoute } from "./settings";
 import { useDraft } from "./use-settings";
 
 export function AccessForm({ edit }: FormProps) {
-  const { ingress = {} } = edit.base.values;
+  const { ingress = {}, port, ports, publish } = edit.base.values;
   const { draft, update, bind } = useDraft({ login: ingress.auth === "login", secret: ingress.basic_auth ?? "", exempt: ingress.auth_exempt?.join(", ") ?? "" });
   const wanted = { auth: draft.login ? "login" : undefined, basic_auth: draft.secret.trim() || undefined, auth_exempt: parseList(draft.exempt) };
   return (
@@ -18,6 +19,11 @@ export function AccessForm({ edit }: FormProps) {
       <Field label="Exempt paths" hint="Path prefixes that need no authentication, separated by commas.">
         <Input placeholder="/webhooks" {...bind("exempt")} className="font-mono" />
       </Field>
+      {(draft.login || wanted.basic_auth) && [port, ports, publish].some((value) => value !== undefined) && (
+        <Banner tone="warn" title="The host port stays open">
+          Whoever can reach a node's own address bypasses the login. Block the port in a firewall outside the node.
+        </Banner>
+      )}
       <ChangePreview edit={edit} change={ingressChange(ingress, wanted)} />
     </>
   );

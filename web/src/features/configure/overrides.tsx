@@ -18,7 +18,7 @@ export const resetAction = (workload: Key, field: string) =>
   confirmAction(workload, { label: "Reset override", icon: "rollback" }, `This will return ${field} to its value in the project file, or remove it if the file has none.`, { reset: [field] });
 
 const resetAllAction = (workload: Key) =>
-  confirmAction(workload, { label: "Reset all overrides", danger: true }, `This will return every setting of ${workload.workload} to its value in the project file.`, { reset_all: true });
+  confirmAction(workload, { label: "Reset all settings", danger: true }, `This will return every setting of ${workload.workload} to its value in the project file, or to its default.`, { reset_all: true });
 
 function Author({ override: { author, at } }: { override: Override }) {
   return (

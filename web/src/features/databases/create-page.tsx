@@ -97,7 +97,7 @@ export function CreateDatabasePage() {
             ))}
           </Select>
         </Field>
-        <Field label="Version" hint="The major version. It cannot be changed later.">
+        <Field label="Version" hint="The major version.">
           <Input name="version" list="versions" required value={version} onChange={(event) => setTypedVersions({ ...typedVersions, [engine]: event.target.value })} />
         </Field>
         <Field label="Memory (optional)" hint="Request..limit, or one size for both.">

@@ -79,7 +79,7 @@ function RemovalFields({ environment: { project, name } }: { environment: Enviro
                   onChange={(event) => setSecrets(event.target.checked)}
                 />
               )}
-              {stack.deployed_by_push && <Checkbox name="disconnect" defaultChecked label="Disconnect the repository" hint={`Otherwise the next push will deploy the stack again. Disconnecting stops all pipelines of ${project} and removes its previews.`} />}
+              {stack.deployed_by_push && <Checkbox name="disconnect" defaultChecked label="Disconnect the repository" hint={`Otherwise the next push will deploy the repository again, without the settings and services that were added here. Disconnecting stops all pipelines of ${project} and removes its previews.`} />}
               {volumes && hidden("volume", stack.volumes)}
               {secrets && !keepsData && hidden("secret", stack.secrets)}
             </div>

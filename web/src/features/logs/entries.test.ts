@@ -21,3 +21,9 @@ test("a JSON line leads with its message, and a progress bar shows its last stat
   expect(plain(headline(line('{"level":"info"}', { fields: { level: "info", id: "7", msg: "paid" } })))).toBe("paid id=7");
   expect(headline(line("10%\r90%\r"))).toBe("90%");
 });
+
+test("a chained Python exception is one entry that leads with the last exception", () => {
+  const trace = (exception: string) => ["Traceback (most recent call last):", '  File "app.py", line 3', exception];
+  const texts = [...trace("KeyError: 'cart'"), "", "The above exception was the direct cause of the following exception:", "", ...trace("ValueError: bad cart"), ...trace("OSError")];
+  expect(headlines(texts.map((text) => line(text)))).toEqual([["ValueError: bad cart", 8], ["OSError", 2]]);
+});

@@ -10,12 +10,13 @@ export interface Entry extends HistoryLine {
 /** The lines of a trace are written at once. */
 const TRACE_GAP_MS = 1_000;
 const PYTHON_START = /^Traceback \(most recent call last\):/;
+const PYTHON_CAUSE = /^(The above exception was the direct cause|During handling of the above exception)/;
 const FRAME = /^\s+(at |File "|from \S+:\d|\.\.\. \d+ (more|common)|\d+: |\/\S+\.go:\d)|^Caused by: /;
 
 function continues({ text: first, trace = [] }: Entry, text: string) {
   const last = trace.at(-1);
-  // Python ends a trace with the exception, which is its only line without indentation.
-  if (PYTHON_START.test(plain(first))) return !last || /^\s/.test(plain(last.text));
+  // Python ends a trace with the exception, which has no indentation. A chained one follows after a sentence between empty lines.
+  if (PYTHON_START.test(plain(first))) return !last || /^\s/.test(plain(last.text)) || PYTHON_START.test(plain(last.text)) || text === "" || PYTHON_CAUSE.test(text) || (PYTHON_START.test(text) && trace.slice(-2).some((line) => PYTHON_CAUSE.test(plain(line.text))));
   return FRAME.test(text) || (!!last && /^\s+\S|^}$/.test(text));
 }
 

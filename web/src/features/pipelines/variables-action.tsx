@@ -56,7 +56,7 @@ function Fields({ project, environment, missing, rules }: FormProps & { environm
   return (
     <>
       <input type="hidden" name="requests" value={JSON.stringify(requests)} />
-      <p>{environment === PREVIEW ? `The previews of ${project} will be built and started with these values. Pull requests from forks receive no secrets.` : `The services in ${project}/${environment} will be built and started with these values. Running services will be deployed again.`}</p>
+      <p>{environment === PREVIEW ? `The previews of ${project} will be built and started with these values. Pull requests from forks receive no secrets.` : `The services in ${project}/${environment} that are built from source will be deployed again with these values. A Compose file receives them at its next run, and a service from an image does not.`}</p>
       <VariableEditor rows={rows} onChange={setDrafts} buildVariables={[]} suggestions={stored} />
       <Warnings warnings={[...changed.flatMap((variable) => valueWarning(variable, variable.secret) ?? []), ...replaced]} />
       {guard.warning}
@@ -84,7 +84,7 @@ function VariablesForm(props: FormProps) {
 
 export const variableRequests = (form: FormData) => JSON.parse(formText(form, "requests") || "[]") as ActionRequest[];
 
-export const sharedVariablesAction = (project: string, environment?: string, missing?: string): Action<{ warnings?: string[] }> => ({
+export const sharedVariablesAction = (project: string, environment?: string, missing?: string): Action<{ workloads?: string[]; warnings?: string[] }> => ({
   label: environment === PREVIEW ? "Edit preview variables" : "Edit shared variables",
   title: `Edit the ${environment === PREVIEW ? "preview" : "shared"} variables of ${project}`,
   submitLabel: "Save variables",
@@ -93,10 +93,10 @@ export const sharedVariablesAction = (project: string, environment?: string, mis
   needs: ["deploy", { project, environment }],
   dialog: <VariablesForm project={project} environment={environment} missing={missing} />,
   request: variableRequests,
-  result: ({ warnings }) => (
+  result: ({ workloads = [], warnings }) => (
     <>
       <Banner tone="good" role="status" title="The variables are saved">
-        The next run will use them.
+        {workloads.length > 0 ? `Deploying ${workloads.join(", ")}.` : "The next run will use them."}
       </Banner>
       <Warnings warnings={warnings} />
     </>

@@ -14,6 +14,7 @@ import { isMissing, Loaded } from "../../ui/query";
 import { environmentPath } from "../environments/actions";
 import { finish } from "../environments/stack-actions";
 import { disconnectRequest } from "../pipelines/connect-request";
+import { isUserSecret } from "../secrets/write-guard";
 
 const ignoreMissing = (error: unknown) => (isMissing(error) ? undefined : Promise.reject(error));
 
@@ -34,7 +35,7 @@ async function partsOf(project: string, signal: AbortSignal) {
     listAll<Volume>("/v1/volumes", project, signal),
     listAll<Secret>("/v1/secrets", project, signal),
   ]);
-  return { repositories, environments, volumes, secrets };
+  return { repositories, environments, volumes, secrets: secrets.filter(isUserSecret) };
 }
 
 type Parts = Awaited<ReturnType<typeof partsOf>>;

@@ -16,7 +16,7 @@ import { RepositoryCard } from "../pipelines/repository-card";
 import { runLink } from "../pipelines/runs";
 import { PREVIEW, sharedVariablesAction } from "../pipelines/variables-action";
 import { secretPath } from "../secrets/actions";
-import { useSecretList } from "../secrets/write-guard";
+import { isUserSecret, useSecretList } from "../secrets/write-guard";
 import { useDeleteProjectAction } from "./delete-action";
 import { projectLink } from "./projects";
 
@@ -27,7 +27,7 @@ function SecretField(from: { project: string; environment: string }) {
   return (
     <Field label="Secret">
       <Select name="name" required>
-        {useSecretList(from).data?.items.map(({ name }) => (
+        {useSecretList(from).data?.items.filter(isUserSecret).map(({ name }) => (
           <option key={name}>{name}</option>
         ))}
       </Select>
@@ -54,7 +54,7 @@ const copySecretAction = (project: string, from: string): Action => ({
 });
 
 function VariablesRow({ project, environment, rules, menu }: { project: string; environment: string; rules?: Environment["rules"]; menu?: Action[] }) {
-  const secrets = useSecretList({ project, environment }).data?.items.map(({ name }) => `\`${name}\` (secret)`) ?? [];
+  const secrets = useSecretList({ project, environment }).data?.items.filter(isUserSecret).map(({ name }) => `\`${name}\` (secret)`) ?? [];
   const names = [...Object.keys(rules?.initial_variables ?? {}).map((name) => `\`${name}\``), ...secrets];
   return <Row title={environment === PREVIEW ? "Previews" : environment} lines={[names.join(", ") || "None"]} overrides={[]} action={sharedVariablesAction(project, environment)} menu={menu} />;
 }
@@ -84,7 +84,7 @@ export function ProjectSettingsPage() {
             )
           }
         </Loaded>
-        <Card flush title="Shared variables" description="Every service of an environment receives its variables.">
+        <Card flush title="Shared variables" description="Services that are built from source receive the variables. A Compose file can refer to them. All stored secrets are listed too.">
           <Loaded of={environments}>
             {({ items }) => (
               <ul className="divide-y divide-line">

@@ -35,3 +35,6 @@ export function useWriteGuard(environment: Environment, names: string[], filter?
 }
 
 export type WriteGuard = ReturnType<typeof useWriteGuard>;
+
+/** The server alone writes and deletes the other secrets, such as the passwords of databases. */
+export const isUserSecret = ({ name }: { name: string }) => !name.startsWith("OPTIMUS_");
