@@ -528,5 +528,8 @@ fn a_recreated_site_keeps_the_protection_of_the_removed_one() {
     world.run(60);
     assert!(world.state.workload(&key("web")).is_none());
     deploy(&mut world, "");
-    assert_eq!(current(&world.state).spec.ingress, private.ingress);
+    assert_eq!(
+        current(&world.state).spec.network.ingress,
+        private.network.ingress
+    );
 }

@@ -33,10 +33,7 @@ pub struct Gitea {
 /// Returns the executable that `scripts/setup test` installs.
 pub(crate) fn installed_gitea() -> PathBuf {
     let gitea = PathBuf::from("/opt/optimus-test/gitea/installs/gitea/bin/gitea");
-    assert!(
-        gitea.exists(),
-        "Gitea is missing; run `scripts/setup test`"
-    );
+    assert!(gitea.exists(), "Gitea is missing; run `scripts/setup test`");
     gitea
 }
 

@@ -190,12 +190,10 @@ impl Names {
         }
         match (old, new) {
             (Some(old), Some(new)) if catalog == PG_ATTRIBUTE => {
-                if new.label.name.starts_with("........pg.dropped.") && old.label != new.label {
-                    effects.push(Effect::DroppedColumn(
-                        ObjectId::table(database, old.object.id),
-                        old.label.name,
-                    ));
-                }
+                let is_dropped =
+                    new.label.name.starts_with("........pg.dropped.") && old.label != new.label;
+                let table = ObjectId::table(database, old.object.id);
+                effects.extend(is_dropped.then_some(Effect::DroppedColumn(table, old.label.name)));
             }
             (Some(old), Some(new)) => {
                 // A table that moves to another tablespace also gets a new file.
