@@ -59,7 +59,7 @@ async function updateAndReturn(world) {
   writeFileSync(join(dir, "shop/compose.yaml"), COMPOSE);
   const refused = world.cli("deploy", join(dir, "shop"), "--pull");
   assert.equal(refused.status, 1, refused.stderr);
-  run(world, ...refused.stderr.match(/`optimus (set [^`]+)`/)[1].split(" "));
+  run(world, ...refused.stderr.match(/`optimus (set) (\S+) ([^`]+)`/).slice(1).map((word) => word.replaceAll("'", "")));
   assert.equal(read("/version"), "one");
   run(world, "exec", "shop/dev/web", "--", "sh", "-c", "echo order >> /data/starts");
   const { page } = await open(world);

@@ -148,7 +148,7 @@ fn require_deployed_policies(stack: &Stack, request: &DeployRequest) -> Result<(
             "{name} was not updated, because the backup policy of {workload} is not deployed yet"
         ))
         .hint(format!(
-            "run `optimus set {name}/{workload} backup=daily` and repeat this command, or pass --no-backup"
+            "run `optimus set {name}/{workload} backup.schedule='0 3 * * *'` and repeat this command, or pass --no-backup"
         ))),
     }
 }
