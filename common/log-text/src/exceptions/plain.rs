@@ -2,7 +2,7 @@
 
 use super::{Exception, fingerprint, message};
 use crate::level::{Level, stated};
-use crate::{Kind, ansi, truncate};
+use crate::{ansi, fields, truncate};
 
 const MESSAGE_KEYS: [&str; 6] = ["message", "msg", "Message", "event", "@m", "@mt"];
 const MESSAGE_BYTES_MAX: usize = 1024;
@@ -13,7 +13,7 @@ const WORDS_MAX: usize = 6;
 pub fn error_line<T>(text: &str, tag: impl FnOnce() -> T) -> Option<Exception<T>> {
     let level = stated(text).filter(|level| *level >= Level::Error)?;
     let plain = ansi::strip(text);
-    let mut fields = Kind::Output.fields(text).into_iter();
+    let mut fields = fields::collect(|visitor| fields::visit_output(text, visitor)).into_iter();
     let field = fields.find(|(key, _)| MESSAGE_KEYS.contains(&key.as_str()));
     let message = field
         .as_ref()
