@@ -237,7 +237,7 @@ export async function settingsForms(world, page) {
     await click("Reset all settings");
     await dialog.getByRole("list", { name: "Removals" }).getByText("forms.example.com").waitFor();
     await save(page, { name: "reset-all", button: "Reset all settings" });
-    await page.getByText("No overrides").waitFor();
+    await page.getByText("No saved settings").waitFor();
     assert.deepEqual(settings("web").values, { ...original, env: { VERSION: "2" } });
   });
 }
