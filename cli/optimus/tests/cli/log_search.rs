@@ -325,7 +325,7 @@ fn errors_are_listed_and_shown_without_control_sequences() {
         &[
             "aaaaaaaa  dev/web",
             "KeyError: 'sku'",
-            "  app.py:7\n",
+            "  app.py:7  ",
             "2 (new)",
             "ValueError",
         ],
