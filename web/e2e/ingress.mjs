@@ -23,7 +23,7 @@ export async function breakAcme(world) {
 }
 
 /** Sends a request to the ingress, and returns the status of the response. */
-export const requestThroughIngress = (world, host, path) =>
+export const requestThroughIngress = (world, host, path, headers = {}) =>
   new Promise((resolve, reject) => {
-    http.get({ host: "127.0.0.1", port: world.httpPort, path, headers: { host } }, (response) => resolve(response.resume().statusCode)).on("error", reject);
+    http.get({ host: "127.0.0.1", port: world.httpPort, path, headers: { host, ...headers } }, (response) => resolve(response.resume().statusCode)).on("error", reject);
   });

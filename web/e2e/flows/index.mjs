@@ -11,7 +11,7 @@ import { createAndConnectDatabase } from "./databases.mjs";
 import { canaryPromotion, environmentRules } from "./deployments.mjs";
 import { projectFileEditor } from "./editor.mjs";
 import { domainAndTraffic, loginThroughIngress } from "./ingress.mjs";
-import { siteSettings } from "./site.mjs";
+import { environmentLoginClosesPorts, siteSettings } from "./site.mjs";
 import { errorsAndRequests, readLogs, searchLogs } from "./logs.mjs";
 import { newFromFileWithoutBaseDomain, newFromGit, newFromImage } from "./new.mjs";
 import { activityGroupsJobRuns, firingAlertIsProblem, healthBannerShowsServerProblems } from "./overview.mjs";
@@ -41,6 +41,7 @@ const FLOWS = [
   errorsAndRequests,
   domainAndTraffic,
   siteSettings,
+  environmentLoginClosesPorts,
   loginThroughIngress,
   canaryPromotion,
   rollBackCodeOnly,

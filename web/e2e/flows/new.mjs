@@ -235,6 +235,14 @@ export async function newFromImage(world, page) {
     assert.deepEqual(spec.placement.volumes, ["wiki-data"]);
     for (const expected of [/wiki:first/, /TOKEN/]) assert.match(JSON.stringify(spec), expected);
     assert.doesNotMatch(JSON.stringify(spec), /not-in-the-spec/);
+
+    await page.goto(`${world.origin}/services/wiki/prod/wiki?tab=settings`);
+    await button(page, "Edit access").click();
+    await page.getByLabel("Require login").check();
+    await button(page, "Save and deploy").and(page.getByRole("button", { disabled: false })).click();
+    await page.getByRole("region", { name: "Preview" }).waitFor({ state: "detached" });
+    const { values } = JSON.parse(run(world, "api", "/v1/projects/wiki/envs/prod/workloads/wiki/settings"));
+    assert.deepEqual([values.port, values.expose, values.ingress], [undefined, { http: spec.driver.container.ports.http }, { auth: "login", port: "http" }]);
   } finally {
     world.cli("rm", "wiki/prod/wiki", "--yes");
     registry.close();

@@ -7,6 +7,7 @@ import { maintenanceAction, maintenancePath } from "../domains/maintenance-actio
 import { environmentPath } from "../environments/actions";
 import { type FormProps, settingsAction } from "./form";
 import { AccessForm, PagesForm, RedirectsForm, ResponsesForm } from "./ingress-forms";
+import { hasOpenPorts } from "./open-ports";
 import { Row } from "./row";
 import { type IngressValues, overridesOf, type Settings } from "./settings";
 
@@ -33,11 +34,14 @@ export function IngressCard({ workload, settings }: { workload: Key; settings: S
   const actions = ingressActions(workload);
   const of = (...keys: string[]) => overridesOf(settings, ...keys.map((key) => `ingress.${key}`));
   const headers = Object.entries(ingress.headers ?? {}).map(([name, value]) => (value ? asCode(`${name}: ${value}`) : `${asCode(name)} is removed`));
+  const isRequired = !!environment?.rules.require_login;
+  const isBypassed = (isRequired || ingress.auth === "login" || !!ingress.basic_auth) && hasOpenPorts(settings.values);
+  const access = [...describeAccess(ingress, isRequired), ...(isBypassed ? ["An open port bypasses authentication"] : [])];
   const pages = [`Error page: ${ingress.error_page ? "custom" : "default"}`, `Maintenance page: ${ingress.maintenance_page ? "custom" : "default"}`];
   return (
     <Card flush title="Ingress">
       <ul className="divide-y divide-line">
-        <Row title="Access" lines={describeAccess(ingress, !!environment?.rules.require_login)} overrides={of("auth", "basic_auth", "auth_exempt")} action={actions.access} />
+        <Row title="Access" lines={access} overrides={of("auth", "basic_auth", "auth_exempt")} action={actions.access} />
         <Row title="Redirects" lines={ingress.redirect_from?.map((host) => `From ${asCode(host)}`) ?? ["None"]} overrides={of("redirect_from")} action={actions.redirects} />
         <Row title="Responses" lines={[`Compression: ${ingress.compress ? "gzip" : "off"}`, ...headers]} overrides={of("headers", "compress")} action={actions.responses} />
         <Row title="Pages" lines={pages} overrides={of("error_page", "maintenance_page")} action={actions.pages} />

@@ -33,7 +33,11 @@ export interface Values extends Table {
   engine?: string;
   health?: "none" | Table;
   volumes?: string[];
-  container?: { mounts?: string[] };
+  container?: { mounts?: string[]; ports?: Record<string, number | string>; bind?: string; network?: string };
+  port?: number | "auto";
+  ports?: Record<string, number | "auto">;
+  expose?: number | Record<string, number>;
+  publish?: Record<string, number>;
   /** A database has a policy by default, so `false` turns it off. */
   backup?: BackupTable | false;
 }
