@@ -62,6 +62,10 @@ impl Applier<'_> {
         if !self.state.supports(Feature::RetentionTerms) {
             return; // Each restore was recorded when it ended.
         }
+        // A copy from a running node continues the same data, so even a backup from during the move is an ancestor.
+        if moved.source == VolumeSource::Node && self.state.supports(Feature::DataHistory) {
+            return;
+        }
         let mut adopted = moved.volumes.clone();
         for (owner, id) in moved.runs() {
             let Some(stored) = self.state.backups.get(owner).cloned() else {
@@ -84,10 +88,7 @@ impl Applier<'_> {
                 self.state.backups.insert(owner.clone(), Arc::new(row));
             }
         }
-        if moved.source == VolumeSource::Node
-            || adopted.is_empty()
-            || !self.state.supports(Feature::DataHistory)
-        {
+        if adopted.is_empty() || !self.state.supports(Feature::DataHistory) {
             return;
         }
         let has_backup = |row: &BackupRow| {

@@ -5,7 +5,8 @@ use std::process::Command;
 
 use optimus_common::spec::ContinuousDatabase;
 use optimus_simulation::data::Action::{
-    Backup, BrokenCheck, Check, CutOff, LoseNode, LoseWal, Move, NextDay, Reconnect, Restore, Write,
+    Backup, BrokenCheck, Check, CutOff, Drill, LoseNode, LoseWal, Move, NextDay, Reconnect,
+    Restore, Write,
 };
 use optimus_simulation::data::Destination::{Bucket, Primary};
 use optimus_simulation::data::{self, Action, Goal, Outcome, Script, Setup};
@@ -98,6 +99,18 @@ fn move_returns_the_backup_that_was_restored_last() {
         LoseNode(1),
     ];
     assert_ends(setup, &actions, "host-2", &[1, 2]);
+}
+
+#[test]
+fn move_from_a_running_node_does_not_abandon_a_backup_taken_meanwhile() {
+    let setup = Setup {
+        wal: None,
+        is_remote: false,
+        has_failover: true,
+    };
+    // The drill waits for the lost node, and holds up the backup until it yields to the move's restore.
+    let actions = [LoseNode(1), Drill(Primary), Backup, Move(1)];
+    assert_ends(setup, &actions, "host-3", &[]);
 }
 
 #[test]
