@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use optimus_api::auth::Auth;
@@ -140,11 +140,11 @@ impl MemoryConsensus {
     }
     /// Returns the number of requests waiting for a state change, not counting the tasks that always wait.
     pub fn listeners(&self) -> usize {
-        /// The stream hub, the audit head task and the four pipeline tasks.
-        const BACKGROUND_TASKS: usize = 6;
-        self.applied
-            .receiver_count()
-            .saturating_sub(BACKGROUND_TASKS)
+        /// The stream hub and the audit head task.
+        const API_TASKS: usize = 2;
+        PIPELINE_TASKS.get().map_or(0, |pipeline_tasks| {
+            (self.applied.receiver_count()).saturating_sub(API_TASKS + pipeline_tasks)
+        })
     }
     /// Changes the state directly, bypassing the API.
     pub fn edit(&self, edit: impl FnOnce(&mut State)) {
@@ -870,6 +870,9 @@ impl TokenBox for ReversingCipher {
     }
 }
 
+/// The number of pipeline tasks, which is the same for every server. Each of them always waits for state changes.
+static PIPELINE_TASKS: OnceLock<usize> = OnceLock::new();
+
 /// Runs the API and the pipeline tasks until `shutdown`, as a server does.
 pub async fn serve(
     config: ApiConfig,
@@ -878,7 +881,9 @@ pub async fn serve(
 ) -> std::io::Result<()> {
     let api = Api::new(config, deps, shutdown.clone())?;
     let mut pipelines = tokio::task::JoinSet::new();
-    for task in optimus_pipelines::loops(&api.pipeline_deps()) {
+    let tasks = optimus_pipelines::loops(&api.pipeline_deps());
+    PIPELINE_TASKS.get_or_init(|| tasks.len());
+    for task in tasks {
         pipelines.spawn(task.run(shutdown.clone()));
     }
     api.serve().await?;
