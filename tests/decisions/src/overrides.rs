@@ -533,3 +533,45 @@ fn a_recreated_site_keeps_the_protection_of_the_removed_one() {
         private.network.ingress
     );
 }
+
+/// Returns a running site whose overrides require a login and close its host port, and the resulting spec.
+fn closed_site() -> (World, WorkloadSpec) {
+    let mut world = running("");
+    for row in world.state.nodes.clone().values() {
+        let (node, mut facts) = (row.id, row.facts.clone());
+        facts.proxy = Some(Default::default());
+        world.apply(Command::NodeUp { node, facts });
+    }
+    let mut closed = file("expose = 8080\ningress = { auth = 'login', port = 'http' }");
+    closed.network.expose[0].name = closed.ports.remove(0).name;
+    edit(&mut world, &closed, &[]);
+    (world, closed)
+}
+
+#[test]
+fn a_recreated_site_keeps_its_host_port_closed() {
+    let (mut world, closed) = closed_site();
+    world.apply(Command::RemoveWorkload { key: key("web") });
+    world.run(60);
+    assert!(world.state.workload(&key("web")).is_none());
+    deploy(&mut world, "");
+    let spec = &current(&world.state).spec;
+    assert_eq!(spec.ports, []);
+    assert_eq!(spec.network, closed.network);
+}
+
+#[test]
+fn the_preview_of_a_site_without_a_host_port_has_none() {
+    let (world, closed) = closed_site();
+    let from = optimus_core::state::SecretScope::for_workload(&key("web"));
+    let request = serde_json::json!({
+        "project": from.project,
+        "environment": "pr-1",
+        "workloads": { "web": file("") },
+    });
+    let mut request = serde_json::from_value(request).unwrap();
+    optimus_core::previews::inherit(&world.state, &from, None, false, &mut request);
+    let spec = &request.spec.workloads[&key("web").workload];
+    assert_eq!(spec.ports, []);
+    assert_eq!(spec.network, closed.network);
+}

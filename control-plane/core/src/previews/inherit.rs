@@ -14,7 +14,7 @@ use optimus_common::spec::overrides::{copy_field, same_field};
 use optimus_common::spec::{Autoscale, InheritedFields, Kind, ProjectSpec, WorkloadSpec};
 
 use crate::followers;
-use crate::state::{EnvironmentKey, Release, State};
+use crate::state::{EnvironmentKey, Release, State, close_ports};
 
 /// The overridden fields that a workload needs to run, and that hold no value of its environment.
 const STRUCTURE: [&str; 7] = [
@@ -171,6 +171,9 @@ fn copy_settings(state: &State, original: &Release, spec: &mut WorkloadSpec, is_
         }
         if original.override_entries().contains_key("ingress.allow") {
             copy_field("ingress.allow", &original.spec, spec);
+        }
+        if original.has_closed_ports() {
+            close_ports(spec);
         }
     }
 }

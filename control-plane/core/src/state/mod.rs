@@ -20,6 +20,7 @@ mod builds;
 pub mod ca_rotation;
 mod changes;
 pub(crate) mod claims;
+mod closed_ports;
 mod cluster;
 pub mod command;
 mod council;
@@ -98,6 +99,7 @@ pub use ca_rotation::{
     RotationPhase,
 };
 pub use changes::*;
+pub(crate) use closed_ports::close_ports;
 pub use cluster::*;
 pub use command::{
     ApplyResult, Command, CommandError, DeployItem, DeploymentAction, DeploymentStep,

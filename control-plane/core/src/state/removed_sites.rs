@@ -7,7 +7,7 @@ use optimus_common::spec::overrides::{Cause, Change, Layers, Override, changed_f
 use optimus_common::{Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{SecretKey, State};
+use super::{SecretKey, State, close_ports};
 
 /// Beyond this number, the oldest record is dropped.
 pub const REMOVED_SITES_MAX: usize = 10_000;
@@ -20,6 +20,8 @@ pub struct RemovedSite {
     pub login: bool,
     pub basic_auth: Option<String>,
     pub allow: Vec<Cidr>,
+    #[serde(default)]
+    pub has_closed_ports: bool,
     pub removed_at: Timestamp,
 }
 
@@ -45,9 +47,13 @@ impl State {
             } else {
                 policy.allow.clone()
             },
+            has_closed_ports: release.has_closed_ports(),
             removed_at: now,
         };
-        let is_protected = site.login || site.basic_auth.is_some() || !site.allow.is_empty();
+        let is_protected = site.login
+            || site.basic_auth.is_some()
+            || !site.allow.is_empty()
+            || (site.has_closed_ports && policy.is_private());
         (is_protected && release.spec.is_web_service()).then_some(site)
     }
 
@@ -80,6 +86,9 @@ impl State {
         }
         if !site.allow.is_empty() {
             policy.allow.clone_from(&site.allow);
+        }
+        if site.has_closed_ports {
+            close_ports(&mut spec);
         }
         let change = Change {
             set: changed_fields(&layers.spec, &spec).into_iter().collect(),
