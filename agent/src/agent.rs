@@ -388,7 +388,7 @@ impl Agent {
             Arc::new(move |pid| owners.owner_of(pid)),
             &ctx.runtime,
         );
-        ctx.backups.run_pending_hooks(&ctx.for_backups());
+        ctx.backups.run_pending_hooks(&ctx.for_backups(vec![]));
         let agent = Agent {
             handlers,
             ctx,

@@ -69,9 +69,7 @@ async fn run_async(
         Command::Abort(args) => {
             commands::rollout::run(RolloutAction::Abort, &args, &global, terminal).await
         }
-        Command::Retry(args) => {
-            commands::rollout::run(RolloutAction::Retry, &args, &global, terminal).await
-        }
+        Command::Retry(args) => commands::rollout::retry(&args, &global, terminal).await,
         Command::Approve(args) => commands::rollout::approve(&args, &global, terminal).await,
         Command::Rollback(args) => commands::rollback::run(&args, &global, terminal).await,
         Command::Maintenance(args) => commands::maintenance::run(&args, &global, terminal).await,

@@ -335,6 +335,8 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
                     libc::MS_BIND | libc::MS_REC,
                     std::ptr::null(),
                 ) != 0
+                    // A file that has disappeared need not be hidden.
+                    && !(from.as_c_str() == c"/dev/null" && *libc::__errno_location() == libc::ENOENT)
                 {
                     fail(Step::Mount, n as u8);
                 }

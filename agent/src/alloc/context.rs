@@ -9,6 +9,7 @@ use super::lease::Leases;
 use super::machine::Now;
 use super::reports::Reports;
 use crate::backup::{BackupContext, Backups};
+use crate::driver::Driver;
 use crate::driver::registry::RunRegistry;
 use crate::health::results::CheckHistory;
 use crate::ledger::LedgerWriter;
@@ -48,13 +49,14 @@ pub struct AllocContext {
 
 impl AllocContext {
     /// Returns the handles that backup operations use.
-    pub fn for_backups(&self) -> Arc<BackupContext> {
+    pub fn for_backups(&self, drivers: Vec<Arc<dyn Driver>>) -> Arc<BackupContext> {
         Arc::new(BackupContext {
             runtime: self.runtime.clone(),
             allocs_dir: self.allocs_dir.clone(),
             files: Arc::clone(&self.files),
             networks: self.networks.clone(),
             run_registry: Arc::clone(&self.run_registry),
+            drivers,
         })
     }
 

@@ -4,10 +4,9 @@
 //! the restored volumes where a replica sees its own. To achieve that, they are put in a scratch environment that no user
 //! can name.
 
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 
 use optimus_common::backup::{
     BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind, Finding,
@@ -21,54 +20,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::dump::Spool;
 use super::gap_check::{GapCheck, WalRead};
+use super::scratch::{self, Scratch};
 use super::{BackupContext, Backups, Requester, database_volume, failed, found, tablespaces};
 use crate::data_dir::alloc_dir;
 use crate::driver::{Driver, RunEnd, StartRequest};
 use crate::logs;
 
-/// Prefix of scratch environment names. No user's environment has it followed by `ID_DIGITS` hex digits.
-const SCRATCH_PREFIX: &str = "drill-";
-const ID_DIGITS: usize = 32;
-
 /// The allocation that a drill's check is modelled on, and its driver.
 pub struct DrillTarget {
     pub alloc: Arc<DesiredAlloc>,
     pub driver: Arc<dyn Driver>,
-}
-
-/// The directory of the restored volumes, removed on drop.
-struct Scratch(PathBuf);
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // Use a separate thread: removing millions of files takes long, and the agent must stay responsive.
-        let dir = std::mem::take(&mut self.0);
-        std::thread::spawn(move || remove(&dir));
-    }
-}
-
-fn remove(dir: &Path) {
-    match optimus_host::tree::remove(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %dir.display(), %error, "failed to remove the data of a restore test");
-        }
-        _ => {}
-    }
-}
-
-/// Removes scratch environments left by a previous agent.
-pub(super) fn sweep(volumes_dir: &Path) {
-    let is_scratch = |name: &str| {
-        name.strip_prefix(SCRATCH_PREFIX)
-            .is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(|b| b.is_ascii_hexdigit()))
-    };
-    for project in fs::read_dir(volumes_dir).into_iter().flatten().flatten() {
-        for environment in fs::read_dir(project.path()).into_iter().flatten().flatten() {
-            if environment.file_name().to_str().is_some_and(is_scratch) {
-                remove(&environment.path());
-            }
-        }
-    }
 }
 
 impl Backups {
@@ -99,15 +60,12 @@ impl Backups {
         ctx: &BackupContext,
         requester: &Requester,
     ) -> BackupEvent {
-        let environment = Name::new(format!("{SCRATCH_PREFIX}{}", request.id.0.simple()));
-        let environment = environment.expect("letters, a dash and hex digits form a valid name");
-        let dir = self
-            .volumes_dir
-            .join(request.workload.project.as_str())
-            .join(environment.as_str());
-        let stale_dir = dir.clone();
-        let _ = tokio::task::spawn_blocking(move || remove(&stale_dir)).await; // `remove` logs failures
-        let scratch = Scratch(dir);
+        let scratch = Scratch::new(
+            &self.volumes_dir,
+            &request.workload.project,
+            request.id.0.as_u128(),
+        );
+        scratch.clear().await;
         // Use only the WAL stored with the backup, so that the drill tests it too.
         let replay = match drill
             .until
@@ -119,7 +77,7 @@ impl Backups {
         };
         let (replay, _log) = replay.unzip();
         let snapshot = drill.snapshot.clone();
-        let target = scratch.0.clone();
+        let target = scratch.dir.clone();
         let restore = RestoreParams {
             snapshot,
             paths: vec![],
@@ -137,7 +95,7 @@ impl Backups {
             .as_ref()
             .and_then(|target| target.alloc.spec().ok());
         let lacks_database = database::volume_name(&request.workload.workload)
-            .map(|name| scratch.0.join(name.as_str()))
+            .map(|name| scratch.dir.join(name.as_str()))
             .is_some_and(|volume| {
                 volume.exists() && database_volume::is_uninitialized(&volume, spec.as_ref())
             });
@@ -182,7 +140,7 @@ impl Backups {
                     "the data was restored, but the check command needs a replica on this node, and there is none",
                 );
             };
-            if let Err(error) = tablespaces::check(scratch.0.clone(), None).await {
+            if let Err(error) = tablespaces::check(scratch.dir.clone(), None).await {
                 return failed(
                     FailureKind::Refused,
                     format!("the data was restored, but the check command cannot run: {error}"),
@@ -196,16 +154,17 @@ impl Backups {
                     total_bytes: Some(restored.bytes),
                 }));
             // Let workload users traverse the directory, as for their own volumes.
-            if let Err(error) = fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o711)) {
+            if let Err(error) = fs::set_permissions(&scratch.dir, fs::Permissions::from_mode(0o711))
+            {
                 return failed(
                     FailureKind::Storage,
-                    format!("{}: {error}", scratch.0.display()),
+                    format!("{}: {error}", scratch.dir.display()),
                 );
             }
             if let Err(reason) = run_check(
                 request,
                 drill,
-                &environment,
+                &scratch.environment,
                 drill_target,
                 ctx,
                 &requester.cancel,
@@ -218,8 +177,7 @@ impl Backups {
                 );
             }
         }
-        let scratch_dir = scratch.0.clone();
-        let _ = tokio::task::spawn_blocking(move || remove(&scratch_dir)).await;
+        scratch.clear().await;
         BackupEvent::Done(BackupTaskOutput::Drilled(DrillSummary {
             restored,
             checked: !drill.check.is_empty(),
@@ -297,16 +255,8 @@ async fn run_check(
             }
         }
     };
-    driver.reap(id, 1).await;
-    ctx.networks.detach(id).await;
-    driver.clean_up(id, 1).await;
-    ctx.files.root().remove(id, 1);
     // The relevant output is already in the result.
-    if let Err(error) = optimus_host::tree::remove(&dir)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::warn!(path = %dir.display(), %error, "failed to clean up after the check command of a restore test");
-    }
+    scratch::remove_run(ctx, &*driver, id).await;
     ended
 }
 

@@ -22,6 +22,7 @@ mod handover;
 mod inspect;
 mod interruption;
 mod load;
+mod migration;
 mod new_database;
 mod online;
 mod post_hook;
@@ -32,6 +33,7 @@ mod remote;
 mod repositories;
 mod restore;
 mod restore_markers;
+mod scratch;
 mod settings;
 mod staging;
 mod standby;
@@ -62,7 +64,7 @@ use self::repositories::Tunnels;
 use self::settings::RecordedSettings;
 use self::staging::Staging;
 use crate::driver::registry::RunRegistry;
-use crate::driver::{Run, exec_captured};
+use crate::driver::{Driver, Run, exec_captured};
 use crate::isolation::CgroupRoot;
 use crate::network::ServerLink;
 use crate::node::config::{AllowedDirectories, BackupSection};
@@ -118,6 +120,8 @@ pub struct BackupContext {
     pub files: Arc<ConfigFileRenderer>,
     pub networks: RunNetworks,
     pub run_registry: Arc<RunRegistry>,
+    /// The drivers that start the programs of a rehearsal.
+    pub drivers: Vec<Arc<dyn Driver>>,
 }
 
 fn failed(kind: FailureKind, message: impl Into<String>) -> BackupEvent {
@@ -204,7 +208,7 @@ impl Backups {
         if let Some(root) = &cgroups {
             root.thaw();
         }
-        drill::sweep(volumes_dir);
+        scratch::sweep(volumes_dir);
         crate::storage::volumes::trash::sweep(volumes_dir);
         staging::recover_interrupted_swap(volumes_dir, &|key, path| {
             directories::resolve(&directories, data_dir, key, path)
@@ -371,6 +375,10 @@ impl Backups {
                         ctx,
                         requester_handle,
                     )
+                    .await;
+            }
+            BackupOperation::Rehearse(params) => {
+                return Box::pin(self.rehearse(request, params, repository, ctx, requester_handle))
                     .await;
             }
             BackupOperation::Inspect(inspection) => {

@@ -79,26 +79,37 @@ impl Backups {
         fetch: impl Future<Output = BackupEvent>,
         requester: &Requester,
     ) -> BackupEvent {
-        let is_short = || {
-            rustix::fs::statvfs(&self.volumes_dir).is_ok_and(|disk| {
-                let reserved = RESERVED_BYTES.min(disk.f_blocks / 20 * disk.f_frsize);
-                disk.f_bavail.saturating_mul(disk.f_frsize) < reserved
-            })
-        };
-        tokio::pin!(fetch);
-        while !is_short() {
-            if let Ok(result) = tokio::time::timeout(SPACE_CHECK_INTERVAL, &mut fetch).await {
-                return result;
-            }
-        }
-        requester.cancel.cancel();
-        match fetch.await {
-            done @ BackupEvent::Done(_) => done,
-            _ => failed(
+        match self.watch_free_space(fetch, requester).await {
+            Ok(event) | Err(event @ BackupEvent::Done(_)) => event,
+            Err(_) => failed(
                 FailureKind::Storage,
                 "the disk has too little space for the restored data beside the current data; free some, or stop the workload first",
             ),
         }
+    }
+
+    /// Returns whether another `bytes` would leave running workloads too little of the disk.
+    pub(super) fn is_short_of_space(&self, bytes: u64) -> bool {
+        rustix::fs::statvfs(&self.volumes_dir).is_ok_and(|disk| {
+            let reserved = RESERVED_BYTES.min(disk.f_blocks / 20 * disk.f_frsize);
+            disk.f_bavail.saturating_mul(disk.f_frsize) < reserved.saturating_add(bytes)
+        })
+    }
+
+    /// Runs `work` to its end. The result is an `Err` if it was cancelled for lack of space.
+    pub(super) async fn watch_free_space<T>(
+        &self,
+        work: impl Future<Output = T>,
+        requester: &Requester,
+    ) -> Result<T, T> {
+        tokio::pin!(work);
+        while !self.is_short_of_space(0) {
+            if let Ok(result) = tokio::time::timeout(SPACE_CHECK_INTERVAL, &mut work).await {
+                return Ok(result);
+            }
+        }
+        requester.cancel.cancel();
+        Err(work.await)
     }
 
     /// Removes the data that was fetched for the workload's failed or cancelled restores.

@@ -71,6 +71,8 @@ pub struct NetworkSetup {
     pub mounts: Vec<(PathBuf, &'static str)>,
     /// The allocation and attempt of the container whose network the run joins.
     pub owner: Option<(AllocId, u32)>,
+    /// Whether a process gets a user of its own in any case, and none of the host's Unix sockets.
+    pub is_isolated: bool,
 }
 
 /// Failure to start a run. The driver has cleaned up the attempt.

@@ -71,8 +71,12 @@ impl BackupRequests {
                 driver: Arc::clone(driver),
             })
         });
-        let mut latest =
-            backups.begin(request.clone(), runs, drill_target, &self.ctx.for_backups());
+        let mut latest = backups.begin(
+            request.clone(),
+            runs,
+            drill_target,
+            &self.ctx.for_backups(self.manager.drivers()),
+        );
         loop {
             let event = latest.borrow_and_update().clone();
             let event = backups.check_settings(&request, event);

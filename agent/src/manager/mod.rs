@@ -462,6 +462,10 @@ impl Manager {
         self.drivers.get(driver_name(&spec.driver))
     }
 
+    pub fn drivers(&self) -> Vec<Arc<dyn Driver>> {
+        self.drivers.values().cloned().collect()
+    }
+
     /// Whether this node holds an allocation, running or not.
     pub fn holds(&self, alloc: AllocId) -> bool {
         self.lock().held.contains_key(&alloc)

@@ -756,7 +756,12 @@ async fn restore_completed_by_previous_agent_is_not_cancelled() {
     let volumes = node.dir.path().join("volumes");
     fs::create_dir_all(volumes.join(format!("p/dev/.before-web.{}", request.id))).unwrap();
     let backups = Backups::new(node.dir.path(), &volumes, "\0", Default::default()); // as above
-    let mut events = backups.begin(request, vec![], None, &node.manager().ctx.for_backups());
+    let mut events = backups.begin(
+        request,
+        vec![],
+        None,
+        &node.manager().ctx.for_backups(vec![]),
+    );
     let last = tokio::time::timeout(
         DEADLINE,
         events.wait_for(|line| !matches!(line, BackupEvent::Progress(_))),
@@ -801,7 +806,7 @@ async fn cancelling_interrupted_dump_load_restores_previous_data() {
     fs::create_dir_all(&pre_restore_dir).unwrap();
     fs::write(pre_restore_dir.join("dump"), "before").unwrap();
     fs::write(pre_restore_dir.join("of"), request.id.to_string()).unwrap();
-    let ctx = &node.manager().ctx.for_backups();
+    let ctx = &node.manager().ctx.for_backups(vec![]);
     let replica_runs = || vec![ctx.run_registry.get(a.id).unwrap()];
     let cases = [
         (vec![], "needs a running replica", true),

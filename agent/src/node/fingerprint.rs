@@ -159,6 +159,10 @@ fn attributes(
             optimus_common::backup::TIMELINE_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),
+        (
+            optimus_common::backup::REHEARSAL_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
         (protocol::LOG_PULL_ATTRIBUTE.to_owned(), "1".to_owned()),
         (SECRETS_ATTRIBUTE.to_owned(), "1".to_owned()),
         (INLINE_ATTRIBUTE.to_owned(), "1".to_owned()),

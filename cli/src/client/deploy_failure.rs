@@ -73,6 +73,10 @@ impl FailedDeployment {
                 let log = lines.map(|line| log_line("", line)).collect();
                 (log, format!("optimus builds {build}"), None)
             }
+            Reason::RehearsalStopped { .. } => {
+                let more = format!("optimus deployments show {}", short_id(deployment.id));
+                (rehearsal_log(deployment), more, None)
+            }
             root if exit_of(deployment) == Exit::Conflict
                 || matches!(root, Reason::Aborted { .. }) =>
             {
@@ -472,6 +476,15 @@ fn describe_job(deployment: &Deployment) -> Option<String> {
     Some(format!(
         "Release {from} was restored, and a run that took place is not undone."
     ))
+}
+
+/// Returns the last output of the program that failed in a deployment's rehearsal.
+pub fn rehearsal_log(deployment: &Deployment) -> Vec<String> {
+    let lines = deployment
+        .rehearsal
+        .iter()
+        .flat_map(|found| &found.report.last_lines);
+    lines.map(|line| log_line("", line)).collect()
 }
 
 fn log_line(prefix: &str, line: &WorkloadText) -> String {

@@ -147,7 +147,7 @@ pub enum Command {
     Abort(rollout::Args),
     /// Retry a failed deployment
     #[command(after_help = rollout::RETRY)]
-    Retry(rollout::Args),
+    Retry(rollout::RetryArgs),
     /// Roll back to the previous release
     #[command(after_help = super::rollback::EXAMPLES)]
     Rollback(super::rollback::Args),

@@ -21,14 +21,14 @@ use crate::client::{
     last_deploy, needs, process_names, site_warnings, target, upload,
 };
 use crate::commands::plan::PlanFile;
-use crate::commands::{deploy_preview, prune, stack_update};
+use crate::commands::{deploy_preview, deploy_rehearsal, prune, stack_update};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ComposeArgs, ProjectFile, remote_source};
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 use crate::ui::progress::summary::summary_lines;
-use crate::ui::{change_report, endpoints};
+use crate::ui::{change_report, endpoints, rehearsal};
 
 pub const EXAMPLES: &str = "Examples:
   optimus deploy                     deploy this directory and wait
@@ -38,6 +38,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus deploy -f a.yaml -f b.yaml --env-file .env.prod
   optimus deploy --pull              also update images whose tags have moved
   optimus deploy --dry-run           show what would change
+  optimus deploy --rehearse-only     try the release command on a copy of the data
   optimus deploy --prune             also remove workloads that left the file
   optimus deploy --resume 7f0e4a11   follow a deployment in progress
   optimus deploy --git https://git.example/shop.git --ref v1.2
@@ -80,6 +81,12 @@ pub struct Args {
     /// Do not back up the data before a newer image is deployed
     #[arg(long)]
     no_backup: bool,
+    /// Run the release command on a copy of the database and report the result, without deploying
+    #[arg(long, conflicts_with_all = ["no_wait", "dry_run", "plan", "resume", "prune", "pull", "accept_breaking"])]
+    rehearse_only: bool,
+    /// Deploy even if the rehearsal finds that the current release breaks on the new schema
+    #[arg(long, conflicts_with_all = ["dry_run", "resume"])]
+    accept_breaking: bool,
     /// Do not prompt for confirmation of --prune, lost files, a replaced volume or secret, an update without a backup, or a stack from another directory
     #[arg(long, short)]
     yes: bool,
@@ -154,7 +161,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             .map(|name| format!("--image {name}"));
     }
     let mut session = session?;
-    let step = match args.dry_run {
+    let step = match args.dry_run || args.rehearse_only {
         true => existing_stack::Step::Preview,
         false => existing_stack::Step::Deploy {
             // A saved plan has been reviewed.
@@ -163,7 +170,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         },
     };
     existing_stack::confirm(&session, &request, step).await?;
-    let has_unsaved = Box::pin(crate::client::unsaved_files::warn(&session, &request.spec)).await;
+    let has_unsaved = !args.rehearse_only
+        && Box::pin(crate::client::unsaved_files::warn(&session, &request.spec)).await;
     if !args.dry_run {
         if has_unsaved {
             let warning = "If this deploy replaces the replicas, those files are deleted.";
@@ -180,6 +188,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             return deploy_preview::dry_run(&session, &request, args.prune).await;
         }
         secrets = sources.secrets;
+    }
+    if let Some(limit) = args.wait.limit().filter(|_| args.rehearse_only) {
+        return Box::pin(deploy_rehearsal::run(&session, &request, limit)).await;
     }
     let to_prune = preflight(&session, &request, &secrets, args.prune).await?;
     prune::show_overrides(&session, &to_prune).await?;
@@ -198,7 +209,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     ))
     .await?;
     imported_secrets::store(&session, &request.spec, &secrets, args.yes).await?;
-    deploy(&session, &request, args.wait.limit(), &to_prune, args.pull).await?;
+    let options = Options {
+        pulls: args.pull,
+        accepts_breaking: args.accept_breaking,
+    };
+    deploy(&session, &request, args.wait.limit(), &to_prune, options).await?;
     // A warning may explain a failure, so it is repeated until a deploy has succeeded.
     if let Some(known) = (session.known_warnings.as_ref()).filter(|_| args.wait.limit().is_some()) {
         known.save();
@@ -274,7 +289,7 @@ pub async fn deploy_paths(
         upload::upload_sources(session, &mut request.spec, &sources).await?;
         preflight(session, &request, &sources.secrets, false).await?;
         imported_secrets::store(session, &request.spec, &sources.secrets, true).await?;
-        deploy(session, &request, limit, &[], false).await?;
+        deploy(session, &request, limit, &[], Options::default()).await?;
     }
     Ok(())
 }
@@ -417,13 +432,23 @@ pub async fn build_request_from_source(
     ))
 }
 
-/// Deploys a request and follows it. With `pulls`, the server pulls every tag first.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Options {
+    /// The server pulls every tag first.
+    pulls: bool,
+    accepts_breaking: bool,
+}
+
+/// Deploys a request and follows it.
 pub(super) async fn deploy(
     session: &Session,
     request: &DeployRequest,
     limit: Option<Duration>,
     to_prune: &[WorkloadKey],
-    pulls: bool,
+    Options {
+        pulls,
+        accepts_breaking,
+    }: Options,
 ) -> Result<(), Failure> {
     let ProjectSpec {
         project,
@@ -431,7 +456,8 @@ pub(super) async fn deploy(
         workloads,
     } = &request.spec;
     let headline = format!("cannot deploy {project} to {environment}");
-    let query = Vec::from_iter(pulls.then(|| ("newest", "true".to_owned())));
+    let mut query = Vec::from_iter(pulls.then(|| ("newest", "true".to_owned())));
+    query.extend(accepts_breaking.then(|| ("rehearsal", "accept_breaking".to_owned())));
     let response = deploy_request::send(session, &query, request, &headline).await?;
     let mut unchanged = response
         .value
@@ -584,6 +610,12 @@ pub(super) async fn wait_for_deployments(
     let terminal = &session.terminal;
     let deadline = tokio::time::Instant::now() + limit;
     let (mut states, followed) = follow::follow(session, deployments, index, Some(limit)).await;
+    for line in states
+        .values()
+        .flat_map(|progress| rehearsal::report_lines(&progress.deployment))
+    {
+        terminal.note(&line);
+    }
     let deadline = deploy_jobs::watch_deadline(session, deadline);
     let mut failures = Vec::new();
     let mut unhealthy = Vec::new();

@@ -264,5 +264,12 @@ async fn show(session: &Session, id: &IdArg) -> Result<(), Failure> {
             reason.code
         ))?;
     }
+    let report = crate::ui::rehearsal::report_lines(&deployment);
+    for line in report
+        .into_iter()
+        .chain(crate::client::deploy_failure::rehearsal_log(&deployment))
+    {
+        terminal.line(&line)?;
+    }
     Ok(())
 }

@@ -20,6 +20,7 @@ pub(crate) mod cp;
 pub(crate) mod db;
 pub mod deploy;
 mod deploy_preview;
+mod deploy_rehearsal;
 pub(crate) mod deployments;
 pub(crate) mod device_login;
 pub(crate) mod diagnose;

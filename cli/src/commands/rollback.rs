@@ -90,6 +90,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         code_only: args.code_only,
         whole_deploy: args.all,
         reject: None,
+        accept_breaking: false,
     };
     if args.dry_run || (!args.yes && !terminal.json && is_interactive(&terminal)) {
         let query = [("dry_run", "true".to_owned())];

@@ -20,7 +20,8 @@ pub const RESUME: &str = "Examples:
 pub const ABORT: &str = "Examples:
   optimus abort web --reason \"wrong branch\"";
 pub const RETRY: &str = "Examples:
-  optimus retry web";
+  optimus retry web
+  optimus retry web --accept-breaking     continue a deploy that its rehearsal has stopped";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -44,6 +45,15 @@ pub struct ApproveArgs {
     args: Args,
 }
 
+#[derive(Debug, clap::Args)]
+pub struct RetryArgs {
+    /// Repeat a deploy that a rehearsal has stopped, although the current release breaks on its schema
+    #[arg(long)]
+    accept_breaking: bool,
+    #[command(flatten)]
+    args: Args,
+}
+
 impl Args {
     pub fn new(workload: String, reason: Option<String>, scope: ScopeArgs, wait: WaitArgs) -> Self {
         Args {
@@ -62,7 +72,6 @@ pub enum RolloutAction {
     Pause,
     Resume,
     Abort,
-    Retry,
 }
 
 impl RolloutAction {
@@ -72,7 +81,6 @@ impl RolloutAction {
             RolloutAction::Pause => "pause",
             RolloutAction::Resume => "resume",
             RolloutAction::Abort => "abort",
-            RolloutAction::Retry => "retry",
         }
     }
 }
@@ -83,7 +91,14 @@ pub async fn run(
     global: &GlobalArgs,
     terminal: Terminal,
 ) -> Result<(), Failure> {
-    send_action(action.as_str(), args, None, global, terminal).await
+    send_action(
+        action.as_str(),
+        args,
+        DeploymentActionRequest::default(),
+        global,
+        terminal,
+    )
+    .await
 }
 
 pub async fn approve(
@@ -91,13 +106,29 @@ pub async fn approve(
     global: &GlobalArgs,
     terminal: Terminal,
 ) -> Result<(), Failure> {
-    send_action("approve", &args.args, args.release, global, terminal).await
+    let request = DeploymentActionRequest {
+        to: args.release,
+        ..Default::default()
+    };
+    send_action("approve", &args.args, request, global, terminal).await
+}
+
+pub async fn retry(
+    args: &RetryArgs,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
+    let request = DeploymentActionRequest {
+        accept_breaking: args.accept_breaking,
+        ..Default::default()
+    };
+    send_action("retry", &args.args, request, global, terminal).await
 }
 
 async fn send_action(
     action: &str,
     args: &Args,
-    to: Option<u64>,
+    request: DeploymentActionRequest,
     global: &GlobalArgs,
     terminal: Terminal,
 ) -> Result<(), Failure> {
@@ -106,8 +137,7 @@ async fn send_action(
     let path = format!("{}:{action}", target::path(&key));
     let request = DeploymentActionRequest {
         reason: args.reason.clone(),
-        to,
-        ..Default::default()
+        ..request
     };
     let response = session
         .client

@@ -439,5 +439,12 @@ async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
     }
     super::deploy::preflight(session, &converted.request, &secrets, false).await?;
     imported_secrets::store(session, &converted.request.spec, &secrets, true).await?;
-    super::deploy::deploy(session, &converted.request, args.wait.limit(), &[], false).await
+    super::deploy::deploy(
+        session,
+        &converted.request,
+        args.wait.limit(),
+        &[],
+        Default::default(),
+    )
+    .await
 }

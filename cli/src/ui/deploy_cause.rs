@@ -96,6 +96,9 @@ impl Evidence<'_> {
                     None => statement(why, advice("correct the cause, then deploy again")),
                 }
             }
+            Reason::RehearsalStopped { fault } => {
+                statement(fault.to_string(), super::rehearsal::next_step(*fault))
+            }
             Reason::NoNodeFits {
                 need: Some(need), ..
             } => statement(need.message(), NextStep::Provide(need.fix.clone())),

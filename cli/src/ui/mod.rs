@@ -12,6 +12,7 @@ pub mod output;
 pub mod password_prompt;
 pub mod placement;
 pub mod progress;
+pub mod rehearsal;
 pub mod remote_text;
 pub mod table;
 pub mod upgrade;

@@ -219,7 +219,12 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
     match (&found.release_command, first) {
         (Some(line), None) => add(
             &format!("release_command = {}", quoted(line)),
-            "runs once per deployment, before the first new replica",
+            match uses_postgres(found) {
+                true => {
+                    "runs before new replicas; { run = \"...\", rehearse = true } first tries it on a copy of the data"
+                }
+                false => "runs once per deployment, before the first new replica",
+            },
         ),
         (Some(_), Some(first)) => add(
             &format!("after = [\"{first}\"]"),
@@ -252,6 +257,11 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
             "all secrets of the environment, or a list of names",
         );
     }
+}
+
+fn uses_postgres(found: &Detected) -> bool {
+    (found.databases.iter()).any(|database| database.engine == Engine::Postgres.facts().name)
+        || (found.app.addons.iter()).any(|addon| addon.engine == Engine::Postgres)
 }
 
 fn health(health: &Health) -> String {

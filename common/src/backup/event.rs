@@ -68,6 +68,8 @@ pub enum BackupTaskOutput {
         files: u64,
     },
     Inspected(super::InspectionResult),
+    /// Only the agent sends this.
+    Rehearsed(Box<crate::model::rehearsal::RehearsalReport>),
     /// The state of a WAL archive. Only the agent sends this.
     #[serde(rename = "logged")]
     WalStatus {

@@ -9,6 +9,7 @@ mod event;
 mod finding;
 mod inspect;
 mod job;
+mod rehearsal;
 mod request;
 mod timeline;
 
@@ -16,5 +17,6 @@ pub use event::*;
 pub use finding::*;
 pub use inspect::*;
 pub use job::*;
+pub use rehearsal::*;
 pub use request::*;
 pub use timeline::*;

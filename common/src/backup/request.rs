@@ -273,6 +273,8 @@ pub enum BackupOperation {
         path: String,
     },
     Inspect(Inspection),
+    /// Only agents with [`REHEARSAL_ATTRIBUTE`](super::REHEARSAL_ATTRIBUTE) know this operation.
+    Rehearse(Box<super::RehearsalParams>),
 }
 
 /// A destination for a database's WAL, which is stored next to the backups that it continues.

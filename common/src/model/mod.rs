@@ -19,6 +19,7 @@ pub mod notifications;
 pub mod otlp;
 pub mod pipelines;
 pub mod quotas;
+pub mod rehearsal;
 pub mod unsaved_files;
 pub mod volumes;
 pub mod webhooks;

@@ -143,6 +143,11 @@ codes! {
          `approve` permission can start it now with `optimus approve`. Rollbacks are always allowed.";
     NOT_APPROVED = "OPT-2522", "not approved in time",
         "The deployment was not approved within the environment's approval timeout. Deploy or promote it again.";
+    REHEARSING = "OPT-2523", "rehearsing the release command",
+        "The release command runs on a copy of the database first. Nothing changes until that has finished.";
+    REHEARSAL_STOPPED = "OPT-2524", "the rehearsal stopped the deploy",
+        "Nothing was changed. `optimus deployments show ID` has the report. Correct the migration, or raise \
+         `release_command.lock_limit`. `--accept-breaking` deploys a schema on which the current release does not work.";
     RUN_TIMED_OUT = "OPT-2601", "the run timed out",
         "An attempt of the job run was stopped because it exceeded `timeout`. Raise `timeout`, or check the logs to see what it was \
          waiting for.";

@@ -415,6 +415,14 @@ pub enum Reason {
     ScrapeFailed {
         why: String,
     },
+    // Rehearsals.
+    /// The deploy waits for the rehearsal of this workload's release command.
+    Rehearsing {
+        workload: String,
+    },
+    RehearsalStopped {
+        fault: crate::model::rehearsal::RehearsalFault,
+    },
 }
 
 impl Reason {
@@ -491,6 +499,8 @@ impl Reason {
             ScrapeFailed { .. } => &code::SCRAPE_FAILED,
             FilesChanged { .. } => &code::FILES_CHANGED,
             Backups { .. } => &code::BACKUPS_NEED_ATTENTION,
+            Rehearsing { .. } => &code::REHEARSING,
+            RehearsalStopped { .. } => &code::REHEARSAL_STOPPED,
             ReleaseCommandRunning { .. } => &code::RELEASE_COMMAND_RUNNING,
             LastLine { reason, .. } => reason.code(),
             Building { .. } => &code::BUILDING,
@@ -535,6 +545,7 @@ impl Reason {
                 | Reason::Frozen { .. }
                 | Reason::RunActive { .. }
                 | Reason::ReleaseCommandRunning { .. }
+                | Reason::Rehearsing { .. }
                 | Reason::Building { .. }
                 | Reason::Drained { .. }
                 | Reason::DaemonNodeMismatch { .. }
@@ -885,6 +896,11 @@ impl fmt::Display for Reason {
                 f,
                 "the release command for release {release} is running on {node}"
             ),
+            Rehearsing { workload } => write!(
+                f,
+                "rehearsing the release command of {workload} on a copy of the data"
+            ),
+            RehearsalStopped { fault } => write!(f, "{fault}"),
             Building { node: None, .. } => write!(f, "queued for a build"),
             Building {
                 node: Some(node),

@@ -256,11 +256,16 @@ fields! {
     "after", "a list of workloads", "none", "after = [\"db\"]", true,
         "Dependencies: a deployment starts only when these workloads in the same environment are ready. A service needs all its \
          replicas ready, a daemon must be ready on each of its nodes, and a job needs a successful run of its release.";
-    "release_command", "a command line, or a table with `run` and `timeout`", "none", "release_command = \"python3 manage.py migrate\"", true,
+    "release_command", "a command line, or a table with `run` and its options", "none", "release_command = \"python3 manage.py migrate\"", true,
         "A command that runs once per deployment, on one node, before the first replica of the new release starts. If it fails, the \
          deployment fails and nothing else is changed.";
     "release_command.run", "a command line, or a list of strings", "none", "release_command = { run = \"./migrate\", timeout = \"1h\" }", true, "The command to run.";
     "release_command.timeout", "a duration, at most 24h", "10m", "release_command = { run = \"./migrate\", timeout = \"1h\" }", true, "The timeout for the command.";
+    "release_command.rehearse", "true or false", "false", "release_command = { run = \"./migrate\", rehearse = true }", true,
+        "Whether each deploy of new code first runs the command on a copy of the managed PostgreSQL that `env` refers to. The deploy \
+         stops if the command fails, locks a table for too long, or breaks the current release.";
+    "release_command.lock_limit", "a duration, at most 24h", "5s", "release_command = { run = \"./migrate\", rehearse = true, lock_limit = \"30s\" }", true,
+        "The longest time for which a rehearsed command may block the reads or writes of a table.";
     "disconnect", "a table", "none: replicas on an unreachable node are marked lost immediately", "disconnect = { lost_after = \"10m\" }", true,
         "How replicas on an unreachable node are handled. They are replaced immediately, but can resume if the node reconnects \
          within `lost_after`.";

@@ -188,6 +188,27 @@ pub struct CanaryStep {
 pub struct ReleaseStep {
     pub run: CommandLine,
     pub timeout: Span,
+    /// Whether a deploy of new code first runs the command on a copy of the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearse: bool,
+    /// The longest lock on a table that a rehearsal allows. The default is 5 seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock_limit: Option<Span>,
+}
+
+impl ReleaseStep {
+    pub fn new(run: CommandLine, timeout: Span) -> Self {
+        ReleaseStep {
+            run,
+            timeout,
+            rehearse: false,
+            lock_limit: None,
+        }
+    }
+
+    pub fn lock_limit(&self) -> Span {
+        self.lock_limit.unwrap_or(Span::secs(5))
+    }
 }
 
 impl WorkloadSpec {
@@ -261,7 +282,7 @@ impl WorkloadSpec {
     /// Returns the spec for running the release command, if set. The command runs as one attempt of a job, with a
     /// replica's placement, limits and environment.
     pub fn release_step(&self) -> Option<WorkloadSpec> {
-        let ReleaseStep { run, timeout } = self.update.release.clone()?;
+        let ReleaseStep { run, timeout, .. } = self.update.release.clone()?;
         let health = super::types::Health {
             readiness: None,
             liveness: None,
@@ -506,16 +527,13 @@ impl SpecReader<'_> {
             .collect()
     }
 
-    /// Parses a command line, or a table with `run` and `timeout`.
+    /// Parses a command line, or a table with `run` and its options.
     pub fn release_command(&mut self, node: &Node) -> Option<ReleaseStep> {
         const TIMEOUT: Span = Span::secs(600);
         if !matches!(node.value, Value::Table(_)) {
             return self
                 .command_line("release_command", node)
-                .map(|run| ReleaseStep {
-                    run,
-                    timeout: TIMEOUT,
-                });
+                .map(|run| ReleaseStep::new(run, TIMEOUT));
         }
         let f = self.nested("release_command", Some(node))?;
         self.within("release_command", |r| {
@@ -523,10 +541,18 @@ impl SpecReader<'_> {
                 .get("timeout")
                 .and_then(|n| r.span("timeout", n))
                 .unwrap_or(TIMEOUT);
+            let rehearse = f
+                .get("rehearse")
+                .and_then(|n| r.flag("rehearse", n))
+                .unwrap_or(false);
+            let lock_limit = f.get("lock_limit").and_then(|n| r.span("lock_limit", n));
             match f.get("run") {
-                Some(n) => r
-                    .command_line("run", n)
-                    .map(|run| ReleaseStep { run, timeout }),
+                Some(n) => r.command_line("run", n).map(|run| ReleaseStep {
+                    run,
+                    timeout,
+                    rehearse,
+                    lock_limit,
+                }),
                 None => {
                     r.error(&node.span, None, "`release_command` has no `run`");
                     None
@@ -654,7 +680,18 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     rules.require(after.len() <= AFTER_MAX, "after", || {
         format!("`after` can list at most {AFTER_MAX} workloads")
     });
-    if let Some(ReleaseStep { run, timeout }) = release {
+    if let Some(ReleaseStep {
+        run,
+        timeout,
+        rehearse: _,
+        lock_limit,
+    }) = release
+    {
+        rules.require(
+            lock_limit.is_none_or(|limit| limit <= DAY),
+            "release_command",
+            || "the `lock_limit` of `release_command` must be at most 24h".into(),
+        );
         let has_program = match run {
             CommandLine::Argv(argv) => argv.first().is_some_and(|p| !p.is_empty()),
             CommandLine::Shell(line) => !line.trim().is_empty(),

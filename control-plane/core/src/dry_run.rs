@@ -174,6 +174,9 @@ impl Simulation {
                 waits.push((key.clone(), reason));
                 self.state.pretend_built(&key, release);
             }
+            if let Some(row) = self.state.deployments.get_mut(&id) {
+                std::sync::Arc::make_mut(row).rehearsal = None;
+            }
             let deployments = vec![DeploymentStep::Admit { id }];
             self.apply(Command::Plan(crate::state::Plan {
                 deployments,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_api_types::pipelines::{GitHostKind, GitRef, PipelineStatus, StageKind, StageStatus};
+use optimus_api_types::v1::{Rehearsal, RehearsalResult};
 use optimus_control_plane::git::hosts::{CommitState, CommitStatus};
 use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
@@ -165,7 +166,7 @@ async fn send(
     }
     host.post_status(
         sha,
-        &commit_status(repository.settings.cluster_url.as_deref(), run),
+        &commit_status(state, repository.settings.cluster_url.as_deref(), run),
     )
     .await
 }
@@ -181,8 +182,22 @@ fn context(run: &PipelineRun) -> String {
     format!("optimus/{}{suffix}", run.project)
 }
 
+/// Returns the worst result of the run's rehearsals.
+fn rehearsal_result(state: &State, run: &PipelineRun) -> Option<RehearsalResult> {
+    (run.stages.iter().flat_map(|stage| &stage.releases))
+        .filter_map(|release| {
+            state
+                .deployments
+                .get(&release.deployment?)?
+                .rehearsal
+                .as_ref()
+        })
+        .filter_map(|gate| Some(Rehearsal::new(gate.report.as_ref()?, gate.mode).result))
+        .max()
+}
+
 /// Describes a run for the git host. Reasons are left out, because a public repository shows its statuses to everyone.
-fn commit_status(cluster_url: Option<&str>, run: &PipelineRun) -> CommitStatus {
+fn commit_status(state: &State, cluster_url: Option<&str>, run: &PipelineRun) -> CommitStatus {
     let stage = run
         .stages
         .iter()
@@ -195,6 +210,9 @@ fn commit_status(cluster_url: Option<&str>, run: &PipelineRun) -> CommitStatus {
         .rev()
         .find_map(|stage| stage.url.clone())
         .filter(|_| is_preview_ready);
+    let rehearsal = rehearsal_result(state, run).map_or(String::new(), |result| {
+        format!("; rehearsal {}", result.as_str())
+    });
     let (state, outcome) = match run.status {
         PipelineStatus::Queued => (CommitState::Pending, "is queued".to_owned()),
         PipelineStatus::Running => (CommitState::Running, format!("is running stage {name}")),
@@ -240,7 +258,7 @@ fn commit_status(cluster_url: Option<&str>, run: &PipelineRun) -> CommitStatus {
     CommitStatus {
         context: context(run),
         state,
-        description: format!("Run {} {outcome}{caveat}", run.number),
+        description: format!("Run {} {outcome}{caveat}{rehearsal}", run.number),
         url: preview_url.or(run_url),
         ref_name: match &run.git_ref {
             GitRef::Branch { name } | GitRef::Tag { name } => Some(name.clone()),

@@ -265,8 +265,8 @@ impl Artifacts {
         Ok((file, Artifact::clone(row)))
     }
 
-    /// Whether a node needs an artifact for a replica, its replacement or a build. Agents are served no other
-    /// artifacts.
+    /// Whether a node needs an artifact for a replica, its replacement, a build or a rehearsal. Agents are served no
+    /// other artifacts.
     pub fn is_needed_by(state: &State, node: optimus_common::NodeId, digest: Digest) -> bool {
         let uses_artifact = |key: &WorkloadKey, release| {
             state.release(key, release).is_some_and(|r| {
@@ -290,6 +290,8 @@ impl Artifacts {
             !alloc.has_ended()
                 && (uses_artifact(&alloc.key, alloc.release) || target_uses_artifact(&alloc.key))
         }) || is_build_source()
+            || optimus_core::deployments::rehearsal::releases_on(state, node)
+                .any(|release| uses_artifact(&release.key, release.number))
     }
 }
 

@@ -24,6 +24,7 @@ pub mod membership;
 pub mod notifications;
 mod prefetch;
 pub mod reconcile;
+mod rehearsals;
 mod standby;
 pub mod webhooks;
 
@@ -107,6 +108,9 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
         LeaderLoop::new(deps, |d| image_checks::ImageCheckTask {
             agents: d.agents.clone(),
             secrets: d.identity.clone(),
+        }),
+        LeaderLoop::new(deps, |d| {
+            rehearsals::RehearsalTask::new(d.agents.clone(), d.backup_keys.clone())
         }),
         LeaderLoop::new(deps, |_| database_upgrades::UpgradeTask),
         LeaderLoop::new(deps, |d| {

@@ -898,10 +898,10 @@ fn migrations_are_advised_only_if_none_has_run() {
     let migrating = || {
         let mut spec = web();
         spec.run = spec_version(2).run;
-        spec.update.release = Some(ReleaseStep {
-            run: CommandLine::Argv(vec!["migrate".into()]),
-            timeout: Span::secs(60),
-        });
+        spec.update.release = Some(ReleaseStep::new(
+            CommandLine::Argv(vec!["migrate".into()]),
+            Span::secs(60),
+        ));
         spec
     };
     for (exit, behaviour, crashes, expected) in [
@@ -941,10 +941,10 @@ fn unavailable_toolchain_is_not_an_unknown_cause() {
 fn evidence_belongs_to_its_release() {
     let mut migrating = web();
     migrating.run = spec_version(2).run;
-    migrating.update.release = Some(ReleaseStep {
-        run: CommandLine::Argv(vec!["migrate".into()]),
-        timeout: Span::secs(60),
-    });
+    migrating.update.release = Some(ReleaseStep::new(
+        CommandLine::Argv(vec!["migrate".into()]),
+        Span::secs(60),
+    ));
     let mut never_worked = World::new(1);
     never_worked.behaviour.insert(1, Behaviour::Crashes);
     never_worked.deploy("web", web());

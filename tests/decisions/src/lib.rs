@@ -71,6 +71,7 @@ mod promotions;
 mod properties;
 mod protection;
 mod recorded_images;
+mod rehearsals;
 mod release_checks;
 mod release_step;
 mod removed_names;

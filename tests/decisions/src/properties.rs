@@ -123,10 +123,7 @@ pub(super) fn perform(world: &mut World, action: &Act) {
             } else {
                 ReconnectKeep::Newest
             };
-            let step = ReleaseStep {
-                run: CommandLine::Argv(vec!["migrate".into()]),
-                timeout: Span::secs(4),
-            };
+            let step = ReleaseStep::new(CommandLine::Argv(vec!["migrate".into()]), Span::secs(4));
             spec.update.release = (*way > 12).then_some(step);
             spec.disconnect = (*way > 7).then_some(DisconnectPolicy {
                 lost_after: Span::secs(10),

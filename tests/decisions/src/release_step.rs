@@ -6,10 +6,7 @@ use optimus_core::deployments::RELEASE_STEP_MARGIN;
 use optimus_core::scheduler;
 
 fn migrating(n: u32) -> WorkloadSpec {
-    let release = ReleaseStep {
-        run: CommandLine::Argv(vec!["migrate".into()]),
-        timeout: Span::secs(30),
-    };
+    let release = ReleaseStep::new(CommandLine::Argv(vec!["migrate".into()]), Span::secs(30));
     let update = UpdatePolicy {
         deadline: Span::secs(8),
         release: Some(release),

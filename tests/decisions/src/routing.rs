@@ -458,7 +458,11 @@ fn conditional_deploy_rejects_stale_revision() {
             file: None,
             deployment,
         }];
-        world.apply(Command::DeployIf { items, revision })
+        world.apply(Command::DeployIf {
+            items,
+            revision,
+            rehearsal: Default::default(),
+        })
     };
     assert!(matches!(
         deploy_if(&mut world, 2, revision - 1),

@@ -58,10 +58,10 @@ fn random_rollout_spec(workload: &str, value: u64, rng: &mut Rng) -> WorkloadSpe
     update.auto_promote = rng.chance(85.0);
     update.auto_rollback = rng.chance(85.0);
     if rng.chance(25.0) {
-        update.release = Some(ReleaseStep {
-            run: CommandLine::Argv(vec!["migrate".into()]),
-            timeout: Span::secs(4),
-        });
+        update.release = Some(ReleaseStep::new(
+            CommandLine::Argv(vec!["migrate".into()]),
+            Span::secs(4),
+        ));
     }
     if rng.chance(30.0) {
         let keep = if rng.chance(50.0) {

@@ -381,6 +381,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::DeployIf {
                 items: vec![item.clone()],
                 revision: 41,
+                rehearsal: Default::default(),
             },
         ),
         (

@@ -573,6 +573,7 @@ fn deploys() -> Samples {
     };
     // The newest setting decides, whichever workload has it and however the command is wrapped.
     let mixed = Command::DeployIf {
+        rehearsal: Default::default(),
         items: vec![
             from_file.clone(),
             item("cpu = '0.1..2'"),

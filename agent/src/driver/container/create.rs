@@ -700,6 +700,7 @@ mod tests {
             }];
         };
         let network = NetworkSetup {
+            is_isolated: false,
             is_private: true,
             namespace: None,
             owner: None,

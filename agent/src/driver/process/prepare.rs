@@ -205,6 +205,16 @@ pub fn prepare(
         .iter()
         .map(|(source, target)| (source.clone(), PathBuf::from(target)));
     binds.splice(..0, network_files.filter(|(_, target)| target.exists()));
+    if network.is_isolated {
+        let sockets =
+            sandbox::open_sockets().map_err(|e| StartError::step("list the host's sockets", e))?;
+        binds.splice(
+            ..0,
+            sockets
+                .into_iter()
+                .map(|socket| ("/dev/null".into(), socket)),
+        );
+    }
     if uses_dynamic_user {
         let user_databases = dynamic_user::write_user_databases(&run_dir.join(ETC), &user)
             .map_err(|e| StartError::step("write the passwd and group files", e))?;
@@ -494,10 +504,11 @@ fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<ChosenU
         .iter()
         .any(Requirement::is_database);
     let fallback = (is_database || non_root::is_required(spec)).then_some(WorkloadUser::Own);
-    let name = match (
-        &spec.user,
-        config.workload_user.as_ref().or(fallback.as_ref()),
-    ) {
+    let configured = match request.network.is_isolated {
+        true => Some(&WorkloadUser::Own),
+        false => config.workload_user.as_ref(),
+    };
+    let name = match (&spec.user, configured.or(fallback.as_ref())) {
         (Some(name), _) | (None, Some(WorkloadUser::Named(name))) => name,
         (None, Some(WorkloadUser::Own)) if current.uid == 0 => {
             if let Some(reason) =

@@ -3,7 +3,8 @@
 //! The seccomp filter is a denylist, so new system calls and unusual programs keep working. It blocks calls that
 //! administer the host or expose kernel attack surface that workloads do not need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -145,6 +146,20 @@ pub fn build_policy(
         writable: strict.then(|| writable_dirs.into_iter().chain(devices).collect()),
         capabilities: Some(capabilities),
     })
+}
+
+/// Returns the Unix sockets of the host to which every user may connect. A network namespace does not hide them.
+pub fn open_sockets() -> procfs::ProcResult<BTreeSet<PathBuf>> {
+    let is_open = |path: &PathBuf| {
+        (path.metadata()).is_ok_and(|meta| meta.file_type().is_socket() && meta.mode() & 0o002 != 0)
+    };
+    let paths = procfs::net::unix()?
+        .into_iter()
+        .filter_map(|entry| entry.path);
+    Ok((paths.filter(|path| path.is_absolute()))
+        .filter_map(|path| path.canonicalize().ok())
+        .filter(is_open)
+        .collect())
 }
 
 fn filters(strict: bool) -> Result<Vec<Vec<u64>>, seccompiler::BackendError> {

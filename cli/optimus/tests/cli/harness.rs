@@ -290,6 +290,7 @@ pub fn deployment(n: u128, workload_key: &str, phase: DeploymentPhase, ready: u3
         way: vec![],
         also_rolled_back: vec![],
         not_rolled_back: vec![],
+        rehearsal: None,
     }
 }
 

@@ -334,7 +334,7 @@ pub const TOOLS: &[Tool] = &[
         &["deployments"],
         Output::Document,
         &[ANY_WORKLOAD, PROJECT, ENVIRONMENT],
-        "List the latest deployments with their phase, and the reason why one waits or failed. Use it to follow a change whose outcome was `in_progress`.",
+        "List the latest deployments with their phase, the reason why one waits or failed, and the report of a rehearsed migration. Use it to follow a change whose outcome was `in_progress`.",
     ),
     read_only(
         "database_history",

@@ -192,7 +192,8 @@ fn merge<'a>(
 /// Returns the build that a deployment is waiting for, or that has failed it.
 fn deciding_build(deployment: &Deployment) -> Option<BuildId> {
     let reason = deployment.reason.as_ref().map(|reason| &reason.detail);
-    let is_deciding = deployment.phase == DeploymentPhase::Building
+    let is_deciding = (deployment.phase == DeploymentPhase::Building
+        && !matches!(reason, Some(Reason::Rehearsing { .. })))
         || matches!(reason, Some(Reason::BuildFailed { .. }));
     deployment.build.filter(|_| is_deciding)
 }
@@ -509,6 +510,7 @@ mod tests {
             way: vec![],
             also_rolled_back: vec![],
             not_rolled_back: vec![],
+            rehearsal: None,
             promoted: true,
         }
     }

@@ -58,6 +58,9 @@ pub struct ChangedWorkload {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<DeploymentId>,
     pub details: DeploymentChange,
+    /// Set once the release command has been rehearsed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<Box<super::Rehearsal>>,
 }
 
 /// The state of a change, or of one of its workloads. A change has the first of these that any of its workloads has.

@@ -59,6 +59,9 @@ pub struct Deployment {
     /// The allocation that runs or ran the release command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_step: Option<AllocId>,
+    /// Set once the release command has been rehearsed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<Box<super::Rehearsal>>,
     /// The build that the deployment depends on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<BuildId>,
@@ -369,6 +372,9 @@ pub struct DeploymentActionRequest {
     /// it is rolled back as after a failure, together with the workloads that were deployed with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reject: Option<u64>,
+    /// For a retry: request the deploy again that a rehearsal has stopped, although the current release breaks on its schema.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_breaking: bool,
 }
 
 /// The effect of the rollback of a whole deploy on another of its workloads.

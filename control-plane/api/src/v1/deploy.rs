@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_api_types::v1::{ChangeReport, DeployRequest, DeployResponse, Workload};
+use optimus_api_types::v1::{ChangeReport, DeployRequest, DeployResponse, RehearsalMode, Workload};
 use optimus_common::reason::{Code, code};
 use optimus_common::spec::{self, FieldError, InheritedFields, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
@@ -55,6 +55,10 @@ pub(crate) struct DeployQuery {
     /// Pull the tag of every image, so that a moved tag becomes a new release.
     #[serde(default)]
     newest: bool,
+    /// What follows the rehearsal of a release command. With `only`, the workloads that are not rehearsed are ignored.
+    #[serde(default)]
+    #[param(inline)]
+    rehearsal: RehearsalMode,
 }
 
 /// Deploy the workloads of a project file. A deployment starts for each workload that changed.
@@ -68,6 +72,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         dry_run,
         pull,
         newest,
+        rehearsal,
     } = ctx.query()?;
     let pulls = match (pull || !dry_run, newest) {
         (false, _) => Pulls::None,
@@ -145,12 +150,24 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         items.extend(optimus_core::followers::of_deploy(state, &items, || {
             DeploymentId(env.new_id())
         }));
-        Ok(match revision {
-            Some(revision) => Command::DeployIf { items, revision },
-            None => Command::Deploy { items },
-        })
+        if rehearsal == RehearsalMode::Only {
+            items = super::rehearsals::select(state, items)?;
+        }
+        Ok(
+            match revision.or((!rehearsal.is_default()).then_some(u64::MAX)) {
+                Some(revision) => Command::DeployIf {
+                    items,
+                    revision,
+                    rehearsal,
+                },
+                None => Command::Deploy { items },
+            },
+        )
     })
     .await?;
+    if rehearsal == RehearsalMode::Only {
+        return respond(&ctx, &committed, vec![], newest).await;
+    }
     let state = &committed.state;
     if let Some(sources) = volume_sources.filter(|_| !query.dry_run) {
         record_mounts(&ctx, state, declared.environment.clone(), sources).await?;

@@ -48,7 +48,13 @@ pub(crate) async fn abort(ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:retry", tag = "deployments",
     operation_id = "retry", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn retry(ctx: Ctx) -> Result<Response, ApiError> {
-    commit_deployment_action(ctx, |_| DeploymentAction::Retry).await
+    commit_deployment_action(ctx, |request| {
+        match std::mem::take(&mut request.accept_breaking) {
+            true => DeploymentAction::AcceptBreaking,
+            false => DeploymentAction::Retry,
+        }
+    })
+    .await
 }
 
 /// Approve a deployment that is waiting for approval or for the end of a deploy freeze.
@@ -139,6 +145,11 @@ async fn commit_deployment_action(
             request.reject.is_some(),
             "/reject",
             "`reject` is only valid for a rollback",
+        ),
+        (
+            request.accept_breaking,
+            "/accept_breaking",
+            "`accept_breaking` is only valid for a retry",
         ),
     ];
     if let Some((_, pointer, message)) = unused.into_iter().find(|(is_set, ..)| *is_set) {

@@ -35,6 +35,7 @@ pub(crate) async fn extend_workload(mut ctx: Ctx) -> Result<Response, ApiError> 
         Ok(Command::DeployIf {
             items,
             revision: state.index,
+            rehearsal: Default::default(),
         })
     })
     .await?;

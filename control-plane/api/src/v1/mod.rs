@@ -72,6 +72,7 @@ pub(crate) mod providers;
 mod query;
 pub(crate) mod quotas;
 pub(crate) mod recommendations;
+mod rehearsals;
 pub(crate) mod releases;
 pub(crate) mod repositories;
 mod restore_as;

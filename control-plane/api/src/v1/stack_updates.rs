@@ -77,6 +77,7 @@ pub(crate) async fn update_stack(mut ctx: Ctx) -> Result<Response, ApiError> {
         Ok((!items.is_empty()).then_some(Command::DeployIf {
             items,
             revision: state.index,
+            rehearsal: Default::default(),
         }))
     })
     .await?;

@@ -89,6 +89,7 @@ impl Applier<'_> {
                 }
                 return self.done();
             }
+            (DeploymentAction::AcceptBreaking, _) => return self.accept_breaking(key, id),
             // An abort applies to the most recent request, which is the held deployment.
             (DeploymentAction::Abort, Some(_)) => {
                 self.drop_held(
@@ -120,7 +121,7 @@ impl Applier<'_> {
         };
         let forward = newest.phase.is_forward();
         match action {
-            DeploymentAction::Approve { .. } => {
+            DeploymentAction::Approve { .. } | DeploymentAction::AcceptBreaking => {
                 return reject(DeploymentActionError::NotAwaitingApproval);
             }
             DeploymentAction::Promote => match self.check_promotable(&newest) {

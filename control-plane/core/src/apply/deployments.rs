@@ -117,6 +117,7 @@ impl Applier<'_> {
             traffic: Default::default(),
             phase_history: vec![],
             crashes: Default::default(),
+            rehearsal: None,
             replaces: Some(workload.release)
                 .filter(|old| *old != release && self.state.supports(Feature::Overrides)),
         };
@@ -345,6 +346,9 @@ impl Applier<'_> {
             } => {
                 return self.judge(key, *release, finding.clone()).is_some();
             }
+            DeploymentStep::Rehearsed { id, report } => {
+                return self.record_rehearsal(*id, Arc::clone(report));
+            }
             DeploymentStep::Hold { .. }
             | DeploymentStep::Admit { .. }
             | DeploymentStep::Expire { .. }
@@ -384,6 +388,7 @@ impl Applier<'_> {
             | DeploymentStep::Admit { .. }
             | DeploymentStep::Expire { .. }
             | DeploymentStep::Build { .. }
+            | DeploymentStep::Rehearsed { .. }
             | DeploymentStep::Judge { .. } => {
                 return false;
             }
@@ -619,7 +624,7 @@ impl Applier<'_> {
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason));
             }
             Some(previous)
-                if auto && !rollback::would_downgrade(self.state, key, previous.number) =>
+                if auto && rollback::data_obstacle(self.state, key, previous.number).is_none() =>
             {
                 let rest = self.plan_rest(&workload, deployment.release, Some(previous.number));
                 self.roll_back(deployment, workload, previous.number, reason);

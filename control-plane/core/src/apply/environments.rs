@@ -9,6 +9,7 @@ use optimus_common::{BuildId, DeploymentId, Name};
 
 use super::deployments::DeploymentParams;
 use super::*;
+use crate::deployments::rehearsal;
 use crate::state::{
     Approval, ENVIRONMENTS_MAX, Environment, EnvironmentKey, LOG_PURGES_MAX, ObjectRef, SecretKey,
 };
@@ -264,6 +265,7 @@ impl Applier<'_> {
         let release = workload.release;
         let stable = workload.stable;
         self.put_workload(workload);
+        self.await_rehearsals(&[id]);
         self.trim_history(&key, release, stable);
     }
 
@@ -292,7 +294,7 @@ impl Applier<'_> {
         true
     }
 
-    /// Moves a held deployment to `Building`, where it waits only for its build.
+    /// Moves a held deployment to `Building`, where it waits only for its build and its rehearsals.
     pub(super) fn wait_for_build(&mut self, held: &Deployment, approval: Option<Approval>) {
         let at = self.at;
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
@@ -348,6 +350,9 @@ impl Applier<'_> {
         mut workload: Workload,
         approval: Option<Approval>,
     ) {
+        if rehearsal::verdict(self.state, held) != rehearsal::Verdict::Proceed {
+            return self.wait_for_build(held, approval);
+        }
         if let Some(mut rebased) = self.state.rebased_release(&held.key) {
             // If a reference has lost its target in the meantime, the request's bindings make the replicas report that.
             match crate::bindings::bind(self.state, &held.key, &rebased.spec, &[]) {
@@ -410,6 +415,7 @@ impl Applier<'_> {
             // Keep the original requester, not the approver.
             row.triggered_by = held.triggered_by.clone();
             row.build = held.build;
+            row.rehearsal.clone_from(&held.rehearsal);
             row.phase_history
                 .splice(0..0, held.phase_history.iter().cloned());
         }
@@ -459,12 +465,14 @@ impl Applier<'_> {
             }
             DeploymentStep::Expire { reason, .. } => {
                 let phase = match reason {
-                    Reason::BuildFailed { .. } => DeploymentPhase::Failed,
+                    Reason::BuildFailed { .. } | Reason::RehearsalStopped { .. } => {
+                        DeploymentPhase::Failed
+                    }
                     _ => DeploymentPhase::Cancelled,
                 };
                 // After a failed build the workload keeps its old release, as after a rollback.
                 let release = self.state.release(&held.key, held.release);
-                let splits_unit = phase == DeploymentPhase::Failed
+                let splits_unit = matches!(reason, Reason::BuildFailed { .. })
                     && workload.stable.is_some()
                     && release.is_some_and(|release| release.spec.update.auto_rollback);
                 self.drop_held(&mut workload, phase, reason);

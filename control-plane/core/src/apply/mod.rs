@@ -52,6 +52,7 @@ mod plan;
 mod planned_restores;
 mod pools;
 mod quotas;
+mod rehearsals;
 mod release_commits;
 mod release_watch;
 mod reports;
@@ -117,6 +118,7 @@ impl State {
             state: self,
             actor: None,
             changes: Default::default(),
+            rehearsal: Default::default(),
         };
         let answer = applier.dispatch(command);
         if let Some((id, digest)) = request {
@@ -144,6 +146,8 @@ struct Applier<'a> {
     actor: Option<String>,
     /// The numbers of the changes that the command has recorded so far.
     changes: std::collections::BTreeMap<(EnvironmentKey, ChangeKind), u64>,
+    /// What follows the rehearsals of the deployments that the command requests.
+    rehearsal: optimus_common::model::rehearsal::RehearsalMode,
 }
 
 impl Applier<'_> {
@@ -212,7 +216,12 @@ impl Applier<'_> {
                 expires_at,
             } => self.node_certificate(node, key_fingerprint, expires_at),
             Command::Deploy { items } => self.deploy(DeployItem::expand_sources(items)),
-            Command::DeployIf { items, revision } => {
+            Command::DeployIf {
+                items,
+                revision,
+                rehearsal,
+            } => {
+                self.rehearsal = rehearsal;
                 self.deploy_if(DeployItem::expand_sources(items), revision)
             }
             Command::Override {

@@ -10,8 +10,8 @@ use super::deployments::DeploymentParams;
 use super::overrides::Lineage;
 use super::side_effects::ChangeScope;
 use super::*;
-use crate::deployments::owes_release_command;
 use crate::deployments::restore::Kept;
+use crate::deployments::{owes_release_command, rehearsal};
 use crate::state::{BackupRow, ENVIRONMENTS_MAX, EnvironmentKey, ReleaseOriginRecord, is_unbuilt};
 use crate::{bindings, build_variables, databases};
 
@@ -110,22 +110,29 @@ impl Applier<'_> {
         if is_deploy {
             self.resume_awaited_jobs(&items);
         }
+        let mut resolved = Vec::new();
         for ((mut item, lineage), spec) in items.into_iter().zip(lineages).zip(bound) {
             item.spec = spec;
             if let Some(spec) = self.state.with_policy_label(&item.key.project, &item.spec) {
                 item.spec = Arc::new(spec);
             }
             item.spec = self.state.with_recorded_image(&item.key, item.spec);
-            let id = item.deployment;
             let uploaded = item.spec.artifact;
             let item = match self.with_cached_build(&item.key, &item.spec) {
                 Some(spec) => DeployItem { spec, ..item },
                 None => item,
             };
+            resolved.push((item, lineage, uploaded));
+        }
+        let is_rehearsed = (resolved.iter()).any(|(item, ..)| {
+            rehearsal::is_needed(self.state, &item.key, &item.spec, self.rehearsal)
+        });
+        for (item, lineage, uploaded) in resolved {
+            let id = item.deployment;
             for artifact in uploaded.into_iter().chain(item.spec.artifact) {
                 self.touch_artifact(artifact);
             }
-            let has_changed = self.deploy_one(&item, lineage);
+            let has_changed = self.deploy_one(&item, lineage, is_rehearsed);
             self.record_file(&item);
             if has_changed {
                 deployments.push(id);
@@ -138,6 +145,7 @@ impl Applier<'_> {
                 unchanged.push(item.key);
             }
         }
+        self.await_rehearsals(&deployments);
         match self.state.supports(Feature::Changes) {
             true => self.rejoin_deploy(&unit, &unchanged),
             false => self.record_unit(&unit, &unchanged),
@@ -256,8 +264,8 @@ impl Applier<'_> {
         result
     }
 
-    /// Deploys one workload. Returns `false` if nothing changed.
-    fn deploy_one(&mut self, item: &DeployItem, lineage: Lineage) -> bool {
+    /// Deploys one workload. Returns `false` if nothing changed. All workloads of a rehearsed deploy are held.
+    fn deploy_one(&mut self, item: &DeployItem, lineage: Lineage, is_rehearsed: bool) -> bool {
         let Lineage {
             overrides,
             edit_of,
@@ -289,11 +297,14 @@ impl Applier<'_> {
             let held = self
                 .state
                 .held_deployment(workload)
+                // The workloads of a rehearsed deploy wait for each other, so a later deploy replaces them all.
+                .filter(|d| d.rehearsal.is_none() && !is_rehearsed)
                 .and_then(|d| self.state.release(&item.key, d.release));
             if held.is_some_and(is_identical) {
                 return false;
             }
             if same_spec
+                && self.rehearsal != optimus_common::model::rehearsal::RehearsalMode::Only
                 && (!workload.stopped || self.stays_stopped(workload, ChangeScope::Deploy))
                 && workload.replicas == replicas
                 && (settled || in_progress)
@@ -358,7 +369,8 @@ impl Applier<'_> {
         self.state
             .releases
             .insert((item.key.clone(), number), Arc::new(release));
-        let holds = self.may_hold(&item.key)
+        let holds = is_rehearsed
+            || self.may_hold(&item.key)
             || self.needs_host_approval(&item.key, number)
             || is_unbuilt(&item.spec);
         let mut workload = existing.map_or_else(

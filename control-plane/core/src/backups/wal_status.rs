@@ -291,6 +291,7 @@ pub fn expected_wal(
     let until = match operation {
         BackupOperation::Restore { until, .. } => (*until)?,
         BackupOperation::Drill(drill) => drill.until?,
+        BackupOperation::Rehearse(rehearsal) => rehearsal.until?,
         BackupOperation::Check { wal, .. } => wal.as_ref()?.1,
         _ => return None,
     };

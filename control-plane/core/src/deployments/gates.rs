@@ -1,10 +1,11 @@
-//! Gates that hold a deployment before it starts: an environment freeze, a missing approval or a pending build.
+//! Gates that hold a deployment before it starts: an environment freeze, a missing approval, a build or a rehearsal.
 
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::model::builds::BuildPhase;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::{Reason, Timestamp};
 
+use super::rehearsal::{self, Verdict};
 use crate::state::{Deployment, DeploymentStep, Feature, State};
 
 /// Returns the next step of a held deployment, and when to check again.
@@ -29,10 +30,15 @@ pub(crate) fn evaluate(
         }
         build => build,
     };
-    let begin = || match build {
-        None => (Some(DeploymentStep::Admit { id }), None),
-        // The end of the build triggers the next pass.
-        Some(_) => (
+    let is_ready = match rehearsal::verdict(state, held) {
+        Verdict::Stop(reason) => return (Some(DeploymentStep::Expire { id, reason }), None),
+        Verdict::Wait(_) => false,
+        Verdict::Proceed => build.is_none(),
+    };
+    let begin = || match is_ready {
+        true => (Some(DeploymentStep::Admit { id }), None),
+        // The end of the build or of the rehearsal triggers the next pass.
+        false => (
             (held.phase != DeploymentPhase::Building).then_some(DeploymentStep::Build { id }),
             None,
         ),

@@ -32,6 +32,7 @@ mod not_found;
 mod preflight;
 mod proportion;
 pub mod readiness;
+pub mod rehearsal;
 mod release_step;
 mod responses;
 pub(crate) mod restore;

@@ -139,7 +139,7 @@ pub(crate) fn restorable_release(
     now: Timestamp,
 ) -> Option<u64> {
     let previous = state.release(&deployment.key, previous_release(state, deployment, now)?)?;
-    if super::rollback::would_downgrade(state, &previous.key, previous.number) {
+    if super::rollback::data_obstacle(state, &previous.key, previous.number).is_some() {
         return None;
     }
     // Only a user may bring back a route on a host that another environment serves.

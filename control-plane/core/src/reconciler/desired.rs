@@ -139,6 +139,18 @@ fn injected_secret_leak(state: &State) -> impl Iterator<Item = (SecretKey, &Arc<
     all.filter_map(|(key, secret)| Some((key.clone(), secret.versions.last()?)))
 }
 
+/// Returns a release's spec as an agent needs it, or `None` if a secret cannot be decrypted.
+pub fn agent_spec(
+    state: &State,
+    release: &Release,
+    open: OpenSecret<'_>,
+) -> Option<Arc<WorkloadSpec>> {
+    let spec = with_secrets(state, release, open)?.for_agent();
+    let spec = crate::recorded_images::for_agent(state, release, spec);
+    let spec = with_unseeded_volumes(state, &release.key, spec);
+    Some(with_commit(spec, release))
+}
+
 /// A release's spec with its secrets, and its lazily computed encoding.
 type CachedSpec = (Arc<WorkloadSpec>, Option<Blob>);
 
@@ -158,12 +170,7 @@ pub fn encode_desired<'s>(
         };
         let (spec, blob) = match specs.entry((&a.key, a.release)) {
             Entry::Occupied(cached) => cached.into_mut(),
-            Entry::Vacant(fresh) => {
-                let spec = with_secrets(state, release, open)?.for_agent();
-                let spec = crate::recorded_images::for_agent(state, release, spec);
-                let spec = with_unseeded_volumes(state, &a.key, spec);
-                fresh.insert((with_commit(spec, release), None))
-            }
+            Entry::Vacant(fresh) => fresh.insert((agent_spec(state, release, open)?, None)),
         };
         let spec = match a.is_release_step().then(|| spec.release_step()) {
             Some(Some(step)) => Blob::encode(&with_devices(a, &step)),

@@ -28,7 +28,7 @@ mod steady_state;
 mod target;
 
 pub use daemons::daemon_parallelism;
-pub use desired::{OpenSecret, desired_allocs, encode_desired};
+pub use desired::{OpenSecret, agent_spec, desired_allocs, encode_desired};
 pub use job_allocs::JOB_ENDED_ALLOCS_KEPT;
 pub use steady_state::WorkloadTracker;
 pub use target::replicas_for_step;

@@ -326,6 +326,10 @@ pub fn action_report(state: &State, before: &Workload) -> Option<ChangeReport> {
         let warning = crate::recorded_images::rollback_warning(state, old, new);
         report.removals.extend(warning);
         report.removals.extend(deleted_volumes(state, old, new));
+        if crate::deployments::rehearsal::breaks_on_schema(state, &new.key, new.number) {
+            let warning = "returns to code that broke on the migrated schema in a rehearsal; a rollback does not undo the migration";
+            report.removals.push(warning.to_owned());
+        }
         report.removals.extend(removed_dependencies(state, new));
         report.removals.extend(unfinished_rollback(state, workload));
     }

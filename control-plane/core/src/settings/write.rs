@@ -319,7 +319,10 @@ fn lifecycle(spec: &WorkloadSpec) -> Value {
         "stop": without(json!(spec.stop), stop_defaults),
         "update": update(spec),
         "after": spec.update.after,
-        "release_command": release.map(|step| json!({ "run": command(&step.run), "timeout": step.timeout })),
+        "release_command": release.map(|step| {
+            let table = json!({ "run": command(&step.run), "timeout": step.timeout, "rehearse": step.rehearse, "lock_limit": step.lock_limit });
+            without(table, json!({ "rehearse": false, "lock_limit": null }))
+        }),
         "disconnect": spec.disconnect,
         "schedule": spec.schedule.as_ref().map(schedule),
         "timeout": spec.timeout,

@@ -139,6 +139,7 @@ fn deployment_action(error: &DeploymentActionError) -> String {
         NotRollingOut => "none is on its way forward".into(),
         NotInProgress => "none is under way".into(),
         NotFailed => "the newest did not fail".into(),
+        NotStoppedByRehearsal => error.to_string(),
         NoOtherRelease => {
             "no other release was ever deployed with success, or it is no longer kept".into()
         }

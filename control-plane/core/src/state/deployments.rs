@@ -1,8 +1,10 @@
 //! Stored deployments, and the routers that they shift traffic through.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use optimus_common::model::deployments::DeploymentPhase;
+use optimus_common::model::rehearsal::{RehearsalMode, RehearsalReport};
 use optimus_common::spec::Strategy;
 use optimus_common::{AllocId, DeploymentId, Reason, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
@@ -91,6 +93,19 @@ pub struct Deployment {
     /// The target release before this deployment. Unlike `from_release`, it need not have been stable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
+    /// Set for every deployment of a deploy that is rehearsed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<Box<RehearsalGate>>,
+}
+
+/// The rehearsals that must pass before a deployment starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RehearsalGate {
+    pub mode: RehearsalMode,
+    /// The deployments of the same deploy whose release command is rehearsed. They may include this one.
+    pub awaits: Vec<DeploymentId>,
+    /// The result of this deployment's own rehearsal.
+    pub report: Option<Arc<RehearsalReport>>,
 }
 
 /// The cause of a deployment. The serialised names are part of the API and of events.
@@ -152,6 +167,10 @@ impl Deployment {
                 observed_permille: None,
             });
         }
+    }
+
+    pub fn rehearsal_report(&self) -> Option<&RehearsalReport> {
+        self.rehearsal.as_ref()?.report.as_deref()
     }
 
     /// Returns whether the deployment continues after its deadline, because its replica may be migrating data.

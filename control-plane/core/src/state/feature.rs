@@ -229,6 +229,8 @@ features! {
     ConsoleProjects = 9;
     /// A site that is removed and deployed again keeps its login and its list of allowed addresses.
     KeptProtection = 9;
+    /// A deploy can wait for the rehearsal of a release command.
+    Rehearsals = 9;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -30,7 +30,7 @@ pub(crate) fn required_features(
         health: _,
         restart: _,
         stop: _,
-        update: _,
+        update,
         logs,
         secrets,
         secret_values: _,
@@ -124,6 +124,9 @@ pub(crate) fn required_features(
         backup
             .as_ref()
             .is_some_and(|policy| policy.wal_retention.is_some())
+    });
+    require(Feature::Rehearsals, &|| {
+        (update.release.as_ref()).is_some_and(|step| step.rehearse || step.lock_limit.is_some())
     });
     require(Feature::NonRoot, &|| labels.contains_key(NON_ROOT_LABEL));
     require(Feature::PrivateSites, &|| {

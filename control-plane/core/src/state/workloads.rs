@@ -100,6 +100,17 @@ impl Workload {
     }
 }
 
+/// See [`Release::has_same_code`].
+pub(crate) fn has_same_code(own: &WorkloadSpec, other: &WorkloadSpec) -> bool {
+    if own.is_rebuild_of(other) {
+        return own.run == other.run;
+    }
+    own.artifact == other.artifact
+        && own.run == other.run
+        && own.container().map(|c| (&c.image, &c.declared))
+            == other.container().map(|c| (&c.image, &c.declared))
+}
+
 /// An immutable version of a workload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
@@ -137,14 +148,7 @@ impl Release {
 
     /// Returns whether both releases run the same upload or image with the same command.
     pub fn has_same_code(&self, other: &Release) -> bool {
-        let (own, other) = (&self.spec, &other.spec);
-        if own.is_rebuild_of(other) {
-            return own.run == other.run;
-        }
-        own.artifact == other.artifact
-            && own.run == other.run
-            && own.container().map(|c| (&c.image, &c.declared))
-                == other.container().map(|c| (&c.image, &c.declared))
+        has_same_code(&self.spec, &other.spec)
     }
 
     /// Returns whether a replica of this release must restart to get the secret versions `secrets` of `spec`.

@@ -148,6 +148,7 @@ fn workload(
             .as_ref()
             .map(ReasonView::from),
         deployment: deployment.map(|row| row.id),
+        rehearsal: deployment.and_then(|row| super::deployments::rehearsal(row)),
         details: api::DeploymentChange {
             current: matches!(status, ChangeStatus::Live | ChangeStatus::Failing),
             ..details

@@ -45,6 +45,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         phase_history,
         crashes: _,
         replaces: _,
+        rehearsal: _,
     } = row;
     let workload = state.workload(key);
     // During a rollback, count the replicas of the previous release.
@@ -93,6 +94,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         paused: paused.is_some(),
         promoted: *promoted || !row.keeps_old(),
         release_step: *release_step,
+        rehearsal: rehearsal(row),
         way: phase_history.iter().map(history_entry).collect(),
         also_rolled_back: also_rolled_back(state, row),
         not_rolled_back: not_rolled_back(state, row),
@@ -116,6 +118,14 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
     }
 }
 
+pub(super) fn rehearsal(row: &Deployment) -> Option<Box<api::Rehearsal>> {
+    let gate = row.rehearsal.as_ref()?;
+    Some(Box::new(api::Rehearsal::new(
+        gate.report.as_ref()?,
+        gate.mode,
+    )))
+}
+
 /// Only the deployment that failed names the others, and not those that followed it.
 fn also_rolled_back(state: &State, row: &Deployment) -> Vec<String> {
     use DeploymentPhase::{Failed, RolledBack, RollingBack};
@@ -135,10 +145,19 @@ fn not_rolled_back(state: &State, row: &Deployment) -> Vec<String> {
     let is_current = state
         .workload(&row.key)
         .is_some_and(|workload| workload.deployment == Some(row.id));
-    match is_current && (row.aborted || crate::problems::needs_alert(state, row)) {
-        true => deployments::rollback::not_returned_with(state, row),
-        false => vec![],
+    if !is_current || !(row.aborted || crate::problems::needs_alert(state, row)) {
+        return vec![];
     }
+    let mut notes = deployments::rollback::not_returned_with(state, row);
+    let breaks = |from: u64| deployments::rehearsal::breaks_on_schema(state, &row.key, from);
+    if row.phase == DeploymentPhase::Failed && row.from_release.is_some_and(breaks) {
+        let reason = optimus_core::state::LeftAlone::NewSchema;
+        notes.push(format!(
+            "{} was not rolled back: {reason}",
+            row.key.workload
+        ));
+    }
+    notes
 }
 
 fn history_entry(row: &PhaseHistoryEntry) -> api::DeploymentTransition {
@@ -238,7 +257,13 @@ pub(super) fn deployment_reason(state: &State, row: &Deployment) -> Option<Reaso
             .filter(|_| row.phase == DeploymentPhase::Building)
             .and_then(|build| state.build_reason(build))
     })
-    .or_else(|| waiting_for(state, row))
+    .or_else(|| match deployments::rehearsal::verdict(state, row) {
+        deployments::rehearsal::Verdict::Wait(key) if row.phase == DeploymentPhase::Building => {
+            let workload = key.workload.to_string();
+            Some(Reason::Rehearsing { workload })
+        }
+        _ => waiting_for(state, row),
+    })
 }
 
 /// Adds the next step to a wait for a job that is stopped or whose run was cancelled, because no deploy starts it.

@@ -575,7 +575,8 @@ pub(super) async fn abort(stage: &Stage) -> StageResult {
             .workload(&row.key)
             .is_some_and(|workload| workload.held.or(workload.deployment) == Some(row.id));
         let would_downgrade = |from| {
-            optimus_core::deployments::rollback::would_downgrade(&stage.state, &row.key, from)
+            optimus_core::deployments::rollback::data_obstacle(&stage.state, &row.key, from)
+                .is_some()
         };
         if is_newest
             && row.phase.is_forward()

@@ -182,13 +182,10 @@ async fn request(stage: &Stage, key: &WorkloadKey, change: Change) -> StageResul
             ));
         }
     }
-    if change.from.is_some_and(|from| {
-        optimus_core::deployments::rollback::would_downgrade(&stage.state, key, from)
+    if let Some(obstacle) = change.from.and_then(|from| {
+        optimus_core::deployments::rollback::data_obstacle(&stage.state, key, from)
     }) {
-        return Ok(format!(
-            "Not rolling back {workload}, because {}",
-            optimus_core::state::LeftAlone::HasData
-        ));
+        return Ok(format!("Not rolling back {workload}, because {obstacle}"));
     }
     let caller = stage.idempotent_caller(&format!("roll back {workload}"));
     let mut request = DeploymentActionRequest {

@@ -520,6 +520,7 @@ fn outcome(
         | BackupTaskOutput::Entries { .. }
         | BackupTaskOutput::Usage(_)
         | BackupTaskOutput::Inspected(_)
+        | BackupTaskOutput::Rehearsed(_)
         | BackupTaskOutput::Shipped { .. }
         | BackupTaskOutput::WalStatus { .. } => BackupOutcome::default(),
     }

@@ -353,10 +353,8 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "release-command",
         help: "the timeout of a command that runs once in each deployment, or `none` (unless said)",
         set: |spec, value| {
-            let step = |timeout| ReleaseStep {
-                run: CommandLine::Argv(vec!["migrate".into()]),
-                timeout,
-            };
+            let step =
+                |timeout| ReleaseStep::new(CommandLine::Argv(vec!["migrate".into()]), timeout);
             spec.update.release = if value == "none" {
                 None
             } else {

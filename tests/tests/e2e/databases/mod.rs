@@ -9,6 +9,7 @@ mod imports;
 mod online;
 mod postgres;
 mod recreation;
+mod rehearsals;
 mod restore_as;
 mod standby;
 mod upgrades;

@@ -26,7 +26,7 @@ pub use self::report::partly_deployed;
 pub use self::report::returned_with;
 pub use self::report::rolled_back_with;
 pub(crate) use self::running_data::awaits_migration;
-pub use self::running_data::{may_be_migrating, would_downgrade};
+pub use self::running_data::{data_obstacle, may_be_migrating};
 pub(crate) use self::targets::{
     Symptom, earlier_baseline, previous_release, release_before, rollout_fallback,
 };
@@ -270,12 +270,8 @@ impl<'a> Planner<'a> {
             best = check(to).or(best);
         }
         match best {
-            Ok(to)
-                if self.initiator == Initiator::Failure
-                    && key != self.named
-                    && would_downgrade(state, key, to) =>
-            {
-                Err(LeftAlone::HasData)
+            Ok(to) if self.initiator == Initiator::Failure && key != self.named => {
+                data_obstacle(state, key, to).map_or(Ok(to), Err)
             }
             best => best,
         }

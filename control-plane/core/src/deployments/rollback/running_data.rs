@@ -1,6 +1,6 @@
-//! The rule that a running Compose service with data is never stopped and downgraded automatically.
+//! The rules that keep an automatic rollback from starting old code on migrated data.
 //!
-//! Such a service migrates its data when it starts, which can take any time, and its previous image may not read the
+//! A running Compose service with data is never stopped and downgraded automatically. It migrates its data when it starts, which can take any time, and its previous image may not read the
 //! result. A service that keeps crashing is not running, and is rolled back like any other.
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use optimus_common::{Name, WorkloadKey};
 use crate::deployments::RESTARTS_MAX;
 use crate::deployments::watch::CRASH_LOOP_CRASHES;
 use crate::stack_updates::has_data;
-use crate::state::{Alloc, Deployment, Feature, Release, State, Workload};
+use crate::state::{Alloc, Deployment, Feature, LeftAlone, Release, State, Workload};
 
 /// Returns the target release of a Compose service with data.
 fn protected_release<'s>(state: &'s State, workload: &Workload) -> Option<&'s Release> {
@@ -28,8 +28,16 @@ fn replicas<'s>(state: &'s State, release: &'s Release) -> impl Iterator<Item = 
         .filter(|alloc| alloc.run && alloc.release == release.number && !alloc.is_release_step())
 }
 
+/// Returns why the data rules out an automatic return to release `to`.
+pub fn data_obstacle(state: &State, key: &WorkloadKey, to: u64) -> Option<LeftAlone> {
+    if crate::deployments::rehearsal::breaks_on_schema(state, key, to) {
+        return Some(LeftAlone::NewSchema);
+    }
+    would_downgrade(state, key, to).then_some(LeftAlone::HasData)
+}
+
 /// Returns whether a return to release `to` would stop a running service, and start other code on its data.
-pub fn would_downgrade(state: &State, key: &WorkloadKey, to: u64) -> bool {
+fn would_downgrade(state: &State, key: &WorkloadKey, to: u64) -> bool {
     let Some(workload) = state.workload(key) else {
         return false;
     };

@@ -111,6 +111,8 @@ pub enum LeftAlone {
     FailedRun,
     #[error("the new image may have upgraded the data in its volume")]
     HasData,
+    #[error("its previous release breaks on the migrated schema")]
+    NewSchema,
     #[error("this is its first release")]
     FirstRelease,
     #[error("its previous release {0}")]

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::ids::RequestId;
 use optimus_common::join_token::Role;
+use optimus_common::model::rehearsal::RehearsalMode;
 use optimus_common::protocol::{AllocStatus, NodeFingerprint};
 use optimus_common::{
     AllocId, BuildId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey,
@@ -198,6 +199,8 @@ pub enum Command {
     DeployIf {
         items: Vec<DeployItem>,
         revision: u64,
+        #[serde(default, skip_serializing_if = "RehearsalMode::is_default")]
+        rehearsal: RehearsalMode,
     },
     /// A router acknowledges all endpoints up to a generation.
     AckEndpoints {

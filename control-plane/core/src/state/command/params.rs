@@ -43,6 +43,8 @@ pub enum DeploymentAction {
     Reject {
         release: u64,
     },
+    /// Requests the deploy again that a rehearsal has stopped because the current release breaks on its schema.
+    AcceptBreaking,
 }
 
 /// Requested resource limits. `None` keeps the current value.

@@ -128,4 +128,9 @@ pub enum DeploymentStep {
         release: u64,
         finding: crate::state::ReleaseFinding,
     },
+    /// Stores the result of a held deployment's rehearsal.
+    Rehearsed {
+        id: DeploymentId,
+        report: std::sync::Arc<optimus_common::model::rehearsal::RehearsalReport>,
+    },
 }

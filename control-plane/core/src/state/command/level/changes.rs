@@ -24,6 +24,7 @@ impl Gated for DeploymentStep {
             | Self::AwaitPrefetch { .. }
             | Self::Build { .. } => Feature::FirstRelease,
             Self::Judge { .. } => Feature::Verdicts,
+            Self::Rehearsed { .. } => Feature::Rehearsals,
             Self::EnterPhase { excused, .. } => {
                 newest_used(Feature::Orchestration, [(Feature::FirstRelease, *excused)])
             }
@@ -41,6 +42,7 @@ impl Gated for DeploymentAction {
             | Self::Retry
             | Self::RollBack { .. } => Feature::Orchestration,
             Self::Approve { .. } => Feature::Environments,
+            Self::AcceptBreaking => Feature::Rehearsals,
             Self::RollBackCode { .. } | Self::RollBackDeploy { .. } | Self::Reject { .. } => {
                 Feature::Verdicts
             }

@@ -128,8 +128,14 @@ impl Gated for Command {
             Self::RecordStack { .. } => Feature::StackUpdates,
             Self::GitHost { .. } => Feature::ConsoleProjects,
             Self::Deploy { items } => newest(Feature::Base, items.iter().map(Gated::feature)),
-            Self::DeployIf { items, .. } => {
-                newest(Feature::Orchestration, items.iter().map(Gated::feature))
+            Self::DeployIf {
+                items, rehearsal, ..
+            } => {
+                let base = newest_used(
+                    Feature::Orchestration,
+                    [(Feature::Rehearsals, !rehearsal.is_default())],
+                );
+                newest(base, items.iter().map(Gated::feature))
             }
             Self::Promote { items, .. } => newest(
                 Feature::Environments,
