@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { run } from "./demo/fleet.mjs";
 import { startTraffic } from "./demo/traffic.mjs";
+import { stopBreakingDeploy } from "./flows/rehearsal.mjs";
 import { settled, start, stranger } from "./harness.mjs";
 import { selfSignedCertificate } from "./ingress.mjs";
 
@@ -71,6 +72,8 @@ try {
   await capture("console-variables", `${WEB}?tab=variables`, 560);
   await capture("console-logs", `${WEB}?tab=logs`, 720);
   await capture("console-rollback", `${WEB}?tab=deployments`, 720, () => page.getByRole("button", { name: "Roll back", exact: true }).first().click());
+  const stopped = await stopBreakingDeploy(world, ["shop", "prod"], () => run(world, ["set", "shop/prod/billing", "release_command.rehearse=true"]));
+  await capture("console-rehearsal", `/deployments/${stopped}`, 640);
 } finally {
   stopTraffic?.();
   await world.end();

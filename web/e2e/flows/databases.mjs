@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { chmodSync } from "node:fs";
 import { choose, expectToast, until } from "../harness.mjs";
 import { inspect, save } from "./configure.mjs";
+import { rehearseAndAccept } from "./rehearsal.mjs";
 import { deploy, run, SLEEP } from "./service.mjs";
 
 const ENVIRONMENT = "/v1/projects/stock/envs/dev";
@@ -109,7 +110,9 @@ export async function createAndConnectDatabase(world, page) {
     await dialog.getByRole("button", { name: "Restore", exact: true }).click();
     await page.getByText("database stock/dev/db-restored is running").waitFor();
     assert.equal(sql("db-restored", "select count(*) from orders"), "12500");
+
+    await rehearseAndAccept(world, page);
   } finally {
-    for (const name of ["web", "worker", "db", "old", "db-restored"]) world.cli("rm", `stock/dev/${name}`, "--yes");
+    for (const name of ["web", "worker", "billing", "db", "old", "db-restored"]) world.cli("rm", `stock/dev/${name}`, "--yes");
   }
 }

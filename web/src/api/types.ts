@@ -74,6 +74,7 @@ export type Project = Schemas["Project"];
 
 export type Artifact = Schemas["Artifact"];
 export type Build = Schemas["Build"];
+export type Rehearsal = Schemas["Rehearsal"];
 export type Release = Schemas["Release"];
 export type Verdict = Schemas["ReleaseVerdict"];
 export type RollbackRequest = Schemas["SteerRequest"];

@@ -10,6 +10,7 @@ import { Icon } from "../../ui/icons";
 import { Loaded, useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
 import { deploymentLink } from "../deployments/deployment";
+import { RehearsalSummary } from "../deployments/rehearsal";
 import { capitalize, pastCause } from "../events/events";
 import { workloadLink } from "../workloads/links";
 import { STATUSES, workloadNames } from "./changes";
@@ -32,6 +33,12 @@ function WorkloadRow({ change: { project, environment }, row }: { change: Change
         <p className="text-xs text-soft">
           <bdi>{cause(row) ?? details.summary}</bdi>
         </p>
+        {row.rehearsal && (
+          <div className="mt-1 text-xs text-soft">
+            Rehearsal: {row.rehearsal.result}
+            <RehearsalSummary rehearsal={row.rehearsal} />
+          </div>
+        )}
       </div>
       <Status status={row.status} />
     </li>

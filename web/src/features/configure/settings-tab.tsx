@@ -11,6 +11,7 @@ import { describeHealth, healthDraft } from "./health";
 import { HealthForm } from "./health-form";
 import { IngressCard } from "./ingress-card";
 import { OverridesCard } from "./overrides";
+import { describeReleaseCommand, ReleaseCommandForm } from "./release-command-form";
 import { Row } from "./row";
 import { CommandForm, ImageForm, LimitsForm, ReplicasForm } from "./runtime-forms";
 import { overridesOf, type Settings, splitRange } from "./settings";
@@ -40,6 +41,7 @@ function Sections({ workload, settings }: { workload: Workload; settings: Settin
         <ul className="divide-y divide-line">
           {image && !build && <Row title="Image" lines={[`\`${image}\``]} overrides={of("image")} action={form("Edit image", (edit) => <ImageForm edit={edit} />)} />}
           {!database && <Row title="Start command" lines={[run ? `\`${[run].flat().join(" ")}\`` : "Defined by the build or the image"]} overrides={of("run")} action={form("Edit start command", (edit) => <CommandForm edit={edit} />)} />}
+          {kind === "service" && !database && <Row title="Release command" lines={describeReleaseCommand(settings.values.release_command)} overrides={of("release_command")} action={form("Edit release command", (edit) => <ReleaseCommandForm edit={edit} />)} />}
           {kind === "service" && !database && <Row title="Replicas" lines={[scaling]} overrides={of("replicas", "autoscale")} action={form("Edit replicas", (edit) => <ReplicasForm edit={edit} count={workload.copies_wanted} />)} />}
           <Row title="Limits" lines={[describeLimit("CPU cores", cpu), describeLimit("Memory", memory)]} overrides={of("cpu", "memory")} action={form("Edit limits", (edit) => <LimitsForm edit={edit} />)} />
           {isServer && <Row title="Health check" lines={[describeHealth(healthDraft(health))]} overrides={of("health")} action={form("Edit health check", (edit) => <HealthForm edit={edit} />)} />}

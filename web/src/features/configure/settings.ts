@@ -17,6 +17,12 @@ export interface IngressValues extends Table {
   auth_exempt?: string[];
 }
 
+export interface ReleaseCommand extends Table {
+  run: string | string[];
+  rehearse?: boolean;
+  lock_limit?: string;
+}
+
 /** The fields that the forms edit. The server omits defaults. */
 export interface Values extends Table {
   env?: Record<string, string>;
@@ -32,6 +38,7 @@ export interface Values extends Table {
   /** Set only for a database. */
   engine?: string;
   health?: "none" | Table;
+  release_command?: ReleaseCommand;
   volumes?: string[];
   container?: { mounts?: string[]; ports?: Record<string, number | string>; bind?: string; network?: string };
   port?: number | "auto";

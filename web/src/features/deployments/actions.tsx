@@ -49,6 +49,14 @@ export function deploymentActions(deployment: Deployment, workload?: Workload) {
       dialog: <PromoteSummary deployment={deployment} />,
       submitLabel: phase === "promoting" ? "Promote" : "Skip and promote",
     },
+    accept: {
+      ...command("retry", "Deploy anyway", "Deploying"),
+      title: `Deploy release ${release} of ${name} anyway`,
+      request: () => ({ path: `${workloadPath(deployment)}:retry`, body: { accept_breaking: true }, cli: optimus("retry", name, "--accept-breaking") }),
+      danger: true,
+      hidden: phase !== "failed" || deployment.rehearsal?.fault !== "breaks_current_release",
+      dialog: <p>This will rehearse and run the migration. The current release will fail some requests until it is replaced, and there will be no automatic rollback to it.</p>,
+    },
     retry: { ...command("retry", "Retry", "Retrying"), icon: "restart", hidden: workload?.deployment?.id !== deployment.id || !["failed", "rolled_back", "cancelled"].includes(phase) },
     pause: { ...command("pause", "Pause", "Paused"), icon: "pause", hidden: !rollingOut || paused, dialog: confirm("This will pause the rollout, its bake time and its deadline. Failed replicas will still be replaced.") },
     abort: {

@@ -29,6 +29,7 @@ import { Commit } from "./commit";
 import { Comparison, LowTrafficWarning } from "./comparison";
 import { DeploymentBadge, deploymentStatus, duration, isRollingOut, useDeployment } from "./deployment";
 import { changeSummary, neverRanLabel, newCommit, useHistory, usePreviousRelease } from "./history";
+import { RehearsalCard } from "./rehearsal";
 import { FailedReplicas, ReplicasCard } from "./replicas";
 import { CanaryStepper, StageStepper } from "./stepper";
 import { WeightChart } from "./weight-chart";
@@ -65,6 +66,7 @@ export function DeploymentPage() {
             <ReasonBanner deployment={loaded} />
             {loaded.phase === "done" && workload?.release === loaded.release && <VisitBanner workload={workload} />}
             <LowTrafficWarning deployment={loaded} />
+            {loaded.rehearsal && <RehearsalCard rehearsal={loaded.rehearsal} />}
             <Progress deployment={loaded} />
             {loaded.build && <DeploymentBuild id={loaded.build} />}
             <FailedReplicas deployment={loaded} />
