@@ -357,7 +357,7 @@ impl Backups {
                     .and_then(|target| target.alloc.spec().ok());
                 let restore = self.restore(request, repository, running.as_ref(), requester_handle);
                 if request.fetch_only && !runs.is_empty() {
-                    return self.keep_free_space(restore, requester_handle).await;
+                    return Box::pin(self.keep_free_space(restore, requester_handle)).await;
                 }
                 return restore.await;
             }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use crate::reason::RehearsalFault;
 use crate::text::counted;
 use crate::time::{Span, Timestamp};
 use crate::workload_text::WorkloadText;
@@ -29,20 +30,6 @@ impl RehearsalMode {
     }
 }
 
-/// The reason why a rehearsal stops a deploy. It has no text from the workload or its data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
-#[serde(rename_all = "snake_case")]
-pub enum RehearsalFault {
-    #[error("the rehearsal could not run")]
-    NotRun,
-    #[error("the release command failed on a copy of the data")]
-    CommandFailed,
-    #[error("the release command locked a table for too long on a copy of the data")]
-    LongLock,
-    #[error("the current release breaks on the new schema")]
-    BreaksCurrentRelease,
-}
-
 /// What a rehearsal has observed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -67,6 +54,10 @@ pub struct RehearsalReport {
     pub rewritten: Vec<String>,
     /// The tables and columns that were dropped or renamed.
     pub dropped: Vec<String>,
+    /// The columns of existing tables that an `INSERT` must now set.
+    pub required: Vec<String>,
+    /// The tables that rows were deleted from, each with the count.
+    pub deleted: Vec<String>,
     pub compatibility: Compatibility,
     /// The last output of the program that failed.
     #[schema(value_type = Vec<String>)]
@@ -115,6 +106,11 @@ impl RehearsalReport {
         matches!(self.compatibility, Compatibility::Breaks { .. })
     }
 
+    /// Returns whether the schema changed in a way that can break a write, which no GET request would show.
+    pub fn may_break_writes(&self) -> bool {
+        !(self.dropped.is_empty() && self.required.is_empty())
+    }
+
     /// Returns the first fault that `mode` does not accept.
     pub fn fault(&self, mode: RehearsalMode) -> Option<RehearsalFault> {
         let is_long = |lock: &TableLock| lock.held > self.lock_limit;
@@ -160,6 +156,8 @@ impl RehearsalReport {
         for (label, names) in [
             ("rewritten", &self.rewritten),
             ("dropped or renamed", &self.dropped),
+            ("now required by every INSERT", &self.required),
+            ("rows deleted", &self.deleted),
         ] {
             lines.extend((!names.is_empty()).then(|| format!("{label}: {}", names.join(", "))));
         }
@@ -170,6 +168,10 @@ impl RehearsalReport {
             Compatibility::NoBaseline => {
                 "unknown whether the current release still works: it served no path on the copy, even before the command".to_owned()
             }
+            Compatibility::Works { paths } if self.may_break_writes() => format!(
+                "unknown whether the current release still works: {} succeeded, but its writes and other workloads were not checked",
+                counted(paths, "GET path")
+            ),
             Compatibility::Works { paths } => {
                 format!("the current release still works: {} checked", counted(paths, "path"))
             }

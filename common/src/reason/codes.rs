@@ -146,8 +146,7 @@ codes! {
     REHEARSING = "OPT-2523", "rehearsing the release command",
         "The release command runs on a copy of the database first. Nothing changes until that has finished.";
     REHEARSAL_STOPPED = "OPT-2524", "the rehearsal stopped the deploy",
-        "Nothing was changed. `optimus deployments show ID` has the report. Correct the migration, or raise \
-         `release_command.lock_limit`. `--accept-breaking` deploys a schema on which the current release does not work.";
+        "The release command ran only on a copy of the data, so nothing was changed. The deployment's report has the details.";
     RUN_TIMED_OUT = "OPT-2601", "the run timed out",
         "An attempt of the job run was stopped because it exceeded `timeout`. Raise `timeout`, or check the logs to see what it was \
          waiting for.";

@@ -7,10 +7,12 @@
 mod build;
 mod codes;
 mod need;
+mod rehearsal;
 
 pub use build::{BuildCause, BuildFix, VariableSupply};
 pub use codes::{CODES, Code, code};
 pub use need::{NeedFix, UnmetNeed};
+pub use rehearsal::RehearsalFault;
 
 use std::fmt;
 
@@ -421,7 +423,7 @@ pub enum Reason {
         workload: String,
     },
     RehearsalStopped {
-        fault: crate::model::rehearsal::RehearsalFault,
+        fault: RehearsalFault,
     },
 }
 

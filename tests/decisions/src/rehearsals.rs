@@ -149,6 +149,29 @@ fn stopped_deploy_changes_nothing_and_cannot_be_started_around_its_rehearsal() {
 }
 
 #[test]
+fn release_command_waits_for_a_database_that_the_same_deploy_restarts() {
+    let mut world = running();
+    let changed = file(2).replace("version = 17\n", "version = 17\nmemory = '1G'\n");
+    deploy(&mut world, &changed).unwrap();
+    let [id] = due(&world)[..] else {
+        panic!("one rehearsal must be due")
+    };
+    let report = Arc::default();
+    world.apply(Command::Plan(Plan {
+        deployments: vec![DeploymentStep::Rehearsed { id, report }],
+        ..Plan::default()
+    }));
+    for _ in 0..100 {
+        world.reconcile();
+        let has_started = (world.state.allocs_of(&key("web"))).any(|alloc| alloc.release == 2);
+        assert!(!has_started || newest(&world, "db").phase.is_final());
+        world.step_agents();
+    }
+    world.run(60);
+    assert_eq!(newest(&world, "web").phase, DeploymentPhase::Succeeded);
+}
+
+#[test]
 fn later_deploy_replaces_all_workloads_that_wait() {
     let mut world = rehearsing();
     deploy(

@@ -20,6 +20,9 @@ use optimus_common::environment::{
 use optimus_common::exposition;
 use optimus_common::ids::RequestId;
 use optimus_common::join_token::Role;
+use optimus_common::model::rehearsal::{
+    Compatibility, RehearsalFault, RehearsalMode, RehearsalReport, TableLock,
+};
 use optimus_common::protocol::*;
 use optimus_common::reason::{Exit, InfeasibleNode, InfeasibleReason, Oom};
 use optimus_common::spec::{self, ParseContext, WorkloadSpec};
@@ -376,6 +379,15 @@ fn commands() -> Vec<(&'static str, Command)> {
                 skew_ms: Some(-14_000),
             },
         ),
+        (
+            "deploy_rehearsed",
+            Command::DeployIf {
+                items: vec![item.clone()],
+                revision: u64::MAX,
+                rehearsal: RehearsalMode::Only,
+            },
+        ),
+        ("plan_rehearsed", Command::Plan(rehearsed_plan())),
         (
             "deploy_if",
             Command::DeployIf {
@@ -1584,6 +1596,42 @@ fn restore_until() -> BackupTask {
         into,
         on,
         before: None,
+    }
+}
+
+fn rehearsed_plan() -> Plan {
+    let id = DeploymentId(uuid(18));
+    let report = Arc::new(RehearsalReport {
+        error: None,
+        data_at: Some(Timestamp(70_000)),
+        restore_took: Span::secs(4),
+        command_took: Span::secs(2),
+        command_error: None,
+        longest_lock: Some(TableLock {
+            table: "orders".into(),
+            held: Span(480),
+            blocks_reads: true,
+        }),
+        lock_limit: Span::secs(5),
+        rewritten: vec!["orders".into()],
+        dropped: vec!["orders.note".into()],
+        required: vec!["orders.paid".into()],
+        deleted: vec!["carts (12)".into()],
+        compatibility: Compatibility::Breaks {
+            paths: 2,
+            failed: vec!["/orders/2".into()],
+        },
+        last_lines: vec!["no such column".into()],
+    });
+    let reason = Reason::RehearsalStopped {
+        fault: RehearsalFault::BreaksCurrentRelease,
+    };
+    Plan {
+        deployments: vec![
+            DeploymentStep::Rehearsed { id, report },
+            DeploymentStep::Expire { id, reason },
+        ],
+        ..Plan::default()
     }
 }
 

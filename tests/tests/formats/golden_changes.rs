@@ -628,6 +628,7 @@ fn deployments() -> Samples {
             ("steer_roll_back_code", RollBackCode { to: Some(1) }),
             ("steer_roll_back_deploy", RollBackDeploy { code_only: true }),
             ("steer_reject", Reject { release: 2 }),
+            ("steer_accept_breaking", AcceptBreaking),
         ],
     );
     samples.extend(wrap(

@@ -193,7 +193,7 @@ async fn rehearse_on_copy(
         };
         Ok::<_, RehearsalError>((command, took, error))
     };
-    let (ended, longest_lock) = Locks::watch(&*copy.run, &before, command).await?;
+    let (ended, longest_lock) = Box::pin(Locks::watch(&*copy.run, &before, command)).await?;
     let (command, took, error) = ended?;
     report.command_took = took;
     report.longest_lock = longest_lock;
@@ -205,6 +205,8 @@ async fn rehearse_on_copy(
     let after = Catalog::read(&*copy.run).await?;
     report.rewritten = before.rewritten(&after);
     report.dropped = before.dropped(&after);
+    report.required = before.required(&after);
+    report.deleted = before.deleted(&after);
 
     if let Some(current) = current.filter(|_| !working.is_empty()) {
         let Visit {

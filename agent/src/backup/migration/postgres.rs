@@ -19,12 +19,20 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 const LINE_MAX: usize = 16 << 20;
 const ERRORS_MAX: usize = 500;
 
-/// Prints a line for each table and view of the application.
+/// Prints a line for each table and view of the application. A session reports its deletions when it ends, so the query first
+/// waits for that, for up to 2 seconds.
 const TABLES: &str = "set search_path = pg_catalog; set statement_timeout = 0;
+    do $$ begin for n in 1..100 loop
+      exit when not exists (select from pg_stat_activity where datname = 'app' and backend_type = 'client backend' and pid <> pg_backend_pid());
+      perform pg_sleep(0.02), pg_stat_clear_snapshot();
+    end loop; end $$;
     select jsonb_build_object('oid', c.oid::bigint, 'file', c.relfilenode::bigint,
       'name', case nspname when 'public' then relname::text else nspname || '.' || relname end,
       'columns', array(select jsonb_build_array(attnum, attname) from pg_attribute
-        where attrelid = c.oid and attnum > 0 and not attisdropped))
+        where attrelid = c.oid and attnum > 0 and not attisdropped),
+      'required', array(select attname from pg_attribute
+        where attrelid = c.oid and attnum > 0 and attnotnull and not atthasdef and attidentity = '' and not attisdropped),
+      'deleted', pg_stat_get_tuples_deleted(c.oid))
     from pg_class c join pg_namespace n on n.oid = relnamespace
     where relkind in ('r', 'p', 'm', 'v') and nspname !~ '^(pg_|information_schema$)';\n";
 
@@ -95,6 +103,10 @@ struct Table {
     file: u32,
     name: String,
     columns: Vec<(i16, String)>,
+    /// The columns that are `NOT NULL` and have no default.
+    required: Vec<String>,
+    /// The rows deleted since the statistics were reset.
+    deleted: u64,
 }
 
 /// The application's tables, by OID.
@@ -113,19 +125,29 @@ impl Catalog {
     }
 
     pub fn rewritten(&self, after: &Catalog) -> Vec<String> {
-        let is_rewritten = |old: &&Table| {
-            after
-                .0
-                .get(&old.oid)
-                .is_some_and(|new| new.file != old.file)
-        };
-        shorten(
-            self.0
-                .values()
-                .filter(is_rewritten)
-                .map(|table| table.name.clone())
-                .collect(),
-        )
+        let rewritten = self.kept(after).filter(|(old, new)| new.file != old.file);
+        shorten(rewritten.map(|(old, _)| old.name.clone()).collect())
+    }
+
+    /// Returns each table that still exists, as it was and as it is.
+    fn kept<'a>(&'a self, after: &'a Catalog) -> impl Iterator<Item = (&'a Table, &'a Table)> {
+        (self.0.values()).filter_map(|old| Some((old, after.0.get(&old.oid)?)))
+    }
+
+    pub fn required(&self, after: &Catalog) -> Vec<String> {
+        let names = self.kept(after).flat_map(|(old, new)| {
+            (new.required.iter())
+                .filter(|column| !old.required.contains(column))
+                .map(|column| format!("{}.{column}", new.name))
+        });
+        shorten(names.collect())
+    }
+
+    pub fn deleted(&self, after: &Catalog) -> Vec<String> {
+        let names = (self.kept(after))
+            .filter(|(old, new)| new.deleted > old.deleted)
+            .map(|(old, new)| format!("{} ({})", old.name, new.deleted - old.deleted));
+        shorten(names.collect())
     }
 
     /// Returns the tables and columns that no longer have their names. A view may be replaced by one of the same name.
@@ -251,6 +273,8 @@ mod tests {
                     file: *file,
                     name: (*name).to_owned(),
                     columns,
+                    required: vec![],
+                    deleted: 0,
                 },
             )
         };
@@ -278,7 +302,8 @@ mod tests {
     #[test]
     fn longest_lock_is_that_of_one_transaction_on_an_existing_table() {
         let tables = catalog(&[(1, 1, "orders", &[]), (2, 2, "users", &[])]);
-        let samples: [(u64, &[(&str, u32, bool)]); 6] = [
+        type Held = (&'static str, u32, bool);
+        let samples: [(u64, &[Held]); 6] = [
             (0, &[("3/1", 1, true), ("4/1", 7, true)]),
             (100, &[("3/2", 1, true), ("4/1", 7, true)]),
             (

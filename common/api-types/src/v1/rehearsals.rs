@@ -36,6 +36,7 @@ impl Rehearsal {
         let fault = report.fault(mode);
         let result = match report.compatibility {
             _ if fault.is_some() => RehearsalResult::Stopped,
+            Compatibility::Works { .. } if report.may_break_writes() => RehearsalResult::Unknown,
             Compatibility::Works { .. } => RehearsalResult::Passed,
             Compatibility::Breaks { .. } => RehearsalResult::Accepted,
             Compatibility::NoPaths | Compatibility::NoBaseline => RehearsalResult::Unknown,

@@ -197,6 +197,7 @@ pub(super) async fn commit_workload_change(
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, body)?;
     let mut before = None;
+    let mut held_before = None;
     let mut whole_deploy = None;
     let mut stop_report = None;
     let mut stopped = None;
@@ -205,6 +206,7 @@ pub(super) async fn commit_workload_change(
             .as_ref()
             .and_then(|(key, _)| state.workload(key))
             .cloned();
+        held_before = (before.as_ref()).and_then(|row| state.held_deployment(row).cloned());
         let command = command(state)?;
         if let Command::StopWorkload { key } = &command {
             stop_report = settings::stop_report(state, key);
@@ -229,11 +231,11 @@ pub(super) async fn commit_workload_change(
     }
     let row = follows.filter(|_| changed).and_then(|(key, started)| {
         let workload = state.workload(&key)?;
-        // The command's own deployment may wait for an approval, while an older one is still the workload's.
+        // The command's own deployment may wait for an approval, a build or a rehearsal, while an older one is still the
+        // workload's.
         if let Some(held) = state.held_deployment(workload)
-            && before
-                .as_ref()
-                .is_some_and(|before| before.held != workload.held)
+            && before.is_some()
+            && held_before.as_ref() != Some(held)
         {
             return Some(held);
         }

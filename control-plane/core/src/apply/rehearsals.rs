@@ -27,8 +27,13 @@ impl Applier<'_> {
         if awaits.is_empty() {
             return;
         }
-        for id in held().map(|row| row.id).collect::<Vec<_>>() {
-            if let Some(row) = self.deployment_mut(id) {
+        for held in held().cloned().collect::<Vec<_>>() {
+            let has_gates =
+                self.may_hold(&held.key) || self.needs_host_approval(&held.key, held.release);
+            if held.phase == DeploymentPhase::Held && !has_gates {
+                self.wait_for_build(&held, None);
+            }
+            if let Some(row) = self.deployment_mut(held.id) {
                 row.rehearsal = Some(Box::new(RehearsalGate {
                     mode,
                     awaits: awaits.clone(),

@@ -114,11 +114,25 @@ pub(super) fn unready_dependency(
         .find(|key| {
             !is_ready(state, key, now)
                 || is_restarting_with(state, key, release)
+                || is_rehearsed_with(state, key, release)
                 || unmigrated(state, release, key).is_some()
         })
         .map(|key| Reason::WaitsFor {
             workload: key.workload.to_string(),
         })
+}
+
+/// Returns whether a database is still being changed by the rehearsed deploy of `release`. The end of the rehearsal starts both
+/// at once, so the database looks ready just before it restarts.
+fn is_rehearsed_with(state: &State, database: &WorkloadKey, release: &Release) -> bool {
+    let awaits = |row: &Deployment| row.rehearsal.as_ref().map(|gate| gate.awaits.clone());
+    let ours = (state.deployments_of(&release.key)).rfind(|row| row.release == release.number);
+    let Some(ours) = ours.and_then(|row| awaits(row)) else {
+        return false;
+    };
+    (release.spec.bindings.databases).contains_key(&database.workload)
+        && (state.deployments_of(database))
+            .any(|row| !row.phase.is_final() && awaits(row).as_ref() == Some(&ours))
 }
 
 /// Returns whether the restart of a stack created `release`, and has yet to replace the replicas of a dependency.

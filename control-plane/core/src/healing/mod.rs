@@ -170,6 +170,8 @@ fn check_safeguards(
             (from, to)
         }
         Some(CouncilAction::RollBack { from, to }) => {
+            let breaks = crate::deployments::rehearsal::breaks_on_schema(state, key, to);
+            require(!breaks, CouncilError::NewSchema)?;
             let limits = |number| {
                 state
                     .release(key, number)

@@ -227,6 +227,8 @@ pub enum CouncilError {
         "the workload has changed since the recommendation was made; run `optimus council run` to deliberate again"
     )]
     WorkloadChanged,
+    #[error("the earlier release breaks on the migrated schema")]
+    NewSchema,
     #[error("a deployment of the workload is in progress; wait for it to finish")]
     Deploying,
     #[error("the recommendation is vetoed; apply it with `--override REASON` to accept the risk")]

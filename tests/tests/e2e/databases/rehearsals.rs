@@ -118,9 +118,9 @@ fn assert_says(output: &CliOutput, code: i32, texts: &[&str]) {
     );
 }
 
-/// Returns the scratch environments of the agent in `dir`.
-fn copies(sandbox: &Sandbox, dir: &str) -> Vec<String> {
-    let entries = fs::read_dir(sandbox.path(dir).join("volumes/shop")).unwrap();
+/// Returns the scratch environments of the agent.
+fn copies(sandbox: &Sandbox) -> Vec<String> {
+    let entries = fs::read_dir(sandbox.path("dev/agent/volumes/shop")).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name.starts_with("drill-")).collect()
 }
@@ -173,6 +173,18 @@ fn bad_django_migrations_are_stopped_before_they_reach_production() {
             "on shop_order, blocking reads and writes",
             "rewritten: shop_order",
             "still works: 2 paths checked",
+        ],
+    );
+    // Django removes the default, so the old code can still read but no longer insert.
+    let require = "migrations.AddField('order', 'paid', models.BooleanField(default=False)), \
+        migrations.RunSQL('delete from shop_order where id > 499990')";
+    assert_says(
+        &deploy_django(&sandbox, NOTE, &[require], "1h", &["--rehearse-only"]),
+        0,
+        &[
+            "rehearsal of shop/dev/web: unknown",
+            "now required by every INSERT: shop_order.paid",
+            "rows deleted: shop_order (10)",
         ],
     );
     let drop = "migrations.RemoveField('order', 'note')";
@@ -236,7 +248,7 @@ fn bad_django_migrations_are_stopped_before_they_reach_production() {
         0,
         &["broke on the migrated schema"],
     );
-    assert_eq!(copies(&sandbox, "dev/agent"), [""; 0]);
+    assert_eq!(copies(&sandbox), [""; 0]);
 }
 
 /// Returns a script that succeeds only if it can write to the database at `$URL` and reach none of `targets`.
@@ -251,15 +263,7 @@ fn escape_script(psql: &str, targets: &[String]) -> String {
 #[test]
 fn rehearsal_reaches_only_its_copy_and_is_removed_after_a_crash() {
     let mut sandbox = Sandbox::new();
-    sandbox.project(
-        "agent",
-        &[(
-            "node.toml",
-            &format!("[toolchains]\ndirs = ['{INSTALLS}']\n"),
-        )],
-    );
-    sandbox.server();
-    let agent = sandbox.agent();
+    let cluster = dev(&mut sandbox);
     let mail = TcpListener::bind("127.0.0.1:0").unwrap();
     // The path of a socket is limited, and a process has a private /tmp.
     let sockets = tempfile::tempdir_in("/var/tmp").unwrap();
@@ -306,6 +310,14 @@ fn rehearsal_reaches_only_its_copy_and_is_removed_after_a_crash() {
         "kept"
     );
 
+    // `approve` reports the deploy that it approves, and not the one that is live.
+    let protect = |flag: &str| sandbox.run(&["env", "set", "shop/dev", flag]).expect(0);
+    protect("--protected");
+    rehearse(&sandbox, "exit 3", "--no-wait").expect(0);
+    let approved = sandbox.run(&["approve", "shop/dev/web"]);
+    assert_says(&approved, 6, &["rehearsal of shop/dev/web: stopped"]);
+    protect("--unprotected");
+
     let marker = format!("sleep 7{}", std::process::id());
     let is_running = || {
         Command::new("pgrep")
@@ -317,12 +329,17 @@ fn rehearsal_reaches_only_its_copy_and_is_removed_after_a_crash() {
     };
     rehearse(&sandbox, &marker, "--no-wait").expect(0);
     wait_for("the command", || is_running().then_some(()));
-    sandbox.process(agent).kill();
-    sandbox.run(&["abort", "web", "--no-wait"]).expect(0);
-    assert_eq!(copies(&sandbox, "agent").len(), 2);
-    sandbox.restart_agent();
+    sandbox.process(cluster).kill();
+    let left = copies(&sandbox);
+    assert_eq!(left.len(), 2);
+    dev(&mut sandbox);
+    wait_for("the rehearsal to be repeated on a new copy", || {
+        let now = copies(&sandbox);
+        (now.len() == 2 && now.iter().all(|name| !left.contains(name))).then_some(())
+    });
+    sandbox.run(&["abort", "web"]).expect(0);
     wait_for("the copy to be removed", || {
-        (!is_running() && copies(&sandbox, "agent").is_empty()).then_some(())
+        (!is_running() && copies(&sandbox).is_empty()).then_some(())
     });
 }
 
@@ -334,7 +351,8 @@ fn container_is_rehearsed_on_a_copy_in_a_container() {
     engines::import_postgres_image(&[&engine], &sandbox.path("image.tar"));
     let file = format!(
         "[database.db]\nengine = 'postgres'\nversion = {version}\nbackup.restore_test = false\n\
-         [service.web]\nimage = 'postgres:{version}-trixie'\nrun = 'sleep 9999'\nstop.grace = '1s'\nvolumes = ['files at /files']\n\
+         [service.web]\nimage = 'postgres:{version}-trixie'\ncontainer.entrypoint = ['/usr/bin/env']\n\
+         run = 'sleep 9999'\nstop.grace = '1s'\nvolumes = ['files at /files']\n\
          env.URL = '{{{{ databases.db.url }}}}'\n"
     );
     deploy(&sandbox, &file).expect(0);

@@ -40,7 +40,8 @@ export function stages(deployment: ProgressInput, now: number): Stage[] {
   const { phase, build, strategy, created_at, way = [] } = deployment;
   // The server's history begins only after the build.
   const history = timedHistory({ ...deployment, way: build && way[0]?.phase !== "building" ? [{ at: created_at, phase: "building" }, ...way] : way }, now);
-  const visited = (name: string) => phase === name || history.some((entry) => entry.phase === name);
+  // A rehearsed deployment that needs no approval leaves `held` at once.
+  const visited = (name: string) => phase === name || history.some((entry) => entry.phase === name && !(name === "held" && entry.durationMs === 0 && way[1]?.phase === "building"));
   const phases = [...["building", "held"].filter(visited), "preparing", ...START_PHASES, ...(strategy === "rolling" ? [] : TRAFFIC_PHASES)];
 
   let last = phases.includes(phase) ? phase : history.findLast((entry) => phases.includes(entry.phase))?.phase;

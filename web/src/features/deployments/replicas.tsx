@@ -61,7 +61,7 @@ export function FailedReplicas({ deployment }: { deployment: Deployment }) {
   const { project, environment, workload, release, phase, created_at } = deployment;
   const replicas = useReplicas(deployment);
   const failed = (replicas.data?.items ?? []).filter((row) => row.release === release && !row.ready && (row.last_exit || row.phase === "failed" || row.phase === "backoff"));
-  if (phase === "done" || (failed.length === 0 && phase !== "failed" && phase !== "rolled_back")) return null;
+  if (phase === "done" || deployment.rehearsal?.fault || (failed.length === 0 && phase !== "failed" && phase !== "rolled_back")) return null;
   const logs = (
     <Link to="/services/$project/$environment/$workload" params={{ project, environment, workload }} search={{ tab: "logs", since: created_at }} className={buttonClass()}>
       View deployment logs

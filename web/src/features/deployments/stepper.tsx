@@ -18,7 +18,13 @@ const STATES: Record<ProgressState, { label: string; bar: string; text: string; 
   unknown: { label: "Not recorded", bar: "bg-idle-soft", text: "text-soft" },
 };
 
-const STAGE_NAMES: Record<string, string> = { building: "Build", held: "Approval", preparing: "Prepare", placing: "Schedule", starting: "Start", health: "Health check", shifting: "Shift traffic", baking: "Bake", promoting: "Promote" };
+const STAGE_NAMES: Record<string, string> = { held: "Approval", preparing: "Prepare", placing: "Schedule", starting: "Start", health: "Health check", shifting: "Shift traffic", baking: "Bake", promoting: "Promote" };
+
+/** A deployment waits for its build and for its rehearsal in one phase. */
+function firstStageName({ build, rehearsal }: Deployment) {
+  if (!build) return "Rehearsal";
+  return rehearsal ? "Build and rehearsal" : "Build";
+}
 
 interface Item {
   name: string;
@@ -60,7 +66,7 @@ export function StageStepper({ deployment }: { deployment: Deployment }) {
   const left = remainingMs(deployment, now);
   const countdown = left === undefined ? undefined : deployment.phase === "baking" ? `${took(left)} left` : left > 0 ? `Times out in ${took(left)}` : "Deadline exceeded";
   const items = stages(deployment, now).map(({ phase, state, durationMs }) => ({
-    name: STAGE_NAMES[phase] ?? phase,
+    name: phase === "building" ? firstStageName(deployment) : (STAGE_NAMES[phase] ?? phase),
     state,
     status: state === "current" && deployment.paused ? "Paused" : undefined,
     detail: (

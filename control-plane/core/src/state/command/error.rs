@@ -226,9 +226,7 @@ pub enum DeploymentActionError {
     NotInProgress,
     #[error("the latest deployment did not fail")]
     NotFailed,
-    #[error(
-        "its newest deploy was not stopped because the current release breaks on the new schema"
-    )]
+    #[error("its newest deploy has no breaking schema to accept")]
     NotStoppedByRehearsal,
     #[error(
         "no other release was deployed successfully, or it was rejected, was rolled back automatically or while failing, had only failed runs or is no longer retained; select one with `--to`"

@@ -128,6 +128,12 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
             )
             .quote([what.as_str()])
         }
+        Reason::RehearsalStopped { .. } => Proof::new(
+            Cause::BadRelease,
+            High,
+            format!("the rehearsal of release {release} stopped its deploy"),
+            "read the report with `optimus deployments show`, correct the migration and deploy again",
+        ),
         Reason::BuildFailed {
             why, last_lines, ..
         } => {
