@@ -37,6 +37,26 @@ pub async fn stored_names(
     }
 }
 
+/// Warns about each stored secret that a workload would get if its project file did not set a variable of the same name, such
+/// as a default from `app.json`. A caller who may not list the secrets gets no warning.
+pub async fn warn_of_hidden(session: &Session, request: &DeployRequest) {
+    let variables: Vec<_> = (request.spec.workloads.iter())
+        .filter(|(name, _)| (request.unsaid.get(*name)).is_some_and(|unsaid| unsaid.secrets))
+        .flat_map(|(name, spec)| spec.env.keys().map(move |variable| (name, variable)))
+        .collect();
+    if variables.is_empty() {
+        return;
+    }
+    let stored = (stored_names(session, &request.spec).await).unwrap_or_default();
+    for (name, variable) in variables {
+        if stored.contains(variable) {
+            session.terminal.note(&format!(
+                "warning: {name} does not get secret {variable}, because the project sets `env.{variable}`; remove one of them"
+            ));
+        }
+    }
+}
+
 /// Prepares a preview: reports the secrets that a deploy would store, and makes the server assume the missing ones, as
 /// it does for generated secrets. The changed `spec` must never be deployed.
 pub async fn assume(

@@ -170,6 +170,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         },
     };
     existing_stack::confirm(&session, &request, step).await?;
+    Box::pin(imported_secrets::warn_of_hidden(&session, &request)).await;
     let has_unsaved = !args.rehearse_only
         && Box::pin(crate::client::unsaved_files::warn(&session, &request.spec)).await;
     if !args.dry_run {
