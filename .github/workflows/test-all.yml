@@ -39,7 +39,7 @@ jobs:
     timeout-minutes: 240
     # The same container as in test.yml.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host
       volumes:
         - /tmp

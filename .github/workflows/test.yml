@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 120
     # The tests install Debian packages, and create cgroups, mounts and network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host
       # A container engine cannot keep its layers on the container's own overlay file system.
       volumes:

@@ -41,7 +41,7 @@ fn main() -> io::Result<()> {
             Err(error) => {
                 println!("cargo::error=cannot build the console: {error}");
                 println!(
-                    "cargo::error=it needs Node.js 20.19 or later and npm; to install without the console, set {SKIP_CONSOLE_ENV}=1"
+                    "cargo::error=it needs Node.js 26 or later and npm; to install without the console, set {SKIP_CONSOLE_ENV}=1"
                 );
                 return Ok(());
             }

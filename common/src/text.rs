@@ -3,6 +3,11 @@
 use std::fmt::Display;
 use std::ops::Range;
 
+/// Returns the bytes as lower-case hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// Formats a number with a regular noun: `1 file`, `3 files`, `0.5 cores`.
 pub fn counted(number: impl Display, noun: &str) -> String {
     let number = number.to_string();

@@ -3,9 +3,9 @@
 #   docker build -f packaging/docker/Dockerfile -t optimus .                      # from source
 #   docker build -f packaging/docker/Dockerfile -t optimus --target prebuilt .    # from dist/bin/{amd64,arm64}/
 
-ARG NODE_IMAGE=node:22-bookworm-slim
+ARG NODE_IMAGE=node:26-bookworm-slim
 # The runtime's glibc must be at least as new as this image's.
-ARG RUST_IMAGE=rust:1.95-slim-bookworm
+ARG RUST_IMAGE=rust:1.100-slim-bookworm
 # Process workloads run in the image's userland, so the base is a distribution with a shell. Any image based on Debian or Ubuntu works.
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 

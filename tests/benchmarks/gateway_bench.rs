@@ -32,7 +32,7 @@ struct Context {
 }
 
 fn main() -> anyhow::Result<()> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    optimus_host::tls::install_provider();
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let (["stream", context, rest @ ..] | ["load", context, rest @ ..]) = &args[..] else {

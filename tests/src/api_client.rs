@@ -61,7 +61,7 @@ impl ApiClient {
         let Credentials { ca_pem, token } =
             serde_json::from_slice(&text).context("the credentials are not understood")?;
         // Fails harmlessly if this process has already installed the provider.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        optimus_host::tls::install_provider();
         let http = reqwest::Client::builder()
             .tls_certs_only(reqwest::Certificate::from_pem_bundle(ca_pem.as_bytes())?)
             .https_only(true)

@@ -26,13 +26,12 @@ impl FailureLogs {
     /// Deletes the logs that an earlier run of the current test has left.
     pub fn for_current_test() -> Self {
         static CLEANED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
-        let exe = std::env::current_exe().expect("a test knows its own path");
-        let target = exe.ancestors().nth(3).expect("target/PROFILE/deps/test");
+        let logs = optimus_test_support::profile_dir().with_file_name("test-logs");
         let test = std::env::var("NEXTEST_TEST_NAME")
             .ok()
             .or_else(|| std::thread::current().name().map(str::to_owned))
             .unwrap_or_else(|| "unnamed".to_owned());
-        let dir = target.join("test-logs").join(test.replace("::", "."));
+        let dir = logs.join(test.replace("::", "."));
         // A test can start a fixture after another of its threads has failed.
         if CLEANED.lock().insert(dir.clone()) {
             let _ = fs::remove_dir_all(&dir); // it exists only after a failure

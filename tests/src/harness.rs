@@ -26,16 +26,13 @@ const NOT_FOUND: i32 = 3;
 /// How long a killed process gets to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The directory of the built binaries. It is next to the test binary, unless `OPTIMUS_BIN` selects release binaries
+/// The directory of the built binaries. It is that of the test's own build, unless `OPTIMUS_BIN` selects release binaries
 /// for measurements. Those have no failpoints.
 pub fn bin_dir() -> PathBuf {
-    let exe = std::env::current_exe().expect("a test knows its own path");
-    let profile_dir = exe
-        .parent()
-        .and_then(Path::parent)
-        .expect("target/PROFILE/deps/test");
     let dir = std::env::var_os("OPTIMUS_BIN")
-        .map_or_else(|| profile_dir.to_owned(), |dir| repo_root().join(dir));
+        .map_or_else(optimus_test_support::profile_dir, |dir| {
+            repo_root().join(dir)
+        });
     assert!(
         dir.join("optimus").exists(),
         "{} is missing: run `scripts/build` first",

@@ -98,7 +98,7 @@ async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<(
             let mut sequence = last.get(&client).copied().unwrap_or(0);
             clients.spawn(async move {
                 while remaining
-                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
+                    .try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
                     .is_ok()
                 {
                     sequence += 1;

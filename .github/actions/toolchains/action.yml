@@ -5,7 +5,7 @@ runs:
   steps:
     - uses: actions/setup-node@v6
       with:
-        node-version: 22
+        node-version: 26
     - name: Install Rust
       shell: bash
       run: |

@@ -2,12 +2,12 @@
 //!
 //! A sealed message is a random 16-byte nonce, the AES-256-CTR ciphertext and a 16-byte Poly1305-AES tag.
 
-use aes::cipher::{BlockEncrypt as _, KeyInit as _, KeyIvInit, StreamCipher as _};
+use aes::cipher::{BlockCipherEncrypt as _, KeyInit as _, KeyIvInit as _, StreamCipher as _};
 use aes::{Aes128, Aes256};
 use ctr::Ctr128BE;
 use poly1305::Poly1305;
 use poly1305::universal_hash::UniversalHash as _;
-use rand::TryRngCore as _;
+use rand::TryRng as _;
 use ring::digest::{SHA256, digest};
 use rustic_core::Id;
 use rustic_core::repofile::MasterKey;
@@ -20,6 +20,7 @@ const TAG_LEN: usize = 16;
 pub const OVERHEAD: usize = NONCE_LEN + TAG_LEN;
 /// The tag is computed over multiples of this many bytes, which is much faster than block by block.
 const TAG_STRIDE: usize = 64;
+const LENGTHS: &str = "keys and nonces have fixed lengths";
 
 /// A SHA-256 hash.
 pub type Checksum = [u8; 32];
@@ -50,7 +51,7 @@ impl Cipher {
     }
 
     fn stream(&self, nonce: &[u8]) -> Ctr128BE<Aes256> {
-        <Ctr128BE<Aes256> as KeyIvInit>::new((&self.0[..32]).into(), nonce.into())
+        Ctr128BE::new_from_slices(&self.0[..32], nonce).expect(LENGTHS)
     }
 
     fn tag(&self, nonce: &[u8], content: &[u8]) -> [u8; TAG_LEN] {
@@ -58,8 +59,9 @@ impl Cipher {
         let (polynomial, one_time_key) = key.split_at_mut(16);
         polynomial.copy_from_slice(&self.0[48..]);
         one_time_key.copy_from_slice(nonce);
-        Aes128::new((&self.0[32..48]).into()).encrypt_block(one_time_key.into());
-        let mut mac = Poly1305::new((&key[..]).into());
+        let aes = Aes128::new_from_slice(&self.0[32..48]).expect(LENGTHS);
+        aes.encrypt_block(one_time_key.try_into().expect(LENGTHS));
+        let mut mac = Poly1305::new((&*key).into());
         let (aligned, rest) = content.split_at(content.len() - content.len() % TAG_STRIDE);
         mac.update_padded(aligned); // whole blocks: nothing is padded
         mac.compute_unpadded(rest).into()
@@ -76,12 +78,10 @@ impl Cipher {
         sealed.resize(plain.len() + OVERHEAD, 0);
         let (nonce, rest) = sealed.split_at_mut(NONCE_LEN);
         let (content, tag) = rest.split_at_mut(plain.len());
-        rand::rngs::OsRng
+        rand::rngs::SysRng
             .try_fill_bytes(nonce)
             .expect("the OS random number generator is available");
-        self.stream(nonce)
-            .apply_keystream_b2b(plain, content)
-            .expect("input and output have the same length");
+        self.stream(nonce).apply_keystream_b2b(plain, content);
         tag.copy_from_slice(&self.tag(nonce, content));
     }
 
@@ -99,7 +99,8 @@ impl Cipher {
             return None;
         }
         plain.resize(content.len(), 0);
-        self.stream(nonce).apply_keystream_b2b(content, plain).ok()
+        self.stream(nonce).apply_keystream_b2b(content, plain);
+        Some(())
     }
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use optimus_common::backup::{BackupFailure, FailureKind};
 use optimus_common::secret::SecretValue;
-use rand::TryRngCore as _;
+use rand::TryRng as _;
 use rustic_core::Id;
 use rustic_core::repofile::{KeyFile, MasterKey};
 use scrypt::Params;
@@ -62,7 +62,7 @@ pub fn write(storage: &dyn Storage, file: &KeyFile) -> io::Result<Id> {
 /// Adds a key file for `password` to the repository and returns its ID.
 pub fn add(storage: &dyn Storage, password: &SecretValue, master: &MasterKey) -> io::Result<Id> {
     let mut salt = vec![0u8; 64];
-    rand::rngs::OsRng
+    rand::rngs::SysRng
         .try_fill_bytes(&mut salt)
         .expect("the OS random number generator is available");
     let params = Params::new(LOG_N, R, P).expect("the scrypt parameters are valid");

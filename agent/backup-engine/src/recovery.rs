@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use optimus_common::backup::DerivedRecoveryKey;
 use optimus_common::secret::SecretValue;
-use rand::TryRngCore as _;
+use rand::TryRng as _;
 use rustic_core::repofile::{KeyFile, MasterKey};
 use scrypt::Params;
 use zeroize::Zeroizing;
@@ -36,7 +36,7 @@ pub enum RecoveryKeyError {
 /// Generates a key of 160 random bits, formatted for writing down.
 pub fn generate() -> Zeroizing<String> {
     let mut random = Zeroizing::new([0u8; GROUPS * GROUP_LEN]);
-    rand::rngs::OsRng
+    rand::rngs::SysRng
         .try_fill_bytes(&mut *random)
         .expect("the OS random number generator is available");
     let mut key = Zeroizing::new(String::with_capacity(GROUPS * (GROUP_LEN + 1)));
@@ -68,7 +68,7 @@ pub fn normalize(typed: &str) -> Zeroizing<String> {
 /// Derives the value to store for a recovery key, using a new salt.
 pub fn derive_with_new_salt(key: &str) -> DerivedRecoveryKey {
     let mut salt = [0u8; 64];
-    rand::rngs::OsRng
+    rand::rngs::SysRng
         .try_fill_bytes(&mut salt)
         .expect("the OS random number generator is available");
     derive_with_salt(key, &salt)

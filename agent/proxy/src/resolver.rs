@@ -79,7 +79,7 @@ impl Resolver {
 
     async fn serve_tcp(&self, listener: Option<TcpListener>) -> Infallible {
         let Some(listener) = listener else {
-            return std::future::pending().await;
+            match std::future::pending::<Infallible>().await {}
         };
         let mut connections = JoinSet::new();
         loop {

@@ -58,6 +58,7 @@ impl GapCheck {
 
 impl Backups {
     /// Judges a read of the WAL. If another one is needed, gives the missing segment time to arrive first.
+    #[expect(clippy::result_large_err, reason = "it runs once for each restore")]
     pub(super) async fn judge_wal(
         &self,
         check: &mut GapCheck,

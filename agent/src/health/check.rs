@@ -344,7 +344,7 @@ mod tests {
     #[tokio::test]
     async fn https_check_accepts_any_certificate_and_sends_configured_host() {
         let key = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
-        let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+        let provider = optimus_host::tls::provider();
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap();

@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub async fn protect_reservations(owners: &[String], clock: &dyn Clock) -> Infallible {
     let hierarchy = match detect() {
         Detected::Usable(hierarchy) if hierarchy.version == Version::V2 => hierarchy,
-        _ => return std::future::pending().await,
+        _ => match std::future::pending::<Infallible>().await {},
     };
     let unit = hierarchy
         .delegated

@@ -53,7 +53,7 @@ fn has_slice(hierarchy: &Hierarchy) -> bool {
 /// Keeps the weight of the containers' parent up to date. `owners` names the parents of containers and of processes.
 pub async fn balance(owners: &[String; 2], clock: &dyn Clock) -> Infallible {
     let Detected::Usable(hierarchy) = detect() else {
-        return std::future::pending().await;
+        match std::future::pending::<Infallible>().await {}
     };
     let mut has_warned = false;
     loop {

@@ -142,7 +142,7 @@ impl Client {
 }
 
 fn build(settings: &OtlpSettings) -> Result<reqwest::Client, Box<dyn std::error::Error>> {
-    let _ = rustls::crypto::ring::default_provider().install_default(); // fails if it is already installed
+    optimus_host::tls::install_provider();
     let mut headers = HeaderMap::new();
     for (name, value) in &settings.headers {
         let mut value = HeaderValue::try_from(value.reveal())?;

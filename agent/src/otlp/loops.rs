@@ -46,7 +46,7 @@ pub(super) async fn run(exporter: &Arc<Exporter>) {
 
 async fn export(exporter: &Arc<Exporter>, settings: Option<Arc<OtlpSettings>>) -> Infallible {
     let Some(settings) = settings else {
-        return pending().await;
+        match pending::<Infallible>().await {}
     };
     let export = settings.export.clone();
     let client = run_blocking(move || Client::new(&settings)).await;

@@ -97,7 +97,10 @@ async fn damaged_or_interrupted_download_is_refused_and_leaves_nothing() {
     let node = Node::new().await;
     let listing = br#"{"stable": [{"version": "2.9.5"}, {"version": "2.2.26"}]}"#;
     node.publish("/versions", listing, listing.len());
-    let checksum = format!("{:x}  composer.phar\n", Sha256::digest(PHAR));
+    let checksum = format!(
+        "{}  composer.phar\n",
+        optimus_common::text::hex(&Sha256::digest(PHAR))
+    );
     let path = "/download/2.9.5/composer.phar";
     node.publish(
         &format!("{path}.sha256sum"),
@@ -146,7 +149,7 @@ async fn mise_comes_from_the_first_archive_with_the_pinned_checksum() {
             .unwrap();
     }
     let archive = archive.into_inner().unwrap().finish().unwrap();
-    let sha256 = format!("{:x}", Sha256::digest(&archive));
+    let sha256 = optimus_common::text::hex(&Sha256::digest(&archive));
     node.publish("/damaged", &archive[1..], archive.len() - 1);
     node.publish("/intact", &archive, archive.len());
     let archives = [

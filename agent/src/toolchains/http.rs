@@ -23,7 +23,7 @@ pub struct Client<'a> {
 
 impl<'a> Client<'a> {
     pub fn new(settings: &'a ToolchainSection) -> Result<Client<'a>, DownloadError> {
-        let _ = rustls::crypto::ring::default_provider().install_default(); // fails if it is already installed
+        optimus_host::tls::install_provider();
         let build = || {
             let mut builder = reqwest::Client::builder()
                 .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")))
@@ -72,7 +72,7 @@ impl<'a> Client<'a> {
             file.write_all(&chunk).await.map_err(failed)?;
         }
         file.flush().await.map_err(failed)?;
-        match format!("{:x}", hasher.finalize()).eq_ignore_ascii_case(sha256) {
+        match optimus_common::text::hex(&hasher.finalize()).eq_ignore_ascii_case(sha256) {
             true => Ok(()),
             false => Err(DownloadError::Checksum { url: response.url }),
         }

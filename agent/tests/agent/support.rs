@@ -47,15 +47,7 @@ pub struct Node {
 
 /// Returns the runner of this build, unless `OPTIMUS_RUNNER` names another, as it does in the cgroup v2 guest.
 pub fn runner() -> PathBuf {
-    let built = || {
-        std::env::current_exe()
-            .unwrap()
-            .parent()
-            .unwrap()
-            .parent()
-            .unwrap()
-            .join("optimus-runner")
-    };
+    let built = || optimus_test_support::profile_dir().join("optimus-runner");
     let runner = std::env::var_os("OPTIMUS_RUNNER").map_or_else(built, PathBuf::from);
     assert!(
         runner.exists(),

@@ -59,8 +59,7 @@ fn main() -> ExitCode {
     };
     let cli = parse(words).unwrap_or_else(|error| error.exit());
     // rustls panics without a crypto provider, so install one before anything connects.
-    let installed = rustls::crypto::ring::default_provider().install_default();
-    debug_assert!(installed.is_ok(), "nothing else installs a TLS provider");
+    optimus_host::tls::install_provider();
     let mut terminal = Terminal::detect(cli.global.color, cli.global.json);
     terminal.wide = cli.global.wide;
     if !cli.global.quiet {

@@ -38,7 +38,7 @@ impl KnownServers {
 
     /// Returns the URLs in the order in which they are tried.
     fn candidates(&self) -> Vec<&String> {
-        let configured = Some(&self.url).filter(|_| !self.is_url_removed);
+        let configured = (!self.is_url_removed).then_some(&self.url);
         // A removed server is the last resort, because a cluster may be restored at its address.
         let all = [&self.current]
             .into_iter()

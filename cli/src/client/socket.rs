@@ -113,7 +113,9 @@ async fn connect(url: &Url, ca_pem: &str) -> Result<TlsStream<TcpStream>, OpenEr
         roots.add(certificate.map_err(broken)?).map_err(broken)?;
     }
     // Without ALPN the connection uses HTTP/1.1, the only version that can be upgraded.
-    let tls = rustls::ClientConfig::builder()
+    let tls = rustls::ClientConfig::builder_with_provider(optimus_host::tls::provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
         .with_root_certificates(roots)
         .with_no_client_auth();
     let host = url.host_str().unwrap_or_default();

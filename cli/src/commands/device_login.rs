@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use optimus_api_types::access::{AccessTokenResponse, TokenRequest};
 use optimus_common::secret::SecretValue;
+use optimus_common::text::hex;
 use optimus_host::env::HostEnv;
 use reqwest::Url;
 use sha2::{Digest, Sha256};
@@ -24,10 +25,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 /// Number of hash bytes in the link.
 const CODE_BYTES: usize = 16;
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
 
 /// Returns a short code such as `3F2A-91BC`. The page shows the same code, so the user can confirm that the request is
 /// theirs.

@@ -27,7 +27,7 @@ pub fn local_time(at: Timestamp) -> String {
         .map_or_else(
             || at.to_string(),
             |at| {
-                at.to_zoned(jiff::tz::TimeZone::system())
+                at.to_zoned_datetime(jiff::tz::TimeZone::system())
                     .strftime("%Y-%m-%d %H:%M:%S")
                     .to_string()
             },
@@ -39,7 +39,7 @@ pub fn zoned_time(at: Timestamp) -> String {
     let exact = i64::try_from(at.0).ok();
     match exact.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) {
         Some(exact) => exact
-            .to_zoned(jiff::tz::TimeZone::system())
+            .to_zoned_datetime(jiff::tz::TimeZone::system())
             .strftime("%Y-%m-%d %H:%M:%S%.f %Z")
             .to_string(),
         None => at.to_string(),

@@ -223,7 +223,7 @@ pub fn clock_time(at: Timestamp) -> String {
         .map_or_else(
             || at.to_string(),
             |at| {
-                at.to_zoned(jiff::tz::TimeZone::system())
+                at.to_zoned_datetime(jiff::tz::TimeZone::system())
                     .strftime("%H:%M:%S")
                     .to_string()
             },

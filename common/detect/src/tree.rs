@@ -231,10 +231,7 @@ impl<'a> SourceTree<'a> {
 /// Decodes text, including Windows conventions: a BOM, UTF-16 (`pip freeze > requirements.txt` in PowerShell) and CRLF.
 fn decode_text(bytes: &[u8]) -> String {
     let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes
-            .chunks_exact(2)
-            .map(|pair| unit([pair[0], pair[1]]))
-            .collect();
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
         String::from_utf16_lossy(&units)
     };
     let text = match bytes {

@@ -11,8 +11,8 @@ impl Entropy for HostEntropy {
     /// Panics if the kernel provides no randomness. Continuing would produce guessable secrets, so this is not
     /// recoverable.
     fn fill(&self, bytes: &mut [u8]) {
-        use rand::TryRngCore as _;
-        rand::rngs::OsRng
+        use rand::TryRng as _;
+        rand::rngs::SysRng
             .try_fill_bytes(bytes)
             .expect("getrandom(2) works on every kernel we run on");
     }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp as Instant, Zoned};
+use jiff::{Timestamp as Instant, ZonedDateTime};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::time::Timestamp;
@@ -31,9 +31,9 @@ struct MinuteRange {
 #[error("`{0}` is not a valid time window; use a range such as `22:00-06:00`")]
 pub struct WindowError(String);
 
-fn local(at: Timestamp, zone: &TimeZone) -> Option<Zoned> {
+fn local(at: Timestamp, zone: &TimeZone) -> Option<ZonedDateTime> {
     let at = Instant::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
-    Some(at.to_zoned(zone.clone()))
+    Some(at.to_zoned_datetime(zone.clone()))
 }
 
 /// Returns the first instant after `at` at which the local time is `minute` minutes past midnight.
@@ -43,7 +43,7 @@ fn next(minute: u16, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
     let timestamp_on = |date: Date| {
         let zoned = date
             .at((minute / 60) as i8, (minute % 60) as i8, 0, 0)
-            .to_zoned(zone.clone())
+            .to_zoned_datetime(zone.clone())
             .ok()?;
         u64::try_from(zoned.timestamp().as_millisecond())
             .ok()

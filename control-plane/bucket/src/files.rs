@@ -133,6 +133,7 @@ pub fn part_names(digest: Digest, size: u64) -> impl Iterator<Item = String> {
 }
 
 pub fn new_identity() -> SecretValue {
+    #[expect(deprecated, reason = "stored keys are X25519")]
     let identity = age::x25519::Identity::generate().to_string();
     SecretValue::new(identity.expose_secret().to_owned())
         .expect("an age identity is a valid secret")

@@ -150,7 +150,7 @@ type AckLog = Arc<Mutex<Vec<(Instant, u64)>>>;
 
 async fn write(writer: u64, servers: Servers, acknowledged: AckLog) {
     let mut target = 1;
-    for n in 0.. {
+    for n in 0..1 << 40 {
         let number = writer << 40 | n;
         loop {
             let node = with_servers(&servers, |s| s.get(&target).map(|s| s.node.clone()));

@@ -15,6 +15,8 @@
 //! The node never acknowledges unflushed data, never retries a failed flush and never skips a record that it cannot
 //! decode. In those cases [`RaftNode::fatal`] resolves and the process must exit.
 
+#![expect(clippy::result_large_err, reason = "the errors are those of openraft")]
+
 mod admission;
 mod batcher;
 mod clock;

@@ -94,8 +94,6 @@ impl<M: Machine> StateMachine<M> {
     }
 
     /// Decodes all commands before applying any, so that a batch is applied entirely or not at all.
-    // The size of the error is openraft's choice; every method of its traits returns it.
-    #[allow(clippy::result_large_err)]
     fn apply_batch(&mut self, id: LogId, batch: &Batch) -> Result<BatchResponses, StorageError> {
         let mut commands = Vec::with_capacity(batch.0.len());
         for (n, bytes) in batch.0.iter().enumerate() {

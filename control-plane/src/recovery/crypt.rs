@@ -3,6 +3,11 @@
 //! age lets the operator decrypt the files without Optimus (`age -d`), and it detects any modification, truncation or
 //! extension.
 
+#![expect(
+    deprecated,
+    reason = "stored keys are X25519, which every release of the age tool can read"
+)]
+
 use std::io::{self, BufRead, Write};
 
 use age::secrecy::{ExposeSecret as _, SecretString};
@@ -139,7 +144,7 @@ impl EncryptionKey {
 pub struct DecryptionKey(DecryptionMethod);
 
 enum DecryptionMethod {
-    Identities(Vec<Box<dyn Identity>>),
+    Identities(Vec<Box<dyn Identity + Send + Sync>>),
     Passphrase(SecretString),
 }
 
@@ -179,7 +184,7 @@ impl DecryptionKey {
             (DecryptionMethod::Identities(_), true) => Err(CryptError::NeedsPassphrase),
             (DecryptionMethod::Passphrase(_), false) => Err(CryptError::NeedsIdentity),
             (DecryptionMethod::Identities(all), false) => decryptor
-                .decrypt(all.iter().map(|i| &**i))
+                .decrypt(all.iter().map(|i| &**i as &dyn age::Identity))
                 .map_err(|e| self.map_error(e)),
             (DecryptionMethod::Passphrase(passphrase), true) => {
                 let mut identity = age::scrypt::Identity::new(passphrase.clone());

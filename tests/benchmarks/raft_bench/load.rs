@@ -136,7 +136,7 @@ pub async fn api(
             .map(str::to_owned)
             .with_context(|| format!("no `{name}` in {credentials}"))
     };
-    let _ = rustls::crypto::ring::default_provider().install_default(); // fails harmlessly if already installed
+    optimus_host::tls::install_provider();
     let certificates = reqwest::Certificate::from_pem_bundle(field("ca_pem")?.as_bytes())?;
     // HTTP/1.1: one request at a time on a connection, as most clients do.
     let http = reqwest::Client::builder()

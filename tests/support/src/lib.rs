@@ -3,6 +3,7 @@
 //! It depends on no workspace crate but `optimus-common`, so that a unit test builds only its own crate. The doubles in
 //! `../doubles` implement traits of other crates, so each test that needs one includes it with `#[path]`.
 
+mod build;
 pub mod cgroup;
 mod claims;
 pub mod disk;
@@ -11,6 +12,7 @@ mod process;
 mod specs;
 mod wait;
 
+pub use self::build::profile_dir;
 pub use self::claims::{Claim, Ports};
 pub use self::env::{env_ahead, test_env};
 pub use self::process::process_environment;

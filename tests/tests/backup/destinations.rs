@@ -477,8 +477,9 @@ fn backup_runs_succeed_despite_random_agent_and_server_kills() {
         let content = if step < 3 {
             let mut content = vec![0u8; 8 << 20];
             content
-                .chunks_exact_mut(8)
-                .for_each(|bytes| bytes.copy_from_slice(&rng.next_u64().to_le_bytes()));
+                .as_chunks_mut()
+                .0
+                .fill_with(|| rng.next_u64().to_le_bytes());
             fs::write(&file, &content).unwrap();
             cluster
                 .sandbox

@@ -138,6 +138,7 @@ fn restored_cluster_keeps_a_volume_that_moved_after_the_snapshot() {
     // The first backup creates the repository's password, which the export must have.
     let back_up = ["backup", "run", "shop/prod/db"];
     sandbox.run(&back_up).expect(0);
+    #[expect(deprecated, reason = "stored keys are X25519")]
     let identity = age::x25519::Identity::generate();
     fs::write(&key, identity.to_string().expose_secret()).unwrap();
     let recipient = identity.to_public().to_string();

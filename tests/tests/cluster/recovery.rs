@@ -12,6 +12,7 @@ use optimus_tests::harness::*;
 
 /// Generates an age identity. Returns its recipient and the path of its key file.
 fn identity(sandbox: &Sandbox, name: &str) -> (String, String) {
+    #[expect(deprecated, reason = "stored keys are X25519")]
     let identity = age::x25519::Identity::generate();
     let path = sandbox.path(name);
     fs::write(&path, identity.to_string().expose_secret()).unwrap();

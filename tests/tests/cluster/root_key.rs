@@ -86,8 +86,8 @@ async fn root_key_is_rotated_on_all_servers_or_none() {
     );
 
     // Restart all servers from disk, then join a node and a server. The new server must get the new key.
-    for n in 0..3 {
-        cluster.servers[n].kill();
+    for server in &mut cluster.servers[..3] {
+        server.kill();
     }
     for n in 0..3 {
         cluster.start_server(n);

@@ -396,6 +396,7 @@ fn cluster_and_nodes_show_what_is_left_to_upgrade() {
 fn offline_commands_run_by_root_leave_the_data_to_its_owner() {
     let mut sandbox = sandbox_with_secrets();
     fs::set_permissions(sandbox.dir.path(), fs::Permissions::from_mode(0o711)).unwrap();
+    #[expect(deprecated, reason = "stored keys are X25519")]
     let identity = age::x25519::Identity::generate();
     optimus_host::files::write_private(
         &sandbox.path("key"),

@@ -80,13 +80,11 @@ impl Target {
         roots
             .add(rustls_pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap())
             .unwrap();
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(
-            rustls::crypto::ring::default_provider(),
-        ))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+        let tls = rustls::ClientConfig::builder_with_provider(optimus_host::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         Target {
             api: sandbox.api_port,
             quic: sandbox.agent_port,

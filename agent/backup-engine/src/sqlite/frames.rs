@@ -89,7 +89,9 @@ impl WalChecksum {
             if big_endian { word.swap_bytes() } else { word }
         };
         bytes
-            .chunks_exact(8)
+            .as_chunks::<8>()
+            .0
+            .iter()
             .fold(self, |WalChecksum(one, two), pair| {
                 let one = one.wrapping_add(word(&pair[..4])).wrapping_add(two);
                 WalChecksum(one, two.wrapping_add(word(&pair[4..])).wrapping_add(one))

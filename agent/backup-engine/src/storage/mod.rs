@@ -25,7 +25,7 @@ use bytes::Bytes;
 use optimus_common::backoff::Backoff;
 use optimus_common::backup::{BackupFailure, FailureKind, RepositoryStorage};
 use optimus_common::time::{Span, Timestamp};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
 

@@ -4,6 +4,11 @@
 //! | zstd -d`. The key is in the repository of the backups that the archive continues, in a snapshot of its own
 //! ([`KEY_TAG`]). Anyone who can restore those backups can read the archive, but the host's disk alone is not enough.
 
+#![expect(
+    deprecated,
+    reason = "stored keys are X25519, which every release of the age tool can read"
+)]
+
 pub mod collect;
 pub(crate) mod data_dir;
 pub mod extent;

@@ -38,13 +38,13 @@ pub fn push(socket: &Path, path: &Path) -> io::Result<WalResponse> {
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned();
-    let mut hash = Sha256::new();
-    let bytes = io::copy(&mut file, &mut hash)?;
-    let sha256 = hash
-        .finalize()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let (mut hash, mut bytes) = (Sha256::new(), 0);
+    let mut buffer = vec![0; 64 << 10];
+    while let length @ 1.. = file.read(&mut buffer)? {
+        hash.update(&buffer[..length]);
+        bytes += length as u64;
+    }
+    let sha256 = optimus_common::text::hex(&hash.finalize());
     let agent = UnixStream::connect(socket).map_err(|error| {
         io::Error::new(
             error.kind(),

@@ -59,11 +59,7 @@ pub fn shell(line: &str) -> StartFile {
 
 pub fn runner_command(dir: &Path) -> Command {
     // The binary belongs to the `optimus` package, so cargo does not build it for these tests.
-    let runner = std::env::current_exe()
-        .unwrap()
-        .parent()
-        .unwrap()
-        .with_file_name("optimus-runner");
+    let runner = optimus_test_support::profile_dir().join("optimus-runner");
     assert!(
         runner.exists(),
         "{} is missing: run `scripts/build` first",

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::models::ImageInspect;
+use bollard::query_parameters::InspectImageOptions;
 use bollard::query_parameters::{
     ListContainersOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
 };
@@ -191,7 +192,10 @@ impl Images {
         let image = image.to_owned();
         self.engine
             .call(CALL_TIMEOUT, |docker| async move {
-                match docker.inspect_image(&image).await {
+                match docker
+                    .inspect_image(&image, None::<InspectImageOptions>)
+                    .await
+                {
                     Err(Error::JsonDataError { contents, .. }) => parse_without_layers(&contents),
                     response => response,
                 }

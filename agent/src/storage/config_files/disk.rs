@@ -270,8 +270,7 @@ impl RenderedFiles {
                 continue;
             }
             let meta = fs::metadata(&path)?;
-            let owner =
-                Some((meta.uid(), meta.gid())).filter(|_| rustix::process::geteuid().is_root());
+            let owner = (rustix::process::geteuid().is_root()).then_some((meta.uid(), meta.gid()));
             match file.at {
                 None => write_atomic(&path, &file.bytes, owner, meta.mode() & 0o777)?,
                 // Overwrite in place: a replacement file would not be visible through the bind mount.

@@ -76,7 +76,7 @@ pub(super) fn report_stopping() {
 
 fn notify(state: &[NotifyState<'_>]) {
     // The variable stays set for later notifications. The agent removes it from the environment of its children.
-    if let Err(error) = sd_notify::notify(false, state) {
+    if let Err(error) = sd_notify::notify(state) {
         tracing::warn!(%error, "failed to notify systemd");
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::{Offset, TimeZone};
 use optimus_common::{Span, Timestamp};
@@ -31,7 +31,7 @@ impl TimeArg {
 
     /// Parses a duration, an RFC 3339 time, a time as PostgreSQL logs it, or a date or time of day in the time zone of
     /// `now`.
-    fn parse(text: &str, now: &Zoned) -> Option<TimeArg> {
+    fn parse(text: &str, now: &ZonedDateTime) -> Option<TimeArg> {
         let text = text.trim();
         let duration = text.strip_suffix(" ago").unwrap_or(text);
         if let Some(span) = duration.parse().ok().or_else(|| parse_words(duration)) {
@@ -39,7 +39,7 @@ impl TimeArg {
         }
         let exact = text.parse::<jiff::Timestamp>().ok();
         let at = exact.or_else(|| parse_with_zone(text, now)).or_else(|| {
-            let local = parse_local(text, now)?.to_zoned(now.time_zone().clone());
+            let local = parse_local(text, now)?.to_zoned_datetime(now.time_zone().clone());
             Some(local.ok()?.timestamp())
         })?;
         let millis = u64::try_from(at.as_millisecond()).unwrap_or(0);
@@ -63,7 +63,7 @@ fn parse_words(text: &str) -> Option<Span> {
 
 /// Parses a time that ends in `UTC`, an offset such as `+01`, or an abbreviation of the local time zone. Those of other
 /// zones are ambiguous.
-fn parse_with_zone(text: &str, now: &Zoned) -> Option<jiff::Timestamp> {
+fn parse_with_zone(text: &str, now: &ZonedDateTime) -> Option<jiff::Timestamp> {
     let (time, zone) = text.rsplit_once(' ')?;
     let in_zone = |zone: TimeZone| parse_local(time, &now.with_time_zone(zone));
     let offset = match zone {
@@ -84,7 +84,7 @@ fn parse_with_zone(text: &str, now: &Zoned) -> Option<jiff::Timestamp> {
     offset.to_timestamp(in_zone(TimeZone::fixed(offset))?).ok()
 }
 
-fn parse_local(text: &str, now: &Zoned) -> Option<DateTime> {
+fn parse_local(text: &str, now: &ZonedDateTime) -> Option<DateTime> {
     // Without the colon, a duration that lacks its unit, such as `10`, would be an hour of the day.
     let time_of_day = |text: &str| {
         ["%H:%M", "%H:%M:%S%.f"]
@@ -110,7 +110,7 @@ impl FromStr for TimeArg {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        TimeArg::parse(text, &Zoned::now()).ok_or(
+        TimeArg::parse(text, &ZonedDateTime::now()).ok_or(
             "expected a duration such as 5m or 2h, or a time such as 14:00, 'yesterday 14:00', '2026-01-31 14:00' or 2026-01-31T12:00:00Z",
         )
     }
@@ -208,7 +208,7 @@ mod tests {
     fn words_and_the_log_format_of_postgresql_are_read() {
         let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let now: jiff::Timestamp = "2027-01-04T23:30:00Z".parse().unwrap();
-        let now = now.to_zoned(berlin);
+        let now = now.to_zoned_datetime(berlin);
         for (text, expected) in [
             ("10 minutes ago", Some(TimeArg::Ago(Span::secs(600)))),
             ("1 day ago", Some(TimeArg::Ago(Span::secs(86_400)))),
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn times_are_read_in_the_local_zone() {
         let now: jiff::Timestamp = "2026-12-30T23:30:00Z".parse().unwrap();
-        let now = now.to_zoned(TimeZone::fixed(offset(2)));
+        let now = now.to_zoned_datetime(TimeZone::fixed(offset(2)));
         for (text, expected) in [
             ("5m", TimeArg::Ago(Span::secs(300))),
             ("2h ago", TimeArg::Ago(Span::secs(7200))),

@@ -52,11 +52,20 @@ pub const RENEWAL_GRACE: Span = Span(400 * 24 * 3_600_000);
 pub const DER_MAX: usize = 8 << 10;
 
 /// Returns the shared crypto provider (ring).
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but it is the program's only crypto library"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER
         .get_or_init(|| Arc::new(rustls::crypto::ring::default_provider()))
         .clone()
+}
+
+/// Makes [`provider`] the default of this process, which HTTP clients need. A second call does nothing.
+pub fn install_provider() {
+    let _ = CryptoProvider::clone(&provider()).install_default();
 }
 
 pub fn sha256(bytes: &[u8]) -> [u8; 32] {

@@ -69,10 +69,10 @@ fn invisible_cause(text: &str) -> Option<String> {
             }
         }
         let kinds = Parser::new_from_str(&text).map(|event| match event.ok()?.0 {
-            Event::MappingStart(..) => Some("{"),
-            Event::SequenceStart(..) => Some("["),
-            Event::MappingEnd | Event::SequenceEnd => Some("]"),
-            Event::Scalar(..) | Event::Alias(_) => Some("."),
+            Event::MappingStart { .. } => Some("{"),
+            Event::SequenceStart { .. } => Some("["),
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => Some("]"),
+            Event::Scalar { .. } | Event::Alias { .. } => Some("."),
             _ => Some(""),
         });
         kinds.collect::<Option<String>>()
@@ -102,7 +102,9 @@ pub(super) fn key_lines(text: &str, under: &str) -> Vec<(Vec<String>, usize)> {
     let events = Parser::new_from_str(text.trim_start_matches('\u{feff}'));
     for (event, span) in events.map_while(Result::ok) {
         match event {
-            Event::Scalar(key, ..) if matches!(open.last(), Some(Open::Mapping(None))) => {
+            Event::Scalar { value: key, .. }
+                if matches!(open.last(), Some(Open::Mapping(None))) =>
+            {
                 open.pop();
                 open.push(Open::Mapping(Some(key.to_string())));
                 let keys = open.iter().filter_map(|level| match level {
@@ -114,16 +116,16 @@ pub(super) fn key_lines(text: &str, under: &str) -> Vec<(Vec<String>, usize)> {
                 }
                 continue;
             }
-            Event::MappingStart(..) => {
+            Event::MappingStart { .. } => {
                 open.push(Open::Mapping(None));
                 continue;
             }
-            Event::SequenceStart(..) => {
+            Event::SequenceStart { .. } => {
                 open.push(Open::List);
                 continue;
             }
-            Event::MappingEnd | Event::SequenceEnd => _ = open.pop(),
-            Event::Scalar(..) | Event::Alias(_) => {}
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => _ = open.pop(),
+            Event::Scalar { .. } | Event::Alias { .. } => {}
             _ => continue,
         }
         // A value has ended, so its mapping expects a key.
@@ -148,13 +150,19 @@ impl Reader<'_> {
             };
             self.line = line;
             match event {
-                Event::SequenceEnd | Event::MappingEnd => return Ok(None),
-                Event::Scalar(text, _, _, _) if text.contains('\0') => {
+                Event::SequenceEnd { .. } | Event::MappingEnd { .. } => return Ok(None),
+                Event::Scalar { value: text, .. } if text.contains('\0') => {
                     return Err("a value contains a NUL character".into());
                 }
-                Event::Scalar(text, style, anchor, tag) => {
+                Event::Scalar {
+                    value: text,
+                    style,
+                    anchor_id: anchor,
+                    tag,
+                    ..
+                } => {
                     self.size += text.len();
-                    let is_plain = style == ScalarStyle::Plain
+                    let is_plain = matches!(style, ScalarStyle::Plain { .. })
                         && !tag
                             .as_ref()
                             .is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
@@ -167,7 +175,7 @@ impl Reader<'_> {
                     };
                     break (value, anchor, tag);
                 }
-                Event::Alias(id) => {
+                Event::Alias { anchor_id: id, .. } => {
                     let (value, size) = self
                         .anchors
                         .get(&id)
@@ -178,14 +186,22 @@ impl Reader<'_> {
                     self.size += size;
                     break (value.clone(), 0, None);
                 }
-                Event::SequenceStart(_, anchor, tag) => {
+                Event::SequenceStart {
+                    anchor_id: anchor,
+                    tag,
+                    ..
+                } => {
                     let mut items = Vec::new();
                     while let Some((item, _)) = self.value(depth + 1)? {
                         items.push(item);
                     }
                     break (Value::Array(items), anchor, tag);
                 }
-                Event::MappingStart(_, anchor, tag) => {
+                Event::MappingStart {
+                    anchor_id: anchor,
+                    tag,
+                    ..
+                } => {
                     break (self.mapping(depth + 1)?, anchor, tag);
                 }
                 _ => {}

@@ -175,7 +175,7 @@ fn read_setting(
             if domains.is_none() {
                 routing.lost.push((label.to_owned(), NOT_A_HOST));
                 router.condition =
-                    Some(Guard::new(label, GuardKind::Other)).filter(|_| has_condition(value));
+                    has_condition(value).then(|| Guard::new(label, GuardKind::Other));
             }
             router.hosts = rule_hosts(value);
             router.domains = domains.unwrap_or_default();

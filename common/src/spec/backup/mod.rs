@@ -216,7 +216,7 @@ pub fn month_of(at: Timestamp) -> (i16, i8) {
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
         .unwrap_or_default();
-    let civil = civil.to_zoned(jiff::tz::TimeZone::UTC);
+    let civil = civil.to_zoned_datetime(jiff::tz::TimeZone::UTC);
     (civil.year(), civil.month())
 }
 

@@ -8,7 +8,7 @@
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
-use jiff::{Timestamp as Instant, Zoned};
+use jiff::{Timestamp as Instant, ZonedDateTime};
 
 use super::job::Schedule;
 use super::window::DailyWindow;
@@ -43,6 +43,26 @@ pub enum CronError {
     Zone(String),
 }
 
+/// Rewrites the loose forms that release 0.4.0 accepted and the parser rejects, so that stored schedules keep running: an empty
+/// list entry, a bare `L` among the weekdays, and a name in another field than its own.
+fn as_released(line: &str) -> String {
+    let weekdays = "SUN MON TUE WED THU FRI SAT".split(' ').zip(0..);
+    let months = "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC".split(' ');
+    let line = (weekdays.chain(months.zip(1..))).fold(
+        line.to_uppercase().replace("-SUN", "-7"),
+        |line, (name, number): (&str, u8)| line.replace(name, &number.to_string()),
+    );
+    let fields = line.split_whitespace().enumerate().map(|(index, field)| {
+        let is_kept = |entry: &&str| !entry.is_empty() && (index, *entry) != (4, "L");
+        field
+            .split(',')
+            .filter(is_kept)
+            .collect::<Vec<_>>()
+            .join(",")
+    });
+    fields.collect::<Vec<_>>().join(" ")
+}
+
 impl CronSchedule {
     pub fn parse(schedule: &Schedule) -> Result<Self, CronError> {
         let line = schedule.cron.trim();
@@ -60,6 +80,7 @@ impl CronSchedule {
             .build();
         let cron = parser
             .parse(line)
+            .or_else(|error| parser.parse(&as_released(line)).map_err(|_| error))
             .map_err(|error| CronError::Line(error.to_string().to_lowercase()))?;
         let zone = zone(&schedule.timezone)?;
         let parsed = CronSchedule { cron, zone };
@@ -73,10 +94,10 @@ impl CronSchedule {
     /// Returns the first occurrence after `at`, if there is one.
     pub fn after(&self, at: Timestamp) -> Option<CronOccurrence> {
         let from = Instant::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
-        let mut from = from.to_zoned(self.zone.clone());
+        let mut from = from.to_zoned_datetime(self.zone.clone());
         // The search uses local time, which is ambiguous in a repeated hour. Skip results that are not later than `at`.
         for _ in 0..8 {
-            let next: Zoned = self.cron.find_next_occurrence(&from, false).ok()?;
+            let next: ZonedDateTime = self.cron.find_next_occurrence(&from, false).ok()?;
             let millis = u64::try_from(next.timestamp().as_millisecond()).ok()?;
             if millis > at.0 {
                 return Some(CronOccurrence {

@@ -28,6 +28,18 @@ fn locals(cron: &str, zone: &str, after: &str, n: usize) -> Vec<String> {
 }
 
 #[test]
+fn loose_expressions_of_earlier_releases_keep_their_meaning() {
+    let next = |cron| locals(cron, "UTC", "2026-03-28T00:00:00Z", 5);
+    for (loose, strict) in [
+        ("0,30, 3 * * sat-sun", "0,30 3 * * 6,0"),
+        ("0 0 * mon *", "0 0 * 1 *"),
+        ("0 0 L * 1,L", "0 0 L * 1"),
+    ] {
+        assert_eq!(next(loose), next(strict), "{loose}");
+    }
+}
+
+#[test]
 fn fixed_time_in_dst_gap_runs_after_the_gap() {
     assert_eq!(
         locals("30 2 * * *", "Europe/Berlin", "2026-03-28T00:00:00Z", 3),
@@ -118,11 +130,11 @@ const ZONES: [&str; 8] = [
 fn expected(hour: i8, minute: i8, zone: &TimeZone, from: Timestamp, days: u64) -> Vec<Timestamp> {
     let mut found = Vec::new();
     let mut seen: Option<jiff::civil::Date> = None;
-    let mut before: Option<Zoned> = None;
+    let mut before: Option<ZonedDateTime> = None;
     for n in 0..=days * 24 * 60 {
         let now = Instant::from_millisecond((from.0 + n * 60_000) as i64)
             .unwrap()
-            .to_zoned(zone.clone());
+            .to_zoned_datetime(zone.clone());
         let wanted = now.date().at(hour, minute, 0, 0);
         // The local clock shows the time or has just jumped over it.
         let jumped = before.as_ref().is_some_and(|b| {

@@ -223,7 +223,7 @@ fn api_key_acts_as_its_user_within_its_limits_until_expiry() {
     let (auth, mut state, credential) = fixture();
     let given = headers(&format!(
         "Bearer {}",
-        &*credential.expose(CredentialKind::Key)
+        *credential.expose(CredentialKind::Key)
     ));
     let authenticate = |state: &State, at: u64| {
         auth.authenticate(
@@ -274,7 +274,7 @@ fn api_key_acts_as_its_user_within_its_limits_until_expiry() {
     limit(&mut state, &LOOPBACK.to_string());
     assert!(authenticate(&state, 0).is_ok());
     let forged = Credential::generate(credential.id, &FixedEntropy(1));
-    let forged = headers(&format!("Bearer {}", &*forged.expose(CredentialKind::Key)));
+    let forged = headers(&format!("Bearer {}", *forged.expose(CredentialKind::Key)));
     assert_eq!(
         auth.authenticate(request_from(&forged, LOOPBACK), &state),
         Err(AuthError::Invalid)

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use optimus_api_types::access::{AuditHead, AuditRecord, AuditText};
 use optimus_api_types::v1::Page;
 use optimus_common::codec;
+use optimus_common::text::hex;
 use optimus_core::state::{AuditEntry, AuditRow, Wording};
 
 use super::reads;
@@ -24,10 +25,6 @@ reads! {
         /// Return only this user's actions and denied attempts.
         pub user: Option<String>,
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn describe(entry: &AuditEntry, wording: Wording) -> AuditText {

@@ -119,11 +119,13 @@ fn handle_request(
 impl FakeProvider {
     pub async fn start() -> Self {
         // The server's OIDC client needs the crypto provider that `optimus` installs at startup.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        optimus_host::tls::install_provider();
         let rcgen::CertifiedKey { cert, signing_key } =
             rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
         let key = rustls_pki_types::PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
-        let tls = rustls::ServerConfig::builder()
+        let tls = rustls::ServerConfig::builder_with_provider(optimus_host::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
             .with_no_client_auth()
             .with_single_cert(vec![cert.der().clone()], key)
             .unwrap();

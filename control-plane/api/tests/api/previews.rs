@@ -82,7 +82,7 @@ struct GitHost {
 
 impl GitHost {
     async fn start() -> Self {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        optimus_host::tls::install_provider();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/acme/shop.git", listener.local_addr().unwrap());
         let state = Arc::new(Mutex::new(HostState {

@@ -370,7 +370,7 @@ pub struct TestServer {
 }
 
 pub fn tls() -> (rustls::ServerConfig, rustls::ClientConfig) {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = optimus_host::tls::provider();
     let rcgen::CertifiedKey { cert, signing_key } =
         rcgen::generate_simple_self_signed(["localhost".into(), "127.0.0.1".into()]).unwrap();
     let key = rustls_pki_types::PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();

@@ -166,8 +166,7 @@ impl Audit {
             }
             previous = Some((*number, row.hash.as_slice()));
         }
-        (previous.map_or((0, &[][..]), |b| b) != (self.newest, self.head.as_slice()))
-            .then_some(self.newest)
+        (previous.unwrap_or((0, &[])) != (self.newest, self.head.as_slice())).then_some(self.newest)
     }
 }
 

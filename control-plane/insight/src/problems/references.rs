@@ -79,7 +79,7 @@ pub(super) fn outdated_secret(state: &State, key: &WorkloadKey) -> Option<Proble
                 .and_then(|number| state.release(&other.key, number));
             stable.is_some_and(|stable| stable.secrets.get(name) == Some(&newest))
         })?;
-        Some((name, &other.key.workload)).filter(|_| other.key != *key)
+        (other.key != *key).then_some((name, &other.key.workload))
     })?;
     Some(Problem::new(
         codes::SECRET_OUTDATED,

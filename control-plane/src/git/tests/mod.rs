@@ -28,7 +28,7 @@ fn secret(text: &str) -> SecretValue {
 
 /// Returns a client that may connect to loopback addresses.
 fn client() -> Git {
-    let _ = rustls::crypto::ring::default_provider().install_default(); // fails if it is already installed
+    optimus_host::tls::install_provider();
     Git::new(true)
 }
 

@@ -263,12 +263,12 @@ impl World {
         ));
         self.record_coverage(transition);
         self.snapshots.push(self.cluster.clone());
-        for host in 0..HOSTS {
+        for (host, alloc) in self.cluster.allocs.into_iter().enumerate() {
             let is_member = ROLES
                 .iter()
                 .filter_map(|role| pair.instance(*role))
                 .any(|instance| host_of(instance.node) == host);
-            let alloc = self.cluster.allocs[host].unwrap_or(pair.version);
+            let alloc = alloc.unwrap_or(pair.version);
             self.cluster.allocs[host] = is_member.then_some(alloc);
         }
         self.cluster.pair = pair;

@@ -66,7 +66,7 @@ impl S3Storage {
             credentials,
         } = destination;
         // The `optimus` binary installs the provider, but this crate's tests do not.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        optimus_host::tls::install_provider();
         let endpoint: reqwest::Url = endpoint.parse().map_err(invalid_input)?;
         Ok(S3Storage {
             bucket: Bucket::new(endpoint, UrlStyle::Path, bucket.clone(), region.clone())

@@ -240,7 +240,7 @@ impl Catalog {
                     tables.filter(|(file, table)| file.database == database && **table == catalog);
                 for file in Vec::from_iter(own.map(|(file, _)| *file)) {
                     let content = data.read(&format!("{directory}/{}", file.number))?;
-                    for (page, block) in content.chunks_exact(PAGE_SIZE).zip(0..) {
+                    for (page, block) in content.as_chunks::<PAGE_SIZE>().0.iter().zip(0..) {
                         this.rows.load_page(file, block, page);
                         this.names.learn_page(database, catalog, page, true);
                     }

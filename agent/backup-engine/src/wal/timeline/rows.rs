@@ -48,7 +48,7 @@ pub(super) fn rows_of(page: &[u8]) -> impl Iterator<Item = (u16, StoredRow<'_>)>
     const NOT_DELETED: u16 = 0x0880;
     let end = bytes_at(page, 12).map_or(0, u16::from_le_bytes);
     let items = page.get(PAGE_HEADER_LEN..end.into()).unwrap_or_default();
-    (items.chunks_exact(4).zip(1..=u16::MAX)).filter_map(move |(item, number)| {
+    (items.as_chunks::<4>().0.iter().zip(1..=u16::MAX)).filter_map(move |(item, number)| {
         // An item has 15 bits for its offset, 2 for its state and 15 for its length.
         let item = Cursor(item).u32().filter(|item| (item >> 15) & 3 == 1)? as usize;
         let row = page.get(item & 0x7FFF..)?.get(..item >> 17)?;

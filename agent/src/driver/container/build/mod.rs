@@ -10,6 +10,7 @@ use std::path::Path;
 
 use bollard::body_try_stream;
 use bollard::models::BuildInfo;
+use bollard::query_parameters::{ExportImageOptions, InspectImageOptions};
 use bollard::query_parameters::{ImportImageOptions, TagImageOptionsBuilder};
 use futures_util::{Stream, StreamExt, stream};
 use optimus_common::Bytes;
@@ -46,7 +47,9 @@ pub async fn image_declarations(
 ) -> Result<ImageDeclarations, BuildError> {
     let image = image.to_owned();
     let found = engine.call(CALL_TIMEOUT, |docker| async move {
-        docker.inspect_image(&image).await
+        docker
+            .inspect_image(&image, None::<InspectImageOptions>)
+            .await
     });
     Ok(super::declarations::of(
         &found.await?.config.unwrap_or_default(),
@@ -62,7 +65,11 @@ pub async fn save_image(
 ) -> Result<(), BuildError> {
     let connection = engine.connection()?;
     let mut file = tokio::fs::File::create(to).await?;
-    let mut chunks = std::pin::pin!(connection.docker.export_image(image));
+    let mut chunks = std::pin::pin!(
+        connection
+            .docker
+            .export_image(image, None::<ExportImageOptions>)
+    );
     let mut size = 0;
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(|error| engine.classify_error(error))?;
@@ -171,7 +178,9 @@ impl ContainerDriver {
         let wanted = imported.clone();
         match to
             .call(CALL_TIMEOUT, |docker| async move {
-                docker.inspect_image(&wanted).await
+                docker
+                    .inspect_image(&wanted, None::<InspectImageOptions>)
+                    .await
             })
             .await
         {
@@ -179,7 +188,7 @@ impl ContainerDriver {
             Err(error) if error.is_not_found() => {
                 let chunks = connection
                     .docker
-                    .export_image(image)
+                    .export_image(image, None::<ExportImageOptions>)
                     .map(|chunk| chunk.map_err(io::Error::other));
                 let defect = connection.facts.incomplete_pulls();
                 let loaded = load(to, chunks).await.map_err(|error| match defect {

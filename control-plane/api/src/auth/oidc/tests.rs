@@ -119,7 +119,7 @@ impl Clock for FrozenClock {
 
 #[tokio::test]
 async fn abandoned_login_does_not_block_later_ones() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    optimus_host::tls::install_provider();
     // Accepts connections but never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (ca, _) = Ca::create(ClusterId(uuid::Uuid::from_u128(1)), &HostEnv::new()).unwrap();

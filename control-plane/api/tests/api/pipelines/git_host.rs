@@ -34,7 +34,7 @@ pub struct GitHost {
 impl GitHost {
     pub async fn start() -> Self {
         // Install the crypto provider, as `optimus` does at startup.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        optimus_host::tls::install_provider();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let host = GitHost {
             origin: format!("http://{}", listener.local_addr().unwrap()),
