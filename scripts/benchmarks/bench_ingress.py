@@ -3,7 +3,7 @@
   throughput  requests per second and CPU time per request, for HTTP/1.1 and HTTP/2 over TLS, from h2load
   memory      proportional set size (PSS) with many routes, and idle TLS connections that each made one request
   hop         the median latency that a service address adds on one node, compared with a direct connection
-  shipped     throughput for `optimus proxy` in a real cluster with its access log on, to a local replica and through the tunnel
+  shipped     all processes of a real cluster with its access log on, to a local replica and through the tunnel; HAProxy logs to a file
 
 The backend is nginx with a fixed response. The proxy gets half of the CPUs; the load and the backend share the others. Rounds
 are interleaved, and figures are their medians. Everything runs in a new network namespace that has only a loopback interface.
@@ -16,7 +16,6 @@ The peers must be in PATH. Debian has haproxy, nginx-light and nghttp2-client (h
 import argparse
 import contextlib
 import http.client
-import itertools
 import json
 import os
 import re
@@ -35,10 +34,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from ingress_cluster import cluster
-from ingress_peers import BACKEND_PORT, HTTPS_PORT, LISTEN, PROXIES, ROOT, Setup, backend, host, pinned
+from ingress_peers import BACKEND_PORT, HTTPS_PORT, LISTEN, PROXIES, ROOT, Setup, backend, haproxy, host, pinned
 
 # Set in the environment once the script has entered its own network namespace.
 ISOLATED = "OPTIMUS_BENCH_ISOLATED"
@@ -47,6 +47,10 @@ START_TIMEOUT = 60
 SPARE_CONNECTIONS = 2048
 # Both protocols have 64 requests in flight.
 PROTOCOLS = {"HTTP/1.1": ["--h1", "--clients=64"], "HTTP/2": ["--clients=8", "--max-concurrent-streams=8"]}
+# Requests per second, below the limit of the access log.
+LOGGED_RATE = 4000
+# Seconds until a line of the access log is in the history.
+LOG_DELAY = 3
 CPUS = sorted(os.sched_getaffinity(0))
 PROXY_CPUS, LOAD_CPUS = CPUS[: len(CPUS) // 2] or CPUS, CPUS[len(CPUS) // 2 :]
 
@@ -134,7 +138,7 @@ class Bench:
 
 def h2load(protocol: str, amount: str, route: int = 0) -> int:
     """Runs the load and returns the number of responses. Any failed request ends the benchmark."""
-    command = ["h2load", *PROTOCOLS[protocol], amount, "--tls13-ciphers=TLS_AES_128_GCM_SHA256", f"--connect-to={LISTEN}"]
+    command = ["h2load", *PROTOCOLS[protocol], *amount.split(), "--tls13-ciphers=TLS_AES_128_GCM_SHA256", f"--connect-to={LISTEN}"]
     output = subprocess.run(pinned(LOAD_CPUS, [*command, f"https://{host(route)}/"]), capture_output=True, text=True, check=True).stdout
     counts = re.search(r"([1-9]\d*) succeeded, 0 failed, 0 errored, 0 timeout", output)
     if not counts or f"Application protocol: {'h2' if protocol == 'HTTP/2' else 'http/1.1'}" not in output:
@@ -156,19 +160,32 @@ def throughput(bench: Bench) -> Iterator[Sample]:
                     yield f"{protocol} over TLS, throughput", "requests/s", name, requests / seconds
 
 
-def shipped(bench: Bench) -> Iterator[Sample]:
-    if "optimus" not in bench.options.proxies:
-        return
+def logged_load(bench: Bench, name: str, pids: list[int], path: str, route: int) -> Iterator[Sample]:
+    """Measures the highest rate, and one at which Optimus logs every request. The CPU time includes the storing of the last lines."""
     seconds = bench.options.seconds
-    with cluster(bench.work, PROXY_CPUS, LOAD_CPUS, lambda: bench.open_tls(1).close()) as pids:
-        # The agents count too, because they store the access log.
-        processes = pids.proxies + pids.agents
-        for _, protocol, (route, path) in itertools.product(range(bench.options.runs), PROTOCOLS, enumerate(["local", "tunnel"])):
-            h2load(protocol, "--requests=1000", route)
-            before = cpu_seconds(processes)
-            requests = h2load(protocol, f"--duration={seconds}", route)
-            yield f"shipped, {path}, {protocol}, CPU per request", "µs", "optimus", (cpu_seconds(processes) - before) / requests * 1e6
-            yield f"shipped, {path}, {protocol}, throughput", "requests/s", "optimus", requests / seconds
+    for protocol, rate in (("HTTP/1.1", 0), ("HTTP/2", 0), ("HTTP/1.1", LOGGED_RATE)):
+        h2load(protocol, "--requests=1000", route)
+        time.sleep(LOG_DELAY)
+        before = cpu_seconds(pids)
+        requests = h2load(protocol, f"--duration={seconds}" + (f" --rps={rate / 64}" if rate else ""), route)
+        time.sleep(LOG_DELAY)
+        metric = f"shipped, {path}, {protocol}" + (f" at {rate:,}/s" if rate else "")
+        yield f"{metric}, CPU per request", "µs", name, (cpu_seconds(pids) - before) / requests * 1e6
+        if not rate:
+            yield f"{metric}, throughput", "requests/s", name, requests / seconds
+
+
+def shipped(bench: Bench) -> Iterator[Sample]:
+    for run in range(bench.options.runs):
+        if "haproxy" in bench.options.proxies:
+            with bench.serve(partial(haproxy, logs=True), 1, PROXY_CPUS, lambda: bench.open_tls(0).close()) as server:
+                yield from logged_load(bench, "haproxy", server.pids(), "local", 0)
+        if "optimus" in bench.options.proxies:
+            directory = bench.work / f"cluster-{run}"
+            directory.mkdir()
+            with cluster(directory, PROXY_CPUS, LOAD_CPUS, lambda: bench.open_tls(1).close()) as pids:
+                for route, path in enumerate(["local", "tunnel"]):
+                    yield from logged_load(bench, "optimus", pids, path, route)
 
 
 def memory(bench: Bench) -> Iterator[Sample]:

@@ -10,7 +10,6 @@ import os
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 from ingress_peers import BIN, HTTPS_PORT, host, pinned
@@ -24,12 +23,6 @@ http {
   client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
   server { listen {{ port }}; return 200 "ok"; }
 }"""
-
-
-@dataclass(frozen=True)
-class Pids:
-    agents: list[int]
-    proxies: list[int]
 
 
 class Cli:
@@ -81,17 +74,21 @@ files."nginx.conf".text = {json.dumps(NGINX)}
 
 
 @contextlib.contextmanager
-def cluster(directory: Path, proxy_cpus: list[int], other_cpus: list[int], probe: Callable[[], object]) -> Iterator[Pids]:
-    """Runs the cluster from the moment that `probe` succeeds until the block ends. The directory contains cert.pem and key.pem."""
+def cluster(directory: Path, proxy_cpus: list[int], other_cpus: list[int], probe: Callable[[], object]) -> Iterator[list[int]]:
+    """Runs the cluster from the moment that `probe` succeeds until the block ends, and yields the IDs of its processes.
+
+    The parent directory contains cert.pem and key.pem.
+    """
     cli = Cli(directory)
-    directory.chmod(0o711)  # replicas run as other users
+    for path in (directory, directory.parent):
+        path.chmod(0o711)  # replicas run as other users
     (directory / "project").mkdir()
     (directory / "project/optimus.toml").write_text(project_file(other_cpus))
     with contextlib.ExitStack() as stack:
         listen = ["--api-listen=127.0.0.1:7600", "--agent-listen=127.0.0.1:7601"]
-        stack.enter_context(cli.daemon(other_cpus, "server", f"--data-dir={directory}/server", *listen))
+        server = stack.enter_context(cli.daemon(proxy_cpus, "server", f"--data-dir={directory}/server", *listen))
         cli.wait(lambda: cli.run("domains", "set", "--acme=off"))
-        cli.run("domains", "cert", "add", "bench", "--cert=cert.pem", "--key=key.pem")
+        cli.run("domains", "cert", "add", "bench", "--cert=../cert.pem", "--key=../key.pem")
         agents = []
         for number in range(NODES):
             data, ip = f"--data-dir={directory}/node-{number}", f"127.0.0.{number + 1}"
@@ -101,4 +98,5 @@ def cluster(directory: Path, proxy_cpus: list[int], other_cpus: list[int], probe
             agents.append(stack.enter_context(cli.daemon(proxy_cpus, "agent", data, *listen, *join)))
         cli.run("deploy", "project", f"--timeout={START_TIMEOUT}s")
         cli.wait(probe)
-        yield Pids(agents, [int(subprocess.check_output(["pgrep", "-P", str(agent), "-x", "optimus-proxy"])) for agent in agents])
+        proxies = [int(subprocess.check_output(["pgrep", "-P", str(agent), "-x", "optimus-proxy"])) for agent in agents]
+        yield [server, *agents, *proxies]

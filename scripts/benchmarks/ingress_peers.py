@@ -49,7 +49,9 @@ def optimus(setup: Setup) -> list[str]:
     return [str(BIN / "proxy_bench"), str(setup.dir), LISTEN, str(BACKEND_PORT), str(setup.routes)]
 
 
-def haproxy(setup: Setup) -> list[str]:
+def haproxy(setup: Setup, logs: bool = False) -> list[str]:
+    # The standard output is a file.
+    logging = "  log stdout format raw local0\n  option httplog\n" if logs else ""
     pem = setup.write("both.pem", (setup.dir / "cert.pem").read_text() + (setup.dir / "key.pem").read_text())
     hosts = setup.write("hosts.map", "".join(f"{host(n)} app-{n}\n" for n in range(setup.routes)))
     backends = "".join(f"backend app-{n}\n  server replica {BACKEND}\n" for n in range(setup.routes))
@@ -60,7 +62,7 @@ def haproxy(setup: Setup) -> list[str]:
   no strict-limits
 defaults
   mode http
-  option forwardfor
+{logging}  option forwardfor
   http-reuse always
   timeout connect 5s
   timeout client {IDLE_SECONDS}s
