@@ -19,6 +19,8 @@ use crate::ui::output::Terminal;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Deadline for the database's replica to stop.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(300);
+/// Deadline for a backup that was running to end after its database.
+const BACKUP_END_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -53,7 +55,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             anyway: true,
             ..RemoveBackupsRequest::default()
         };
-        let removed = found(backup::remove(&quiet, key, request, true).await);
+        let started = Instant::now();
+        let removed = loop {
+            match found(backup::remove(&quiet, key, request.clone(), true).await) {
+                Err(failure)
+                    if failure.exit == Exit::Conflict && started.elapsed() < BACKUP_END_TIMEOUT =>
+                {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                removed => break removed,
+            }
+        };
         removed.map_err(|failure| failure.hint(format!("optimus backup rm {key} --all")))?;
     }
     if terminal.json {

@@ -72,6 +72,7 @@ fn database_is_restored_copied_and_deleted_and_its_disk_is_explained() {
     run("env set shop/staging --protected").expect(0);
     assert_fails(&run(&format!("{refresh} --replace --yes")), "is protected");
     assert_eq!(sql("staging/db", "table notes"), "new");
+    run("backup run shop/staging/db --no-wait").expect(0);
     run("db rm shop/staging/db --backups --yes").expect(0);
     assert!(
         !sandbox
