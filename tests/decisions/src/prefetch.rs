@@ -100,6 +100,19 @@ fn old_replicas_run_until_prefetch_completes() {
 }
 
 #[test]
+fn wait_for_lost_code_says_so() {
+    let mut world = updating(Kind::Service);
+    let row = world.state.artifacts.get_mut(&Digest([2; 32])).unwrap();
+    Arc::make_mut(row).holders.clear();
+    world.run(3);
+    let shown = view::deployment(&world.state, &world.deployment("web"));
+    assert_eq!(
+        shown.reason.unwrap().message,
+        "no server has the code of release 2; deploy it again"
+    );
+}
+
+#[test]
 fn failed_prefetch_rolls_back_without_touching_replicas() {
     for kind in [Kind::Service, Kind::Daemon] {
         let mut world = updating(kind);

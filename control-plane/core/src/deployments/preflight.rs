@@ -112,6 +112,13 @@ pub(crate) fn prefetch_status(
                 });
                 blocker = blocker.or(match other {
                     Some(PrefetchResult::Retrying(error)) => fetch_error(error),
+                    // The node may still have the code, so its answer is awaited.
+                    _ if state.lacks_code(&release.spec) => Some(Reason::Missing {
+                        what: format!(
+                            "no server has the code of release {}; deploy it again",
+                            release.number
+                        ),
+                    }),
                     _ => Some(Reason::Fetching {
                         done: Bytes(0),
                         total: Bytes(0),

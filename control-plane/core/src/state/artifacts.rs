@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use optimus_common::artifact::Digest;
+use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Bytes, Span, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -97,6 +98,21 @@ impl State {
             .count()
             / 2
             + 1
+    }
+
+    /// Returns whether only former servers hold the artifact, as after a restore. A new cluster has not recorded its server yet.
+    pub fn is_lost(&self, artifact: &Artifact) -> bool {
+        !self.servers.is_empty()
+            && !(artifact.holders.iter()).any(|id| self.servers.contains_key(id))
+    }
+
+    /// Returns whether a part of the code of `spec` is lost.
+    pub fn lacks_code(&self, spec: &WorkloadSpec) -> bool {
+        (spec.artifacts()).any(|digest| {
+            self.artifacts
+                .get(&digest)
+                .is_some_and(|row| self.is_lost(row))
+        })
     }
 
     /// Returns whether a majority of the servers hold the artifact, so that it survives the loss of any minority.

@@ -6,7 +6,7 @@ use optimus_common::Span;
 use optimus_common::model::notifications::ReceiverKind;
 use optimus_common::spec::Driver;
 use optimus_core::ingress::is_ingress_node;
-use optimus_core::state::{Artifact, Node, State};
+use optimus_core::state::{Node, State};
 
 use super::{Health, codes, deliveries, maintenance};
 
@@ -172,19 +172,14 @@ pub(super) fn of_control_plane(health: &Health<'_>) -> Vec<Problem> {
 /// Names the workloads whose uploads or builds no server has, as after a restore from an export.
 pub fn lost_artifacts(state: &State) -> Option<Problem> {
     const LISTED_MAX: usize = 20;
-    let is_lost = |row: &Artifact| !row.holders.iter().any(|id| state.servers.contains_key(id));
-    // A new cluster has not recorded its only server yet.
-    if state.servers.is_empty() || !state.artifacts.values().any(|row| is_lost(row)) {
+    if !state.artifacts.values().any(|row| state.is_lost(row)) {
         return None;
     }
     let mut names = Vec::new();
     for workload in state.workloads.values().filter(|row| !row.removing) {
         if let Some(release) = state.release(&workload.key, workload.release)
             && !super::is_pipeline_workload(state, workload)
-            && release
-                .spec
-                .artifacts()
-                .any(|digest| state.artifacts.get(&digest).is_some_and(|row| is_lost(row)))
+            && state.lacks_code(&release.spec)
         {
             names.push(workload.key.to_string());
         }
