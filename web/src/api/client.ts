@@ -43,6 +43,10 @@ export async function problemOf(response: Response): Promise<Problem> {
 /** Here, 401 means a wrong password and not an ended session. */
 const TAKES_PASSWORD = ["/v1/sessions", "/v1/me/password", "/v1/two-factor:begin"];
 
+let index: number | undefined;
+/** Returns the state index of the latest response. Every read that starts later reflects at least this index. */
+export const latestIndex = (): number | undefined => index;
+
 async function ask<T>(method: string, path: string, body?: unknown, signal?: AbortSignal, once: string = crypto.randomUUID(), { file, ifMatch, createOnly }: Pick<Call, "file" | "ifMatch" | "createOnly"> = {}): Promise<T> {
   const headers: Record<string, string> = { accept: "application/json" };
   if (body !== undefined) headers["content-type"] = "application/json";
@@ -54,6 +58,7 @@ async function ask<T>(method: string, path: string, body?: unknown, signal?: Abo
     if (response.status === 401 && !TAKES_PASSWORD.includes(path)) onLoggedOut();
     throw new ApiError(await problemOf(response));
   }
+  index = Number(response.headers.get("optimus-index")) || index;
   if (file) return save(await response.blob(), file) as T;
   return (response.status === 204 ? undefined : await response.json()) as T;
 }

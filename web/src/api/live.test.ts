@@ -1,5 +1,5 @@
 import { afterEach, expect, test, vi } from "vitest";
-import { start, stop } from "./live";
+import { type Look, start, stop } from "./live";
 
 /** A server's side of a socket: says what it is told to, and notes what it hears. */
 class Socket {
@@ -78,6 +78,39 @@ test("a page knows that it is cut off in the moment its server goes", async () =
   // What is due at once is done; the clock stands still.
   await vi.advanceTimersByTimeAsync(0);
   expect(Channel.told.at(-1)).toMatchObject({ live: { state: "reconnecting", since: Date.now() } });
+});
+
+/** Subscribes for a page that was loaded at index 5, while the server is at index 7. */
+function subscribeAfterLoad() {
+  browser();
+  const look = vi.fn<Look>(async () => {});
+  start(look, 5);
+  const [socket] = Socket.all;
+  socket?.say({ type: "welcome", epoch: 2, index: 7 });
+  socket?.say({ type: "subscribed", seq: 5 });
+  return { look, socket };
+}
+
+test("the first connection replays the events since the page loaded instead of refetching everything", async () => {
+  const { look, socket } = subscribeAfterLoad();
+  expect(socket?.heard).toMatchObject([{ type: "sub", since: { epoch: 2, seq: 5 } }]);
+  socket?.say({ type: "ev", seq: 7, items: [{ data: { subject: "node/n1" } }] });
+  await vi.advanceTimersByTimeAsync(1_000);
+  expect(look.mock.calls).toEqual([[new Set(["node/n1"])]]);
+});
+
+test("everything is refetched if the events since the page loaded are lost", () => {
+  const { look, socket } = subscribeAfterLoad();
+  socket?.say({ type: "gap" });
+  expect(look.mock.calls).toEqual([[]]);
+});
+
+test("everything is refetched after a reconnect", async () => {
+  const { look, socket } = subscribeAfterLoad();
+  socket?.onclose();
+  await vi.advanceTimersByTimeAsync(1_000);
+  Socket.all[1]?.say({ type: "subscribed", seq: 5 });
+  expect(look.mock.calls).toEqual([[]]);
 });
 
 /** Loses a working socket, and then fails to open the next one, although the server answers HTTP requests. */

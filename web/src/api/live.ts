@@ -42,6 +42,8 @@ let running: AbortController | undefined;
 let hurry: () => void = () => {};
 let others: BroadcastChannel | undefined;
 let place: Place | undefined;
+/** The state index that the page's first requests reflect. It is set only until the first connection succeeds or fails. */
+let loadedAt: number | undefined;
 
 function set(next: Live) {
   if (next.state === live.state) return;
@@ -59,9 +61,10 @@ export function useLive(): Live {
   );
 }
 
-/** Follows until `stop`. */
-export function start(looks: Look) {
+/** Follows until `stop`. With `index`, the stream replays the events after it, so the page's first requests need not be repeated. */
+export function start(looks: Look, index?: number) {
   stop();
+  loadedAt = index;
   look = looks;
   const stopped = new AbortController();
   running = stopped;
@@ -91,6 +94,7 @@ export function stop() {
   running = undefined;
   others?.close();
   others = undefined;
+  place = undefined;
   set({ state: "connecting" });
 }
 
@@ -103,10 +107,12 @@ export function tryNow() {
 const tell = (told: Told) => others?.postMessage(told);
 
 function heard({ live: next, subjects }: Told) {
+  const missedNothing = loadedAt !== undefined;
+  if (next.state !== "connecting") loadedAt = undefined;
   set(next);
   if (next.state !== "live") return;
   if (subjects) looking.add(subjects);
-  else void look();
+  else if (!missedNothing) void look();
 }
 
 /** The same for all tabs. Without subjects, everything is looked at. */
@@ -208,10 +214,11 @@ function overSocket(stopped: AbortSignal, works: () => void): Promise<{ asked: n
       if (message.seq !== undefined && place) place = { ...place, seq: Math.max(place.seq, message.seq) };
       switch (message.type) {
         case "welcome":
+          if (loadedAt !== undefined) place ??= { epoch: message.epoch ?? 0, seq: loadedAt };
           say({ type: "sub", channel: "events", since: place ?? "now" });
           place ??= { epoch: message.epoch ?? 0, seq: message.index ?? 0 };
           break;
-        // What happened between the last look and now, or is lost: either way everything is looked at.
+        // After a reconnect or lost events, every query is refetched.
         case "subscribed":
           works();
           hearAndTell({ state: "live" });
@@ -249,7 +256,7 @@ async function overLines(stopped: AbortSignal, works: () => void) {
   let timer = setTimeout(() => silence.abort(), SILENT_LINES_MS);
   addEventListener("offline", () => silence.abort(), { signal });
   try {
-    const since = place?.seq ?? (await get<Status>("/v1/status", {}, signal)).index;
+    const since = place?.seq ?? loadedAt ?? (await get<Status>("/v1/status", {}, signal)).index;
     const response = await fetch(withQuery("/v1/events", { follow: true, since }), { headers: { accept: "application/x-ndjson" }, signal });
     if (response.status === 410) throw new Gone();
     if (!response.ok || !response.body) throw new Error((await problemOf(response)).title);

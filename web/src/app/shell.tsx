@@ -1,6 +1,7 @@
 import { useQueryClient } from "@tanstack/react-query";
 import { Outlet, useLocation, useMatches } from "@tanstack/react-router";
 import { lazy, Suspense, useEffect, useState } from "react";
+import { latestIndex } from "../api/client";
 import { start, stop } from "../api/live";
 import { useDenied, useMe, useScopesWith } from "../api/me";
 import { refresh } from "../api/refresh";
@@ -52,7 +53,7 @@ function useLiveUpdates(enabled: boolean) {
   useEffect(() => {
     if (!enabled) return;
     // Denied queries are retried only when the stream restarts, which happens when the user's roles change.
-    start((subjects) => refresh(client, ({ queryKey: [path], state }) => !(subjects && isRefused(state.error)) && touches(String(path), subjects)));
+    start((subjects) => refresh(client, ({ queryKey: [path], state }) => !(subjects && isRefused(state.error)) && touches(String(path), subjects)), latestIndex());
     return stop;
   }, [client, enabled]);
 }
