@@ -1,5 +1,5 @@
 // Every page in every state its answers can have, without a server: what the API's document allows, a page must take.
-// `full`, `empty`, `many` and so on take those states, `--only NAME,NAME` those pages or `dialogs`; `--shots DIR` also takes pictures of them.
+// `full`, `empty`, `many` and so on take those states, `--only NAME,NAME` those pages, `dialogs` or `requests`; `--shots DIR` also takes pictures of them.
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -97,6 +97,25 @@ try {
     await page.getByRole("dialog", { name: /^Update / }).getByLabel("Value", { exact: true }).fill("j");
     await context.close();
   };
+  /** A page requests each resource once when it loads. */
+  const countRequests = async (path, limit) => {
+    const page = await browser.newPage(LOOK);
+    page.setDefaultTimeout(PATIENCE);
+    await page.addInitScript(() => {
+      localStorage.setItem("mock", "many");
+      // Without polling, the count does not depend on the speed of the machine.
+      window.setInterval = () => 0;
+    });
+    await page.goto(origin + path);
+    await page.getByRole("status").getByText("Live", { exact: true }).waitFor();
+    await settled(page);
+    const requests = await page.evaluate(() => performance.getEntriesByName("request").map(({ detail }) => detail));
+    await page.close();
+    assert.ok(requests.length > 0 && requests.length <= limit, `${path} sent ${requests.length} requests, expected 1 to ${limit}:\n${requests.join("\n")}`);
+  };
+  if (only ? only.includes("requests") : words.length === 0) {
+    for (const [path, limit] of Object.entries({ "/": 18, "/overview": 21 })) await countRequests(path, limit).catch((error) => wrong.push(error.message));
+  }
   if (!only && words.length === 0) await use().catch((error) => wrong.push(error.message));
   if (only ? only.includes("dialogs") : words.length === 0) {
     const page = await browser.newPage(LOOK);

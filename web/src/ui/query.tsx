@@ -19,13 +19,17 @@ export function useEvery(everyMs?: number) {
 export const isRefused = (error: unknown) => error instanceof ApiError && error.problem.status === 403;
 export const isMissing = (error: unknown) => error instanceof ApiError && error.problem.status === 404;
 
-export function useGet<T>(path: string | undefined, query: Query = {}, everyMs?: number): UseQueryResult<T> {
+/** For a query that an ancestor loads and keeps current. Mounting a further reader then sends no request. */
+export const useShared = <T,>(path: string | undefined, query?: Query): UseQueryResult<T> => useGet<T>(path, query, undefined, false);
+
+export function useGet<T>(path: string | undefined, query: Query = {}, everyMs?: number, refetchOnMount = true): UseQueryResult<T> {
   const every = useEvery(everyMs);
   return useQuery({
     queryKey: [path, query],
     queryFn: ({ signal }) => get<T>(path ?? "", query, signal),
     enabled: path !== undefined,
     refetchInterval: (of) => !isRefused(of.state.error) && every,
+    refetchOnMount,
     // Keep the previous result while the query changes, but never show the data of another object.
     placeholderData: (before, of) => (of?.queryKey[0] === path ? before : undefined),
   });

@@ -1,5 +1,5 @@
 import { useEffect } from "react";
-import { useScopesWith } from "../../api/me";
+import { useMay, useScopesWith } from "../../api/me";
 import type { Status } from "../../api/types";
 import { useScope, useSetSearch } from "../../app/scope";
 import { count } from "../../lib/format";
@@ -10,6 +10,7 @@ import { Skeleton } from "../../ui/skeleton";
 import { NEW_ACTION } from "../new/sources";
 import { HealthBanner } from "./health-banner";
 import { KeyNumbers } from "./key-numbers";
+import { NODES_QUERY } from "./nodes-card";
 import { Panels } from "./panels";
 import { scopeName, type Totals, useTotals } from "./totals";
 
@@ -33,6 +34,8 @@ export function OverviewPage() {
   const scope = useScope();
   useOnlyProject(scope.project);
   const status = useGet<Status>("/v1/status");
+  // The panels wait for the status, so the nodes are requested here to appear with them.
+  useGet(useMay(["nodes"]) ? "/v1/nodes" : undefined, NODES_QUERY);
   const totals = useTotals(scope, status.data);
   const empty = status.data?.workloads === 0;
   const healthyText = totals && !empty ? describe(totals, scopeName(scope)) : undefined;
