@@ -93,9 +93,11 @@ function UserMenu({ onShowShortcuts, onLogOut }: SidebarProps) {
   const name = me ? (me.user ?? "Admin token") : "Account";
   const children = (
     <>
-      <span aria-hidden="true" className="grid size-6.5 shrink-0 place-content-center rounded-full bg-accent-soft text-xs font-semibold text-accent uppercase">
-        {name[0]}
-      </span>
+      <span
+        aria-hidden="true"
+        data-initial={name[0]}
+        className="grid size-6.5 shrink-0 place-content-center rounded-full bg-accent-soft text-xs font-semibold text-accent uppercase before:content-[attr(data-initial)]"
+      />
       <span className="ml-1 flex-1 truncate text-left text-text">{name}</span>
       <Icon name="selector" className="size-3.5" />
     </>

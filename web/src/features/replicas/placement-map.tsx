@@ -39,10 +39,11 @@ export function PlacementMap({ workload }: { workload: Workload }) {
                       <ReplicaCell state={replicaState(replica)} />
                     </span>
                   ) : (
-                    <Link key={replica.id} {...replicaLink(replica)} aria-label={label} title={label} className="flex h-7 items-center gap-1.5 rounded-md border border-line-strong bg-card px-2 text-xs hover:bg-subtle">
+                    <Link key={replica.id} {...replicaLink(replica)} title={label} className="relative flex h-7 items-center gap-1.5 rounded-md border border-line-strong bg-card px-2 text-xs hover:bg-subtle">
                       <ReplicaCell state={replicaState(replica)} />
                       {replica.name.slice(workload.workload.length + 1)}
                       {role && role !== "Stable" && <span className="text-busy">{role}</span>}
+                      <span className="sr-only">{label}</span>
                     </Link>
                   );
                 })}
