@@ -88,6 +88,8 @@ export async function activityGroupsJobRuns(world, page) {
 
     await page.getByRole("button", { name: "More", exact: true }).click();
     await page.getByRole("link", { name: "Overview" }).click();
+    // The job's page has the same list.
+    await page.getByRole("heading", { level: 1, name: "Overview" }).waitFor();
     const rows = page.getByRole("list", { name: "Activity" }).locator(":scope > li");
     const runs = rows.filter({ hasText: "2 runs succeeded" });
     await runs.waitFor();
