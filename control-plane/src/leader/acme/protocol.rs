@@ -378,7 +378,9 @@ mod tests {
 
     async fn order_with(statuses: Vec<&'static str>) -> Order {
         let ca = ScriptedCa(parking_lot::Mutex::new(statuses.into()));
-        let key = rcgen::KeyPair::generate().unwrap().serialize_der();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_der();
         let account = Account::builder_with_http(Box::new(ca))
             .from_parts(
                 "https://ca.test/account".into(),
