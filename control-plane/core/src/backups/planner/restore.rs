@@ -191,7 +191,10 @@ fn select_unnamed<'a>(
         None => row.points.iter().rfind(|point| row.is_selectable(point)),
     };
     let newest = match request.at {
-        Some(at) => (history.point_before(at).or(expected))
+        // Another workload's recovery of a removed volume does not make this one's older backups of it current.
+        Some(at) => (history.point_before(at))
+            .filter(|point| row.history().lineage(point, at) == Lineage::Ancestor)
+            .or(expected)
             .ok_or_else(|| no_backup_before(state, key, row, at))?,
         // The data that attached backups will replace has no history with them.
         None => (history.current_points().next_back())
