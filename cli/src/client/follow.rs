@@ -56,7 +56,15 @@ pub async fn until_finished(
             .values()
             .for_each(|progress| session.terminal.note(&headline(&progress.deployment)));
     }
+    print_rehearsals(session, &states);
     result.map(|()| states)
+}
+
+/// Prints the report of each deployment that was rehearsed.
+pub fn print_rehearsals(session: &Session, states: &BTreeMap<DeploymentId, Progress>) {
+    (states.values())
+        .flat_map(|progress| crate::ui::rehearsal::report_lines(&progress.deployment))
+        .for_each(|line| session.terminal.note(&line));
 }
 
 /// Like [`until_finished`], but also returns the last known states if following stops early, and leaves reporting them

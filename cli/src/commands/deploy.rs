@@ -28,7 +28,7 @@ use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 use crate::ui::progress::summary::summary_lines;
-use crate::ui::{change_report, endpoints, rehearsal};
+use crate::ui::{change_report, endpoints};
 
 pub const EXAMPLES: &str = "Examples:
   optimus deploy                     deploy this directory and wait
@@ -611,12 +611,7 @@ pub(super) async fn wait_for_deployments(
     let terminal = &session.terminal;
     let deadline = tokio::time::Instant::now() + limit;
     let (mut states, followed) = follow::follow(session, deployments, index, Some(limit)).await;
-    for line in states
-        .values()
-        .flat_map(|progress| rehearsal::report_lines(&progress.deployment))
-    {
-        terminal.note(&line);
-    }
+    follow::print_rehearsals(session, &states);
     let deadline = deploy_jobs::watch_deadline(session, deadline);
     let mut failures = Vec::new();
     let mut unhealthy = Vec::new();

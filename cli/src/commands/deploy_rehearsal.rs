@@ -27,12 +27,10 @@ pub(super) async fn run(
     let started = std::mem::take(&mut response.deployments);
     let (states, followed) = follow::follow(session, started, response.index, Some(limit)).await;
     followed?;
+    follow::print_rehearsals(session, &states);
     let (mut failures, mut unrehearsed) = (Vec::new(), Vec::new());
     for progress in states.into_values() {
         let deployment = &progress.deployment;
-        rehearsal::report_lines(deployment)
-            .iter()
-            .for_each(|line| terminal.note(line));
         match &deployment.rehearsal {
             Some(found) => failures.extend(found.fault.map(|fault| {
                 let mut failure = Failure::new(

@@ -100,6 +100,7 @@ fn developer_deploys_changes_and_reviews_a_detected_project() {
     run("history shop --diff", &["env.LEVEL: unset -> \"debug\""]);
 
     // A default from app.json must not hide an imported value unnoticed.
+    run("init", &[]);
     std::fs::write(dir.join("imported.txt"), "MODE=zebra\n").unwrap();
     run("secret import imported.txt", &["MODE"]);
     run("deploy --dry-run", &["does not get secret MODE"]);
