@@ -70,7 +70,8 @@ export class Commands {
       const dialog = page.getByRole("dialog");
       await settled(page);
       for (const field of await dialog.locator(":is(input, textarea):required:not([readonly])").all()) {
-        if ((await field.inputValue()) === "") await field.fill(SAMPLES[await field.getAttribute("type")] ?? "web");
+        const example = (await field.getAttribute("pattern")) && (await field.getAttribute("placeholder"));
+        if ((await field.inputValue()) === "") await field.fill(SAMPLES[await field.getAttribute("type")] ?? (example || "web"));
       }
       await dialog.getByText("Copy as CLI or curl").click();
       await dialog.getByRole("button", { name: "Copy CLI command" }).or(dialog.getByText("Make a change to see its command.")).waitFor();
