@@ -46,7 +46,8 @@ fn word_after<'a>(line: &'a str, marker: &str) -> Option<&'a str> {
 fn count_committed(dump: &str, tables: &BTreeMap<String, String>) -> Counts {
     let mut open: BTreeMap<&str, Vec<(&String, bool)>> = BTreeMap::new();
     let mut counts = Counts::new();
-    for line in dump.lines() {
+    // PostgreSQL 15 also prints a notice if the range starts at a page's header.
+    for line in dump.lines().filter(|line| line.starts_with("rmgr:")) {
         let xid = word_after(line, "tx:").unwrap();
         match (
             word_after(line, "rmgr:"),
