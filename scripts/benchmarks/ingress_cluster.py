@@ -64,6 +64,7 @@ def project_file(cpus: list[int]) -> str:
     services = (
         f"""[service.app-{number}]
 run = {json.dumps(command)}
+cpu = "0.1..{len(cpus)}"  # the default limit would throttle the backend
 domain = "{host(number)}"
 constraints = ["node.name = node-{number}"]
 files."nginx.conf".text = {json.dumps(NGINX)}
