@@ -45,7 +45,7 @@ async function openConsole(world) {
   await page.getByLabel(/^User ?name/).fill("ana");
   await page.getByLabel("Password").fill(PASSWORD);
   await page.getByRole("button", { name: "Log in", exact: true }).click();
-  await page.getByText("Live", { exact: true }).waitFor();
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   return page;
 }
 

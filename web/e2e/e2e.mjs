@@ -72,7 +72,7 @@ try {
   step("shows the example and follows a scale that was made elsewhere");
   await page.goto(`${world.origin}/overview`);
   await replicasReady(page, 3);
-  await page.getByText("Live", { exact: true }).waitFor();
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   assert.equal(world.cli("scale", "web", "2").status, 0);
   await replicasReady(page, 2);
 
@@ -81,7 +81,7 @@ try {
   let sockets = 0;
   other.on("websocket", () => sockets++);
   await other.goto(`${world.origin}/overview`);
-  await other.getByText("Live", { exact: true }).waitFor();
+  await other.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   assert.equal(world.cli("scale", "web", "1").status, 0);
   await replicasReady(other, 1);
   assert.equal(sockets, 0, "a stream of its own");
@@ -381,7 +381,7 @@ try {
     await theirs.getByRole("textbox", { name: "Username" }).fill(user);
     await theirs.getByLabel("Password").fill(password);
     await theirs.getByLabel("Password").press("Enter");
-    await theirs.getByText("Live", { exact: true }).waitFor();
+    await theirs.getByRole("banner").getByText("Live", { exact: true }).waitFor();
     return { theirs, own };
   };
   /** What a service, its data and its node are there for; each to another end, so that something is to be done. */
@@ -515,7 +515,7 @@ try {
   await page.goto(`${world.origin}/services`);
   await page.getByRole("img", { name: /^Memory in the last 30 minutes: latest/ }).first().waitFor();
   await page.goto(`${world.origin}/overview`);
-  await page.getByText("Live", { exact: true }).waitFor();
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   await page.getByRole("img", { name: /^CPU\. .*latest/ }).waitFor();
   await context.setOffline(true);
   // A stream that is open outlives the switch of the browser's network; a page that is loaded anew would not come at all.
@@ -523,7 +523,7 @@ try {
   await page.getByText(/^(Reconnecting|Stale since)/).waitFor();
   await noViolations(page, "the overview, cut off");
   await context.setOffline(false);
-  await page.getByText("Live", { exact: true }).waitFor();
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
 
   step("keeps a change until a server takes it, and does it once");
   await page.goto(`${world.origin}/services/hello/dev/hello`);

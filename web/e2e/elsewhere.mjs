@@ -145,7 +145,7 @@ export async function elsewhere(optimus) {
     await page.getByRole("listitem").getByText("platform").waitFor();
     await noViolations(page);
     assert.equal(world.cli("access", "grant", "--group", "platform", "developer").status, 0);
-    await page.getByText("Live", { exact: true }).waitFor();
+    await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
     const me = await (await context.request.get(`${world.origin}/v1/me`)).json();
     assert.deepEqual([me.user, me.roles], ["olga", [{ role: "developer", group: "platform" }]]);
     assert.equal(page.url(), requested);

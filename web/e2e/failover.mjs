@@ -48,7 +48,7 @@ export async function failover(optimus) {
     const { page } = await open(at(0));
     const heard = hearing(page);
     await page.goto(`${at(1).origin}/overview`);
-    await page.getByText("Live", { exact: true }).waitFor();
+    await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
 
     console.log("  goes on when the leader is killed");
     servers[0].process.kill("SIGKILL");
@@ -60,7 +60,7 @@ export async function failover(optimus) {
     };
     await until("a new leader to take a change", () => deploy(1, "tidy"));
     await page.getByRole("link", { name: "after/dev/tidy" }).first().waitFor();
-    await page.getByText("Live", { exact: true }).waitFor();
+    await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
     await run(0);
 
     console.log("  says that its own server is gone, and goes on when it is back");
@@ -69,7 +69,7 @@ export async function failover(optimus) {
     await page.getByText("Disconnected for").waitFor();
     await until("the others to take a change", () => deploy(2, "sweep"));
     await run(1);
-    await page.getByText("Live", { exact: true }).waitFor();
+    await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
     await page.getByRole("link", { name: "after/dev/sweep" }).first().waitFor();
 
     console.log("  got every event once");

@@ -257,7 +257,7 @@ export async function open(world) {
   page.on("request", (request) => !request.url().startsWith(world.origin) && !request.url().startsWith("blob:") && foreign.push(request.url()));
   const link = world.cli("console", "--direct").stdout.trim();
   await page.goto(link);
-  await page.getByText("Live", { exact: true }).waitFor();
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   // Browsers list as errors what are answers: not logged in, written wrongly, just removed. And what was under way when something
   // else on this machine changed its network.
   const rest = () => faults.filter((text) => !/status of 4(01|04|22)|ERR_NETWORK_CHANGED/.test(text));

@@ -123,7 +123,7 @@ export async function loginThroughIngress(world) {
   page.on("websocket", (socket) => socket.on("framereceived", () => frames++));
   await page.goto(link);
   await until("a message on the WebSocket, which must use the page's scheme", () => frames > 0);
-  await page.getByText("Live", { exact: true }).waitFor();
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   // The session must survive a reload, and a change must pass the server's origin check.
   await page.goto(new URL("/domains?tab=ingress", link).href);
   await page.getByRole("button", { name: "Edit routing" }).click();

@@ -74,7 +74,7 @@ export async function invitedViewer(world, admin) {
   await noViolations(page, "the sign-up form");
   assert.equal(page.url(), `${world.origin}/invite`);
   await page.getByRole("button", { name: "Create account" }).click();
-  await page.getByText("Live", { exact: true }).waitFor();
+  await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   assert.ok(!world.said().includes("opt_invite_"), "the token is in the server's log");
   await browseWithoutDenials(world, page);
   await page.getByRole("button", { name: "Project: guests" }).waitFor();
