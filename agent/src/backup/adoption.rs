@@ -10,6 +10,7 @@ use optimus_common::backup::{
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, Timestamp};
 
+use super::repositories::LocationError;
 use super::{Backups, Requester, failed, restore_markers, staging};
 
 fn done(result: &str) -> BackupEvent {
@@ -24,7 +25,7 @@ impl Backups {
         &self,
         request: &BackupRequest,
         volumes: &[Name],
-        repository: Result<RepositoryConfig, String>,
+        repository: Result<RepositoryConfig, LocationError>,
         requester: &Requester,
     ) -> BackupEvent {
         let mut volumes = self.volume_paths(&request.workload, volumes);
@@ -43,7 +44,7 @@ impl Backups {
         let is_remote = !BackupDestination::is_local(request.to.as_deref());
         let repository = match repository {
             Ok(repository) => repository,
-            Err(reason) if is_remote => return failed(FailureKind::Storage, reason),
+            Err(error) if is_remote => return BackupEvent::Failed(error.into()),
             Err(_) => RepositoryConfig::in_directory(&wal_dir, request.password.clone()), // not opened
         };
         let _follower_guard = self.wait_for_follower(&request.workload).await;

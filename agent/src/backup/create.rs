@@ -228,8 +228,7 @@ impl Backups {
         };
         let wal = continuous
             .then(|| self.wal_dir(&request.workload, request.wal_destination.as_deref()))
-            .transpose()
-            .map_err(|why| BackupFailure::new(FailureKind::Storage, why))?;
+            .transpose()?;
         let volumes_dir = self.volumes(&request.workload, None);
         let mut sources: Vec<_> = volumes
             .iter()

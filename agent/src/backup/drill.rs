@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::dump::Spool;
 use super::gap_check::{GapCheck, WalRead};
+use super::repositories::LocationError;
 use super::scratch::{self, Scratch};
 use super::{BackupContext, Backups, Requester, database_volume, failed, found, tablespaces};
 use crate::data_dir::alloc_dir;
@@ -37,7 +38,7 @@ impl Backups {
         &self,
         request: &BackupRequest,
         until: Timestamp,
-    ) -> Result<(ReplayParams, Option<Spool>), String> {
+    ) -> Result<(ReplayParams, Option<Spool>), LocationError> {
         let params = |wal, remote_name| ReplayParams {
             expected_end: request.expected_wal.clone(),
             ..ReplayParams::new(wal, remote_name, until)
@@ -73,7 +74,7 @@ impl Backups {
             .transpose()
         {
             Ok(replay) => replay,
-            Err(reason) => return failed(FailureKind::Storage, reason),
+            Err(error) => return BackupEvent::Failed(error.into()),
         };
         let (replay, _log) = replay.unzip();
         let snapshot = drill.snapshot.clone();

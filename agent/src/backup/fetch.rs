@@ -41,7 +41,7 @@ impl Backups {
         let mut tunnels = Tunnels::new();
         let repository = match self.repository(request, &mut tunnels) {
             Ok(repository) => repository,
-            Err(reason) => return failed(FailureKind::Storage, reason),
+            Err(error) => return BackupEvent::Failed(error.into()),
         };
         let spool = match Spool::new(
             self.local_backups_dir

@@ -33,7 +33,7 @@ impl Backups {
             return Ok(());
         }
         let mut tunnels = Tunnels::new();
-        let repository = self.repository(request, &mut tunnels).map_err(storage)?;
+        let repository = self.repository(request, &mut tunnels)?;
         let task = WorkerTask::StartWal {
             wal_dir: wal_dir.to_owned(),
             may_create: request.first,
@@ -75,12 +75,11 @@ impl Backups {
         volume: &Path,
     ) -> Result<(), BackupFailure> {
         let mut tunnels = Tunnels::new();
-        let repository = self
-            .repository_at(request, Some(to), access.as_ref(), false, &mut tunnels)
-            .map_err(storage)?;
+        let repository =
+            self.repository_at(request, Some(to), access.as_ref(), false, &mut tunnels)?;
         if BackupDestination::is_local(request.to.as_deref()) {
             // This node's repository has a WAL key of its own, which even a copy of no snapshots includes.
-            let own = self.repository(request, &mut tunnels).map_err(storage)?;
+            let own = self.repository(request, &mut tunnels)?;
             let copy = CopyParams {
                 snapshots: vec![],
                 to: repository.clone(),

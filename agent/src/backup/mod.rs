@@ -332,7 +332,7 @@ impl Backups {
         }
         let repository = match repository {
             Ok(repository) => repository,
-            Err(reason) => return failed(FailureKind::Storage, reason),
+            Err(error) => return BackupEvent::Failed(error.into()),
         };
         let local = LocalContext {
             runs: &runs,
@@ -453,7 +453,7 @@ impl Backups {
                             workload,
                         })
                     }
-                    Err(reason) => return failed(FailureKind::Storage, reason),
+                    Err(error) => return BackupEvent::Failed(error.into()),
                 }
             }
         };

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::WorkloadKey;
 use optimus_common::backup::{
-    BackupRequest, NOT_MOUNTED, RepositoryAccess, RepositoryConfig, RepositoryStorage,
-    S3Credentials, S3Location,
+    BackupFailure, BackupRequest, FailureKind, Finding, NOT_MOUNTED, RepositoryAccess,
+    RepositoryConfig, RepositoryStorage, S3Credentials, S3Location,
 };
 use optimus_common::protocol::RepositoryOpen;
 use optimus_common::spec::backup::destination::{BackupDestination, Bucket};
@@ -21,13 +21,35 @@ use super::remote::Tunnel;
 /// The tunnel tasks to repositories on other nodes. Dropping the set closes them.
 pub(super) type Tunnels = JoinSet<()>;
 
+/// Why this node cannot reach a repository or a WAL archive.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LocationError {
+    #[error("directory {0} {NOT_MOUNTED}")]
+    NotMounted(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for LocationError {
+    fn from(message: String) -> Self {
+        LocationError::Other(message)
+    }
+}
+
+impl From<LocationError> for BackupFailure {
+    fn from(error: LocationError) -> Self {
+        let finding = matches!(error, LocationError::NotMounted(_)).then_some(Finding::NotMounted);
+        BackupFailure::new(FailureKind::Storage, error.to_string()).with(finding)
+    }
+}
+
 impl Backups {
     /// Returns the repository that a request refers to.
     pub(super) fn repository(
         &self,
         request: &BackupRequest,
         tunnels: &mut Tunnels,
-    ) -> Result<RepositoryConfig, String> {
+    ) -> Result<RepositoryConfig, LocationError> {
         self.repository_at(
             request,
             request.to.as_deref(),
@@ -46,7 +68,7 @@ impl Backups {
         access: Option<&RepositoryAccess>,
         may_create: bool,
         tunnels: &mut Tunnels,
-    ) -> Result<RepositoryConfig, String> {
+    ) -> Result<RepositoryConfig, LocationError> {
         let storage = self.resolve_storage(request, to, access, may_create, tunnels)?;
         let BackupRequest {
             password,
@@ -82,7 +104,7 @@ impl Backups {
         access: Option<&RepositoryAccess>,
         may_create: bool,
         tunnels: &mut Tunnels,
-    ) -> Result<RepositoryStorage, String> {
+    ) -> Result<RepositoryStorage, LocationError> {
         let project = backup_request.workload.project.as_str();
         let environment = backup_request.workload.environment.as_str();
         let base_dir = match (to.map(BackupDestination::parse).transpose()?, access) {
@@ -133,12 +155,12 @@ impl Backups {
                 ));
             }
             (Some(BackupDestination::S3(bucket)), None) => {
-                return self.storage_with_instance_role(&backup_request.workload, bucket);
+                return Ok(self.storage_with_instance_role(&backup_request.workload, bucket)?);
             }
             (Some(destination), _) => {
-                return Err(format!(
-                    "the server sent no connection details for {destination}"
-                ));
+                return Err(
+                    format!("the server sent no connection details for {destination}").into(),
+                );
             }
         };
         let dir = base_dir.join(project).join(environment);
@@ -204,11 +226,11 @@ fn bucket_storage(
 
 /// Checks that a policy's directory exists. It is never created, because the mount point of an unmounted disk would
 /// fill the wrong disk.
-pub(super) fn require_mounted(dir: &str) -> Result<PathBuf, String> {
+pub(super) fn require_mounted(dir: &str) -> Result<PathBuf, LocationError> {
     if Path::new(dir).is_dir() {
         Ok(PathBuf::from(dir))
     } else {
-        Err(format!("directory {dir} {NOT_MOUNTED}"))
+        Err(LocationError::NotMounted(dir.to_owned()))
     }
 }
 
@@ -217,6 +239,12 @@ pub(super) fn require_mounted(dir: &str) -> Result<PathBuf, String> {
 mod tests {
     use super::super::staging::tests::test_request;
     use super::*;
+
+    #[test]
+    fn missing_directory_is_a_typed_finding() {
+        let failure = BackupFailure::from(require_mounted("/no/such/disk").unwrap_err());
+        assert_eq!(failure.findings, [Finding::NotMounted].into());
+    }
 
     #[tokio::test]
     async fn tunnels_of_one_request_have_distinct_sockets() {
@@ -269,7 +297,7 @@ mod tests {
                 &mut Tunnels::new(),
             )
         };
-        let refused = resolve("").unwrap_err();
+        let refused = resolve("").unwrap_err().to_string();
         assert!(
             refused.contains("AWS_ACCESS_KEY_ID") && refused.contains("[backup.instance_role]"),
             "{refused}"

@@ -13,6 +13,7 @@ use optimus_common::wal::RECIPIENT;
 use optimus_common::{Name, RunId, Timestamp};
 
 use super::dump::Spool;
+use super::repositories::LocationError;
 use super::staging::Staging;
 use super::{
     Backups, Requester, blocking, database_volume, directories, failed, found, prefetch, rehearsal,
@@ -131,7 +132,7 @@ impl Backups {
         let (replay, _log) =
             match self.replay(request, *until, *in_place, rehearsal.is_some() && !swaps) {
                 Ok(replay) => replay,
-                Err(reason) => return failed(FailureKind::Storage, reason),
+                Err(error) => return BackupEvent::Failed(error.into()),
             };
         let replay = replay.map(|replay| ReplayParams {
             // The running database keeps its archive's key.
@@ -310,7 +311,7 @@ impl Backups {
         until: Option<Timestamp>,
         continues_archiving: bool,
         ignores_local: bool,
-    ) -> Result<(Option<ReplayParams>, Option<Spool>), String> {
+    ) -> Result<(Option<ReplayParams>, Option<Spool>), LocationError> {
         let Some(until) = until else {
             return Ok((None, None));
         };

@@ -24,7 +24,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
-use super::repositories::require_mounted;
+use super::repositories::{LocationError, require_mounted};
 use super::{Backups, standby};
 use crate::data_dir::WAL_SOCKET;
 use crate::runtime::Runtime;
@@ -103,7 +103,11 @@ struct PushTarget {
 impl Backups {
     /// Returns a workload's WAL archive directory: beside its backups if they are in a local directory, otherwise in
     /// the agent's own.
-    pub(super) fn wal_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
+    pub(super) fn wal_dir(
+        &self,
+        key: &WorkloadKey,
+        to: Option<&str>,
+    ) -> Result<PathBuf, LocationError> {
         let base_dir = to
             .filter(|to| to.starts_with('/'))
             .map_or_else(|| Ok(self.local_backups_dir.clone()), require_mounted)?;
@@ -121,7 +125,7 @@ impl Backups {
         key: &WorkloadKey,
         to: Option<&str>,
     ) -> Result<PathBuf, String> {
-        let log = self.wal_dir(key, to)?;
+        let log = self.wal_dir(key, to).map_err(|error| error.to_string())?;
         let has_started = to.is_some_and(|to| {
             fs::read_to_string(self.started_marker(key)).is_ok_and(|recorded| recorded == to)
         });

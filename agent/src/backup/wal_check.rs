@@ -2,12 +2,12 @@
 
 use optimus_common::Name;
 use optimus_common::backup::{
-    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, FailureKind, ReplayParams,
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, ReplayParams,
     RestoreParams, WorkerJob,
 };
 
 use super::gap_check::{GapCheck, WalRead};
-use super::{Backups, Requester, failed};
+use super::{Backups, Requester};
 
 impl Backups {
     /// Runs the check `job`, and then verifies the destination's WAL as far as the request asks for.
@@ -34,7 +34,7 @@ impl Backups {
         let mut verify_since = *read_wal_since;
         let (replay, _spool) = match self.replay_from_destination(request, *until) {
             Ok(replay) => replay,
-            Err(reason) => return failed(FailureKind::Storage, reason),
+            Err(error) => return BackupEvent::Failed(error.into()),
         };
         let mut gaps = GapCheck::default();
         loop {

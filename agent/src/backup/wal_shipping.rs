@@ -461,14 +461,18 @@ impl Backups {
         missing: &Mutex<Option<UnarchivedChanges>>,
     ) -> Result<(), String> {
         let mut tunnels = Tunnels::new();
-        let storage = self.resolve_storage(
-            request,
-            Some(&destination.to),
-            destination.access.as_ref(),
-            false,
-            &mut tunnels,
-        )?;
-        let log = self.wal_dir(&request.workload, request.wal_destination.as_deref())?;
+        let storage = self
+            .resolve_storage(
+                request,
+                Some(&destination.to),
+                destination.access.as_ref(),
+                false,
+                &mut tunnels,
+            )
+            .map_err(|error| error.to_string())?;
+        let log = self
+            .wal_dir(&request.workload, request.wal_destination.as_deref())
+            .map_err(|error| error.to_string())?;
         let name = request.workload.workload.to_string();
         let shipping = ContinuousTask::ShipWal(WalShippingParams {
             wal_dir: log,

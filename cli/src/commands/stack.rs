@@ -177,6 +177,14 @@ impl std::fmt::Display for Target {
 }
 
 impl Target {
+    pub fn key(&self, workload: &Name) -> WorkloadKey {
+        WorkloadKey {
+            project: self.project.clone(),
+            environment: self.environment.clone(),
+            workload: workload.clone(),
+        }
+    }
+
     pub async fn resolve(
         args: &StackArgs,
         global: &GlobalArgs,

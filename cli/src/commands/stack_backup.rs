@@ -1,5 +1,6 @@
 //! `optimus stack backup` and `optimus stack restore`: run the backups or restores of all workloads of an environment.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use optimus_api_types::v1::{
@@ -7,19 +8,20 @@ use optimus_api_types::v1::{
     StackActionResponse, StackRestorePlan, StackRestoreStep, StartStackRequest, StopStackRequest,
     Workload,
 };
-use optimus_common::backup::{RESTORE_WILL_FAIL, WalReplayEnd};
+use optimus_common::backup::WalReplayEnd;
 use optimus_common::spec::{Kind, MountSource, WorkloadSpec};
 use optimus_common::text::counted;
 use optimus_common::{Name, Span, Timestamp, WorkloadKey};
+use serde::Serialize;
 use serde_json::json;
 
 use super::backup::{
-    check_replay, parse_point_in_time, preview_restore, wait_for_result, wait_for_run,
+    check_replay, parse_point_in_time, preview_restore, start_and_wait, wait_for_run,
     warn_of_incomplete_restore,
 };
 use super::stack::{StackArgs, Target, check_reachable, join};
 use crate::client::target::path;
-use crate::flags::{GlobalArgs, WaitArgs};
+use crate::flags::GlobalArgs;
 use crate::ui::change_report::warn;
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure};
@@ -82,11 +84,7 @@ async fn open(
     let stack = target.get().await?;
     let mut members = Vec::new();
     for workload in stack.workloads.iter().filter(|workload| !workload.removing) {
-        let key = WorkloadKey {
-            project: target.project.clone(),
-            environment: target.environment.clone(),
-            workload: workload.name.clone(),
-        };
+        let key = target.key(&workload.name);
         let headline = format!("cannot read {key}");
         let found = target
             .session
@@ -122,13 +120,8 @@ fn warn_of_local_data(terminal: &Terminal, stack: &Stack, members: &[Member]) {
         }
     }
     if !local.is_empty() {
-        warn(
-            terminal,
-            &format!(
-                "backups do not contain these host paths and engine volumes: {}",
-                join(&local)
-            ),
-        );
+        let text = "backups do not contain these host paths and engine volumes";
+        warn(terminal, &format!("{text}: {}", join(&local)));
     }
 }
 
@@ -214,7 +207,7 @@ pub(super) async fn back_up(
 /// Previews each step of the server's plan, so that one which would fail is found before anything stops.
 async fn preview(target: &Target, at: Option<Timestamp>) -> Result<Vec<Restore>, Failure> {
     let client = &target.session.client;
-    let headline = format!("cannot restore {target}, so nothing was changed");
+    let headline = refusal(target);
     let query = Vec::from_iter(at.map(|at| ("at", at.to_string())));
     let url = target.path("stack/restore-plan");
     let plan = client
@@ -223,33 +216,25 @@ async fn preview(target: &Target, at: Option<Timestamp>) -> Result<Vec<Restore>,
         .value;
     let (mut restores, mut causes) = (Vec::new(), Vec::new());
     for step in plan.steps {
-        let key = WorkloadKey {
-            project: target.project.clone(),
-            environment: target.environment.clone(),
-            workload: step.workload.clone(),
-        };
+        let key = target.key(&step.workload);
         let request = RestoreRequest {
             at,
             paths: step.paths.clone(),
             ..RestoreRequest::default()
         };
         let planned = preview_restore(&target.session, &key, &request).await?;
-        for warning in planned.warning.into_iter().chain(planned.loses) {
-            match warning.strip_prefix(RESTORE_WILL_FAIL) {
-                Some(cause) => causes.push(format!("{}: {cause}", key.workload)),
-                None => warn(
-                    &target.session.terminal,
-                    &format!("{}: {warning}", key.workload),
-                ),
-            }
+        let (obstacles, warnings) = planned.obstacles_and_warnings();
+        let name = &step.workload;
+        causes.extend(obstacles.iter().map(|cause| format!("{name}: {cause}")));
+        for warning in warnings {
+            warn(&target.session.terminal, &format!("{name}: {warning}"));
         }
         if let Some((reached, at)) = planned.reached.as_ref().zip(at)
             && reached.gap_before(at).is_some()
         {
             let latest = reached.last.unwrap_or(planned.backup.at) + Span(1);
             causes.push(format!(
-                "{}: the WAL has a gap: {reached}; pass `--at {latest}` to restore everything before it",
-                key.workload
+                "{name}: the WAL has a gap: {reached}; pass `--at {latest}` to restore everything before it"
             ));
         }
         let backup = RecoveryPoint {
@@ -272,37 +257,35 @@ async fn preview(target: &Target, at: Option<Timestamp>) -> Result<Vec<Restore>,
         return Err(failure);
     }
     // The server would refuse the others only because the stack still runs, or does not run yet.
-    for restore in restores
-        .iter()
-        .filter(|restore| !restore.step.removed && !restore.step.dump)
-    {
-        let key = &restore.key;
-        let url = format!("{}:restore", path(key));
-        let dry_run = [("dry_run", "true".to_owned())];
-        let headline = format!("cannot restore {key}, so nothing was changed");
-        client
-            .post_query::<serde_json::Value>(&url, &dry_run, &restore.request(at), &headline)
-            .await?;
+    for restore in (restores.iter()).filter(|found| !found.step.removed && !found.step.dump) {
+        let url = format!("{}:restore", path(&restore.key));
+        dry_run(target, &url, &restore.request(at), &refusal(&restore.key)).await?;
     }
     Ok(restores)
+}
+
+fn refusal(subject: impl Display) -> String {
+    format!("cannot restore {subject}, so nothing was changed")
+}
+
+async fn dry_run(
+    target: &Target,
+    url: &str,
+    body: &(impl Serialize + Sync),
+    headline: &str,
+) -> Result<(), Failure> {
+    let (client, query) = (&target.session.client, [("dry_run", "true".to_owned())]);
+    let response = client.post_query::<serde_json::Value>(url, &query, body, headline);
+    response.await.map(drop)
 }
 
 async fn run_restore(
     target: &Target,
     restore: &Restore,
-    at: Option<Timestamp>,
-    wait: &WaitArgs,
+    args: &RestoreArgs,
 ) -> Result<(), Failure> {
-    let key = &restore.key;
-    let request = restore.request(at);
-    let url = format!("{}:restore", path(key));
-    let headline = format!("cannot restore {key}");
-    let response = target
-        .session
-        .client
-        .post::<BackupRunResponse>(&url, &request, &headline)
-        .await?;
-    let result = wait_for_result(&target.session, key, response.value, wait).await?;
+    let (key, request) = (&restore.key, restore.request(args.at));
+    let result = start_and_wait(&target.session, key, &request, &args.target.wait).await?;
     check_replay(key, restore.reached.as_ref(), result.as_ref())
 }
 
@@ -352,9 +335,7 @@ pub(super) async fn restore(
         .hint("deploy it first, and then restore with `--at` and a time before its removal"));
     }
     // Otherwise the stack would stop, and then wait in vain for those replicas to end.
-    check_reachable(&stack.workloads).map_err(|failure| {
-        failure.context(format!("cannot restore {target}, so nothing was changed"))
-    })?;
+    check_reachable(&stack.workloads).map_err(|failure| failure.context(refusal(&target)))?;
     let restores = preview(&target, args.at).await?;
     if restores.is_empty() {
         return Err(Failure::new(
@@ -364,22 +345,13 @@ pub(super) async fn restore(
         .hint("`optimus backup` lists the backups"));
     }
     for Restore { step, backup, .. } in &restores {
-        let data = backup
-            .volumes
-            .iter()
-            .map(ToString::to_string)
-            .chain(backup.directories.iter().cloned());
-        let data = if step.dump {
-            "a dump".to_owned()
-        } else {
-            join(data)
+        let volumes = backup.volumes.iter().map(ToString::to_string);
+        let data = match step.dump {
+            true => "a dump".to_owned(),
+            false => join(volumes.chain(backup.directories.iter().cloned())),
         };
-        terminal.note(&format!(
-            "{}: {data}, as of {} ({})",
-            step.workload,
-            local_time(backup.at),
-            ago(backup.at, now())
-        ));
+        let (name, time, age) = (&step.workload, local_time(backup.at), ago(backup.at, now()));
+        terminal.note(&format!("{name}: {data}, as of {time} ({age})"));
     }
     let mut continuous = (restores.iter().filter(|restore| restore.backup.continuous))
         .map(|restore| &restore.key.workload)
@@ -392,32 +364,19 @@ pub(super) async fn restore(
         warn(&terminal, &message);
     }
     let is_left_out = |volume: &&Name| {
-        let is_user = |member: &&Member| member.spec.placement.volumes.contains(volume);
-        let users: Vec<&WorkloadKey> = members
-            .iter()
-            .filter(is_user)
-            .map(|member| &member.key)
-            .collect();
-        !users.is_empty()
+        let users =
+            || (members.iter()).filter(|member| member.spec.placement.volumes.contains(volume));
+        users().next().is_some()
             && !(restores.iter()).any(|Restore { key, step, .. }| {
-                step.volumes.contains(volume) || (step.dump && users.contains(&key))
+                step.volumes.contains(volume) || (step.dump && users().any(|user| user.key == *key))
             })
     };
     let left_out: Vec<&Name> = stack.volumes.iter().filter(is_left_out).collect();
     if !left_out.is_empty() {
-        warn(
-            &terminal,
-            &format!(
-                "these volumes have no backup for that time, and will keep their data: {}",
-                join(&left_out)
-            ),
-        );
+        let text = "these volumes have no backup for that time, and will keep their data";
+        warn(&terminal, &format!("{text}: {}", join(&left_out)));
     }
     warn_of_local_data(&terminal, &stack, &members);
-    let is_awaited = |name: &&Name| {
-        let mut others = members.iter();
-        others.any(|other| other.spec.update.after.contains(name))
-    };
     // An exited service would repeat its work on the restored data.
     let (exited, resumed): (Vec<&Name>, Vec<&Name>) = stack
         .workloads
@@ -435,13 +394,12 @@ pub(super) async fn restore(
             join(&exited)
         ));
     }
-    let jobs = members
+    let repeated: Vec<&Name> = (members
         .iter()
-        .filter(|member| member.spec.kind == Kind::Job);
-    let repeated: Vec<&Name> = jobs
-        .map(|job| &job.key.workload)
-        .filter(is_awaited)
-        .collect();
+        .filter(|member| member.spec.kind == Kind::Job))
+    .map(|job| &job.key.workload)
+    .filter(|name| (members.iter()).any(|other| other.spec.update.after.contains(name)))
+    .collect();
     if !repeated.is_empty() {
         terminal.note(&format!(
             "these jobs will run on the restored data, because services wait for them: {}",
@@ -475,14 +433,11 @@ fn check_loaders_run(restores: &[Restore], resumed: &[&Name]) -> Result<(), Fail
         .iter()
         .find(|Restore { step, .. }| step.dump && !resumed.contains(&&step.workload))
     {
-        Some(Restore { key, .. }) => Err(Failure::new(
-            Exit::Conflict,
-            format!("cannot restore {key}, so nothing was changed"),
-        )
-        .because("it is stopped, and only a running service can load a dump")
-        .hint(format!(
-            "start it with `optimus restart {key}`, and run this command again"
-        ))),
+        Some(Restore { key, .. }) => Err(Failure::new(Exit::Conflict, refusal(key))
+            .because("it is stopped, and only a running service can load a dump")
+            .hint(format!(
+                "start it with `optimus restart {key}`, and run this command again"
+            ))),
         None => Ok(()),
     }
 }
@@ -506,19 +461,10 @@ async fn apply(
     args: &RestoreArgs,
     limit: Duration,
 ) -> Result<(), Failure> {
-    let wait = &args.target.wait;
     // A missing permission must end the command before it has stopped anything.
-    let dry_run = [("dry_run", "true".to_owned())];
-    let checks = restores
-        .iter()
-        .map(|restore| format!("{}:restore", path(&restore.key)));
-    for url in checks.take(1).chain([target.path("stack:start")]) {
-        let headline = format!("cannot restore {target}");
-        if let Err(failure) = target
-            .session
-            .client
-            .post_query::<serde_json::Value>(&url, &dry_run, &json!({}), &headline)
-            .await
+    let first = (restores.first()).map(|restore| format!("{}:restore", path(&restore.key)));
+    for url in first.into_iter().chain([target.path("stack:start")]) {
+        if let Err(failure) = dry_run(target, &url, &json!({}), &refusal(target)).await
             && failure.exit == Exit::Denied
         {
             return Err(failure);
@@ -535,7 +481,7 @@ async fn apply(
         suspend: true,
         restores: planned.collect(),
     };
-    let headline = format!("cannot restore {target}, so nothing was changed");
+    let headline = refusal(target);
     let client = &target.session.client;
     let stopped = client
         .post::<StackActionResponse>(&target.path("stack:stop"), &request, &headline)
@@ -543,7 +489,7 @@ async fn apply(
     let replaced = async {
         target.wait_until_ended(false, limit).await?;
         for restore in restores.iter().filter(|restore| !restore.step.dump) {
-            run_restore(target, restore, args.at, wait).await?;
+            run_restore(target, restore, args).await?;
         }
         Ok::<(), Failure>(())
     };
@@ -577,7 +523,7 @@ async fn apply(
     let finished = async {
         start(target, &resumed, limit).await?;
         while let Some(restore) = dumps.first() {
-            run_restore(target, restore, args.at, wait).await?;
+            run_restore(target, restore, args).await?;
             dumps.remove(0);
         }
         Ok(())

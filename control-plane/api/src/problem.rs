@@ -52,27 +52,23 @@ pub struct ApiErrorInner {
     pub upgrade: Option<&'static str>,
     /// Name of the rate limit policy that was exceeded.
     pub violated_policy: Option<&'static str>,
+    /// The findings of a failed read of a backup, for the handler. They are not sent.
+    pub findings: optimus_common::backup::Findings,
 }
 
 impl ApiError {
     pub fn new(status: StatusCode, code: Code, detail: impl Into<String>) -> Self {
-        let detail = detail.into();
-        let hint = None;
-        let errors = Vec::new();
-        let retry_after = None;
-        let allow = None;
-        let upgrade = None;
-        let violated = None;
         ApiError(Box::new(ApiErrorInner {
             status,
             code,
-            detail,
-            hint,
-            errors,
-            retry_after,
-            allow,
-            upgrade,
-            violated_policy: violated,
+            detail: detail.into(),
+            hint: None,
+            errors: Vec::new(),
+            retry_after: None,
+            allow: None,
+            upgrade: None,
+            violated_policy: None,
+            findings: Default::default(),
         }))
     }
 

@@ -90,7 +90,14 @@ fn assert_awaits_restore(row: &BackupRow, now: Timestamp) {
     let point = row.history().point_before(now).unwrap();
     assert_eq!(point.snapshot, "old-10");
     assert_eq!(row.history().lineage(point, now), Lineage::Ancestor);
-    assert_eq!(row.describe_removal(point), None);
+    let mut state = State::default();
+    state
+        .backups
+        .insert(key("db"), std::sync::Arc::new(row.clone()));
+    assert_eq!(
+        optimus_core::backups::planner::describe_removal(&state, &key("db"), point),
+        None
+    );
 }
 
 #[test]
@@ -272,7 +279,7 @@ fn replay_warns_of_a_restore_by_the_other_cluster() {
     attach_newer(&mut harness, vec![rewind]);
     let warnings = |at| {
         let (state, reached) = (&harness.world.state, Default::default());
-        optimus_core::backups::restore_losses(
+        optimus_core::backups::planner::restore_losses(
             state,
             &key("db"),
             &base,

@@ -8,8 +8,8 @@ use optimus_common::spec::{
     BackupPolicy, ContinuousDatabase, DrillPolicy, RetentionPolicy, Schedule,
 };
 use optimus_core::backups::{
-    self, authorize_repository_access, has_wal_gap, node_for_repository, replication_status,
-    request_backup_for_chain, request_base_backup, wal_archive_config,
+    self, authorize_repository_access, backup_after_gap, has_wal_gap, node_for_repository,
+    replication_status, wal_archive_config,
 };
 
 use super::*;
@@ -613,6 +613,15 @@ fn each_wal_destination_shows_its_own_recovery_point() {
     );
 }
 
+fn request_base_backup(
+    key: &WorkloadKey,
+    row: &BackupRow,
+    wal_start: Timestamp,
+    now: Timestamp,
+) -> Option<BackupStep> {
+    backup_after_gap(key, row, Some(wal_start), &WalBacklog::default(), now)
+}
+
 #[test]
 fn wal_gap_triggers_base_backup() {
     let mut world = world_with(None, &[], |policy| {
@@ -1104,7 +1113,11 @@ fn repeated_new_chains_get_a_backup_after_longer_and_longer_delays() {
         let last = row.runs.iter().rfind(|run| run.task == BackupTask::Backup);
         let due = last.unwrap().created_at + Span::secs(delay);
         let gap = world.now + Span::secs(1);
-        let step = |now| request_backup_for_chain(&key("db"), &row, gap, now);
+        let backlog = WalBacklog {
+            chain_start: Some(gap),
+            ..WalBacklog::default()
+        };
+        let step = |now| backup_after_gap(&key("db"), &row, None, &backlog, now);
         assert!(step(due - Span(1)).is_none(), "{delay}");
         let step = step(due).unwrap();
         world.now = world.now.max(due);

@@ -1,6 +1,6 @@
 //! The backup that a restore selects after a volume was removed and created again.
 
-use optimus_core::backups::{AmbiguousRestore, Removals};
+use optimus_core::backups::planner::{AmbiguousRestore, Backup, Removals};
 
 use super::backups::{BackupHarness, keeping};
 use super::*;
@@ -46,7 +46,8 @@ impl BackupHarness {
         let (world, row) = (&self.world, self.row());
         let newest = row.points.last().unwrap();
         let key = key("db");
-        let point = Removals::new(&world.state, &key, row, newest, world.now).default_point()?;
+        let backup = Backup::new(&world.state, &key, row, newest);
+        let point = Removals::new(backup, world.now).default_point()?;
         Ok(row.points.iter().position(|other| other == point).unwrap())
     }
 }

@@ -19,7 +19,7 @@ pub use keys::KEY_PATH;
 pub(super) use {
     args::RestoreArgs, args::parse_point_in_time, format::format_protection,
     format::print_next_steps, preview::preview_restore, restore::check_replay, restore::restore,
-    rm::remove, wait::wait_for_result, wait::wait_for_run,
+    restore::start_and_wait, rm::remove, wait::wait_for_result, wait::wait_for_run,
 };
 
 use optimus_api_types::v1::{

@@ -1,8 +1,8 @@
 //! `optimus backup restore`: previews, confirms and starts a restore.
 
-use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest, Stack};
+use optimus_api_types::v1::{BackupRun, BackupRunResponse, RestoreRequest, Stack};
 use optimus_common::WorkloadKey;
-use optimus_common::backup::{RESTORE_WILL_FAIL, WalReplayEnd};
+use optimus_common::backup::WalReplayEnd;
 
 use super::args::RestoreArgs;
 use super::format::{format_destination, format_size, short_id};
@@ -10,6 +10,7 @@ use super::resolve_backup_workload;
 use super::wait::wait_for_result;
 use crate::client::{Session, target};
 use crate::commands::db;
+use crate::flags::WaitArgs;
 use crate::ui::change_report;
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure, escape_control};
@@ -29,7 +30,7 @@ pub async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failur
 async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
     let key = resolve_backup_workload(session, &args.workload, "backup restore").await?;
-    let workload_path = target::path(&key);
+
     let mut request = RestoreRequest {
         backup: args.backup.clone(),
         at: args.at.or(args.before.map(|before| before.at)),
@@ -93,18 +94,11 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
         terminal.json_document(&planned)?;
         return Ok(());
     }
-    let RestorePreview {
-        backup,
-        files,
-        bytes,
-        reached,
-        warning: removal,
-        loses,
-    } = &planned;
+    let (backup, reached) = (&planned.backup, &planned.reached);
     let summary = format!(
         "{}, {}, as of {} ({})",
-        pluralize(*files, "file", "files"),
-        format_size(*bytes),
+        pluralize(planned.files, "file", "files"),
+        format_size(planned.bytes),
         zoned_time(backup.at),
         ago(backup.at, now())
     );
@@ -127,7 +121,7 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
     } else if backup.continuous && args.paths.is_empty() {
         terminal.note("point-in-time recovery is available after this backup\n  hint: pass --at \"2026-05-04 12:30\", or --at 0s for the latest state");
     }
-    for warning in removal.iter().chain(loses) {
+    for warning in planned.warning.iter().chain(&planned.loses) {
         change_report::warn(&terminal, &with_zoned_times(warning));
     }
     if args.dry_run {
@@ -138,7 +132,7 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
     }
     confirm_required(&terminal, skip_prompt, &warning)?;
     // Naming the backup would hide from the server that the user has not chosen one.
-    let will_fail = loses.iter().any(|loss| loss.starts_with(RESTORE_WILL_FAIL));
+    let will_fail = !planned.obstacles_and_warnings().0.is_empty();
     if !will_fail && (!backup.continuous || request.at.is_none()) {
         // Restore the previewed backup, even if a newer one has appeared since.
         request.backup = Some(backup.id.clone());
@@ -150,21 +144,25 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
         terminal.note(&format!("deleting {target}"));
         db::delete_with_data(session, target).await?;
     }
-    let response = session
-        .client
-        .post::<BackupRunResponse>(
-            &format!("{workload_path}:restore"),
-            &request,
-            &format!("cannot restore {key}"),
-        )
-        .await?
-        .value;
-    let result = wait_for_result(session, &key, response, &args.wait).await?;
+    let result = start_and_wait(session, &key, &request, &args.wait).await?;
     if let Some(target) = new_database.as_ref().filter(|_| result.is_some()) {
         terminal.note(&format!("To open it: optimus db shell {target}"));
         terminal.note(&format!("To delete it: optimus db rm {target} --backups"));
     }
     check_replay(&key, reached.as_ref(), result.as_ref())
+}
+
+/// Starts a restore, and returns its run once that has ended. `None` if the command does not wait.
+pub async fn start_and_wait(
+    session: &Session,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+    wait: &WaitArgs,
+) -> Result<Option<BackupRun>, Failure> {
+    let url = format!("{}:restore", target::path(key));
+    let headline = format!("cannot restore {key}");
+    let response = (session.client).post::<BackupRunResponse>(&url, request, &headline);
+    wait_for_result(session, key, response.await?.value, wait).await
 }
 
 /// Returns `target` if that database, or the volume of a removed one, must be deleted before the restore.
@@ -204,7 +202,7 @@ async fn find_replaced<'a>(
 pub fn check_replay(
     key: &WorkloadKey,
     reached: Option<&WalReplayEnd>,
-    result: Option<&optimus_api_types::v1::BackupRun>,
+    result: Option<&BackupRun>,
 ) -> Result<(), Failure> {
     match reached.zip(result) {
         Some((previewed, result)) if result.falls_short_of(previewed) => Err(

@@ -1,6 +1,6 @@
 //! API types for backing up and restoring workload data.
 
-use optimus_common::backup::{Finding, Findings, SnapshotEntry, WalReplayEnd};
+use optimus_common::backup::{Finding, Findings, RESTORE_WILL_FAIL, SnapshotEntry, WalReplayEnd};
 use optimus_common::ids::{Name, NodeId, WorkloadKey};
 pub use optimus_common::model::backups::*;
 use optimus_common::spec::BackupPolicy;
@@ -391,6 +391,21 @@ pub struct RestorePreview {
     /// What the restored data will lack, as sentences for the user.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loses: Vec<String>,
+}
+
+impl RestorePreview {
+    /// Splits [`Self::loses`] into the reasons why the restore would fail, and the warnings. Every released server marks
+    /// the former with a prefix.
+    pub fn obstacles_and_warnings(&self) -> (Vec<&str>, Vec<&str>) {
+        let (mut obstacles, mut warnings) = (vec![], Vec::from_iter(self.warning.as_deref()));
+        for note in &self.loses {
+            match note.strip_prefix(RESTORE_WILL_FAIL) {
+                Some(cause) => obstacles.push(cause),
+                None => warnings.push(note.as_str()),
+            }
+        }
+        (obstacles, warnings)
+    }
 }
 
 /// The body of `POST …/workloads/{workload}:check-backups`.

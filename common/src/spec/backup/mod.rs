@@ -114,6 +114,11 @@ pub struct BackupPolicy {
 }
 
 impl BackupPolicy {
+    /// Returns the primary destination, if it is set, and the secondary ones.
+    pub fn destinations(&self) -> impl Iterator<Item = &String> + Clone {
+        self.to.iter().chain(&self.secondary_destinations)
+    }
+
     /// Returns the part of the policy that needs a restart to change, which is the WAL archiving setup. Returns `None`
     /// without WAL archiving.
     pub(super) fn restart_fields(&self) -> Option<BackupPolicy> {

@@ -45,7 +45,7 @@ pub(crate) async fn scan_backup_destination(mut ctx: Ctx) -> Result<Response, Ap
     let uses_destination = |key: &&WorkloadKey| {
         project.as_ref().is_none_or(|name| *name == key.project)
             && backups::policy(&state, key).is_some_and(|(_, policy)| {
-                let mut all = policy.to.iter().chain(&policy.secondary_destinations);
+                let mut all = policy.destinations();
                 all.any(|to| BackupDestination::is_same_repository(to, &destination.to))
             })
     };

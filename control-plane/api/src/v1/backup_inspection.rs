@@ -101,7 +101,7 @@ pub(super) async fn deploy_warnings(
         let Some((_, policy)) = backups::policy(state, key) else {
             continue;
         };
-        for to in policy.to.iter().chain(&policy.secondary_destinations) {
+        for to in policy.destinations() {
             users.entry(to).or_default().push(key);
         }
     }

@@ -630,7 +630,10 @@ async fn read_failed(
             tracing::warn!(workload = %key, %error, "failed to record that a backup is corrupt");
         }
     }
-    ApiError::conflict(failure.message)
+    let findings = optimus_common::backup::Finding::of_result(&failure.findings, &failure.message);
+    let mut error = ApiError::conflict(failure.message);
+    error.findings = findings;
+    error
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use axum::response::Response;
 use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
 use optimus_common::WorkloadKey;
-use optimus_common::backup::{BackupOperation, BackupTaskOutput, Finding, RESTORE_WILL_FAIL};
+use optimus_common::backup::{BackupOperation, BackupTaskOutput, Finding};
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_core::backups::drift::{self, DriftError};
-use optimus_core::backups::planner::{self, Refusal, RestorePlan, plan_restore, replays_wal};
-use optimus_core::backups::{Removals, alternatives, rescan};
+use optimus_core::backups::planner::{
+    self, Backup, Refusal, Removals, RestorePlan, plan_restore, replays_wal,
+};
+use optimus_core::backups::{self, alternatives};
 use optimus_core::state::{self, BackupTask, CommandError, State};
 use optimus_insight::view;
 
-use super::backups::{backup_row, call_agent_on, request_run_for};
+use super::backups::{call_agent_on, request_run_for};
 use super::restore_as;
 use crate::auth::{Permission, Scope};
 use crate::json;
@@ -68,13 +70,10 @@ fn select_paths(
 
 async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest), ApiError> {
     let body = ctx.take_body();
-    let bytes = json::body_bytes(&ctx.parts.headers, body, true)
-        .await?
-        .to_vec();
-    let mut request = if bytes.is_empty() {
-        RestoreRequest::default()
-    } else {
-        json::parse(&bytes)?
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
+    let mut request: RestoreRequest = match bytes.is_empty() {
+        true => RestoreRequest::default(),
+        false => json::parse(&bytes)?,
     };
     if let Some(before) = request.before
         && *request.at.get_or_insert(before.at) != before.at
@@ -89,7 +88,7 @@ async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest)
         .hint("check the date and the time zone, or pass `--at 0s` for the latest state"));
     }
     request.beside |= request.new_database.is_some();
-    Ok((bytes, request))
+    Ok((bytes.to_vec(), request))
 }
 
 /// Restore a backup in place, into new volumes, or as a new database. An in-place restore keeps the replaced data
@@ -105,10 +104,8 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
         ));
     }
     if let Some(environment) = &request.into {
-        ctx.require(
-            Permission::Backup,
-            &Scope::Environment(key.project.clone(), environment.clone()),
-        )?;
+        let target = Scope::Environment(key.project.clone(), environment.clone());
+        ctx.require(Permission::Backup, &target)?;
     }
     let new_database = restore_as::authorize(&ctx, &key, &request)?;
     request_run_for(&ctx, &bytes, &key, new_database, |state| {
@@ -129,33 +126,16 @@ fn restore_task(
     request: &RestoreRequest,
     point: &state::RecoveryPoint,
 ) -> Result<BackupTask, ApiError> {
-    let snapshot = point.snapshot.clone();
     let paths = select_paths(state, key, point, request)?;
-    let on = request
-        .on
-        .as_ref()
-        .map(|node| find_node(state, node))
-        .transpose()?
-        .map(|node| node.id);
-    let RestoreRequest {
-        backup: _,
-        at: until,
-        before,
-        paths: _,
-        beside,
-        into,
-        on: _,
-        new_database: _,
-        rehearsal: _,
-    } = request.clone();
+    let on = request.on.as_ref().map(|node| find_node(state, node));
     Ok(BackupTask::Restore {
-        snapshot,
+        snapshot: point.snapshot.clone(),
         paths,
-        in_place: !beside,
-        until,
-        into,
-        on,
-        before,
+        in_place: !request.beside,
+        until: request.at,
+        into: request.into.clone(),
+        on: on.transpose()?.map(|node| node.id),
+        before: request.before,
     })
 }
 
@@ -176,8 +156,8 @@ async fn preview_on_agent(
 ) -> Result<BackupTaskOutput, ApiError> {
     let replays = matches!(operation, BackupOperation::Restore { until: Some(_), .. });
     let node = match replays && request.on.is_none() {
-        true => optimus_core::backups::node_for_replay_preview(state, key, point),
-        false => optimus_core::backups::node_for_repository(state, point),
+        true => backups::node_for_replay_preview(state, key, point),
+        false => backups::node_for_repository(state, point),
     };
     let node = node.map_err(ApiError::conflict)?;
     if request.before.is_some() {
@@ -189,7 +169,7 @@ async fn preview_on_agent(
             tokio::time::sleep(NODE_POLL_INTERVAL).await;
         }
     };
-    let is_direct = optimus_core::backups::node_for_repository(state, point) == Ok(node);
+    let is_direct = backups::node_for_repository(state, point) == Ok(node);
     tokio::select! {
         result = call_agent_on(ctx, state, key, point, node, operation, |call| call.before = request.before) => result,
         () = repository_is_down, if !is_direct => Err(AgentCallError::NotConnected.into()),
@@ -200,9 +180,8 @@ async fn preview_on_agent(
 async fn read_backup_or_copy(
     ctx: &Ctx,
     state: &State,
-    key: &WorkloadKey,
     request: &RestoreRequest,
-    RestorePlan { point, copies, .. }: &RestorePlan<'_>,
+    plan: &RestorePlan<'_>,
     operation: impl Fn(&state::RecoveryPoint) -> BackupOperation,
 ) -> Result<(Arc<state::RecoveryPoint>, BackupTaskOutput), ApiError> {
     let is_complete = |result: &Result<BackupTaskOutput, ApiError>| match result {
@@ -210,12 +189,12 @@ async fn read_backup_or_copy(
             .is_none_or(|(reached, at)| reached.gap_before(at).is_none()),
         _ => false,
     };
-    let row = backup_row(state, key)?;
+    let (key, point) = (plan.key, plan.point);
     let result = preview_on_agent(ctx, state, key, request, point, operation(point)).await;
-    let archives_there = optimus_core::backups::policy(state, key)
+    let archives_there = backups::policy(state, key)
         .is_some_and(|(_, policy)| policy.continuous.is_some() && policy.to == point.to);
     if let Err(error) = &result
-        && Finding::in_message(&error.detail).any(|(found, _)| found == Finding::NotMounted)
+        && error.findings.contains(&Finding::NotMounted)
         && archives_there
         && point.continuous
         && !request.beside
@@ -223,7 +202,7 @@ async fn read_backup_or_copy(
         return Err(archive_is_missing(&error.detail));
     }
     if !is_complete(&result) {
-        for copy in copies {
+        for copy in &plan.copies {
             let other = preview_on_agent(ctx, state, key, request, copy, operation(copy)).await;
             if is_complete(&other) {
                 return Ok((Arc::clone(copy), other?));
@@ -233,7 +212,7 @@ async fn read_backup_or_copy(
     let hint = format!(
         "if this backup is lost or damaged, choose a copy or an earlier one with `--backup`; `optimus backup ls {key}` lists them"
     );
-    let advise = |error: ApiError| match row.points.len() {
+    let advise = |error: ApiError| match plan.row.points.len() {
         1 => error,
         _ => error.hint(hint),
     };
@@ -250,12 +229,12 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     let now = ctx.store().env.clock.now();
     let target = restore_as::authorize(&ctx, &key, &request)?;
     let plan = plan_restore(&state, &key, &request, now)?;
-    let (point, ambiguity) = (plan.point, plan.ambiguity.clone());
+    let point = plan.point;
     if let Some(target) = target {
         let task = restore_task(&state, &key, &request, point)?;
         restore_as::plan(&ctx, &state, &key, &target, &task)?;
     }
-    if let Some((error, choices)) = &ambiguity
+    if let Some((error, choices)) = &plan.ambiguity
         && client_pins_preview(&ctx.parts.headers)
     {
         return Err(ApiError::conflict(error.to_string()).hint(choices.clone()));
@@ -263,24 +242,15 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     // Individual files can be previewed without `to_new_volume`.
     request.beside |= drift::replaced_volumes(point, &request.paths).len() < request.paths.len();
     let paths = select_paths(&state, &key, point, &request)?;
-    let until = request
-        .at
-        .filter(|_| point.continuous && replays_wal(&request));
+    let until = (request.at).filter(|_| point.continuous && replays_wal(&request));
     let replaces_data = !request.beside;
     // Let the agent refuse a swap before the workload stops. With `until`, the flag would also select the live WAL
     // directory, which a preview must not write to.
-    let in_place = replaces_data
-        && until.is_none()
-        && optimus_core::backups::policy(&state, &key)
-            .is_none_or(|(_, policy)| policy.dump.is_none());
+    let in_place = replaces_data && until.is_none() && !backups::uses_dump_command(&state, &key);
     let operation = |point: &state::RecoveryPoint| BackupOperation::Restore {
         snapshot: point.snapshot.clone(),
         paths: paths.clone(),
-        volumes: if replaces_data {
-            drift::replaced_volumes(point, &paths)
-        } else {
-            point.volumes.clone()
-        },
+        volumes: drift::replaced_volumes(point, if replaces_data { &paths } else { &[] }),
         directories: point.directories.clone(),
         in_place,
         dry_run: true,
@@ -288,55 +258,21 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
         load: None,
         into: None,
     };
-    let (point, previewed) =
-        read_backup_or_copy(&ctx, &state, &key, &request, &plan, operation).await?;
-    match previewed {
-        BackupTaskOutput::Restored(preview) => {
-            if let Some(reason) = preview
-                .missing_archive
-                .filter(|_| replaces_data && point.continuous)
-            {
-                return Err(archive_is_missing(&reason));
-            }
-            let backup = view::recovery_point(&state, &key, &point);
-            let mut loses = optimus_core::backups::restore_losses(
-                &state,
-                &key,
-                &point,
-                request.at,
-                preview.replay_end.as_ref(),
-                replaces_data,
-            );
-            if replaces_data {
-                loses.extend(drift::volume_warnings(&state, &key, &point, &paths));
-            }
-            loses.extend(plan.warnings.iter().map(|warning| warning.describe(&point)));
-            if request.backup.is_none()
-                && (backup_row(&state, &key)?.originals())
-                    .filter(|original| !optimus_core::backups::is_lost(&state, original))
-                    .any(|original| point.copy_of.as_ref() == Some(&original.snapshot))
-            {
-                loses.push(format!("this is a copy in a secondary destination, because the original is unavailable or damaged; run `optimus backup check {key} --read-data` before you rely on new backups"));
-            }
-            loses.extend(ambiguity.map(|(error, _)| format!("{RESTORE_WILL_FAIL}{error}")));
-            ctx.json(
-                state.index,
-                &RestorePreview {
-                    warning: Removals::new(&state, &key, backup_row(&state, &key)?, &point, now)
-                        .warning()
-                        .or_else(|| planner::describe_removal(&state, &key, &point)),
-                    backup,
-                    files: preview.files,
-                    bytes: preview.bytes,
-                    reached: preview.replay_end,
-                    loses: rescan::unread(&state, &key)
-                        .iter()
-                        .map(rescan::UnreadRepository::describe)
-                        .chain(loses)
-                        .collect(),
-                },
-            )
-        }
-        _ => Err(ApiError::internal("unexpected response from the agent")),
+    let (point, output) = read_backup_or_copy(&ctx, &state, &request, &plan, operation).await?;
+    let BackupTaskOutput::Restored(preview) = output else {
+        return Err(ApiError::internal("unexpected response from the agent"));
+    };
+    if let Some(reason) = (preview.missing_archive).filter(|_| replaces_data && point.continuous) {
+        return Err(archive_is_missing(&reason));
     }
+    let reached = preview.replay_end;
+    let preview = RestorePreview {
+        backup: view::recovery_point(&state, &key, &point),
+        files: preview.files,
+        bytes: preview.bytes,
+        warning: Removals::new(Backup::new(&state, &key, plan.row, &point), now).warning(),
+        loses: plan.describe(&state, &request, &point, &paths, reached.as_ref()),
+        reached,
+    };
+    ctx.json(state.index, &preview)
 }

@@ -28,11 +28,7 @@ impl Applier<'_> {
         else {
             return;
         };
-        let point = row
-            .points
-            .iter()
-            .find(|point| point.snapshot == *snapshot)
-            .cloned();
+        let point = (row.points.iter().find(|point| point.snapshot == *snapshot)).cloned();
         // A rehearsal does not change the history of the other cluster's backups.
         let Some(point) = point.filter(|_| read_only_pause(self.state, key).is_none()) else {
             return;
@@ -41,20 +37,16 @@ impl Applier<'_> {
         if row.epochs.is_none() {
             return legacy_backups::record_rewind(self.state, row, &point, until, at);
         }
-        let backup = if task.is_adoption() {
-            until
-        } else {
-            point.reported_at
+        let backup = match task.is_adoption() {
+            true => until,
+            false => point.reported_at,
         };
         let volumes = match is_injected("restore-abandons-all-volumes") {
             true => vec![],
             false => drift::replaced_volumes(&point, paths),
         };
-        row.begin_epoch(Epoch::new(
-            at,
-            volumes,
-            EpochCause::Restored { backup, until },
-        ));
+        let cause = EpochCause::Restored { backup, until };
+        row.begin_epoch(Epoch::new(at, volumes, cause));
     }
 
     /// Records where the data of a move comes from, once its volumes are assigned to the target.
@@ -73,15 +65,9 @@ impl Applier<'_> {
             };
             let run = (stored.runs.iter())
                 .find(|run| run.id == *id && !run.has_found(Finding::NothingToAdopt));
-            if let Some(
-                task @ BackupTask::Restore {
-                    snapshot, paths, ..
-                },
-            ) = run.map(|run| &run.task)
-            {
-                let restored =
-                    point_of(&stored, task).map(|point| drift::replaced_volumes(point, paths));
-                adopted.retain(|name| !restored.iter().flatten().any(|other| other == name));
+            if let Some(task @ BackupTask::Restore { snapshot, .. }) = run.map(|run| &run.task) {
+                let restored = drift::volumes_replaced_by(&stored, task);
+                adopted.retain(|name| !restored.contains(name));
                 let mut row = BackupRow::clone(&stored);
                 self.record_restore(owner, &mut row, task, self.at);
                 self.end_planned_restore(owner, &mut row, snapshot);
@@ -91,11 +77,8 @@ impl Applier<'_> {
         if adopted.is_empty() || !self.state.supports(Feature::DataHistory) {
             return;
         }
-        let has_backup = |row: &BackupRow| {
-            (row.points.iter()).any(|point| adopted.iter().any(|name| point.volumes.contains(name)))
-        };
         let rows: Vec<_> = (self.state.backups_beside(key))
-            .filter(|(_, row)| has_backup(row))
+            .filter(|(_, row)| adopted.iter().any(|name| row.has_backup_of(name)))
             .map(|(owner, row)| (owner.clone(), BackupRow::clone(row)))
             .collect();
         for (owner, mut row) in rows {
@@ -124,10 +107,7 @@ pub(super) fn record_read(
     phase: BackupPhase,
     findings: &Findings,
 ) {
-    let Some(point) = point_of(row, &run.task)
-        .filter(|_| row.epochs.is_some())
-        .cloned()
-    else {
+    let (Some(point), Some(_)) = (point_of(row, &run.task).cloned(), &row.epochs) else {
         return;
     };
     match (&run.task, phase) {
@@ -142,11 +122,7 @@ pub(super) fn record_read(
         (BackupTask::Check { part, .. }, BackupPhase::Succeeded)
             if *part == corruption::ALL_DATA =>
         {
-            for read in row
-                .points
-                .iter()
-                .filter(|other| other.same_repository(&point))
-            {
+            for read in (row.points.iter()).filter(|other| other.same_repository(&point)) {
                 row.failed_reads.remove(&read.snapshot);
             }
         }

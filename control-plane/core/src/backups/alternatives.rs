@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
 
-use super::planner::Condition;
+use super::planner::{Backup, Condition};
 use super::{corruption, destination_of, node_for_repository, open_failures};
 use crate::state::{BackupRow, PlannedRestore, RecoveryPoint, State};
 
@@ -22,19 +22,15 @@ pub fn copies<'a>(
 
 /// Returns whether the node that reads a backup is up.
 pub fn is_reachable(state: &State, point: &RecoveryPoint) -> bool {
-    let node = node_for_repository(state, point).ok();
-    node.and_then(|node| state.nodes.get(&node))
-        .is_some_and(|node| node.up)
+    node_for_repository(state, point).is_ok_and(|node| state.is_node_up(node))
 }
 
 /// Returns the ID of an undamaged copy if the backup is damaged, and otherwise the backup's own.
 fn intact_id<'a>(state: &'a State, key: &WorkloadKey, snapshot: &'a str) -> &'a str {
     let copy = state.backups.get(key).and_then(|row| {
         let is_damaged =
-            |point: &RecoveryPoint| Condition::of(state, key, row, point) != Condition::Sound;
-        let point = row
-            .known_point(snapshot)
-            .filter(|point| is_damaged(point))?;
+            |point| Backup::new(state, key, row, point).condition() != Condition::Sound;
+        let point = (row.known_point(snapshot)).filter(|point| is_damaged(point))?;
         copies(state, row, point).find(|copy| !is_damaged(copy))
     });
     copy.map_or(snapshot, |copy| &copy.snapshot)

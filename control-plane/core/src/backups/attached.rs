@@ -4,17 +4,11 @@
 //! attach ──► awaiting a restore: no backup, no pruning, no WAL shipping ──► restore in place ──► first own backup
 //! ```
 
-use std::sync::Arc;
-
-use optimus_common::spec::Consistency;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::policy;
-use crate::state::{
-    AttachedRepository, BackupRow, BackupRun, BackupTask, BucketMode, RecoveryPoint, SecretScope,
-    State,
-};
+use crate::state::{AttachedRepository, BackupRow, BucketMode, RecoveryPoint, SecretScope, State};
 
 /// Retention keeps all attached backups for this long, so that a recovery can be repeated from an earlier point.
 const ATTACHED_KEPT: Span = Span::secs(30 * 24 * 3600);
@@ -100,8 +94,9 @@ fn cluster_pause(state: &State) -> Option<BackupPause> {
 /// Returns the pause that a restore does not end, if the workload's policy names a read-only destination.
 pub fn read_only_pause(state: &State, key: &WorkloadKey) -> Option<BackupPause> {
     let (_, policy) = policy(state, key)?;
-    let mut destinations = policy.to.iter().chain(&policy.secondary_destinations);
-    let to = destinations.find(|to| is_read_only(state, key, to))?;
+    let to = policy
+        .destinations()
+        .find(|to| is_read_only(state, key, to))?;
     Some(BackupPause::ReadOnly { to: to.clone() })
 }
 
@@ -122,22 +117,4 @@ pub(super) fn is_protected(
     let resumed_at = row.attached.as_ref().and_then(|found| found.resumed_at);
     let is_recent = resumed_at.is_none_or(|at| now.since(at) < ATTACHED_KEPT);
     (is_recent && row.is_attached(point)) || is_read_only_point(state, key, point)
-}
-
-/// Returns whether the restored workload needs its first backup by this cluster, which shows that it can write.
-pub(super) fn needs_first_backup(state: &State, key: &WorkloadKey, row: &BackupRow) -> bool {
-    let Some(since) = row.attached.as_ref().and_then(|found| found.resumed_at) else {
-        return false;
-    };
-    let is_attempt =
-        |run: &Arc<BackupRun>| run.task == BackupTask::Backup && run.created_at >= since;
-    policy(state, key).is_some_and(|(_, policy)| policy.consistency != Consistency::Stopped)
-        && row
-            .points
-            .last()
-            .is_some_and(|last| last.reported_at <= since)
-        && !row.runs.iter().any(is_attempt)
-        && state
-            .allocs_of(key)
-            .any(|alloc| alloc.run && alloc.is_ready())
 }

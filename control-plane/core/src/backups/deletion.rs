@@ -9,10 +9,11 @@ use std::sync::Arc;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::destinations::can_forget_now;
-use super::retention::MAX_FORGET_PER_RUN;
-use super::{FORGET_INTERVAL, zero_if_future};
+use super::point_of;
+use super::retention::{FORGET_INTERVAL, MAX_FORGET_PER_RUN};
+use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, DeletedBackup, RecoveryPoint, State,
+    BackupPhase, BackupRow, BackupStep, BackupTask, DeletedBackup, RecoveryPoint, State,
 };
 
 /// Grace period for which unreferenced data stays in the repository.
@@ -54,44 +55,28 @@ pub(super) fn due(
     now: Timestamp,
     outside_window: bool,
 ) -> Option<BackupTask> {
-    if row.deleted.is_empty() || row.live().next().is_some() {
+    if row.deleted.is_empty() || !row.is_idle() {
         return None;
     }
     // A failed removal is not retried immediately and does not block other destinations.
-    let has_failed = |run: &&Arc<BackupRun>| {
-        run.phase != BackupPhase::Succeeded
-            && now.since(zero_if_future(run.created_at, now)) < FORGET_INTERVAL
+    let has_failed = |point: &RecoveryPoint| {
+        row.runs.iter().any(|run| {
+            matches!(&run.task, BackupTask::Forget { snapshots, .. } if !snapshots.is_empty())
+                && run.phase != BackupPhase::Succeeded
+                && now.since(zero_if_future(run.created_at, now)) < FORGET_INTERVAL
+                && point_of(row, &run.task).is_some_and(|other| other.same_repository(point))
+        })
     };
-    let first_point_of = |run: &Arc<BackupRun>| match &run.task {
-        BackupTask::Forget { snapshots, .. } => row.known_point(snapshots.first()?),
-        _ => None,
-    };
-    let failing: Vec<&Arc<RecoveryPoint>> = row
-        .runs
-        .iter()
-        .filter(has_failed)
-        .filter_map(first_point_of)
-        .collect();
     let is_due = |deleted: &&DeletedBackup| {
         deleted.removed_at.is_none_or(|at| {
             !outside_window
                 && zero_if_future(at, now) + PRUNE_GRACE_PERIOD + CLOCK_SKEW_MARGIN <= now
         })
     };
-    let is_removable = |deleted: &&DeletedBackup| {
-        failing
-            .iter()
-            .all(|other| !other.same_repository(&deleted.point))
-            && can_forget_now(state, &deleted.point)
-    };
-    let first = &row.deleted.iter().filter(is_due).find(is_removable)?.point;
-    let in_repository = row
-        .deleted
-        .iter()
-        .filter(is_due)
-        .filter(|deleted| deleted.point.same_repository(first));
-    let snapshots = in_repository
-        .map(|deleted| deleted.point.snapshot.clone())
+    let due = || row.deleted.iter().filter(is_due).map(|found| &found.point);
+    let first = due().find(|point| !has_failed(point) && can_forget_now(state, point))?;
+    let snapshots = (due().filter(|point| point.same_repository(first)))
+        .map(|point| point.snapshot.clone())
         .take(MAX_FORGET_PER_RUN)
         .collect();
     Some(BackupTask::Forget {
@@ -110,10 +95,8 @@ pub fn deletion_warnings(
     if state.workload(key).is_none_or(|workload| workload.removing) {
         return vec![]; // Only the backups are left, and the user means to delete them.
     }
-    let (deleted, remaining): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row
-        .points
-        .iter()
-        .partition(|point| deletion.includes(point));
+    let (deleted, remaining): (Vec<_>, Vec<_>) =
+        (row.points.iter()).partition(|point| deletion.includes(point));
     if remaining.is_empty() && !deleted.is_empty() {
         return vec![format!("{key} cannot be restored until its next backup")];
     }
@@ -139,11 +122,8 @@ pub fn deletion_warnings(
         }
         _ => {}
     }
-    if row
-        .last_successful_drill
-        .as_ref()
-        .is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot))
-    {
+    let drilled = row.last_successful_drill.as_ref();
+    if drilled.is_some_and(|drill| deleted.iter().any(|point| point.snapshot == drill.snapshot)) {
         warnings.push("this backup was used in the last restore test".to_owned());
     }
     warnings

@@ -8,6 +8,7 @@ use optimus_common::protocol::Phase;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 
+use super::alternatives::is_reachable;
 use super::drift::{self, DriftError};
 use super::node_error::NodeError;
 use super::{backup_sources, point_of, policy, uses_dump_command, volumes_of, wal_archive_config};
@@ -22,13 +23,9 @@ fn is_named(node: &Node, name_or_id: &str) -> bool {
 
 /// Returns the node with this name or ID. Fails unless there is exactly one.
 pub fn node_named(state: &State, name: &str) -> Result<NodeId, NodeError> {
-    let mut found = state
-        .nodes
-        .iter()
-        .filter(|(_, node)| is_named(node, name))
-        .map(|(id, _)| *id);
+    let mut found = state.nodes.values().filter(|node| is_named(node, name));
     match (found.next(), found.next()) {
-        (Some(one), None) => Ok(one),
+        (Some(one), None) => Ok(one.id),
         (None, _) => Err(NodeError::UnknownName(name.to_owned())),
         _ => Err(NodeError::AmbiguousName(name.to_owned())),
     }
@@ -55,14 +52,12 @@ pub fn node_for_replay_preview(
     point: &RecoveryPoint,
 ) -> Result<NodeId, NodeError> {
     let reader = node_for_repository(state, point)?;
-    let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.up);
     let archive = (state.backups.get(key)).and_then(|row| wal_archive_config(state, key, row));
     let database_node = archive.filter(|archive| {
-        let mut shipped_to = archive.destinations.iter().chain(&archive.handover);
-        !BackupDestination::is_local(point.to.as_deref())
-            && shipped_to.any(|(to, _)| Some(to) == point.to.as_ref())
-            && is_up(archive.node)
-            && is_up(reader)
+        !point.is_local()
+            && point.to.as_ref().is_some_and(|to| archive.ships_to(to))
+            && state.is_node_up(archive.node)
+            && state.is_node_up(reader)
     });
     Ok(database_node.map_or(reader, |archive| archive.node))
 }
@@ -76,16 +71,11 @@ pub(super) fn node_for_destination(
     if let Some(host) = repository_host(state, to) {
         return host;
     }
-    let up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.up);
-    if BackupDestination::is_local(to) || up(&writer) {
+    if BackupDestination::is_local(to) || state.is_node_up(writer) {
         return Ok(writer);
     }
-    Ok(state
-        .nodes
-        .keys()
-        .find(|node| up(node))
-        .copied()
-        .unwrap_or(writer))
+    let other = state.nodes.values().find(|node| node.up);
+    Ok(other.map_or(writer, |node| node.id))
 }
 
 /// Returns whether the node with the point's repository was removed from the cluster, and the repository with it.
@@ -106,24 +96,17 @@ pub(super) fn is_lost_repository(state: &State, to: Option<&str>, writer: NodeId
 
 /// Returns whether a removal can run now: the point's repository is either reachable or lost.
 pub(super) fn can_forget_now(state: &State, point: &RecoveryPoint) -> bool {
-    let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.up);
-    is_lost(state, point) || node_for_repository(state, point).is_ok_and(is_up)
+    is_lost(state, point) || is_reachable(state, point)
 }
 
-fn locate_volume(state: &State, key: &WorkloadKey, name: &Name) -> (Option<NodeId>, VolumeKey) {
-    let volume = VolumeKey {
-        project: key.project.clone(),
-        environment: key.environment.clone(),
-        name: name.clone(),
-    };
-    (state.volumes.get(&volume).map(|row| row.node), volume)
+/// Returns the node of the first of a workload's `volumes` that exists.
+fn node_of_volumes(state: &State, key: &WorkloadKey, volumes: &[Name]) -> Option<NodeId> {
+    (volumes.iter()).find_map(|name| Some(state.volumes.get(&VolumeKey::of(key, name))?.node))
 }
 
 /// Returns the node that has the workload's volumes.
 pub(super) fn volume_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
-    volumes_of(state, key)
-        .iter()
-        .find_map(|name| locate_volume(state, key, name).0)
+    node_of_volumes(state, key, &volumes_of(state, key))
 }
 
 /// Returns a node on which a replica of the workload is running.
@@ -165,13 +148,13 @@ pub(super) fn select_node(
         }
         let mut node = None;
         let (volumes, directories) = backup_sources(state, key, task);
-        for name in volumes {
-            match (locate_volume(state, key, &name), node) {
-                ((None, volume), _) => return Err(NodeError::NoSource(volume)),
-                ((Some(volume_host), volume), Some(first_host)) if volume_host != first_host => {
-                    return Err(NodeError::SourceElsewhere(volume));
-                }
-                ((Some(volume_host), _), _) => node = Some(volume_host),
+        for name in &volumes {
+            let volume = VolumeKey::of(key, name);
+            let Some(host) = state.volumes.get(&volume).map(|row| row.node) else {
+                return Err(NodeError::NoSource(volume));
+            };
+            if *node.get_or_insert(host) != host {
+                return Err(NodeError::SourceElsewhere(volume));
             }
         }
         return match node {
@@ -181,7 +164,7 @@ pub(super) fn select_node(
         };
     }
     let point = point_of(row, task).ok_or_else(|| NodeError::NoBackup(key.clone()))?;
-    let is_local = BackupDestination::is_local(point.to.as_deref());
+    let is_local = point.is_local();
     if let BackupTask::Restore { until, .. } = task
         && !task.is_restore_for_move()
     {
@@ -204,12 +187,15 @@ pub(super) fn select_node(
             paths,
             ..
         } => in_place_node(state, key, point, paths),
-        BackupTask::Restore { .. } => restore_node(state, key, point, &point.volumes, false),
         // A drill's check runs like a replica, so prefer a node that already has one.
-        BackupTask::Drill { .. } if !is_local => running_replica_node(state, key).map_or_else(
-            || restore_node(state, key, point, &point.volumes, false),
-            Ok,
-        ),
+        BackupTask::Drill { .. }
+            if !is_local && let Some(node) = running_replica_node(state, key) =>
+        {
+            Ok(node)
+        }
+        BackupTask::Restore { .. } | BackupTask::Drill { .. } => {
+            reader_node(state, key, point, &point.volumes, false)
+        }
         BackupTask::Copy { to } if !is_local && BackupDestination::is_local(Some(to)) => {
             Ok(directory_copy_node(state, key, row, point, to))
         }
@@ -229,28 +215,29 @@ fn directory_copy_node(
 ) -> NodeId {
     let host = repository_host(state, point.to.as_deref()).and_then(Result::ok);
     let earlier = row.newest_in(Some(to)).map(|copy| copy.node);
-    let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.up);
     host.filter(|host| earlier == Some(*host) && !point.continuous)
         .or_else(|| super::replication::fallback_node(state, row, to))
-        .or(Some(point.node).filter(is_up))
+        .or(Some(point.node).filter(|node| state.is_node_up(*node)))
         .or_else(|| volume_node(state, key))
         .unwrap_or(point.node)
 }
 
-/// Returns the destination of the repository that a task uses.
-fn destination_of<'a>(
+/// Returns the destinations of the repositories that a task uses.
+fn destinations_of<'a>(
     state: &'a State,
     key: &WorkloadKey,
     row: &'a BackupRow,
     task: &'a BackupTask,
-) -> Option<&'a String> {
-    match task {
-        BackupTask::Transfer { to, .. } => Some(to),
+) -> Vec<&'a String> {
+    let read = point_of(row, task).and_then(|point| point.to.as_ref());
+    let written = match task {
+        BackupTask::Transfer { to, .. } | BackupTask::Copy { to } => Some(to),
         BackupTask::Backup | BackupTask::BackupDirectories { .. } => {
             policy(state, key).and_then(|(_, policy)| policy.to.as_ref())
         }
-        task => point_of(row, task).and_then(|point| point.to.as_ref()),
-    }
+        _ => None,
+    };
+    read.into_iter().chain(written).collect()
 }
 
 /// Returns the repositories that a task locks: the environment's repositories on `node`, and the remote ones that the
@@ -262,19 +249,10 @@ pub(super) fn locked_repositories(
     task: &BackupTask,
     node: NodeId,
 ) -> Vec<(String, SecretScope)> {
-    let copied_to = if let BackupTask::Copy { to } = task {
-        Some(to)
-    } else {
-        None
-    };
-    let destinations = [destination_of(state, key, row, task), copied_to]
-        .into_iter()
-        .flatten();
-    let remote = destinations
-        .filter(|to| !BackupDestination::is_local(Some(to)))
-        .cloned();
+    let mut remote = destinations_of(state, key, row, task);
+    remote.retain(|to| !BackupDestination::is_local(Some(to)));
     std::iter::once(node.to_string())
-        .chain(remote)
+        .chain(remote.into_iter().cloned())
         .map(|location| (location, SecretScope::for_workload(key)))
         .collect()
 }
@@ -293,49 +271,49 @@ pub(super) fn held_repositories(
     }
 }
 
-/// Selects the node for a restore: the node with the volumes, if it can reach the repository.
+/// Selects the node that reads a backup: the one with the `volumes`, if it can reach the repository.
+fn reader_node(
+    state: &State,
+    key: &WorkloadKey,
+    point: &RecoveryPoint,
+    volumes: &[Name],
+    has_directories: bool,
+) -> Result<NodeId, NodeError> {
+    match node_of_volumes(state, key, volumes).or(has_directories.then_some(point.node)) {
+        Some(node) if !point.is_local() => Ok(node),
+        _ => node_for_repository(state, point),
+    }
+}
+
+/// Selects the node on which a restore replaces `volumes`, and the directories of the backup.
 pub(super) fn restore_node(
     state: &State,
     key: &WorkloadKey,
     point: &RecoveryPoint,
     volumes: &[Name],
-    in_place: bool,
 ) -> Result<NodeId, NodeError> {
-    let first = volumes
-        .iter()
-        .find_map(|name| locate_volume(state, key, name).0);
-    let node = match first.or((in_place && !point.directories.is_empty()).then_some(point.node)) {
-        Some(node) if !BackupDestination::is_local(point.to.as_deref()) => node,
-        _ => node_for_repository(state, point)?,
-    };
-    if in_place && !point.directories.is_empty() && node != point.node {
+    let has_directories = !point.directories.is_empty();
+    let node = reader_node(state, key, point, volumes, has_directories)?;
+    if has_directories && node != point.node {
         return Err(NodeError::DirectoriesElsewhere);
     }
-    for name in volumes.iter().filter(|_| in_place) {
-        let (host, volume) = locate_volume(state, key, name);
-        match host {
-            Some(host) if host == node => {}
-            // The node with the backup becomes the primary.
-            Some(_) if super::is_paired(state, key) => {
-                if let Some(host) = state.nodes.get(&node).filter(|host| host.cordoned) {
-                    return Err(NodeError::Cordoned(host.facts.name.to_string()));
-                }
-            }
-            Some(_) => {
-                let node = state.volume_node_name(node).to_string();
-                return Err(NodeError::TargetElsewhere { volume, node });
-            }
-            None => {
-                return Err(
-                    match super::new_database::recovery_commands(state, key, point) {
-                        Some(commands) => NodeError::DeletedDatabase {
-                            key: key.clone(),
-                            commands,
-                        },
-                        None => NodeError::NoTarget(volume),
-                    },
-                );
-            }
+    for volume in volumes.iter().map(|name| VolumeKey::of(key, name)) {
+        let Some(host) = state.volumes.get(&volume).map(|row| row.node) else {
+            let key = key.clone();
+            return Err(
+                match super::new_database::recovery_commands(state, &key, point) {
+                    Some(commands) => NodeError::DeletedDatabase { key, commands },
+                    None => NodeError::NoTarget(volume),
+                },
+            );
+        };
+        if host != node && !super::is_paired(state, key) {
+            let node = state.volume_node_name(node);
+            return Err(NodeError::TargetElsewhere { volume, node });
+        }
+        // The node with the backup becomes the primary.
+        if host != node && state.nodes.get(&node).is_some_and(|row| row.cordoned) {
+            return Err(NodeError::Cordoned(state.volume_node_name(node)));
         }
     }
     Ok(node)
@@ -358,19 +336,17 @@ fn in_place_node(
         return Err(DriftError::Unmounted(name).into());
     }
     let volumes = drift::replaced_volumes(point, paths);
-    let node = restore_node(state, key, point, &volumes, true)?;
+    let node = restore_node(state, key, point, &volumes)?;
     for name in &volumes {
-        let (_, volume) = locate_volume(state, key, name);
+        let volume = VolumeKey::of(key, name);
         if let Some(other) = state
             .volume_holders(&volume)
             .filter(|alloc| !state.is_abandoned(alloc))
             .filter(|alloc| !super::shared_volumes::is_stopped_by_restore(state, alloc, name))
             .find(|alloc| alloc.key != *key || (alloc.is_one_off() && alloc.node == node))
         {
-            return Err(NodeError::TargetInUse {
-                volume: volume.clone(),
-                user: other.subject().to_string(),
-            });
+            let (volume, user) = (volume.clone(), other.subject().to_string());
+            return Err(NodeError::TargetInUse { volume, user });
         }
     }
     Ok(node)
@@ -385,34 +361,23 @@ pub fn authorize_repository_access(
     requester: NodeId,
     to: &str,
 ) -> Result<NodeId, NodeError> {
-    let row = state.backups.get(key);
-    let mut live = row
-        .into_iter()
-        .flat_map(|row| row.live().map(move |run| (row, run)));
-    let run = live.find(|(_, live)| {
-        live.id == run && live.node == Some(requester) && live.phase.is_on_agent()
-    });
-    if let Some((row, run)) = run {
-        let copied_to =
-            matches!(&run.task, BackupTask::Copy { to: destination } if destination == to);
-        if destination_of(state, key, row, &run.task).is_none_or(|at| at != to) && !copied_to {
-            return Err(NodeError::UnusedDestination {
-                key: key.clone(),
-                to: to.to_owned(),
-            });
+    let denied = || NodeError::NoAccess(key.clone());
+    let row = state.backups.get(key).ok_or_else(denied)?;
+    let run = (row.live())
+        .find(|live| live.id == run && live.node == Some(requester) && live.phase.is_on_agent());
+    if let Some(run) = run {
+        if !destinations_of(state, key, row, &run.task)
+            .iter()
+            .any(|used| *used == to)
+        {
+            let (key, to) = (key.clone(), to.to_owned());
+            return Err(NodeError::UnusedDestination { key, to });
         }
     } else {
-        let log = row
-            .and_then(|row| wal_archive_config(state, key, row))
-            .filter(|log| log.node == requester);
-        if !log.is_some_and(|log| {
-            log.destinations
-                .iter()
-                .chain(&log.handover)
-                .any(|(destination, _)| destination == to)
-        }) {
-            return Err(NodeError::NoAccess(key.clone()));
-        }
+        let archive = wal_archive_config(state, key, row);
+        archive
+            .filter(|archive| archive.node == requester && archive.ships_to(to))
+            .ok_or_else(denied)?;
     }
     repository_host(state, Some(to)).ok_or_else(|| NodeError::NotOnNode(to.to_owned()))?
 }

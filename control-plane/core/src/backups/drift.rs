@@ -5,8 +5,10 @@ use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::backup::directory;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 
-use super::{destinations, policy, uses_dump_command};
-use crate::state::{BackupOrigin, Feature, RecoveryPoint, State, VolumeKey, WalPause};
+use super::{destinations, point_of, policy, uses_dump_command};
+use crate::state::{
+    BackupOrigin, BackupRow, BackupTask, Feature, RecoveryPoint, State, VolumeKey, WalPause,
+};
 
 /// The reason why a restore would not give the workload the requested data.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,6 +62,19 @@ pub fn replaced_volumes(point: &RecoveryPoint, paths: &[String]) -> Vec<Name> {
     volumes
 }
 
+/// Returns the volumes that a task replaces. Only an in-place restore does.
+pub(crate) fn volumes_replaced_by(row: &BackupRow, task: &BackupTask) -> Vec<Name> {
+    match (task, point_of(row, task)) {
+        (
+            BackupTask::Restore {
+                in_place, paths, ..
+            },
+            Some(point),
+        ) if *in_place => replaced_volumes(point, paths),
+        _ => vec![],
+    }
+}
+
 /// Returns the paths of an in-place restore, or none for the whole backup. A volume that the workload no longer mounts
 /// may have another workload's data, so it is replaced only if it is among the `requested` paths.
 pub fn in_place_paths(
@@ -106,16 +121,17 @@ pub fn volume_warnings(
         return vec![];
     }
     let spec = current_spec(state, key);
-    let mounted = spec
-        .map(|spec| spec.placement.volumes.as_slice())
-        .unwrap_or_default();
+    let mounted = spec.map_or(&[][..], |spec| &spec.placement.volumes);
+    let listed = policy(state, key).map_or(&[][..], |(_, policy)| &policy.directories);
     let replaced = replaced_volumes(point, paths);
-    let mut warnings = vec![];
-    for name in mounted.iter().filter(|name| !point.volumes.contains(name)) {
-        warnings.push(format!(
-            "volume {name} is not in this backup, which will leave it unchanged"
-        ));
-    }
+    let volumes = mounted.iter().filter(|name| !point.volumes.contains(name));
+    let directories = listed
+        .iter()
+        .filter(|path| !point.directories.contains(path));
+    let mut warnings: Vec<String> = (volumes.map(|name| format!("volume {name}")))
+        .chain(directories.map(|path| format!("directory {path}")))
+        .map(|data| format!("{data} is not in this backup, which will leave it unchanged"))
+        .collect();
     for name in point.volumes.iter().filter(|name| !mounted.contains(name)) {
         if !replaced.contains(name) {
             warnings.push(format!(
@@ -123,28 +139,12 @@ pub fn volume_warnings(
             ));
             continue;
         }
-        let volume = VolumeKey {
-            project: key.project.clone(),
-            environment: key.environment.clone(),
-            name: name.clone(),
-        };
-        for user in state.volume_workloads(&volume) {
+        for user in state.volume_workloads(&VolumeKey::of(key, name)) {
             warnings.push(format!(
                 "volume {name} is now mounted by {}, whose data will be replaced",
                 user.key
             ));
         }
-    }
-    let listed = policy(state, key)
-        .map(|(_, policy)| policy.directories.as_slice())
-        .unwrap_or_default();
-    for path in listed
-        .iter()
-        .filter(|path| !point.directories.contains(path))
-    {
-        warnings.push(format!(
-            "directory {path} is not in this backup, which will leave it unchanged"
-        ));
     }
     for path in &point.directories {
         if spec.is_some() && !listed.contains(path) {
@@ -153,7 +153,7 @@ pub fn volume_warnings(
             ));
         }
     }
-    if let Err(cause) = destinations::restore_node(state, key, point, &replaced, true) {
+    if let Err(cause) = destinations::restore_node(state, key, point, &replaced) {
         warnings.push(format!("{RESTORE_WILL_FAIL}{cause}"));
     }
     warnings
@@ -165,14 +165,8 @@ pub fn origin<'s>(
     key: &WorkloadKey,
     point: &RecoveryPoint,
 ) -> Option<&'s BackupOrigin> {
-    Some(
-        state
-            .backups
-            .get(key)?
-            .origins
-            .get(point.original())?
-            .as_ref(),
-    )
+    let origins = &state.backups.get(key)?.origins;
+    origins.get(point.original()).map(AsRef::as_ref)
 }
 
 /// Returns the server that wrote a backup, if the database now has another engine or version.
@@ -199,7 +193,7 @@ fn wal_pause(
     point: &RecoveryPoint,
     at: Timestamp,
 ) -> Option<WalPause> {
-    let replayed = point.at.min(point.reported_at)..at;
+    let replayed = point.taken_at()..at;
     let mut pauses = state.backups.get(key)?.wal_pauses.iter().copied();
     pauses.rfind(|pause| point.continuous && replayed.contains(&pause.from))
 }

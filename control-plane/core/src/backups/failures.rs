@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::mem::replace;
 use std::sync::Arc;
 
+use optimus_common::model::backups::BackupTask as TaskKind;
 use optimus_common::{Timestamp, WorkloadKey};
 
 use super::partial_data::recent_incomplete_load;
@@ -60,10 +61,10 @@ pub fn open_failure<'a>(
     state: &State,
     key: &WorkloadKey,
     row: &'a BackupRow,
-    is_kind: impl Fn(&BackupTask) -> bool,
+    kind: TaskKind,
 ) -> Option<&'a Arc<BackupRun>> {
     let mut failures = open_failures(state, key, row).into_iter();
-    failures.find(|run| is_kind(&run.task))
+    failures.find(|run| run.task.kind() == kind)
 }
 
 /// Returns the numbers of the runs that must stay in the history, because they are the only record of a problem.

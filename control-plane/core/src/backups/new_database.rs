@@ -8,16 +8,18 @@
 //!
 //! The run belongs to the source, whose repository it only reads. The database does not exist before its data does.
 
+use optimus_common::backup::Finding;
 use optimus_common::protocol::Phase;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::database::{DatabaseDriver, RESTORE_AS_ATTRIBUTE, volume_name};
 use optimus_common::{Name, NodeId, Timestamp, WorkloadKey};
 
-use super::{BackupDecision, START_TIMEOUT, destinations, point_of};
+use super::pass::Pass;
+use super::{START_TIMEOUT, destinations, point_of};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, DatabaseError,
-    NewDatabase, RecoveryPoint, State, VolumeKey,
+    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, DatabaseError, NewDatabase,
+    RecoveryPoint, State, VolumeKey,
 };
 use crate::{databases, scheduler};
 
@@ -69,14 +71,10 @@ pub fn removed_data_warning(state: &State, key: &WorkloadKey) -> Option<String> 
     let volume =
         VolumeKey::of_database(key).filter(|volume| !state.volumes.contains_key(volume))?;
     let row = state.backups.get(key).filter(|row| !row.awaits_restore())?;
-    let removed_at = *row.removed_volumes.get(&volume.name)?;
     if row.kept_files.iter().any(|(name, _)| *name == volume.name) {
         return None;
     }
-    let option = row
-        .history()
-        .point_before(removed_at)?
-        .restore_option(removed_at);
+    let option = row.option_for_removed(&volume.name)?;
     Some(format!(
         "starts empty, but the deleted database of this name has backups; to restore its data, run `optimus db restore {key} {option}`"
     ))
@@ -91,17 +89,9 @@ pub fn recovery_commands(
 ) -> Option<String> {
     let origin = super::drift::origin(state, key, point)
         .filter(|_| databases::release(state, key).is_none())?;
-    let row = state.backups.get(key)?;
-    let removed_at = *row.removed_volumes.get(&volume_name(&key.workload)?)?;
-    let option = row
-        .history()
-        .point_before(removed_at)?
-        .restore_option(removed_at);
-    let WorkloadKey {
-        project,
-        environment,
-        workload,
-    } = key;
+    let volume = volume_name(&key.workload)?;
+    let option = state.backups.get(key)?.option_for_removed(&volume)?;
+    let (project, environment, workload) = (&key.project, &key.environment, &key.workload);
     Some(format!(
         "deploy it again, or run `optimus db create {workload} --engine {} --version {} -p {project} -e {environment}`; then \
          `optimus db restore {key} {option}` restores its data from just before the deletion",
@@ -157,9 +147,7 @@ fn check_agent(state: &State, node: NodeId) -> Result<(), NewDatabaseError> {
     match state.nodes.get(&node) {
         Some(node) if node.facts.attributes.contains_key(RESTORE_AS_ATTRIBUTE) => Ok(()),
         Some(_) => Err(NewDatabaseError::OldAgent(name)),
-        None => Err(NewDatabaseError::NoNode(super::NodeError::Removed(
-            name.to_string(),
-        ))),
+        None => Err(NewDatabaseError::NoNode(super::NodeError::Removed(name))),
     }
 }
 
@@ -197,35 +185,27 @@ pub(super) fn is_starting(run: &BackupRun) -> bool {
     run.new_database.is_some() && run.phase == BackupPhase::Starting
 }
 
-/// Ends the runs whose new database has started or failed.
-pub(super) fn finish_started(
-    state: &State,
-    source: &WorkloadKey,
-    row: &BackupRow,
-    now: Timestamp,
-    decision: &mut BackupDecision,
-) {
-    for run in row.live().filter(|run| is_starting(run)) {
-        let Some(result) = start_result(state, run, now) else {
-            decision.wake(zero_if_future(run.since, now) + START_TIMEOUT);
-            continue;
-        };
-        let is_held = (run.new_database.as_ref())
-            .is_some_and(|new| databases::ready_replica(state, &new.key).is_none());
-        let mut findings = run.findings.clone();
-        findings.extend(is_held.then_some(optimus_common::backup::Finding::NotRunning));
-        let outcome = result.map(|status| BackupOutcome {
-            message: format!("{status}; {}", run.message),
-            findings,
-            replay_end: run.replay_end.clone(),
-            ..BackupOutcome::default()
-        });
-        let step = BackupStep::End {
-            number: run.number,
-            outcome: state.supported_result(outcome.map_err(|error| error.to_string().into())),
-            start: None,
-        };
-        decision.steps.push((source.clone(), step));
+impl Pass<'_> {
+    /// Ends the runs whose new database has started or failed.
+    pub(super) fn end_started_databases(self) -> impl Iterator<Item = BackupStep> {
+        let starting = self.row.live().filter(|run| is_starting(run));
+        starting.filter_map(move |run| {
+            let Some(result) = start_result(self.state, run, self.now) else {
+                self.has_come(zero_if_future(run.since, self.now) + START_TIMEOUT);
+                return None;
+            };
+            let mut outcome = run.outcome();
+            if databases::ready_replica(self.state, &run.new_database.as_ref()?.key).is_none() {
+                outcome.findings.insert(Finding::NotRunning);
+            }
+            let result = result
+                .map_err(|error| error.to_string().into())
+                .map(|status| {
+                    outcome.message = format!("{status}; {}", run.message);
+                    outcome
+                });
+            Some(run.end(self.state.supported_result(result), None))
+        })
     }
 }
 
@@ -257,12 +237,8 @@ pub(crate) fn start_result(
         .and_then(|id| state.deployments.get(&id));
     let is_deploying = deployment.is_some_and(|row| !row.phase.is_final());
     let is_recovering = state.allocs_of(key).any(|alloc| {
-        alloc.run
-            && alloc.phase() == Phase::Running
-            && alloc
-                .status
-                .as_ref()
-                .is_some_and(|status| status.restarts == 0)
+        let restarts = alloc.status.as_ref().map(|status| status.restarts);
+        alloc.run && alloc.phase() == Phase::Running && restarts == Some(0)
     });
     let is_late = now >= zero_if_future(run.since, now) + START_TIMEOUT;
     (is_late || !(is_deploying || is_recovering))

@@ -2,7 +2,7 @@
 
 use optimus_common::WorkloadKey;
 
-use crate::state::VolumeKey;
+use crate::state::{RunFailure, VolumeKey};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
@@ -12,6 +12,12 @@ pub enum NodeError {
     AmbiguousName(String),
     #[error("node {0} was removed")]
     Removed(String),
+    #[error("the node that has the data was removed; see `optimus diagnose {0}`")]
+    SourceRemoved(WorkloadKey),
+    #[error("node {0}, which has the data, is not responding")]
+    Silent(String),
+    #[error("the data moved to node {0} while the backup was being fetched; run the restore again")]
+    MovedDuringFetch(String),
     #[error("node {0} runs an older agent, which cannot find transactions in the WAL; upgrade it")]
     NoTimeline(String),
     #[error("{0} is not a destination on another node")]
@@ -73,7 +79,13 @@ pub enum NodeError {
     Drift(#[from] super::drift::DriftError),
 }
 
-/// Runs and API errors store a message.
+impl From<NodeError> for RunFailure {
+    fn from(error: NodeError) -> RunFailure {
+        error.to_string().into()
+    }
+}
+
+/// API errors and the leader's requests carry a message.
 impl From<NodeError> for String {
     fn from(error: NodeError) -> String {
         error.to_string()

@@ -35,10 +35,6 @@ pub enum PrimaryChangeError {
     },
 }
 
-pub(super) fn is_up(state: &State, node: NodeId) -> bool {
-    state.nodes.get(&node).is_some_and(|node| node.up)
-}
-
 /// Returns whether a database has a standby, or will get one when it starts on restored data.
 pub fn is_paired(state: &State, key: &WorkloadKey) -> bool {
     standby::has_pair(state, key)
@@ -66,27 +62,21 @@ pub(super) fn lost_node_of(
     run: &BackupRun,
 ) -> Option<NodeId> {
     let primary = standby::node_of(state, key, Role::Primary)?;
-    let node = run
-        .node
-        .or_else(|| select_node(state, key, row, &run.task).ok())?;
+    let node = (run.node).or_else(|| select_node(state, key, row, &run.task).ok())?;
     // A stopped database does not fail over.
     let prevents_failover =
         run.stopped && (run.phase == BackupPhase::Stopping || standby::can_take_over(state, key));
     let is_abandoned = node != primary || prevents_failover;
-    (is_abandoned && !is_up(state, node) && run.is_cancellable() && !run.task.is_restore_for_move())
-        .then_some(node)
+    (is_abandoned
+        && !state.is_node_up(node)
+        && run.is_cancellable()
+        && !run.task.is_restore_for_move())
+    .then_some(node)
 }
 
 /// Returns whether a task replaces a workload's data at a user's request.
 pub fn replaces_data(task: &BackupTask) -> bool {
-    matches!(
-        task,
-        BackupTask::Restore {
-            in_place: true,
-            on: None,
-            ..
-        }
-    )
+    matches!(task, BackupTask::Restore { in_place, on, .. } if *in_place && on.is_none())
 }
 
 /// Returns the points that may expire. A primary's first backup stays as long as an older one, if no older one leads to
@@ -99,13 +89,11 @@ pub(super) fn retention_candidates(
         row.primary_changes.iter().any(|change| {
             point.continuous
                 && (before.reported_at..point.reported_at).contains(&change.at)
-                && (change.forced || point.repository().0.is_some())
+                && (change.forced || point.is_local())
         })
     };
-    let later = points
-        .windows(2)
-        .filter(|two| !starts_archive(&two[0], &two[1]))
-        .map(|two| &two[1]);
+    let later = (points.array_windows())
+        .filter_map(|[before, point]| (!starts_archive(before, point)).then_some(point));
     points.first().into_iter().chain(later).cloned().collect()
 }
 
@@ -121,39 +109,29 @@ pub fn check_restore(
             Some(rewind.at) <= until && rewind.to < change.at && change.at <= rewind.at
         })
     };
-    let is_local = point.repository().0.is_some();
+
     let is_handed_over = |change: &PrimaryChange| {
         state.supports(Feature::WalHandover) && has_wal_after(row, point.to.as_deref(), change.at)
     };
-    for change in row
-        .primary_changes
-        .iter()
-        .filter(|change| change.at >= point.reported_at && !is_undone(change))
-    {
+    let changes = row.primary_changes.iter();
+    for change in changes.filter(|change| change.at >= point.reported_at && !is_undone(change)) {
         let host = node_for_repository(state, point)
             .map_err(|error| PrimaryChangeError::UnknownHost(error.into()))?;
         let name = state.volume_node_name(host);
-        if !is_up(state, host) {
+        if !state.is_node_up(host) {
             return Err(PrimaryChangeError::HostDown(name));
         }
         let Some(until) = until.filter(|until| point.continuous && *until > point.at) else {
             break;
         };
-        let (limit, why) = if change.forced {
-            (
-                change.at,
-                "the promotion was forced, so earlier backups do not lead to its data".to_owned(),
-            )
-        } else if is_local {
-            (
-                change.at,
-                format!("the backups on {name} do not have its WAL"),
-            )
+        let mut limit = change.at;
+        let why = if change.forced {
+            "the promotion was forced, so earlier backups do not lead to its data".to_owned()
+        } else if point.is_local() {
+            format!("the backups on {name} do not have its WAL")
         } else if !row.has_backup_after(change, point.to.as_deref()) && !is_handed_over(change) {
-            (
-                change.at - HANDOVER_MARGIN,
-                "its WAL may not be archived yet".to_owned(),
-            )
+            limit = change.at - HANDOVER_MARGIN;
+            "its WAL may not be archived yet".to_owned()
         } else {
             continue;
         };

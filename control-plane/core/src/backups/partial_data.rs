@@ -21,11 +21,12 @@ pub fn found_incomplete_restore(row: &BackupRow, now: Timestamp) -> Option<Times
 
 /// Returns whether a restore of this workload is incomplete.
 pub fn has_incomplete_restore(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
-    state.backups.get(key).is_some_and(|row| {
-        state.planned_restore(key, now).is_some()
-            || incomplete_load(row, |_| true).is_some()
-            || found_incomplete_restore(row, now).is_some()
-    })
+    state.planned_restore(key, now).is_some()
+        || (state.backups.get(key)).is_some_and(|row| is_partly_loaded(row, now))
+}
+
+fn is_partly_loaded(row: &BackupRow, now: Timestamp) -> bool {
+    incomplete_load(row, |_| true).is_some() || found_incomplete_restore(row, now).is_some()
 }
 
 /// Returns whether the workload's data may be the partial result of a restore. In a stack, the workloads that have been
@@ -33,10 +34,7 @@ pub fn has_incomplete_restore(state: &State, key: &WorkloadKey, now: Timestamp) 
 pub fn has_partial_data(state: &State, key: &WorkloadKey, row: &BackupRow, now: Timestamp) -> bool {
     let is_mixed = |key| (state.planned_restore(key, now)).is_some_and(|plan| plan.is_mixed);
     let mut stack = state.workloads_in(&key.project, &key.environment);
-    is_mixed(key)
-        || stack.any(|workload| is_mixed(&workload.key))
-        || incomplete_load(row, |_| true).is_some()
-        || found_incomplete_restore(row, now).is_some()
+    is_mixed(key) || stack.any(|workload| is_mixed(&workload.key)) || is_partly_loaded(row, now)
 }
 
 /// Returns until when a first backup waits for a stack restore in its environment. The backup would be suspect, and
@@ -63,7 +61,7 @@ pub(crate) fn follow_found_backup(row: &mut BackupRow, known_until: Option<Times
         return;
     };
     let at = newest.reported_at;
-    if !row.suspect.contains(newest.original()) {
+    if !row.is_suspect(newest) {
         record_complete_data(row, at);
     } else if row.restores().all(|restore| restore.at < at) {
         row.partial_at = Some(at);
@@ -84,25 +82,22 @@ pub(crate) fn mark_suspect(state: &State, key: &WorkloadKey, row: &mut BackupRow
 
 /// Returns the newest backup that is not suspect, if the one that a restore would select is.
 pub fn last_sound_backup(row: &BackupRow) -> Option<&Arc<RecoveryPoint>> {
-    let is_suspect = |point: &&Arc<RecoveryPoint>| row.suspect.contains(point.original());
     let newest = row.current_points().next_back().or(row.points.last());
-    newest.filter(is_suspect)?;
-    row.current_points().rfind(|point| !is_suspect(point))
+    newest.filter(|point| row.is_suspect(point))?;
+    row.current_points().rfind(|point| !row.is_suspect(point))
 }
 
-/// Returns the backups that an incomplete restore needs. Later backups may have its partial result, and must not
+/// Returns the IDs of the originals that an incomplete restore needs. Later backups may have its partial result, and must not
 /// displace them.
 pub(super) fn awaited_backups<'a>(
     state: &State,
     key: &WorkloadKey,
     row: &'a BackupRow,
     now: Timestamp,
-) -> impl Iterator<Item = &'a Arc<RecoveryPoint>> {
+) -> impl Iterator<Item = &'a str> {
     let planned =
         (state.planned_restore(key, now)).and_then(|plan| row.known_point(&plan.snapshot));
     let loaded = recent_incomplete_load(row, now).and_then(|run| point_of(row, &run.task));
-    planned
-        .into_iter()
-        .chain(loaded)
-        .chain(last_sound_backup(row))
+    let awaited = [planned, loaded, last_sound_backup(row)];
+    awaited.into_iter().flatten().map(|point| point.original())
 }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use optimus_common::backup::Finding;
 use optimus_common::spec::BackupPolicy;
-use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
+use optimus_common::{NodeId, Span, Timestamp};
 
 use super::destinations::repository_host;
-use super::retries::has_new_credentials;
-use super::zero_if_future;
+use super::due::has_new_credentials;
+use super::pass::Pass;
+use crate::future_timestamps::zero_if_future;
 use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, RecoveryPoint, State, Trigger};
 
 /// Maximum number of backups copied by one run.
@@ -31,55 +32,35 @@ pub struct ReplicationStatus {
     pub failed: Option<String>,
 }
 
-pub(super) enum ReplicationDue {
-    Now(String),
-    At(Timestamp),
-    Never,
-}
-
-fn newest<'a>(row: &'a BackupRow, to: &str) -> Option<&'a Arc<RecoveryPoint>> {
-    row.points
-        .iter()
-        .rev()
-        .find(|point| point.copy_of.is_some() && point.to.as_deref() == Some(to))
-}
-
 fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<RecoveryPoint>> {
-    let copied: BTreeSet<_> = row
-        .points
-        .iter()
-        .filter(|point| point.copy_destination() == Some(to))
-        .map(|point| point.copy_of.as_ref())
-        .collect();
+    let copies = (row.points.iter()).filter(|point| point.copy_destination() == Some(to));
+    let copied: BTreeSet<&str> = copies.map(|copy| copy.original()).collect();
     // Compare by position, because a timestamp may come from a clock that was ahead.
-    let last = row
-        .points
-        .iter()
-        .rposition(|point| copied.contains(&Some(&point.snapshot)));
-    let from = newest(row, to)
-        .filter(|_| last.is_none())
-        .map(|copy| copy.reported_at); // The originals have been removed.
-    let later = row
-        .points
-        .iter()
-        .skip(last.map_or(0, |last| last + 1))
+    let last = (row.points.iter()).rposition(|point| copied.contains(point.snapshot.as_str()));
+    // Without a position, the originals of all copies have been removed.
+    let newest_copy = row.newest_in(Some(to)).filter(|_| last.is_none());
+    (row.points.iter().skip(last.map_or(0, |last| last + 1)))
         .filter(|point| point.copy_of.is_none() && !row.is_left_behind(point))
-        .filter(move |point| !(row.is_attached(point) && point.is_in(to)));
-    later.filter(move |point| from.is_none_or(|from| point.reported_at > from))
+        .filter(move |point| !(row.is_attached(point) && point.is_in(to)))
+        .filter(move |point| newest_copy.is_none_or(|copy| point.reported_at > copy.reported_at))
+}
+
+/// Returns the runs that copy to `to`, newest first.
+fn attempts<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<BackupRun>> {
+    let runs = row.runs.iter().rev();
+    runs.filter(move |run| matches!(&run.task, BackupTask::Copy { to: other } if other == to))
 }
 
 /// Returns the last attempt that succeeded or failed, if it failed.
 fn failed_attempt<'a>(row: &'a BackupRow, to: &str) -> Option<&'a Arc<BackupRun>> {
-    let is_copy_task = |task: &BackupTask| matches!(task, BackupTask::Copy { to: destination } if destination == to);
-    let last = row.runs.iter().rev().find(|run| {
-        is_copy_task(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
-    });
-    last.filter(|run| run.phase == BackupPhase::Failed)
+    attempts(row, to)
+        .find(|run| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed))
+        .filter(|run| run.phase == BackupPhase::Failed)
 }
 
 pub fn replication_status(row: &BackupRow, to: &str) -> ReplicationStatus {
     ReplicationStatus {
-        newest: newest(row, to).map(|copy| copy.at),
+        newest: row.newest_in(Some(to)).map(|copy| copy.at),
         missing: missing(row, to).count(),
         failed: failed_attempt(row, to).map(|run| run.message.clone()),
     }
@@ -108,27 +89,6 @@ pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether a run ended before the volumes left their lost node, so that its failure says nothing about the new one.
-fn ended_on_lost_node(row: &BackupRow, run: &BackupRun) -> bool {
-    let was_moved = row.lost_node.is_some()
-        && row
-            .last_restore()
-            .is_some_and(|restore| run.since <= restore.at);
-    was_moved
-        || row
-            .primary_changes
-            .last()
-            .is_some_and(|change| run.created_at <= change.at)
-}
-
-fn has_manual_backup_after(row: &BackupRow, attempt: &BackupRun) -> bool {
-    row.runs.iter().any(|run| {
-        run.number > attempt.number
-            && (&run.task, run.trigger) == (&BackupTask::Backup, Trigger::Request)
-            && run.phase == BackupPhase::Succeeded
-    })
-}
-
 /// Returns the storage node, if the last attempt to copy its backups did not find the directory `to` on another node,
 /// and that node has no copies.
 pub(super) fn fallback_node(state: &State, row: &BackupRow, to: &str) -> Option<NodeId> {
@@ -136,45 +96,43 @@ pub(super) fn fallback_node(state: &State, row: &BackupRow, to: &str) -> Option<
         .filter(|run| run.has_found(Finding::NotMounted))?
         .node?;
     let host = repository_host(state, missing(row, to).next()?.to.as_deref())?.ok()?;
-    let has_copies_elsewhere = newest(row, to).is_some_and(|copy| copy.node != host);
+    let has_copies_elsewhere = row
+        .newest_in(Some(to))
+        .is_some_and(|copy| copy.node != host);
     (tried != host && !has_copies_elsewhere).then_some(host)
 }
 
-pub(super) fn due(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    policy: &BackupPolicy,
-    now: Timestamp,
-) -> ReplicationDue {
-    let mut earliest = ReplicationDue::Never;
-    for to in &policy.secondary_destinations {
-        if missing(row, to).next().is_none() {
-            continue;
-        }
-        let is_copy_task = |task: &BackupTask| matches!(task, BackupTask::Copy { to: destination } if destination == to);
-        let failed = row
-            .runs
-            .iter()
-            .rev()
-            .find(|run| is_copy_task(&run.task))
-            .filter(|run| run.phase != BackupPhase::Succeeded && !ended_on_lost_node(row, run))
-            .filter(|run| !has_manual_backup_after(row, run))
-            .filter(|run| !has_new_credentials(state, key, Some(to), run, now))
-            .filter(|run| {
-                run.phase != BackupPhase::Failed || fallback_node(state, row, to).is_none()
-            });
-        match failed
-            .map(|run| zero_if_future(run.since, now) + RETRY_DELAY)
-            .filter(|retry_at| now < *retry_at)
-        {
-            None => return ReplicationDue::Now(to.clone()),
-            Some(retry_at) => {
-                if !matches!(earliest, ReplicationDue::At(at) if at <= retry_at) {
-                    earliest = ReplicationDue::At(retry_at);
-                }
-            }
-        }
+impl Pass<'_> {
+    /// Returns the replication to the first destination that lacks a backup, and is not waiting for a retry.
+    pub(super) fn due_replication(self, policy: &BackupPolicy) -> Option<BackupTask> {
+        let is_due = |to: &&String| {
+            let last = attempts(self.row, to).next();
+            let failed = last.filter(|run| !self.is_outdated(run, to));
+            missing(self.row, to).next().is_some()
+                && failed.is_none_or(|run| {
+                    self.has_come(zero_if_future(run.since, self.now) + RETRY_DELAY)
+                })
+        };
+        let to = policy.secondary_destinations.iter().find(is_due)?.clone();
+        Some(BackupTask::Copy { to })
     }
-    earliest
+
+    /// Returns whether an attempt says nothing against the next: it has succeeded, or the node, the credentials or the
+    /// backups have changed since.
+    fn is_outdated(self, attempt: &BackupRun, to: &str) -> bool {
+        let row = self.row;
+        let moved = row.last_restore().filter(|_| row.lost_node.is_some());
+        let is_manual_backup = |run: &Arc<BackupRun>| {
+            run.number > attempt.number
+                && run.trigger == Trigger::Request
+                && run.phase == BackupPhase::Succeeded
+        };
+        attempt.phase == BackupPhase::Succeeded
+            || moved.is_some_and(|restore| attempt.since <= restore.at)
+            || (row.primary_changes.last()).is_some_and(|change| attempt.created_at <= change.at)
+            || row.backup_runs().any(is_manual_backup)
+            || has_new_credentials(self.state, self.key, Some(to), attempt, self.now)
+            || (attempt.phase == BackupPhase::Failed
+                && fallback_node(self.state, row, to).is_some())
+    }
 }

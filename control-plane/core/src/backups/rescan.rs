@@ -98,15 +98,9 @@ pub fn unread(state: &State, key: &WorkloadKey) -> Vec<UnreadRepository> {
         return vec![];
     };
     let newest = row.newest_in(None);
-    let writer = volume_node(state, key)
-        .or_else(|| {
-            state
-                .allocs_of(key)
-                .find(|alloc| alloc.run)
-                .map(|alloc| alloc.node)
-        })
-        .or(newest.map(|point| point.node));
-    let Some(writer) = writer else {
+    let replica = state.allocs_of(key).find(|alloc| alloc.run);
+    let writer = volume_node(state, key).or(replica.map(|alloc| alloc.node));
+    let Some(writer) = writer.or(newest.map(|point| point.node)) else {
         return vec![];
     };
     let destinations: Vec<Option<String>> = match policy(state, key) {
@@ -118,17 +112,16 @@ pub fn unread(state: &State, key: &WorkloadKey) -> Vec<UnreadRepository> {
         }
         None => vec![newest.and_then(|point| point.to.clone())],
     };
-    let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.up);
+
     destinations
         .into_iter()
         .filter(|to| !is_lost_repository(state, to.as_deref(), writer))
         .filter(|to| to.as_deref().is_none_or(|to| !is_read_only(state, key, to)))
         .filter_map(|to| {
+            let reader = node_for_destination(state, to.as_deref(), writer).ok();
             let mut found = UnreadRepository {
                 workload: key.clone(),
-                reader: node_for_destination(state, to.as_deref(), writer)
-                    .ok()
-                    .filter(is_up),
+                reader: reader.filter(|node| state.is_node_up(*node)),
                 to,
                 writer,
                 error: None,
@@ -205,8 +198,7 @@ impl UnreadRepository {
     /// still in use is read again, because its disk may be mounted later.
     pub fn record_absence(&self, state: &State) -> Vec<Command> {
         let is_used = policy(state, &self.workload).is_some_and(|(_, policy)| {
-            let mut used = policy.to.iter().chain(&policy.secondary_destinations);
-            used.any(|to| Some(to) == self.to.as_ref())
+            policy.destinations().any(|to| Some(to) == self.to.as_ref())
         });
         let mut commands = self.drop_missing(state, None);
         if !is_used || self.error.as_deref() != Some(NO_REPOSITORY) {

@@ -38,10 +38,7 @@ pub fn restore_start_result(
     let replicas: Vec<&Arc<Alloc>> = crate::standby::serving_allocs(state, key).collect();
     let fails = |alloc: &&Arc<Alloc>| {
         matches!(alloc.phase(), Phase::Backoff | Phase::Failed)
-            || alloc
-                .status
-                .as_ref()
-                .is_some_and(|status| status.restarts > 0)
+            || (alloc.status.as_ref()).is_some_and(|status| status.restarts > 0)
     };
     let failure = || StartFailure(deployment.reason.clone());
     if replicas.iter().any(fails) {
@@ -55,10 +52,7 @@ pub fn restore_start_result(
 
 /// Returns whether a failed restore is rolled back automatically. Otherwise everything is left in place for inspection.
 pub(super) fn auto_rollback_enabled(state: &State, key: &WorkloadKey) -> bool {
-    state
-        .workload(key)
-        .and_then(|w| state.release(key, w.release))
-        .is_none_or(|release| release.spec.update.auto_rollback)
+    (state.target_spec_of(key)).is_none_or(|spec| spec.update.auto_rollback)
 }
 
 /// Returns whether the workload was started during a backup that required it to be stopped, which makes the backup

@@ -6,14 +6,18 @@
 //! A backup expires only when neither the current policy nor the one it was taken under keeps it. The permission to
 //! deploy therefore does not include deleting backups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use optimus_common::spec::backup::month_of;
-use optimus_common::spec::{CronSchedule, RetentionPolicy};
+use optimus_common::spec::{BackupPolicy, CronSchedule, RetentionPolicy};
 use optimus_common::{Span, Timestamp};
 
-use crate::state::{RecoveryPoint, RetentionTerm};
+use super::destinations::can_forget_now;
+use super::pass::Pass;
+use super::{attached, pairs, partial_data, planner, wal_retention};
+use crate::future_timestamps::zero_if_future;
+use crate::state::{BackupTask, POINTS_MAX, RecoveryPoint, RetentionTerm, Trigger};
 
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
@@ -27,10 +31,81 @@ const INTERVAL_SAMPLES: u64 = 30;
 /// Maximum number of snapshots removed by one run. The request lists them, and its size is limited.
 pub(super) const MAX_FORGET_PER_RUN: usize = 500;
 
+/// Minimum interval between removals of old backups, because a removal blocks all other writers.
+pub(super) const FORGET_INTERVAL: Span = Span::secs(20 * 3600);
+/// Above this many recovery points across all destinations, the densest are removed regardless of the policy and at a
+/// shorter interval. The state cannot hold many more, and a point dropped from the state would stay in its repository
+/// forever.
+const POINTS_HIGH_WATER_MARK: usize = POINTS_MAX - 500;
+const URGENT_FORGET_INTERVAL: Span = Span::secs(3600);
+
+impl Pass<'_> {
+    /// Returns the removal that is due. Each destination counts alone, so one that lags keeps as many backups as the others.
+    pub(super) fn due_retention(self, policy: &BackupPolicy) -> Option<BackupTask> {
+        let copies = (self.row.points.iter()).filter_map(|point| point.copy_destination());
+        let mut destinations =
+            std::iter::once(None).chain(BTreeSet::from_iter(copies).into_iter().map(Some));
+        destinations.find_map(|copies_in| self.due_removal(policy, copies_in))
+    }
+
+    /// Returns the removal among the originals, or among the copies in `copies_in`. One task covers a single repository.
+    fn due_removal(self, policy: &BackupPolicy, copies_in: Option<&str>) -> Option<BackupTask> {
+        let (state, key, row, now) = (self.state, self.key, self.row, self.now);
+        let secondary_destination = copies_in.map(str::to_owned);
+        let excess = row.points.len().saturating_sub(POINTS_HIGH_WATER_MARK);
+        let every = if excess > 0 {
+            URGENT_FORGET_INTERVAL
+        } else {
+            FORGET_INTERVAL
+        };
+        // A manual removal does not postpone a scheduled one.
+        let last = row.runs.iter().rfind(|run| {
+            run.trigger == Trigger::Schedule
+                && matches!(&run.task, BackupTask::Forget { secondary_destination: to, .. } if *to == secondary_destination)
+        });
+        if last.is_some_and(|run| now.since(zero_if_future(run.created_at, now)) < every) {
+            return None;
+        }
+        let mut points = row.points.clone();
+        points.retain(|point| {
+            point.copy_destination() == copies_in && !row.unusable.contains(point.original())
+        });
+        let mut protected = row.last_backups_of_removed_volumes(now);
+        protected.extend(partial_data::awaited_backups(state, key, row, now));
+        let mut candidates = pairs::retention_candidates(row, &points);
+        candidates.retain(|point| !protected.contains(&point.original()));
+        candidates.retain(|point| !attached::is_protected(state, key, row, point, now));
+        let drilled = (row.last_successful_drill.as_ref()).map(|drill| drill.snapshot.as_str());
+        let terms = &row.retention_terms;
+        let mut snapshots = expired_snapshots(&candidates, &policy.keep, terms, drilled, now);
+        if snapshots.is_empty() {
+            snapshots = densest_snapshots(&row.points, excess);
+            snapshots.retain(|id| Some(id.as_str()) != drilled);
+        }
+        if !snapshots.is_empty() {
+            let needed = planner::backups_to_keep(state, key, row, copies_in);
+            snapshots.retain(|id| !needed.contains(&id.as_str()));
+        }
+        let newest = row.newest_in(copies_in)?;
+        let has_old_wal =
+            wal_retention::keep_oldest_base(state, key, row, newest, &mut snapshots, now);
+        let find_point = |id: &String| points.iter().find(|point| point.snapshot == *id);
+        // A run that waits for a node would block the next backups. One without snapshots only trims the WAL.
+        let first = (snapshots.iter().filter_map(find_point))
+            .chain(has_old_wal.then_some(newest))
+            .find(|point| can_forget_now(state, point))?;
+        snapshots.retain(|id| find_point(id).is_some_and(|point| point.same_repository(first)));
+        Some(BackupTask::Forget {
+            snapshots,
+            secondary_destination,
+        })
+    }
+}
+
 /// Returns expired snapshots, oldest first. At most a third of all points expire at once, so that a mistake in the
 /// policy can be noticed. The last drilled snapshot (`drilled`) is kept, because it is the only one known to be
 /// restorable.
-pub(super) fn expired_snapshots(
+fn expired_snapshots(
     points: &[Arc<RecoveryPoint>],
     keep: &RetentionPolicy,
     terms: &[RetentionTerm],

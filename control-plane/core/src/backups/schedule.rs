@@ -2,13 +2,11 @@
 
 use std::borrow::Cow;
 
-use optimus_common::spec::{
-    BackupPolicy, Consistency, CronSchedule, DailyWindow, MissedRunPolicy, WorkloadSpec,
-};
+use optimus_common::spec::{BackupPolicy, CronSchedule, MissedRunPolicy, WorkloadSpec};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::{is_far_future, zero_if_future};
-use crate::state::{BackupRow, BackupTask, Feature, State, scheduled_run_id};
+use crate::state::{BackupRow, Release, State, scheduled_run_id};
 
 /// A backup that is later than this counts as missed. The limit is longer than a leader election.
 const MAX_LATENESS: Span = Span::secs(60);
@@ -24,47 +22,34 @@ pub(super) struct BackupSchedule<'a> {
 impl<'a> BackupSchedule<'a> {
     pub fn new(policy: &'a BackupPolicy, now: Timestamp) -> Self {
         // The state holds only schedules that have already been validated.
-        let table = policy
-            .schedule
-            .as_ref()
-            .and_then(|schedule| CronSchedule::parse(schedule).ok());
-        let opens_at = table
-            .as_ref()
-            .zip(policy.window)
-            .and_then(|(table, window)| table.opens(window, now));
+        let cron =
+            (policy.schedule.as_ref()).and_then(|schedule| CronSchedule::parse(schedule).ok());
+        let window = cron.as_ref().zip(policy.window);
+        let window_opens_at = window.and_then(|(cron, window)| cron.opens(window, now));
         BackupSchedule {
             policy,
-            cron: table,
-            window_opens_at: opens_at,
+            cron,
+            window_opens_at,
         }
     }
 
     /// Returns the first due time after `after`. A time outside the backup window is deferred until the window opens.
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
-        let table = self.cron.as_ref()?;
-        let next = table.after(after)?.at;
-        Some(
-            self.policy
-                .window
-                .and_then(|window| table.opens(window, next))
-                .unwrap_or(next),
-        )
+        let cron = self.cron.as_ref()?;
+        let next = cron.after(after)?.at;
+        let opens_at = (self.policy.window).and_then(|window| cron.opens(window, next));
+        Some(opens_at.unwrap_or(next))
     }
 
     /// Returns the start time of the backup due at `next`. Jitter spreads the starts, but never past the end of the
     /// window.
     pub fn start_time(&self, key: &WorkloadKey, next: Timestamp) -> Timestamp {
-        let jitter = self.policy.schedule.as_ref().map_or(Span(0), |schedule| {
-            schedule.jitter.min(self.jitter_max(next))
-        });
-        let window_remaining = |(table, window): (&CronSchedule, DailyWindow)| {
-            Span(table.closes(window, next).since(next).0.saturating_sub(1))
-        };
-        let jitter = self
-            .cron
-            .as_ref()
-            .zip(self.policy.window)
-            .map_or(jitter, |within| jitter.min(window_remaining(within)));
+        let schedule = self.policy.schedule.as_ref();
+        let mut jitter = schedule.map_or(Span(0), |found| found.jitter.min(self.jitter_max(next)));
+        if let Some((cron, window)) = self.cron.as_ref().zip(self.policy.window) {
+            let remaining = cron.closes(window, next).since(next);
+            jitter = jitter.min(Span(remaining.0.saturating_sub(1)));
+        }
         next + Span((scheduled_run_id(key, next).0.as_u128() % (u128::from(jitter.0) + 1)) as u64)
     }
 
@@ -89,20 +74,11 @@ impl<'a> BackupSchedule<'a> {
         next: Timestamp,
         now: Timestamp,
     ) -> (Timestamp, bool) {
-        let newest = self
-            .cron
-            .as_ref()
-            .and_then(|table| table.between(decided, now, 1).0.pop());
+        let newest = (self.cron.as_ref()).and_then(|cron| cron.between(decided, now, 1).0.pop());
         let at = newest.map_or(next, |newest| newest.at);
-        let skips = self
-            .policy
-            .schedule
-            .as_ref()
-            .is_some_and(|schedule| schedule.missed == MissedRunPolicy::Skip);
-        (
-            at,
-            skips && now.since(self.start_time(key, at.max(next))) > MAX_LATENESS,
-        )
+        let missed = self.policy.schedule.as_ref().map(|found| found.missed);
+        let is_late = now.since(self.start_time(key, at.max(next))) > MAX_LATENESS;
+        (at, missed == Some(MissedRunPolicy::Skip) && is_late)
     }
 }
 
@@ -124,53 +100,21 @@ pub fn next_start(
     Some(BackupSchedule::new(policy, next).start_time(key, next))
 }
 
-/// Returns whether a new schedule, destination or volume needs its first backup, which does not wait for the scheduled
-/// time. A backup that would stop the workload does wait.
-pub(super) fn awaits_first_backup(
+/// Returns since when a workload has had a schedule that backs up the data of `release` to its destination.
+pub(super) fn scheduled_since(
     state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
+    release: &Release,
     now: Timestamp,
-) -> bool {
-    let Some((release, policy)) = super::policy(state, key) else {
-        return false;
-    };
-    let is_deployed = state
-        .workload(key)
-        .is_some_and(|workload| !workload.stopped && workload.stable == Some(release.number));
-    let is_running = state
-        .allocs_of(key)
-        .any(|alloc| alloc.run && alloc.is_ready());
-    // A job between runs, or a service at zero replicas, can be backed up unless the policy runs commands in it.
-    let is_at_rest = || {
-        state.allocs_of(key).all(|alloc| alloc.has_ended())
-            && policy.pre.is_none()
-            && policy.post.is_none()
-            && super::destinations::volume_node(state, key).is_some()
-    };
-    if !state.supports(Feature::StackBackups)
-        || policy.consistency == Consistency::Stopped
-        || !is_deployed
-        || !(is_running || is_at_rest())
-    {
-        return false;
-    }
-    let covered_since = (state.bucket.as_ref())
-        .filter(|_| state.bucket_policy(key).is_some())
-        .map_or(Timestamp(0), |bucket| zero_if_future(bucket.since, now));
-    let scheduled = (1..=release.number)
+) -> Option<Timestamp> {
+    let key = &release.key;
+    let bucket = (state.bucket.as_ref()).filter(|_| state.bucket_policy(key).is_some());
+    let covered_since = bucket.map_or(Timestamp(0), |bucket| zero_if_future(bucket.since, now));
+    let first = (1..=release.number)
         .rev()
         .map_while(|number| state.release(key, number))
-        .take_while(|older| is_scheduled_alike(state, &older.spec, &release.spec));
-    let Some(first) = scheduled.last() else {
-        return false;
-    };
-    let since = zero_if_future(first.created_at, now).max(covered_since);
-    row.points.iter().all(|point| point.reported_at < since)
-        && row
-            .runs
-            .iter()
-            .all(|run| run.task != BackupTask::Backup || run.created_at < since)
+        .take_while(|older| is_scheduled_alike(state, &older.spec, &release.spec))
+        .last()?;
+    Some(zero_if_future(first.created_at, now).max(covered_since))
 }
 
 /// Returns the policy that a workload has while `spec` is its target.
@@ -191,15 +135,10 @@ fn is_scheduled_alike(state: &State, older: &WorkloadSpec, current: &WorkloadSpe
         true => spec.placement.volumes.clone(),
         false => policy.volumes.clone(),
     };
-    let covered = volumes(older, &before);
+    let (covered, needed) = (volumes(older, &before), volumes(current, &now));
     before.schedule.is_some()
         && before.to == now.to
         && before.dump.is_some() == now.dump.is_some()
-        && now
-            .directories
-            .iter()
-            .all(|path| before.directories.contains(path))
-        && volumes(current, &now)
-            .iter()
-            .all(|name| covered.contains(name))
+        && (now.directories.iter()).all(|path| before.directories.contains(path))
+        && needed.iter().all(|name| covered.contains(name))
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use optimus_common::spec::Kind;
 use optimus_common::{Name, WorkloadKey};
 
-use super::{point_of, requires_stop};
+use super::drift::volumes_replaced_by;
+use super::requires_stop;
 use crate::state::{Alloc, BackupRow, BackupTask, Feature, State, VolumeKey};
 
 /// Returns whether a task swaps the volumes of a workload, and stops their other users for that.
@@ -15,15 +16,17 @@ pub(crate) fn replaces_volumes(state: &State, key: &WorkloadKey, task: &BackupTa
         && requires_stop(state, key, task)
 }
 
-/// Returns whether a restore stops and restarts this user of a volume. A job or a one-off cannot be resumed.
+/// A job cannot be resumed after a restore.
+fn is_sharing_service(state: &State, key: &WorkloadKey, release: u64, volume: &Name) -> bool {
+    state.release(key, release).is_some_and(|release| {
+        release.spec.kind != Kind::Job && release.spec.placement.shared.contains(volume)
+    })
+}
+
+/// Returns whether a restore stops and restarts this user of a volume.
 pub(super) fn is_stopped_by_restore(state: &State, alloc: &Alloc, volume: &Name) -> bool {
-    let shares = state
-        .release(&alloc.key, alloc.release)
-        .is_some_and(|release| {
-            release.spec.kind != Kind::Job && release.spec.placement.shared.contains(volume)
-        });
     state.supports(Feature::StackBackups)
-        && shares
+        && is_sharing_service(state, &alloc.key, alloc.release, volume)
         && !alloc.is_one_off()
         && !alloc.is_release_step()
 }
@@ -35,30 +38,18 @@ pub(crate) fn other_users(
     row: &BackupRow,
     task: &BackupTask,
 ) -> BTreeSet<WorkloadKey> {
-    let point = point_of(row, task).filter(|_| replaces_volumes(state, key, task));
     let mut users = BTreeSet::new();
-    let (Some(point), BackupTask::Restore { paths, .. }) = (point, task) else {
+    if !replaces_volumes(state, key, task) {
         return users;
-    };
-    for name in &super::drift::replaced_volumes(point, paths) {
-        let volume = VolumeKey {
-            project: key.project.clone(),
-            environment: key.environment.clone(),
-            name: name.clone(),
-        };
+    }
+    for name in &volumes_replaced_by(row, task) {
+        let volume = VolumeKey::of(key, name);
         let holders = state.volume_holders(&volume).filter(|alloc| {
             is_stopped_by_restore(state, alloc, name) && !state.is_abandoned(alloc)
         });
         users.extend(holders.map(|alloc| alloc.key.clone()));
-        let wanted = state.volume_workloads(&volume).filter(|workload| {
-            let spec = state
-                .release(&workload.key, workload.release)
-                .map(|release| &release.spec);
-            !workload.stopped
-                && spec.is_some_and(|spec| {
-                    spec.kind != Kind::Job && spec.placement.shared.contains(name)
-                })
-        });
+        let wanted = (state.volume_workloads(&volume))
+            .filter(|row| !row.stopped && is_sharing_service(state, &row.key, row.release, name));
         users.extend(wanted.map(|workload| workload.key.clone()));
     }
     users.remove(key);

@@ -1,18 +1,20 @@
 //! Backup verification: restore drills, incremental repository checks and recovery point objectives (RPO).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use optimus_common::backup::UnarchivedChanges;
+use optimus_common::model::backups::BackupTask as TaskKind;
 use optimus_common::reason::Reason;
+use optimus_common::spec::BackupPolicy;
 use optimus_common::text::counted;
-use optimus_common::{Span, Timestamp, WorkloadKey};
+use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
-use super::{
-    BackupDecision, BackupSchedule, corruption, destination_of, open_failure, planner, policy,
-    zero_if_future,
-};
+use super::pass::Pass;
+use super::{corruption, destination_of, drift, open_failure, planner, policy};
+use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BackupRow, BackupStep, BackupTask, RecoveryPoint, State, Trigger, VerificationRecord,
+    BackupRow, BackupStep, BackupTask, RecoveryPoint, SecretScope, State, VerificationRecord,
 };
 
 /// A repository's data is checked in this many parts, one per day.
@@ -21,132 +23,84 @@ const CHECK_INTERVAL: Span = Span::secs(24 * 3600);
 /// A failed restore drill is repeated sooner than a successful one.
 const DRILL_RETRY_DELAY: Span = Span::secs(6 * 3600);
 
-/// Updates the RPO status and, if the workload has no active run, schedules a due drill or check. `is_first` returns
-/// whether this workload is responsible for a point's repository.
-pub(super) fn schedule_verification(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    schedule: &BackupSchedule<'_>,
-    now: Timestamp,
-    is_first: &mut dyn FnMut(&RecoveryPoint) -> bool,
-    decision: &mut BackupDecision,
-) {
-    let policy = schedule.policy;
-    // With WAL archiving, the WAL determines how much data would be lost.
-    let has_wal = policy.continuous.is_some() && row.points.iter().any(|point| point.continuous);
-    let overdue = policy.rpo.filter(|_| !has_wal).is_some_and(|max_age| {
-        // A backup cannot be newer than the time it was reported, regardless of its node's clock.
-        let point = planner::protection(state, key, now).point;
-        let newest = point.map(|point| point.at.min(zero_if_future(point.reported_at, now)));
-        // Before the first backup, use the age of the workload.
-        let since = newest
-            .or_else(|| state.workload(key).map(|workload| workload.created_at))
-            .unwrap_or(now);
-        if now <= since + max_age {
-            decision.wake(since + max_age + Span(1));
-        }
-        now > since + max_age
-    });
-    if overdue != row.overdue {
-        decision
-            .steps
-            .push((key.clone(), BackupStep::SetOverdue { overdue }));
+/// The repositories that a workload has claimed in this pass. The first workload of each is responsible for its checks.
+pub(super) type CheckedRepositories = BTreeSet<(SecretScope, (Option<NodeId>, Option<String>))>;
+
+impl Pass<'_> {
+    /// Records whether the newest backup is older than the RPO, if that has changed.
+    pub(super) fn update_overdue(self, policy: &BackupPolicy) -> Option<BackupStep> {
+        let (state, key, row, now) = (self.state, self.key, self.row, self.now);
+        // With WAL archiving, the WAL determines how much data would be lost.
+        let has_wal =
+            policy.continuous.is_some() && row.points.iter().any(|point| point.continuous);
+        let overdue = policy.rpo.filter(|_| !has_wal).is_some_and(|rpo| {
+            // A backup cannot be newer than the time it was reported, regardless of its node's clock.
+            let point = planner::protection(state, key, now).point;
+            let newest = point.map(|point| point.at.min(zero_if_future(point.reported_at, now)));
+            let since = newest.or(state.workload(key).map(|workload| workload.created_at));
+            self.has_come(since.unwrap_or(now) + rpo + Span(1))
+        });
+        (overdue != row.overdue).then_some(BackupStep::SetOverdue { overdue })
     }
-    // Destinations that have backups, each with its newest one. The primary destination comes first.
-    let destinations = std::iter::once(None).chain(
-        policy
-            .secondary_destinations
-            .iter()
-            .map(|to| Some(to.as_str())),
-    );
-    let destinations: Vec<_> = destinations
-        .filter_map(|destination| Some((destination, row.newest_in(destination)?)))
-        .filter(|(_, newest)| !row.is_left_behind(newest))
-        .collect();
-    let checked: Vec<_> = destinations
-        .iter()
-        .filter(|(_, newest)| is_first(newest))
-        .collect();
-    if row.live().next().is_some() || destinations.is_empty() || schedule.window_opens_at.is_some()
-    {
-        return;
-    }
-    // The ID is deterministic, so a leader that has not seen this request makes an identical one.
-    let id = row.next_id(key);
-    let request_step = |task| {
-        (
-            key.clone(),
-            BackupStep::Request {
-                id,
-                task,
-                trigger: Trigger::Schedule,
-            },
-        )
-    };
-    if let Some(drill) = &policy.restore_test {
-        let last = row
-            .drilled
-            .iter()
-            .max_by_key(|record| zero_if_future(record.at, now));
-        let is_drill = |task: &BackupTask| matches!(task, BackupTask::Drill { .. });
-        let failed = open_failure(state, key, row, is_drill).map(|run| destination_of(row, run));
-        let every = if failed.is_some() {
-            drill.every.min(DRILL_RETRY_DELAY)
-        } else {
-            drill.every
+
+    /// Claims the workload's repositories, and returns the drill or the check that is due, if one `may_start`.
+    pub(super) fn due_verification(
+        self,
+        policy: &BackupPolicy,
+        may_start: bool,
+        claimed: &mut CheckedRepositories,
+    ) -> Option<BackupTask> {
+        let secondary = (policy.secondary_destinations.iter()).map(|to| Some(to.as_str()));
+        let mut newest: Vec<_> = (std::iter::once(None).chain(secondary))
+            .filter_map(|copies_in| self.row.newest_in(copies_in))
+            .collect();
+        newest.retain(|point| !self.row.is_left_behind(point));
+        let mut own = newest.clone();
+        own.retain(|point| {
+            claimed.insert((SecretScope::for_workload(self.key), point.repository()))
+        });
+        let drill = || self.due_drill(policy.restore_test.as_ref()?.every, &newest);
+        let check = || {
+            own.iter()
+                .find_map(|point| self.due_check(point.copy_destination()))
         };
-        let due = last.map_or(now, |last| zero_if_future(last.at, now) + every);
-        if now >= due {
-            // Rotate through the destinations, but repeat one whose drill failed.
-            let last_drilled_at =
-                |destination: Option<&str>| match last_verification(&row.drilled, destination) {
-                    _ if failed == Some(destination) => None,
-                    record => {
-                        Some(record.map_or(Timestamp(0), |record| zero_if_future(record.at, now)))
-                    }
-                };
-            let next = destinations
-                .iter()
-                .min_by_key(|(destination, _)| last_drilled_at(*destination));
-            let chosen = next.map(|(destination, newest)| {
-                sample_older_point(row, *destination, id.0.as_u128())
-                    .filter(|point| !super::drift::has_drifted(state, key, point))
-                    .unwrap_or(row.current_in_repository(newest))
-            });
-            decision.steps.extend(chosen.map(|point| {
-                request_step(BackupTask::Drill {
-                    snapshot: point.snapshot.clone(),
-                })
-            }));
-            return;
-        }
-        decision.wake(due);
+        may_start.then(|| drill().or_else(check)).flatten()
     }
-    for (destination, _) in checked {
-        // The first check runs a day after the first backup, because until then all data is freshly written.
-        let first = || {
-            row.points
-                .iter()
-                .find(|point| point.copy_destination() == *destination)
-                .map_or(now, |point| zero_if_future(point.reported_at, now))
-        };
-        let (last, part) = last_verification(&row.checked, *destination).map_or_else(
-            || (first(), 0),
-            |record| {
-                (
-                    zero_if_future(record.at, now),
-                    (record.part + 1) % CHECK_PARTS,
-                )
-            },
-        );
-        if now >= last + CHECK_INTERVAL {
-            let secondary_destination = destination.map(str::to_owned);
-            return decision.steps.push(request_step(BackupTask::Check {
-                part: Some((part, CHECK_PARTS)),
-                secondary_destination,
-            }));
+
+    /// Rotates through the destinations of the `newest` backups, but repeats one whose drill has failed.
+    fn due_drill(self, every: Span, newest: &[&Arc<RecoveryPoint>]) -> Option<BackupTask> {
+        let (state, key, row) = (self.state, self.key, self.row);
+        let time_of = |record: &VerificationRecord| zero_if_future(record.at, self.now);
+        let failed =
+            open_failure(state, key, row, TaskKind::Drill).map(|run| destination_of(row, run));
+        let every = failed.map_or(every, |_| every.min(DRILL_RETRY_DELAY));
+        let last = row.drilled.iter().map(time_of).max();
+        if last.is_some_and(|at| !self.has_come(at + every)) {
+            return None;
         }
+        let next = newest.iter().min_by_key(|point| {
+            let copies_in = point.copy_destination();
+            let drilled_at = last_verification(&row.drilled, copies_in).map(time_of);
+            (failed != Some(copies_in), drilled_at.unwrap_or_default())
+        })?;
+        let older = sample_older_point(row, next.copy_destination(), row.next_id(key).0.as_u128())
+            .filter(|point| !drift::has_drifted(state, key, point));
+        let snapshot = older
+            .unwrap_or(row.current_in_repository(next))
+            .snapshot
+            .clone();
+        Some(BackupTask::Drill { snapshot })
+    }
+
+    /// The first check runs a day after the first backup, because until then all data is freshly written.
+    fn due_check(self, copies_in: Option<&str>) -> Option<BackupTask> {
+        let first = (self.row.points.iter()).find(|point| point.copy_destination() == copies_in)?;
+        let (last, part) = last_verification(&self.row.checked, copies_in)
+            .map_or((first.reported_at, 0), |last| (last.at, last.part + 1));
+        (self.now >= zero_if_future(last, self.now) + CHECK_INTERVAL).then(|| BackupTask::Check {
+            part: Some((part % CHECK_PARTS, CHECK_PARTS)),
+            secondary_destination: copies_in.map(str::to_owned),
+        })
     }
 }
 
@@ -191,8 +145,8 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
         let what = pause.to_string();
         return Some(Reason::Backups { what });
     }
-    let failed = |what: &str, is_match: fn(&BackupTask) -> bool| {
-        let run = open_failure(state, key, row, is_match)?;
+    let failed = |what: &str, kind| {
+        let run = open_failure(state, key, row, kind)?;
         Some(format!("the last {what} failed: {}", run.message))
     };
     let late = || {
@@ -204,35 +158,22 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
         Some(format!("changes since {since} may be lost: {why}"))
     };
     let slow = || {
-        let drill = row.last_successful_drill.as_ref()?;
-        let max_duration = policy.rto?;
-        (drill.took > max_duration).then(|| {
+        let (took, rto) = (row.last_successful_drill.as_ref()?.took, policy.rto?);
+        (took > rto).then(|| {
             format!(
-                "a restore takes {}, which exceeds the RTO of {max_duration}",
-                drill.took.human()
+                "a restore takes {}, which exceeds the RTO of {rto}",
+                took.human()
             )
         })
     };
     let partial = || {
-        let newest = row
-            .newest_in(None)
-            .filter(|point| point.skipped_files > 0)?;
-        Some(format!(
-            "the latest backup is partial: {} could not be read, which the backup policy allows",
-            counted(newest.skipped_files, "file")
-        ))
+        let skipped = row.newest_in(None)?.skipped_files;
+        let files = counted(skipped, "file");
+        (skipped > 0).then(|| format!("the latest backup is partial: {files} could not be read, which the backup policy allows"))
     };
-    let what = failed("backup", |task| *task == BackupTask::Backup)
-        .or_else(|| {
-            failed("backup verification", |task| {
-                matches!(task, BackupTask::Check { .. })
-            })
-        })
-        .or_else(|| {
-            failed("restore test", |task| {
-                matches!(task, BackupTask::Drill { .. })
-            })
-        })
+    let what = failed("backup", TaskKind::Backup)
+        .or_else(|| failed("backup verification", TaskKind::Check))
+        .or_else(|| failed("restore test", TaskKind::Drill))
         .or_else(|| corruption::in_use(state, key, row).map(|_| corruption::SUMMARY.to_owned()))
         .or_else(unsaved)
         .or_else(late)

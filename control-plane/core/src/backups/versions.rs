@@ -36,7 +36,7 @@ pub fn former_server<'s>(
     point: &RecoveryPoint,
 ) -> Option<&'s FormerServer> {
     let mut former = state.databases.upgrades.get(key)?.former.iter();
-    let found = former.find(|former| point.at.min(point.reported_at) <= former.until)?;
+    let found = former.find(|former| point.taken_at() <= former.until)?;
     // The backup may be of a removed database of the same name.
     drift::origin(state, key, point)
         .is_none_or(|origin| {
@@ -54,13 +54,11 @@ pub fn check_restore(
     in_place: bool,
 ) -> Result<(), RestoreError> {
     let Some(FormerServer { server, until }) = former_server(state, key, point) else {
-        return match drift::other_origin(state, key, point).filter(|_| in_place) {
-            Some(origin) => Err(RestoreError::OtherServer(
-                origin.engine,
-                origin.server.version.clone(),
-            )),
-            None => Ok(()),
-        };
+        let other = drift::other_origin(state, key, point).filter(|_| in_place);
+        let server = other.map(|origin| (origin.engine, origin.server.version.clone()));
+        return server.map_or(Ok(()), |(engine, version)| {
+            Err(RestoreError::OtherServer(engine, version))
+        });
     };
     if at > Some(*until) {
         return Err(RestoreError::NoBackupSince(*until));

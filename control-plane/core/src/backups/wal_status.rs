@@ -7,8 +7,9 @@ use optimus_common::injected_bugs::is_injected;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
-use super::wal::unbroken_since;
-use super::{planner, point_of, policy};
+use super::planner::Backup;
+use super::wal::{base_backup, unbroken_since};
+use super::{point_of, policy};
 use crate::state::{
     BACKUP_MESSAGE_MAX, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature,
     RecoveryPoint, State, WalLag, WalStatus,
@@ -48,11 +49,7 @@ pub fn wal_targets(state: &State, key: &WorkloadKey, row: &BackupRow) -> Vec<Wal
             true => unbroken_since(row, policy),
             false => Timestamp(0),
         };
-        let base_backup = row
-            .current_points()
-            .filter(|point| point.reported_at >= since && point.continuous && point.to == to)
-            .map(|point| point.at)
-            .max();
+        let base_backup = base_backup(row, policy, &to, since);
         WalTarget { to, base_backup }
     };
     std::iter::once(policy.to.clone())
@@ -69,6 +66,16 @@ pub fn update_wal_status(
     backlog: &WalBacklog,
     previous_report: Option<Timestamp>,
 ) -> Option<BackupStep> {
+    let statuses = wal_statuses(row, targets, backlog, previous_report);
+    (statuses != row.wal).then_some(BackupStep::WalStatus { statuses })
+}
+
+fn wal_statuses(
+    row: &BackupRow,
+    targets: &[WalTarget],
+    backlog: &WalBacklog,
+    previous_report: Option<Timestamp>,
+) -> Vec<WalStatus> {
     let status = |target: &WalTarget| {
         let to = target.to.as_deref();
         if let Some(status) = status_if_broken(row, to) {
@@ -81,14 +88,10 @@ pub fn update_wal_status(
             return wal_status_of_new_primary(row, target.to.clone(), change.at);
         }
         let unshipped = target.to.as_ref().and_then(|to| backlog.unshipped.get(to));
-        let oldest = backlog
-            .unarchived
-            .iter()
-            .chain(unshipped)
-            .min_by_key(|changes| changes.since);
+        let oldest =
+            (backlog.unarchived.iter().chain(unshipped)).min_by_key(|changes| changes.since);
         let lag = oldest.map(|changes| {
-            let recorded = row.wal.iter().find(|status| status.to == target.to);
-            let complete_until = match recorded {
+            let complete_until = match row.wal_status(to) {
                 None => Timestamp(0),
                 Some(WalStatus { lag: Some(lag), .. }) => lag.complete_until,
                 Some(_) => {
@@ -96,13 +99,10 @@ pub fn update_wal_status(
                         - SHIPPING_DELAY
                 }
             };
-            let silent = recorded
-                .and_then(|status| status.lag.as_ref())
-                .filter(|_| changes.why == NODE_SILENT);
             WalLag {
                 complete_until,
                 why: changes.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
-                silent_since: silent.and_then(|lag| lag.silent_since),
+                silent_since: None,
             }
         });
         let has_arrived = unshipped.is_none() && !BackupDestination::is_local(to);
@@ -113,12 +113,8 @@ pub fn update_wal_status(
             shipped: arrived.or(last_shipped_file(row, to)).cloned(),
         }
     };
-    let statuses: Vec<WalStatus> = targets
-        .iter()
-        .filter(|target| target.base_backup.is_some())
-        .map(status)
-        .collect();
-    (statuses != row.wal).then_some(BackupStep::WalStatus { statuses })
+    let with_backups = targets.iter().filter(|target| target.base_backup.is_some());
+    with_backups.map(status).collect()
 }
 
 /// Records whether a task could read the WAL after its backup. Shipping more WAL does not close a gap.
@@ -146,7 +142,7 @@ pub fn record_wal_verification(
     if is_verification && (phase == BackupPhase::Succeeded || is_injected("failed-check-passes")) {
         let has_skipped_wal = row.epochs.is_some()
             && matches!(task, BackupTask::Check { .. })
-            && planner::replay_until(state, key, row, &point, run.created_at) != run.created_at;
+            && Backup::new(state, key, row, &point).replay_until(run.created_at) != run.created_at;
         if !has_skipped_wal {
             row.broken_wal.remove(&point.snapshot);
         }
@@ -182,33 +178,30 @@ pub fn record_broken_wal(row: &mut BackupRow, point: &RecoveryPoint) {
 }
 
 fn status_if_broken(row: &BackupRow, to: Option<&str>) -> Option<WalStatus> {
-    let points = row.points.iter();
-    let newest = points
-        .rev()
-        .find(|point| point.continuous && point.to.as_deref() == to)?;
-    let newest = row.current_in_repository(newest);
-    row.broken_wal
-        .contains(&newest.snapshot)
-        .then(|| WalStatus {
-            to: newest.to.clone(),
-            lag: Some(WalLag {
-                complete_until: newest.at,
-                why: BROKEN.into(),
-                silent_since: None,
-            }),
-            shipped: last_shipped_file(row, to).cloned(),
-        })
+    let newest =
+        (row.points.iter()).rfind(|point| point.continuous && point.to.as_deref() == to)?;
+    let base = row.current_in_repository(newest);
+    (row.broken_wal.contains(&base.snapshot))
+        .then(|| lagging(row, base.to.clone(), base.at, BROKEN))
+}
+
+fn lagging(row: &BackupRow, to: Option<String>, complete_until: Timestamp, why: &str) -> WalStatus {
+    let lag = WalLag {
+        complete_until,
+        why: why.to_owned(),
+        silent_since: None,
+    };
+    WalStatus {
+        shipped: last_shipped_file(row, to.as_deref()).cloned(),
+        to,
+        lag: Some(lag),
+    }
 }
 
 /// Returns whether the destination `to` is recorded as having all WAL until after `time`.
 pub(super) fn has_wal_after(row: &BackupRow, to: Option<&str>, time: Timestamp) -> bool {
-    let status = row.wal.iter().find(|status| status.to.as_deref() == to);
-    status.is_some_and(|status| {
-        status
-            .lag
-            .as_ref()
-            .is_none_or(|lag| lag.complete_until > time)
-    })
+    (row.wal_status(to))
+        .is_some_and(|status| status.lag.iter().all(|lag| lag.complete_until > time))
 }
 
 /// Returns the status of a destination from a change of the primary until it has that primary's WAL or backup.
@@ -217,16 +210,8 @@ pub fn wal_status_of_new_primary(
     to: Option<String>,
     changed_at: Timestamp,
 ) -> WalStatus {
-    let lag = WalLag {
-        complete_until: wal_complete_until(row, to.as_deref(), changed_at),
-        why: NEW_PRIMARY.into(),
-        silent_since: None,
-    };
-    WalStatus {
-        shipped: last_shipped_file(row, to.as_deref()).cloned(),
-        to,
-        lag: Some(lag),
-    }
+    let complete_until = wal_complete_until(row, to.as_deref(), changed_at);
+    lagging(row, to, complete_until, NEW_PRIMARY)
 }
 
 /// Returns the backlog to assume without a report: no change since the previous report has arrived anywhere.
@@ -254,31 +239,32 @@ pub fn wal_status_of_silent_node(
 ) -> Option<BackupStep> {
     let row = state.backups.get(key)?;
     let backlog = unknown_backlog(previous_report, NODE_SILENT);
-    let mut step = update_wal_status(row, targets, &backlog, previous_report)?;
+    let mut statuses = wal_statuses(row, targets, &backlog, previous_report);
     let has_failover =
         policy(state, key).is_some_and(|(_, policy)| policy.failover_after.is_some());
-    if let BackupStep::WalStatus { statuses } = &mut step
-        && previous_report.is_none()
-    {
-        for status in statuses {
-            let was_current = row
-                .wal
-                .iter()
-                .any(|old| old.to == status.to && old.lag.is_none());
-            if let Some(lag) = status.lag.as_mut().filter(|_| was_current) {
+    for status in &mut statuses {
+        let (Some(lag), Some(old)) = (&mut status.lag, row.wal_status(status.to.as_deref())) else {
+            continue;
+        };
+        match &old.lag {
+            // A gap or a new primary has its own `complete_until`, and ends the silence.
+            Some(old) if old.complete_until == lag.complete_until => {
+                lag.silent_since = old.silent_since
+            }
+            None if previous_report.is_none() => {
                 lag.silent_since = has_failover.then_some(now);
                 lag.complete_until =
                     (status.shipped.as_ref()).map_or(Timestamp(0), |file| file.at.min(now));
             }
+            _ => {}
         }
     }
-    Some(step)
+    (statuses != row.wal).then_some(BackupStep::WalStatus { statuses })
 }
 
 /// Returns the newest WAL file that is recorded as shipped to `to`.
 fn last_shipped_file<'a>(row: &'a BackupRow, to: Option<&str>) -> Option<&'a ArchivedWal> {
-    let status = row.wal.iter().find(|status| status.to.as_deref() == to)?;
-    status.shipped.as_ref()
+    row.wal_status(to)?.shipped.as_ref()
 }
 
 /// Returns the WAL file that an operation's replay must find in the destination `to`.
@@ -302,15 +288,11 @@ pub fn expected_wal(
 /// Returns the time up to which the destination `to` has the WAL of a database whose node was lost at `lost_at`. Zero if
 /// nothing is known.
 pub fn wal_complete_until(row: &BackupRow, to: Option<&str>, lost_at: Timestamp) -> Timestamp {
-    let Some(status) = row.wal.iter().find(|status| status.to.as_deref() == to) else {
-        return Timestamp(0);
-    };
-    match &status.lag {
-        None => lost_at - UNCONFIRMED_MAX,
-        Some(WalLag {
-            silent_since: Some(since),
-            ..
-        }) => lost_at.min(*since) - UNCONFIRMED_MAX,
-        Some(lag) => lag.complete_until,
+    match row.wal_status(to).map(|status| &status.lag) {
+        None => Timestamp(0),
+        Some(None) => lost_at - UNCONFIRMED_MAX,
+        Some(Some(lag)) => (lag.silent_since).map_or(lag.complete_until, |since| {
+            lost_at.min(since) - UNCONFIRMED_MAX
+        }),
     }
 }

@@ -211,7 +211,8 @@ pub fn plan<'a>(
         node: node.id,
         database,
         until: point.continuous.then(|| {
-            planner::replay_until(state, &key, row, &point, request.at.unwrap_or(point.at))
+            planner::Backup::new(state, &key, row, &point)
+                .replay_until(request.at.unwrap_or(point.at))
         }),
         point,
         new,

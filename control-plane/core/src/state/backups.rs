@@ -10,7 +10,7 @@ use optimus_common::spec::database::Engine;
 use optimus_common::{DeploymentId, Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{BackupResult, Trigger, scheduled_run_id};
+use super::{BackupOutcome, BackupResult, Trigger, scheduled_run_id};
 
 /// Maximum number of workloads with backup state.
 pub const BACKUPS_MAX: usize = 100_000;
@@ -276,12 +276,13 @@ impl RecoveryPoint {
     pub fn original(&self) -> &str {
         self.copy_of.as_ref().unwrap_or(&self.snapshot)
     }
+    /// Returns whether the repository is on a disk of the node that wrote the backup.
+    pub fn is_local(&self) -> bool {
+        BackupDestination::is_local(self.to.as_deref())
+    }
     /// Identifies the repository within an environment: its node, if it is on a local disk, and its destination.
     pub fn repository(&self) -> (Option<NodeId>, Option<String>) {
-        (
-            BackupDestination::is_local(self.to.as_deref()).then_some(self.node),
-            self.to.clone(),
-        )
+        (self.is_local().then_some(self.node), self.to.clone())
     }
     /// Returns whether the point may be in the destination `to`, however that is spelled.
     pub fn is_in(&self, to: &str) -> bool {
@@ -400,30 +401,35 @@ pub enum BackupTask {
 }
 
 impl BackupTask {
+    /// Returns the task that restores volumes on the target of a move.
+    pub fn restore_for_move(
+        point: &RecoveryPoint,
+        paths: Vec<String>,
+        until: Option<Timestamp>,
+        to: NodeId,
+    ) -> Self {
+        BackupTask::Restore {
+            snapshot: point.snapshot.clone(),
+            paths,
+            in_place: true,
+            until,
+            into: None,
+            on: Some(to),
+            before: None,
+        }
+    }
+
     /// Returns whether the task restores volumes on the target of a move. No other in-place restore names a node.
     pub fn is_restore_for_move(&self) -> bool {
-        matches!(
-            self,
-            BackupTask::Restore {
-                in_place: true,
-                on: Some(_),
-                ..
-            }
-        )
+        matches!(self, Self::Restore { in_place, on, .. } if *in_place && on.is_some())
     }
 
     /// Returns whether a move takes the files on its target instead of restoring any. The age of those files is unknown,
     /// so the task is a restore to time zero, which removes all backups from their history. Its backup only names the
     /// destination.
     pub fn is_adoption(&self) -> bool {
-        let is_to_zero = matches!(
-            self,
-            BackupTask::Restore {
-                until: Some(Timestamp(0)),
-                ..
-            }
-        );
-        is_to_zero && self.is_restore_for_move()
+        matches!(self, Self::Restore { until, .. } if *until == Some(Timestamp(0)))
+            && self.is_restore_for_move()
     }
 
     pub fn kind(&self) -> model::BackupTask {
@@ -489,6 +495,32 @@ impl BackupRun {
                 | BackupPhase::Stopping
                 | BackupPhase::Working
         ) && self.undo.is_none()
+    }
+
+    pub fn enter(&self, phase: BackupPhase, node: NodeId) -> BackupStep {
+        BackupStep::EnterPhase {
+            number: self.number,
+            phase,
+            node,
+        }
+    }
+
+    pub fn end(&self, outcome: BackupResult, start: Option<DeploymentId>) -> BackupStep {
+        BackupStep::End {
+            number: self.number,
+            outcome,
+            start,
+        }
+    }
+
+    /// Returns the result that the agent has reported, for a run that then waits for a workload to start.
+    pub(crate) fn outcome(&self) -> BackupOutcome {
+        BackupOutcome {
+            message: self.message.clone(),
+            findings: self.findings.clone(),
+            replay_end: self.replay_end.clone(),
+            ..BackupOutcome::default()
+        }
     }
 }
 
@@ -605,6 +637,11 @@ impl BackupRow {
     pub fn next_id(&self, key: &WorkloadKey) -> RunId {
         self.id_after(key, self.newest)
     }
+    /// Returns the step that queues an automatic run.
+    pub fn request(&self, key: &WorkloadKey, task: BackupTask, trigger: Trigger) -> BackupStep {
+        let id = self.next_id(key);
+        BackupStep::Request { id, task, trigger }
+    }
     /// Returns whether the run was started by neither a user nor a scheduled time.
     pub(crate) fn is_automatic(&self, key: &WorkloadKey, run: &BackupRun) -> bool {
         run.id == self.id_after(key, run.number.saturating_sub(1))
@@ -623,6 +660,22 @@ impl BackupRow {
     /// Returns the queued and active runs, oldest first.
     pub fn live(&self) -> impl Iterator<Item = &Arc<BackupRun>> {
         self.runs.iter().filter(|run| !run.phase.is_final())
+    }
+    pub fn is_idle(&self) -> bool {
+        self.live().next().is_none()
+    }
+    /// Returns the runs that take a backup of the workload, oldest first.
+    pub fn backup_runs(&self) -> impl DoubleEndedIterator<Item = &Arc<BackupRun>> {
+        self.runs
+            .iter()
+            .filter(|run| run.task == BackupTask::Backup)
+    }
+    pub fn has_backup_of(&self, volume: &Name) -> bool {
+        (self.points.iter()).any(|point| point.volumes.contains(volume))
+    }
+    /// Returns whether the backup was taken while a restore was incomplete.
+    pub fn is_suspect(&self, point: &RecoveryPoint) -> bool {
+        self.suspect.contains(point.original())
     }
     /// Returns the runs recorded as failed or cancelled. They may in fact have completed, if their agent was
     /// disconnected or killed just then.
@@ -657,19 +710,14 @@ impl BackupRow {
     /// Returns whether the point is on the disk of the lost node or of a former primary. No automatic task uses it,
     /// because a run that waits for that node would block the next backups.
     pub fn is_left_behind(&self, point: &RecoveryPoint) -> bool {
-        let is_former = self
-            .primary_changes
-            .last()
+        let is_former = (self.primary_changes.last())
             .is_some_and(|change| change.to != point.node && point.reported_at <= change.at);
-        (is_former || self.lost_node == Some(point.node))
-            && BackupDestination::is_local(point.to.as_deref())
+        (is_former || self.lost_node == Some(point.node)) && point.is_local()
     }
     /// Returns whether the destination `to` has a backup that was made after a change of the primary.
     pub fn has_backup_after(&self, change: &PrimaryChange, to: Option<&str>) -> bool {
-        self.points
-            .iter()
-            .rev()
-            .any(|point| point.to.as_deref() == to && point.reported_at > change.at)
+        let mut points = self.points.iter().rev();
+        points.any(|point| point.to.as_deref() == to && point.reported_at > change.at)
     }
     /// Returns the last change of the primary, unless the destination `to` has a later backup.
     pub fn change_without_backup(&self, to: Option<&str>) -> Option<&PrimaryChange> {
@@ -679,10 +727,7 @@ impl BackupRow {
     }
     /// Returns the newest original, or the newest copy in the given destination.
     pub fn newest_in(&self, copies_in: Option<&str>) -> Option<&Arc<RecoveryPoint>> {
-        self.points
-            .iter()
-            .rev()
-            .find(|point| point.copy_destination() == copies_in)
+        (self.points.iter()).rfind(|point| point.copy_destination() == copies_in)
     }
     /// Finds a point by a unique ID prefix of at least 6 characters.
     pub fn point_by_prefix(&self, id: &str) -> Option<&Arc<RecoveryPoint>> {

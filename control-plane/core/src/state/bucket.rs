@@ -122,7 +122,7 @@ pub fn policy_with_bucket(spec: &WorkloadSpec, to: &str) -> Option<BackupPolicy>
             ..BackupPolicy::default()
         },
         Some(own) => {
-            let mut destinations = own.to.iter().chain(&own.secondary_destinations);
+            let mut destinations = own.destinations();
             if destinations.any(|to| !BackupDestination::is_local(Some(to))) {
                 return None;
             }

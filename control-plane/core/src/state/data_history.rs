@@ -17,7 +17,7 @@ use optimus_common::injected_bugs::is_injected;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{BackupRow, RecoveryPoint, Rewind, State, VolumeKey, legacy_backups};
+use super::{BackupRow, BackupRun, RecoveryPoint, Rewind, State, VolumeKey, legacy_backups};
 
 /// Number of epochs kept per workload. The backups from before the oldest one then count as abandoned.
 const EPOCHS_MAX: usize = 500;
@@ -62,8 +62,8 @@ pub enum Lineage {
 pub struct History<'a> {
     row: &'a BackupRow,
     epochs: Cow<'a, [Epoch]>,
-    /// If set, the other volumes of a backup do not count.
-    volume: Option<&'a Name>,
+    /// If set, only the backups of this volume count, and not their other volumes.
+    volume: Option<Name>,
 }
 
 impl Epoch {
@@ -73,6 +73,14 @@ impl Epoch {
             volumes,
             cause,
             is_inferred: false,
+        }
+    }
+
+    /// Returns the restore that began the epoch, if one did.
+    pub(crate) fn restore(&self) -> Option<Rewind> {
+        match self.cause {
+            EpochCause::Restored { until: to, .. } => Some(Rewind { to, at: self.began }),
+            _ => None,
         }
     }
 
@@ -100,9 +108,9 @@ impl Epoch {
 
 impl<'a> History<'a> {
     /// Returns the history of one volume, including the restores of the other workloads that back it up.
-    pub fn of_volume(state: &State, row: &'a BackupRow, volume: &'a VolumeKey) -> Self {
+    pub fn of_volume(state: &State, row: &'a BackupRow, volume: &VolumeKey) -> Self {
         let mut history = row.history();
-        history.volume = Some(&volume.name);
+        history.volume = Some(volume.name.clone());
         history.with_epochs_of(state.backups_beside(volume), [&volume.name])
     }
 
@@ -130,8 +138,13 @@ impl<'a> History<'a> {
 
     /// Returns the backups that the current data descends from, and that a restore may select. The oldest comes first.
     pub fn current_points(&self) -> impl DoubleEndedIterator<Item = &'a Arc<RecoveryPoint>> {
-        (self.row.points.iter())
-            .filter(|point| self.row.is_selectable(point) && self.is_current(point))
+        self.row.points.iter().filter(|point| self.is_usable(point))
+    }
+
+    fn is_usable(&self, point: &RecoveryPoint) -> bool {
+        self.volume.iter().all(|name| point.volumes.contains(name))
+            && self.row.is_selectable(point)
+            && self.is_current(point)
     }
 
     /// Returns the newest backup that the data at `at` descends from, or else one of a removed volume. An original is
@@ -178,7 +191,7 @@ impl<'a> History<'a> {
     }
 
     fn volumes_of<'s>(&'s self, point: &'s RecoveryPoint) -> Vec<Option<&'s Name>> {
-        match self.volume {
+        match self.volume.as_ref() {
             None if !point.volumes.is_empty() => point.volumes.iter().map(Some).collect(),
             volume => vec![volume],
         }
@@ -234,6 +247,14 @@ fn insert(epochs: &mut Vec<Epoch>, epoch: Epoch) {
 }
 
 impl State {
+    /// Returns the queued and active backup runs of a workload, oldest first.
+    pub(crate) fn live_backup_runs(
+        &self,
+        key: &WorkloadKey,
+    ) -> impl Iterator<Item = &Arc<BackupRun>> {
+        self.backups.get(key).into_iter().flat_map(|row| row.live())
+    }
+
     /// Returns the backups of all workloads in the environment of a volume.
     pub(crate) fn backups_beside(
         &self,
@@ -273,13 +294,7 @@ impl BackupRow {
 
     /// Returns the restores that have replaced data, oldest first.
     pub fn restores(&self) -> impl DoubleEndedIterator<Item = Rewind> {
-        let stored = (self.epochs.iter().flatten()).filter_map(|epoch| match epoch.cause {
-            EpochCause::Restored { until, .. } => Some(Rewind {
-                to: until,
-                at: epoch.began,
-            }),
-            _ => None,
-        });
+        let stored = self.epochs.iter().flatten().filter_map(Epoch::restore);
         self.rewinds.iter().copied().chain(stored)
     }
 
@@ -290,8 +305,9 @@ impl BackupRow {
     /// Like [`History::current_points`], without the restores of other workloads.
     pub fn current_points(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
         let history = self.history();
-        (self.points.iter())
-            .filter(move |point| self.is_selectable(point) && history.is_current(point))
+        self.points
+            .iter()
+            .filter(move |point| history.is_usable(point))
     }
 
     /// Returns the newest backup in the repository of `newest` that no restore has abandoned, or else `newest`.
@@ -313,25 +329,15 @@ impl BackupRow {
 
     /// Records an epoch, unless the row has it already or does not store its history yet.
     pub fn begin_epoch(&mut self, epoch: Epoch) {
-        let Some(epochs) = self
-            .epochs
-            .as_mut()
-            .filter(|epochs| !epochs.contains(&epoch))
-        else {
+        let Some(epochs) = self.epochs.as_mut().filter(|all| !all.contains(&epoch)) else {
             return;
         };
         insert(epochs, epoch);
         if epochs.len() > EPOCHS_MAX {
             let (backup, until) = Default::default();
-            let began = epochs[1].began;
-            epochs.splice(
-                ..2,
-                [Epoch::new(
-                    began,
-                    vec![],
-                    EpochCause::Restored { backup, until },
-                )],
-            );
+            epochs.remove(0);
+            let cause = EpochCause::Restored { backup, until };
+            epochs[0] = Epoch::new(epochs[0].began, vec![], cause);
         }
     }
 }

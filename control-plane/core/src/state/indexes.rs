@@ -318,8 +318,13 @@ impl State {
         }
     }
 
-    fn is_node_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_node_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|n| n.up)
+    }
+
+    /// Returns whether a node has an attribute, such as one that announces a capability of its agent.
+    pub(crate) fn has_attribute(&self, node: NodeId, attribute: &str) -> bool {
+        (self.nodes.get(&node)).is_some_and(|node| node.facts.attributes.contains_key(attribute))
     }
 
     /// Updates the quota usage after a node went up or down. `was_up` is its previous status.

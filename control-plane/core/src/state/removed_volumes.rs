@@ -43,16 +43,15 @@ impl BackupRow {
         at: Timestamp,
         was_mounted: bool,
     ) -> Option<BackupRow> {
-        let has_backup = |name: &Name| self.points.iter().any(|point| point.volumes.contains(name));
-        let is_first_running = self.points.is_empty() && self.live().next().is_some();
+        let is_first_running = self.points.is_empty() && !self.is_idle();
         let has_dump = was_mounted && self.points.iter().any(|point| point.is_dump());
-        if !(has_backup(volume) || is_first_running || has_dump) {
+        if !(self.has_backup_of(volume) || is_first_running || has_dump) {
             return None;
         }
         let mut row = self.clone();
         row.removed_volumes.retain(|name, removed| {
             is_first_running
-                || has_backup(name)
+                || self.has_backup_of(name)
                 || (has_dump && at.since(*removed) < LAST_BACKUP_KEPT)
         });
         row.removed_volumes.insert(volume.clone(), at);
@@ -63,7 +62,7 @@ impl BackupRow {
     }
 
     /// Returns whether the point is attached and awaits its restore. A volume that is removed meanwhile never had its data.
-    pub(super) fn is_unrestored(&self, point: &RecoveryPoint) -> bool {
+    pub(crate) fn is_unrestored(&self, point: &RecoveryPoint) -> bool {
         self.awaits_restore() && self.is_attached(point)
     }
 
@@ -74,27 +73,25 @@ impl BackupRow {
             .filter(move |point| point.taken_at() <= at && !history.is_abandoned(point, at))
     }
 
-    fn last_before_removal(&self, volume: &Name, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
+    pub(crate) fn last_before_removal(
+        &self,
+        volume: &Name,
+        at: Timestamp,
+    ) -> Option<&Arc<RecoveryPoint>> {
         self.history_at(at).find(|point| point.may_contain(volume))
     }
 
     /// Returns the IDs of the originals that the backups of a new, empty volume must not displace yet.
     pub fn last_backups_of_removed_volumes(&self, now: Timestamp) -> Vec<&str> {
-        self.removed_volumes
-            .iter()
-            .filter(|(_, at)| now.since(**at) < LAST_BACKUP_KEPT)
-            .flat_map(|(volume, &at)| {
+        let mut kept = vec![];
+        for volume in self.removed_volumes.keys() {
+            if let Some((at, last)) = self.recent_removal(volume, now) {
                 // A later dump may lack the volume's data, so the last backup of its files stays too.
-                let files = self
-                    .history_at(at)
-                    .find(|point| point.volumes.contains(volume));
-                let dump = self
-                    .last_before_removal(volume, at)
-                    .filter(|point| point.is_dump());
-                files.into_iter().chain(dump)
-            })
-            .map(|point| point.original())
-            .collect()
+                kept.extend((self.history_at(at)).find(|point| point.volumes.contains(volume)));
+                kept.extend(last.is_dump().then_some(last));
+            }
+        }
+        kept.iter().map(|point| point.original()).collect()
     }
 
     /// Returns when a volume was removed, and its last backup, for as long as retention protects that backup.
@@ -108,34 +105,9 @@ impl BackupRow {
         (now.since(at) < LAST_BACKUP_KEPT).then_some((at, last))
     }
 
-    /// Explains whether a backup is from before or after the removal of its volume, and how to select the other data.
-    pub fn describe_removal(&self, point: &RecoveryPoint) -> Option<String> {
-        let (volume, &at) = self
-            .removed_volumes
-            .iter()
-            .filter(|(volume, _)| point.volumes.contains(volume) && !self.is_unrestored(point))
-            .max_by_key(|(_, at)| **at)?;
-        // With a restore, the user has already chosen the data of the new volume.
-        if (self.restores()).any(|restore| (at..point.taken_at()).contains(&restore.at)) {
-            return None;
-        }
-        let removed = self.last_before_removal(volume, at)?.restore_option(at);
-        let current = self.current_points().next_back().map_or_else(
-            || "the current data has no backup yet".to_owned(),
-            |newest| {
-                format!(
-                    "`--backup {:.8}` selects the latest backup of the current data",
-                    newest.snapshot
-                )
-            },
-        );
-        let origin = match point.taken_at() > at {
-            true => format!("the new volume {volume}, not of the one that was removed at {at}"),
-            false => format!("an earlier volume {volume}, which was removed at {at}"),
-        };
-        Some(format!(
-            "backup {:.8} is of {origin}; `{removed}` selects the last backup of the removed volume, and {current}",
-            point.snapshot
-        ))
+    /// Returns the option of `backup restore` that selects the last data of a removed volume.
+    pub(crate) fn option_for_removed(&self, volume: &Name) -> Option<String> {
+        let at = *self.removed_volumes.get(volume)?;
+        Some(self.history().point_before(at)?.restore_option(at))
     }
 }

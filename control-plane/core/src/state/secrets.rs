@@ -336,10 +336,7 @@ impl State {
 
 /// Returns the names of the secrets that hold the credentials of a workload's backup buckets.
 fn backup_credential_names(spec: &WorkloadSpec) -> BTreeSet<String> {
-    let destinations = spec
-        .backup
-        .iter()
-        .flat_map(|policy| policy.to.iter().chain(&policy.secondary_destinations));
+    let destinations = spec.backup.iter().flat_map(|policy| policy.destinations());
     credential_names(destinations)
 }
 

@@ -21,26 +21,29 @@ pub struct VolumeKey {
 }
 
 impl VolumeKey {
+    /// Returns the volume `name` in the environment of a workload.
+    pub fn of(key: &WorkloadKey, name: &Name) -> VolumeKey {
+        VolumeKey {
+            project: key.project.clone(),
+            environment: key.environment.clone(),
+            name: name.clone(),
+        }
+    }
+
     /// Returns the volumes that a spec of the workload `key` uses.
     pub fn all_of<'a>(
         key: &'a WorkloadKey,
         spec: &'a WorkloadSpec,
     ) -> impl Iterator<Item = VolumeKey> + 'a {
-        let key_of = |name: &Name| VolumeKey {
-            project: key.project.clone(),
-            environment: key.environment.clone(),
-            name: name.clone(),
-        };
-        spec.placement.volumes.iter().map(key_of)
+        spec.placement
+            .volumes
+            .iter()
+            .map(|name| Self::of(key, name))
     }
 
     /// Returns the volume that holds the data of the database `key`.
     pub fn of_database(key: &WorkloadKey) -> Option<VolumeKey> {
-        Some(VolumeKey {
-            project: key.project.clone(),
-            environment: key.environment.clone(),
-            name: volume_name(&key.workload)?,
-        })
+        Some(Self::of(key, &volume_name(&key.workload)?))
     }
 }
 

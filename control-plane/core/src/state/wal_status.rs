@@ -26,3 +26,9 @@ pub struct WalLag {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_since: Option<Timestamp>,
 }
+
+impl super::BackupRow {
+    pub fn wal_status(&self, to: Option<&str>) -> Option<&WalStatus> {
+        self.wal.iter().find(|status| status.to.as_deref() == to)
+    }
+}

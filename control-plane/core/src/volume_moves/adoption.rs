@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use optimus_common::spec::backup::destination::BackupDestination;
-use optimus_common::{NodeId, Timestamp, WorkloadKey};
+use optimus_common::{NodeId, Timestamp};
 
-use super::plan::{MoveRefusal, refuse};
-use super::{is_up, users};
+use super::plan::{MoveRefusal, Restores, refuse};
+use super::users;
 use crate::backups;
 use crate::state::{BackupTask, Feature, RecoveryPoint, State, VolumeKey};
 
@@ -16,7 +15,7 @@ pub(super) fn plan(
     state: &State,
     group: &[VolumeKey],
     to: NodeId,
-) -> Result<Vec<(WorkloadKey, BackupTask)>, MoveRefusal> {
+) -> Result<Restores, MoveRefusal> {
     let has_outdated_files =
         (group.iter()).any(|key| state.nodes_with_outdated_files(key).contains(&to));
     let mut tasks = vec![];
@@ -38,11 +37,14 @@ pub(super) fn plan(
                 && (point.to.is_some() || point.node == to)
                 && host(point).is_none_or(|host| host.is_ok())
         };
-        let is_down =
-            |point: &RecoveryPoint| matches!(host(point), Some(Ok(host)) if !is_up(state, host));
+        let is_down = |point: &RecoveryPoint| matches!(host(point), Some(Ok(host)) if !state.is_node_up(host));
         let best = row.points.iter().filter(is_current).max_by_key(|point| {
-            let is_shared = !BackupDestination::is_local(point.to.as_deref());
-            (!is_down(point), is_shared, point.to == policy.to, point.at)
+            (
+                !is_down(point),
+                !point.is_local(),
+                point.to == policy.to,
+                point.at,
+            )
         });
         let Some(point) = best else {
             continue;
@@ -56,15 +58,7 @@ pub(super) fn plan(
                 );
             }
         } else if !is_down(point) {
-            let task = BackupTask::Restore {
-                snapshot: point.snapshot.clone(),
-                paths: vec![],
-                in_place: true,
-                until: Some(Timestamp(0)),
-                into: None,
-                on: Some(to),
-                before: None,
-            };
+            let task = BackupTask::restore_for_move(point, vec![], Some(Timestamp(0)), to);
             tasks.push((key.clone(), task));
         } else if is_return {
             return refuse(
@@ -94,10 +88,7 @@ pub fn check_outdated_files(
             && point.to.is_some()
             && point.volumes.contains(&key.name)
     };
-    let archived = state.backups.iter().find(|(owner, row)| {
-        (&owner.project, &owner.environment) == (&key.project, &key.environment)
-            && row.points.iter().any(has_wal)
-    });
+    let archived = (state.backups_beside(key)).find(|(_, row)| row.points.iter().any(has_wal));
     let name = state.volume_node_name(node);
     archived.map_or(Ok(()), |(owner, _)| {
         refuse(

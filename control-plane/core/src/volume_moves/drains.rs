@@ -11,9 +11,9 @@ use super::plan::{
     DEFAULT_DEADLINE, MoveRequest, check_source, check_target, local_data_left, moving_together,
     plan_move,
 };
-use super::status;
+use super::{begin, status};
 use crate::backups;
-use crate::state::{Command, Drain, Node, State, VolumeKey, VolumeMoveStep};
+use crate::state::{Command, Drain, Node, State, VolumeKey};
 
 /// Returns the node's drain if it must move volumes. The volumes of a node that is down cannot be copied, and are left.
 fn moving_drain(node: &Node) -> Option<&Drain> {
@@ -23,11 +23,7 @@ fn moving_drain(node: &Node) -> Option<&Drain> {
 }
 
 fn volumes_on(state: &State, node: NodeId) -> impl Iterator<Item = &VolumeKey> {
-    state
-        .volumes
-        .values()
-        .filter(move |row| row.node == node)
-        .map(|row| &row.key)
+    (state.volumes.values()).filter_map(move |row| (row.node == node).then_some(&row.key))
 }
 
 /// Starts the next move of each drain that has none in progress.
@@ -37,16 +33,9 @@ pub(super) fn begin_moves(
     new_id: &mut dyn FnMut() -> Uuid,
 ) -> Vec<Command> {
     let mut commands = vec![];
-    for (node, drain) in state
-        .nodes
-        .values()
-        .filter_map(|node| Some((node, moving_drain(node)?)))
-    {
-        if state
-            .volume_moves
-            .values()
-            .any(|row| row.from == node.id && !row.phase.is_final())
-        {
+    let nodes = state.nodes.values();
+    for (node, drain) in nodes.filter_map(|node| Some((node, moving_drain(node)?))) {
+        if (state.volume_moves.values()).any(|row| row.from == node.id && !row.phase.is_final()) {
             continue;
         }
         let next = volumes_on(state, node.id)
@@ -58,13 +47,7 @@ pub(super) fn begin_moves(
             source: VolumeSource::Node,
             deadline: DEFAULT_DEADLINE,
         };
-        if let Ok(row) = plan_move(state, key, request, now) {
-            commands.push(Command::MoveVolume {
-                key: key.clone(),
-                id: row.id,
-                step: VolumeMoveStep::Begin(Box::new(row)),
-            });
-        }
+        commands.extend(plan_move(state, key, request, now).map(|row| begin(key.clone(), row)));
     }
     commands
 }
@@ -78,9 +61,7 @@ fn select_target(
     now: Timestamp,
 ) -> Result<NodeId, DrainRefusal> {
     // A retry would stop the workloads again, and probably fail for the same reason.
-    if let Some(row) = state
-        .volume_moves
-        .get(key)
+    if let Some(row) = (state.volume_moves.get(key))
         .filter(|row| row.phase == VolumeMovePhase::Failed && row.started_at >= drain.started_at)
     {
         return Err(DrainRefusal::Failed(key.clone(), row.result.clone()));
@@ -90,11 +71,7 @@ fn select_target(
     if let Some(left) = local_data_left(state, &group, from) {
         return Err(DrainRefusal::LocalData(key.clone(), left.to_string()));
     }
-    let mut targets: Vec<_> = state
-        .nodes
-        .values()
-        .filter(|node| node.id != from)
-        .collect();
+    let mut targets = Vec::from_iter(state.nodes.values().filter(|node| node.id != from));
     let policies = group
         .iter()
         .flat_map(|volume| state.volume_workloads(volume))
@@ -102,12 +79,8 @@ fn select_target(
     let backup_hosts: Vec<_> = policies
         .filter_map(|(_, policy)| backups::repository_host(state, policy.to.as_deref())?.ok())
         .collect();
-    targets.sort_by_key(|node| {
-        (
-            backup_hosts.contains(&node.id),
-            Reverse(node.facts.disk_free.0),
-        )
-    });
+    let has_backups = |node: &Node| backup_hosts.contains(&node.id);
+    targets.sort_by_key(|node| (has_backups(node), Reverse(node.facts.disk_free.0)));
     let mut first_refusal = None;
     for target in targets {
         match check_target(state, &group, target, VolumeSource::Node, now) {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use optimus_common::lease::FENCED_AFTER;
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
-use optimus_common::spec::Kind;
 use optimus_common::spec::backup::destination::BackupDestination;
+use optimus_common::spec::{BackupPolicy, Kind};
 use optimus_common::{NodeId, RunId, Span, Timestamp, WorkloadKey};
 use uuid::Uuid;
 
@@ -19,12 +19,11 @@ use super::plan::{
     DEFAULT_DEADLINE, MoveRequest, check_target, local_data_left, moving_together, plan_move,
     unread_repositories,
 };
-use super::{CANCELLED, MoveContext, MoveDecision, users};
+use super::{CANCELLED, MoveContext, MoveDecision, begin, users};
 use crate::backups::planner::{Outage, plan_recovery};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    AllocatedResources, BackupPhase, Command, Failover, Node, State, VolumeKey, VolumeMove,
-    VolumeMoveStep, Workload,
+    Alloc, AllocatedResources, BackupPhase, Failover, Node, State, VolumeKey, VolumeMove, Workload,
 };
 use crate::{backups, scheduler};
 
@@ -65,6 +64,13 @@ pub struct FailoverCandidate<'a> {
     services: Vec<Arc<Workload>>,
 }
 
+fn policies<'a>(
+    state: &'a State,
+    services: &[Arc<Workload>],
+) -> impl Iterator<Item = &'a BackupPolicy> {
+    (services.iter()).filter_map(|row| Some(backups::policy(state, &row.key)?.1))
+}
+
 /// Starts a failover that is due. `down_for` is how long the current leader has seen each node as down, so an election or
 /// an outage of the control plane never counts towards the delay. A pass starts only one, so that the next one sees the
 /// capacity that it takes.
@@ -95,11 +101,7 @@ pub fn begin_failover(
             decision.wake(due);
         } else if let Ok(mut row) = candidate.plan(now) {
             row.id = RunId(new_id());
-            decision.commands.push(Command::MoveVolume {
-                key: candidate.volume,
-                id: row.id,
-                step: VolumeMoveStep::Begin(Box::new(row)),
-            });
+            decision.commands.push(begin(candidate.volume, row));
             break;
         }
     }
@@ -111,9 +113,7 @@ impl<'a> FailoverCandidate<'a> {
     pub fn new(state: &'a State, key: &WorkloadKey) -> Option<Self> {
         let (release, policy) = backups::policy(state, key)?;
         policy.failover_after?;
-        state
-            .workload(key)
-            .filter(|row| !row.stopped && row.replicas > 0)?;
+        (state.workload(key)).filter(|row| !row.stopped && row.replicas > 0)?;
         let volume = VolumeKey::all_of(key, &release.spec).next()?;
         let node = state.nodes.get(&state.volumes.get(&volume)?.node)?;
         if state.locking_move(&volume).is_some() {
@@ -122,15 +122,9 @@ impl<'a> FailoverCandidate<'a> {
         let group = moving_together(state, &volume, node.id);
         let mut services = users(state, group.iter().cloned());
         services.retain(|row| {
-            state
-                .release(&row.key, row.release)
-                .is_some_and(|release| release.spec.kind != Kind::Job)
+            (state.target_spec_of(&row.key)).is_some_and(|spec| spec.kind != Kind::Job)
         });
-        let policies = || {
-            services
-                .iter()
-                .filter_map(|row| Some(backups::policy(state, &row.key)?.1))
-        };
+        let policies = || policies(state, &services);
         let delay = policies()
             .filter_map(|policy| policy.failover_after)
             .fold(Span::from(FENCED_AFTER), Span::max);
@@ -200,24 +194,14 @@ impl<'a> FailoverCandidate<'a> {
 
     /// Returns whether a restore failed an attempt, and the next attempt would use only backups that have not failed.
     fn has_untried_destination(&self, attempt: &VolumeMove) -> bool {
-        let state = self.state;
-        let context = MoveContext {
-            state,
-            key: &self.volume,
-            row: attempt,
-        };
-        let outage = Outage {
-            node: self.node.id,
-            at: self.node.changed_at,
-        };
+        let (state, key, row) = (self.state, &self.volume, attempt);
+        let (node, at) = (self.node.id, self.node.changed_at);
         let is_untried = |volume: &VolumeKey| {
-            plan_recovery(state, volume, outage, None)
+            plan_recovery(state, volume, Outage { node, at }, None)
                 .is_some_and(|backup| backup.failed_run.is_none())
         };
-        context
-            .run()
-            .is_some_and(|run| run.phase == BackupPhase::Failed)
-            && self.group.iter().all(is_untried)
+        let run = MoveContext { state, key, row }.run();
+        run.is_some_and(|run| run.phase == BackupPhase::Failed) && self.group.iter().all(is_untried)
     }
 
     fn check_attempts(&self) -> Result<(), FailoverRefusal> {
@@ -245,16 +229,10 @@ impl<'a> FailoverCandidate<'a> {
             backups::policy(self.state, &row.key)
                 .is_none_or(|(_, policy)| policy.failover_after.is_none())
         });
-        other.map_or(Ok(()), |row| {
+        other.map(|row| &row.key).map_or(Ok(()), |key| {
             Err(refusal(
-                format!(
-                    "{} uses the same volumes and has no `backup.failover_after`",
-                    row.key
-                ),
-                format!(
-                    "set `exclusive` and `backup.failover_after` for {}",
-                    row.key
-                ),
+                format!("{key} uses the same volumes and has no `backup.failover_after`"),
+                format!("set `exclusive` and `backup.failover_after` for {key}"),
             ))
         })
     }
@@ -272,58 +250,43 @@ impl<'a> FailoverCandidate<'a> {
     /// Checks that nothing can still write to the volumes. Only exclusive replicas stop when their node is partitioned.
     fn check_replicas(&self) -> Result<(), FailoverRefusal> {
         let state = self.state;
-        let writer = self
+        let spec_of = |alloc: &Alloc| Some(&state.release(&alloc.key, alloc.release)?.spec);
+        let writer = (self
             .group
             .iter()
-            .flat_map(|volume| state.volume_holders(volume))
-            .filter(|alloc| alloc.node == self.node.id && alloc.holds_resources())
-            .find(|alloc| {
-                state
-                    .release(&alloc.key, alloc.release)
-                    .is_none_or(|release| !release.spec.placement.exclusive)
-            });
-        writer.map_or(Ok(()), |alloc| {
-            Err(refusal(
-                format!(
-                    "{} is not exclusive, so it may still be writing to the volume",
-                    alloc.subject()
-                ),
-                self.manual_move(),
-            ))
+            .flat_map(|volume| state.volume_holders(volume)))
+        .filter(|alloc| alloc.node == self.node.id && alloc.holds_resources())
+        .find(|alloc| spec_of(alloc).is_none_or(|spec| !spec.placement.exclusive));
+        writer.map(|alloc| alloc.subject()).map_or(Ok(()), |name| {
+            let detail =
+                format!("{name} is not exclusive, so it may still be writing to the volume");
+            Err(refusal(detail, self.manual_move()))
         })
     }
 
     /// Describes a failover after an outage that begins at `lost_at`. Fails unless every volume has a recovery point
     /// off the node and within the RPO.
     fn failover(&self, lost_at: Timestamp) -> Result<Failover, FailoverRefusal> {
-        let outage = Outage {
-            node: self.node.id,
-            at: lost_at,
-        };
+        let (node, at) = (self.node.id, lost_at);
         let mut failover = Failover {
             lost_at,
             loss: Span(0),
             must_reach: None,
-            attempt: self
-                .failed_attempt()
-                .map_or(1, |(_, last)| last.attempt + 1),
+            attempt: (self.failed_attempt()).map_or(1, |(_, last)| last.attempt + 1),
         };
         for volume in &self.group {
-            let backup = plan_recovery(self.state, volume, outage, None)
+            let backup = plan_recovery(self.state, volume, Outage { node, at }, None)
                 .ok_or_else(|| self.no_backup(volume))?;
             let loss = lost_at.since(backup.complete_until);
             if loss > self.rpo {
+                let (name, until, owner) = (&volume.name, backup.complete_until, backup.owner);
+                let (loss, rpo) = (loss.human(), self.rpo);
                 return Err(refusal(
                     format!(
-                        "the latest recovery point of volume {} off the node is from {}, so {} of changes would be lost; the RPO is {}",
-                        volume.name,
-                        backup.complete_until,
-                        loss.human(),
-                        self.rpo
+                        "the latest recovery point of volume {name} off the node is from {until}, so {loss} of changes would be lost; the RPO is {rpo}"
                     ),
                     format!(
-                        "run `optimus backup run {}`, then back up more often or raise `backup.rpo`",
-                        backup.owner
+                        "run `optimus backup run {owner}`, then back up more often or raise `backup.rpo`"
                     ),
                 ));
             }
@@ -339,26 +302,19 @@ impl<'a> FailoverCandidate<'a> {
     fn no_backup(&self, volume: &VolumeKey) -> FailoverRefusal {
         let state = self.state;
         let name = &self.node.facts.name;
-        let destinations = self
-            .services
-            .iter()
-            .filter_map(|row| backups::policy(state, &row.key))
-            .flat_map(|(_, policy)| policy.to.iter().chain(&policy.secondary_destinations))
-            .filter(|to| !BackupDestination::is_local(Some(to)));
-        let mut detail = format!(
-            "the backups of volume {} are only on its own node, {name}",
-            volume.name
-        );
-        for to in destinations {
+        let volume = &volume.name;
+        let mut detail = format!("the backups of volume {volume} are only on its own node, {name}");
+        let destinations = policies(state, &self.services).flat_map(BackupPolicy::destinations);
+        for to in destinations.filter(|to| !BackupDestination::is_local(Some(to))) {
             match backups::repository_host(state, Some(to)) {
                 Some(Ok(host)) if host == self.node.id => {}
-                Some(Ok(host)) if !super::is_up(state, host) => {
+                Some(Ok(host)) if !state.is_node_up(host) => {
                     detail = format!("the backup destination {to} is down");
                 }
                 Some(Err(why)) => detail = why.to_string(),
                 _ => {
                     return FailoverRefusal {
-                        detail: format!("no backup of volume {} has left {name}", volume.name),
+                        detail: format!("no backup of volume {volume} has left {name}"),
                         hint: "`optimus backup` shows the status of each destination".into(),
                         awaits_backup: true,
                     };
@@ -374,11 +330,8 @@ impl<'a> FailoverCandidate<'a> {
     /// Orders the nodes. Data files may depend on the architecture, and the backups should stay off the data's node.
     fn preferred_targets(&self) -> Vec<&'a Node> {
         let state = self.state;
-        let backup_hosts: Vec<NodeId> = self
-            .services
-            .iter()
-            .filter_map(|row| backups::policy(state, &row.key))
-            .flat_map(|(_, policy)| policy.to.iter().chain(&policy.secondary_destinations))
+        let backup_hosts: Vec<NodeId> = policies(state, &self.services)
+            .flat_map(BackupPolicy::destinations)
             .filter_map(|to| backups::repository_host(state, Some(to))?.ok())
             .collect();
         let mut targets: Vec<&Node> = state.nodes.values().map(Arc::as_ref).collect();
@@ -419,45 +372,23 @@ impl<'a> FailoverCandidate<'a> {
     /// Checks that the services fit together, and beside those that other moves are bringing to the node.
     fn check_capacity(&self, target: &Node, now: Timestamp) -> Result<(), UnfitTarget> {
         let state = self.state;
-        let mut allocated = state
-            .allocated_on(target.id)
-            .map(|allocated| AllocatedResources::clone(allocated))
-            .unwrap_or_default();
-        let arriving = state
-            .volume_moves
-            .iter()
+        let mut allocated =
+            (state.allocated_on(target.id)).map_or_default(|used| AllocatedResources::clone(used));
+        let arriving = (state.volume_moves.iter())
             .filter(|(_, row)| row.to == target.id && !row.phase.is_final())
             .map(|(key, _)| key.clone());
-        let needs_capacity = |row: &&Arc<Workload>| {
-            !row.stopped
-                && !state
-                    .allocs_of(&row.key)
-                    .any(|alloc| alloc.run && alloc.node == target.id)
+        let new_release = |row: &Arc<Workload>| {
+            let is_there =
+                (state.allocs_of(&row.key)).any(|alloc| alloc.run && alloc.node == target.id);
+            (state.release(&row.key, row.release)).filter(|_| !row.stopped && !is_there)
         };
-        let release_of = |row: &Arc<Workload>| state.release(&row.key, row.release);
-        let arriving = users(state, arriving);
-        for release in arriving
-            .iter()
-            .filter(needs_capacity)
-            .filter_map(release_of)
-        {
+        for release in users(state, arriving).iter().filter_map(new_release) {
             allocated.add(&[], &[], &release.spec);
         }
-        for release in self
-            .services
-            .iter()
-            .filter(needs_capacity)
-            .filter_map(release_of)
-        {
-            scheduler::fits_with(target, &allocated, &release.spec, None, now).map_err(
-                |reason| {
-                    UnfitTarget::User(
-                        release.key.clone(),
-                        target.facts.name.to_string(),
-                        reason.into(),
-                    )
-                },
-            )?;
+        for release in self.services.iter().filter_map(new_release) {
+            let (key, node) = (release.key.clone(), target.facts.name.to_string());
+            scheduler::fits_with(target, &allocated, &release.spec, None, now)
+                .map_err(|reason| UnfitTarget::User(key, node, reason.into()))?;
             allocated.add(&[], &[], &release.spec);
         }
         Ok(())

@@ -17,13 +17,13 @@ use std::sync::Arc;
 
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::spec::Kind;
-use optimus_common::{AllocId, DeploymentId, NodeId, RunId, Span, Timestamp, WorkloadKey};
+use optimus_common::{AllocId, DeploymentId, RunId, Span, Timestamp, WorkloadKey};
 use uuid::Uuid;
 
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    Alloc, BackupPhase, BackupRun, BackupStep, BackupTask, Command, Placement, State, VolumeKey,
-    VolumeMove, VolumeMoveStep, Workload,
+    Alloc, BackupPhase, BackupRun, BackupTask, Command, Placement, State, VolumeKey, VolumeMove,
+    VolumeMoveStep, Workload,
 };
 
 pub use adoption::check_outdated_files;
@@ -58,11 +58,8 @@ impl MoveDecision {
 /// creation time.
 pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Uuid) -> MoveDecision {
     let mut decision = MoveDecision::default();
-    for (key, row) in state
-        .volume_moves
-        .iter()
-        .filter(|(key, row)| row.volumes.first() == Some(&key.name))
-    {
+    let moves = state.volume_moves.iter();
+    for (key, row) in moves.filter(|(key, row)| row.volumes.first() == Some(&key.name)) {
         let context = MoveContext { state, key, row };
         let step = if row.locks_volumes() {
             context
@@ -75,46 +72,33 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Uuid) -
         } else {
             None
         };
-        decision
-            .commands
-            .extend(step.map(|step| Command::MoveVolume {
-                key: key.clone(),
-                id: row.id,
-                step,
-            }));
+        (decision.commands).extend(step.map(|step| context.command(step)));
     }
-    decision
-        .commands
-        .extend(drains::begin_moves(state, now, new_id));
+    (decision.commands).extend(drains::begin_moves(state, now, new_id));
     decision
 }
 
 /// Returns the command that cancels a volume's move, or `None` if the volume is not waiting for one.
 pub fn cancel(state: &State, key: &VolumeKey, new_id: &mut dyn FnMut() -> Uuid) -> Option<Command> {
     let row = state.locking_move(key)?;
-    let step = MoveContext { state, key, row }.fail(MoveFailure::Cancelled, new_id);
-    Some(Command::MoveVolume {
-        key: key.clone(),
-        id: row.id,
-        step,
-    })
+    let context = MoveContext { state, key, row };
+    Some(context.command(context.fail(MoveFailure::Cancelled, new_id)))
+}
+
+/// Returns the command that starts a planned move.
+fn begin(key: VolumeKey, row: VolumeMove) -> Command {
+    let (id, step) = (row.id, VolumeMoveStep::Begin(Box::new(row)));
+    Command::MoveVolume { key, id, step }
 }
 
 /// Returns the workloads that use any of the volumes.
 pub fn users(state: &State, volumes: impl Iterator<Item = VolumeKey>) -> Vec<Arc<Workload>> {
     let mut by_key = BTreeMap::new();
     for volume in volumes {
-        by_key.extend(
-            state
-                .volume_workloads(&volume)
-                .map(|row| (row.key.clone(), row.clone())),
-        );
+        let rows = state.volume_workloads(&volume);
+        by_key.extend(rows.map(|row| (row.key.clone(), row.clone())));
     }
     by_key.into_values().collect()
-}
-
-fn is_up(state: &State, node: NodeId) -> bool {
-    state.nodes.get(&node).is_some_and(|node| node.up)
 }
 
 /// One move in the current state. `key` is any of its volumes.
@@ -126,6 +110,11 @@ struct MoveContext<'a> {
 }
 
 impl MoveContext<'_> {
+    fn command(self, step: VolumeMoveStep) -> Command {
+        let (key, id) = (self.key.clone(), self.row.id);
+        Command::MoveVolume { key, id, step }
+    }
+
     /// Decides the next step of a move that locks its volumes. An error is the reason why the move fails.
     fn advance(
         self,
@@ -165,12 +154,10 @@ impl MoveContext<'_> {
                 }
                 BackupPhase::Succeeded => self.next_restore(),
                 BackupPhase::Failed | BackupPhase::Cancelled => {
-                    let step = if row.phase == VolumeMovePhase::Copying {
-                        "copying"
-                    } else if row.source == VolumeSource::Target {
-                        "adopting"
-                    } else {
-                        "restoring"
+                    let step = match (row.phase, row.source) {
+                        (VolumeMovePhase::Copying, _) => "copying",
+                        (_, VolumeSource::Target) => "adopting",
+                        _ => "restoring",
                     };
                     let message = run.message.clone();
                     return Err(match (row.source, run.phase) {
@@ -180,9 +167,7 @@ impl MoveContext<'_> {
                 }
                 _ => {
                     if run.phase == BackupPhase::Waiting {
-                        decision
-                            .commands
-                            .extend(self.end_stuck_runs(Some(&run), new_id));
+                        (decision.commands).extend(self.end_stuck_runs(Some(&run), new_id));
                     }
                     return Ok(None);
                 }
@@ -203,13 +188,10 @@ impl MoveContext<'_> {
     /// policies do, unless it is ambiguous.
     fn target_destination(self) -> String {
         let name = self.state.volume_node_name(self.row.to);
-        let by_name = format!("node:{name}");
-        let is_unique =
-            crate::backups::repository_host(self.state, Some(&by_name)) == Some(Ok(self.row.to));
-        if is_unique {
-            by_name
-        } else {
-            format!("node:{}", self.row.to)
+
+        match crate::backups::node_named(self.state, &name) == Ok(self.row.to) {
+            true => format!("node:{name}"),
+            false => format!("node:{}", self.row.to),
         }
     }
 
@@ -225,11 +207,7 @@ impl MoveContext<'_> {
         let reads_old_node =
             self.row.source == VolumeSource::Node && self.row.phase != VolumeMovePhase::Restoring;
         for id in std::iter::once(self.row.to).chain(reads_old_node.then_some(self.row.from)) {
-            let node = self
-                .state
-                .nodes
-                .get(&id)
-                .ok_or(MoveFailure::NodeRemoved(id))?;
+            let node = (self.state.nodes.get(&id)).ok_or(MoveFailure::NodeRemoved(id))?;
             if !node.up {
                 let until = zero_if_future(node.changed_at, now) + NODE_DOWN_MAX;
                 if now >= until {
@@ -260,30 +238,26 @@ impl MoveContext<'_> {
 
     /// Returns the allocations that use the volumes on the old node, or as a reachable standby, and have not ended.
     fn holders(self) -> Vec<Arc<Alloc>> {
+        let MoveContext { state, key, row } = self;
+        let is_standby = |alloc: &Alloc| {
+            crate::standby::is_standby(state, alloc) && state.is_node_up(alloc.node)
+        };
         let mut by_id = BTreeMap::new();
-        for volume in self.row.keys(self.key) {
-            by_id.extend(
-                self.state
-                    .volume_holders(&volume)
-                    .filter(|a| {
-                        a.node == self.row.from
-                            || (crate::standby::is_standby(self.state, a)
-                                && is_up(self.state, a.node))
-                    })
-                    .map(|a| (a.id, a.clone())),
-            );
+        for volume in row.keys(key) {
+            let holders = state
+                .volume_holders(&volume)
+                .filter(|alloc| alloc.node == row.from || is_standby(alloc));
+            by_id.extend(holders.map(|alloc| (alloc.id, alloc.clone())));
         }
         by_id.into_values().collect()
     }
 
     /// Returns whether the move lets an allocation run to completion.
     fn waits_for_job(self, alloc: &Alloc) -> bool {
-        let is_job = alloc.is_command()
-            || self
-                .state
-                .release(&alloc.key, alloc.release)
-                .is_some_and(|r| r.spec.kind == Kind::Job);
-        is_job && is_up(self.state, alloc.node)
+        let release = self.state.release(&alloc.key, alloc.release);
+        let is_job =
+            alloc.is_command() || release.is_some_and(|found| found.spec.kind == Kind::Job);
+        is_job && self.state.is_node_up(alloc.node)
     }
 
     /// Stops the holders, and returns whether the data can be read. Jobs finish first, while the services that they may
@@ -293,15 +267,11 @@ impl MoveContext<'_> {
         if holders.iter().any(|alloc| self.waits_for_job(alloc)) {
             return false;
         }
-        decision.stop.extend(
-            holders
-                .iter()
-                .filter(|alloc| alloc.run)
-                .map(|alloc| alloc.id),
-        );
+        let running = holders.iter().filter(|alloc| alloc.run);
+        decision.stop.extend(running.map(|alloc| alloc.id));
         // An unreachable node cannot confirm a stop. That matters only if the data comes from it.
         let is_abandoned =
-            self.row.source != VolumeSource::Node && !is_up(self.state, self.row.from);
+            self.row.source != VolumeSource::Node && !self.state.is_node_up(self.row.from);
         holders
             .iter()
             .all(|alloc| !alloc.run && is_abandoned && alloc.node == self.row.from)
@@ -309,13 +279,8 @@ impl MoveContext<'_> {
 
     fn run(self) -> Option<Arc<BackupRun>> {
         let (owner, id) = self.row.run.as_ref()?;
-        self.state
-            .backups
-            .get(owner)?
-            .runs
-            .iter()
-            .find(|run| run.id == *id)
-            .cloned()
+        let runs = &self.state.backups.get(owner)?.runs;
+        runs.iter().find(|run| run.id == *id).cloned()
     }
 
     /// Returns the task that restores the temporary backup on the target.
@@ -327,16 +292,12 @@ impl MoveContext<'_> {
         if point.skipped_files > 0 {
             return Err(MoveFailure::SkippedFiles(point.skipped_files));
         }
-        let snapshot = point.snapshot.clone();
-        Ok(BackupTask::Restore {
-            snapshot,
-            paths: vec![],
-            in_place: true,
-            until: None,
-            into: None,
-            on: Some(self.row.to),
-            before: None,
-        })
+        Ok(BackupTask::restore_for_move(
+            point,
+            vec![],
+            None,
+            self.row.to,
+        ))
     }
 
     /// Ends the backup runs that wait for the lost node, and would keep `own` or later runs waiting until they time out.
@@ -347,35 +308,22 @@ impl MoveContext<'_> {
     ) -> Vec<Command> {
         let MoveContext { state, key, row } = self;
         let mut commands = vec![];
-        if row.source == VolumeSource::Node || is_up(state, row.from) {
+        if row.source == VolumeSource::Node || state.is_node_up(row.from) {
             return commands;
         }
         let users = users(state, row.keys(key));
-        for (owner, backups) in state
-            .backups
-            .iter()
-            .filter(|(of, _)| of.project == key.project && of.environment == key.environment)
-        {
+        for (owner, backups) in state.backups_beside(key) {
             let queue_end = match own {
                 Some(own) => (backups.live().any(|run| run.id == own.id)).then_some(own.number),
                 None => (users.iter().any(|user| user.key == *owner)).then_some(u64::MAX),
             };
             let is_ahead =
                 |run: &BackupRun| run.phase == BackupPhase::Waiting && Some(run.number) < queue_end;
-            for run in backups
-                .live()
-                .filter(|run| run.node == Some(row.from) || is_ahead(run))
-            {
+            for run in (backups.live()).filter(|run| run.node == Some(row.from) || is_ahead(run)) {
                 let outcome = Err(format!("volume {key} is being moved off its lost node").into());
                 let start = run.stopped.then(|| DeploymentId(new_id()));
-                commands.push(Command::Backup {
-                    key: owner.clone(),
-                    step: BackupStep::End {
-                        number: run.number,
-                        outcome,
-                        start,
-                    },
-                });
+                let (key, step) = (owner.clone(), run.end(outcome, start));
+                commands.push(Command::Backup { key, step });
             }
         }
         commands
@@ -384,9 +332,7 @@ impl MoveContext<'_> {
     /// Returns the services that should run on the volumes.
     fn services(self) -> Vec<Arc<Workload>> {
         let is_service = |row: &Workload| {
-            self.state
-                .release(&row.key, row.release)
-                .is_some_and(|r| r.spec.kind == Kind::Service)
+            (self.state.target_spec_of(&row.key)).is_some_and(|spec| spec.kind == Kind::Service)
         };
         let mut all = users(self.state, self.row.keys(self.key));
         all.retain(|row| !row.stopped && row.replicas > 0 && is_service(row));
@@ -396,33 +342,22 @@ impl MoveContext<'_> {
     /// Returns the step that fails the move. The scheduler avoids a cordoned node, so the step itself restarts the
     /// replicas that the move stopped there.
     fn fail(self, why: MoveFailure, new_id: &mut dyn FnMut() -> Uuid) -> VolumeMoveStep {
-        let why = why.to_string();
-        let state = self.state;
-        let node = self.row.from;
+        let (state, node, why) = (self.state, self.row.from, why.to_string());
+        let is_cordoned = state.nodes.get(&node).is_some_and(|node| node.cordoned);
         let mut resume = vec![];
-        let services = if state.nodes.get(&node).is_some_and(|node| node.cordoned) {
-            self.services()
-        } else {
-            vec![]
-        };
-        for service in services {
+        for service in self.services().iter().filter(|_| is_cordoned) {
             for index in 0..service.replicas {
-                let newest = state
-                    .allocs_in_slot(&service.key, index)
-                    .max_by_key(|alloc| (alloc.created_at, alloc.id));
-                if let Some(old) = newest.filter(|alloc| alloc.node == node && alloc.has_ended()) {
-                    let alloc = AllocId(new_id());
-                    let key = old.key.clone();
-                    let ports = old.ports.clone();
-                    resume.push(Placement {
-                        alloc,
-                        key,
-                        index,
-                        release: old.release,
-                        node,
-                        ports,
-                    });
-                }
+                let slot = state.allocs_in_slot(&service.key, index);
+                let newest = slot.max_by_key(|alloc| (alloc.created_at, alloc.id));
+                let stopped = newest.filter(|alloc| alloc.node == node && alloc.has_ended());
+                resume.extend(stopped.map(|old| Placement {
+                    alloc: AllocId(new_id()),
+                    key: old.key.clone(),
+                    index,
+                    release: old.release,
+                    node,
+                    ports: old.ports.clone(),
+                }));
             }
         }
         VolumeMoveStep::Fail { why, resume }
@@ -430,15 +365,10 @@ impl MoveContext<'_> {
 
     /// Returns a service that has no ready replica on the target yet.
     fn unready_service(self) -> Option<WorkloadKey> {
-        let is_ready = |key: &WorkloadKey| {
-            self.state
-                .allocs_of(key)
-                .any(|a| a.run && a.node == self.row.to && a.is_ready())
-        };
-        self.services()
-            .iter()
-            .map(|row| row.key.clone())
-            .find(|key| !is_ready(key))
+        let is_ready =
+            |alloc: &Arc<Alloc>| alloc.run && alloc.node == self.row.to && alloc.is_ready();
+        let mut keys = self.services().into_iter().map(|row| row.key.clone());
+        keys.find(|key| !self.state.allocs_of(key).any(is_ready))
     }
 
     /// Ends a move whose volumes are on the target. They stay there even if a service does not become ready, because it
@@ -462,6 +392,6 @@ impl MoveContext<'_> {
     /// Returns whether the temporary backup, or its empty record, is left and not yet being deleted.
     fn needs_cleanup(self) -> bool {
         let backups = self.state.backups.get(&self.row.transfer_key(self.key));
-        backups.is_some_and(|row| row.live().next().is_none() && row.deleted.is_empty())
+        backups.is_some_and(|row| row.is_idle() && row.deleted.is_empty())
     }
 }

@@ -9,8 +9,8 @@ use optimus_common::units::Bytes;
 use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 
 use super::errors::UnfitTarget;
-use super::{adoption, is_up, users};
-use crate::backups::planner::{self, Candidate, Outage, plan_recovery};
+use super::{adoption, users};
+use crate::backups::planner::{Backup, Candidate, Outage, plan_recovery};
 use crate::backups::rescan::{self, UnreadRepository};
 use crate::state::{
     AllocatedResources, BackupRun, BackupTask, Feature, Node, State, VolumeKey, VolumeMove,
@@ -27,6 +27,9 @@ pub struct MoveRequest {
     pub source: VolumeSource,
     pub deadline: Span,
 }
+
+/// The tasks that bring the data to the target, each with the workload whose backups it uses.
+pub(super) type Restores = Vec<(WorkloadKey, BackupTask)>;
 
 /// The reason why a move is not possible, and the next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,12 +49,7 @@ pub fn plan_move(
     request: MoveRequest,
     now: Timestamp,
 ) -> Result<VolumeMove, MoveRefusal> {
-    let MoveRequest {
-        id,
-        to,
-        source,
-        deadline,
-    } = request;
+    let (to, source) = (request.to, request.source);
     let (Some(volume), Some(target)) = (state.volumes.get(key), state.nodes.get(&to)) else {
         return refuse(
             format!("volume {key} or node {to} not found"),
@@ -60,10 +58,7 @@ pub fn plan_move(
     };
     let from = volume.node;
     let group = moving_together(state, key, volume.node);
-    if let Some(member) = group
-        .iter()
-        .find(|member| state.locking_move(member).is_some())
-    {
+    if let Some(member) = (group.iter()).find(|member| state.locking_move(member).is_some()) {
         return refuse(
             format!("volume {member} is already being moved"),
             "wait for that move, or cancel it with `--cancel`",
@@ -78,32 +73,22 @@ pub fn plan_move(
     check_source(state, key, &group, from, source)?;
     check_target(state, &group, target, source, now)
         .or_else(|why| refuse(why.to_string(), "choose another node"))?;
-    let (restores, data_loss) = match source {
-        VolumeSource::Node => (vec![], None),
-        VolumeSource::Backup => select_backups(state, key, &group, from, to, now)
-            .map(|(restores, loss)| (restores, Some(loss)))?,
+    let name = &target.facts.name;
+    let (restores, mut losses) = match source {
+        VolumeSource::Node => (vec![], vec![]),
+        VolumeSource::Backup => select_backups(state, key, &group, from, to, now)?,
         VolumeSource::Target => {
-            let name = &target.facts.name;
-            (
-                adoption::plan(state, &group, to)?,
-                Some(format!(
-                    "No data will be copied. The files on {name} will be used, and a volume that has none will be empty."
-                )),
-            )
+            let loss = format!(
+                "No data will be copied. The files on {name} will be used, and a volume that has none will be empty."
+            );
+            (adoption::plan(state, &group, to)?, vec![loss])
         }
     };
-    let left_behind = local_data_left(state, &group, from).map(|left| {
-        format!(
-            "This does not copy {left}, so the files that {} has there will be used.",
-            target.facts.name
-        )
-    });
-    let data_loss = data_loss
-        .into_iter()
-        .chain(left_behind)
-        .reduce(|first, second| format!("{first} {second}"));
+    losses.extend(local_data_left(state, &group, from).map(|left| {
+        format!("This does not copy {left}, so the files that {name} has there will be used.")
+    }));
     Ok(VolumeMove {
-        id,
+        id: request.id,
         volumes: group.into_iter().map(|member| member.name).collect(),
         from,
         to,
@@ -112,10 +97,10 @@ pub fn plan_move(
         restores,
         run: None,
         earlier_runs: vec![],
-        data_loss,
+        data_loss: (!losses.is_empty()).then(|| losses.join(" ")),
         started_at: now,
         since: now,
-        deadline: now + deadline,
+        deadline: now + request.deadline,
         result: String::new(),
         failover: None,
     })
@@ -146,12 +131,7 @@ pub(super) fn local_data_left(
 /// Returns `key` and the other volumes of its group that are on `node`.
 pub(super) fn moving_together(state: &State, key: &VolumeKey, node: NodeId) -> Vec<VolumeKey> {
     let mut group = state.volume_group(key);
-    group.retain(|member| {
-        state
-            .volumes
-            .get(member)
-            .is_some_and(|row| row.node == node)
-    });
+    group.retain(|member| (state.volumes.get(member)).is_some_and(|row| row.node == node));
     group
 }
 
@@ -164,7 +144,7 @@ pub(super) fn check_source(
 ) -> Result<(), MoveRefusal> {
     let name = state.volume_node_name(from);
     for database in group.iter().filter_map(databases::owner_of) {
-        if standby::has_pair(state, &database) && is_up(state, from) {
+        if standby::has_pair(state, &database) && state.is_node_up(from) {
             return refuse(
                 format!(
                     "database {database} has a standby, so its data leaves {name} by a switchover"
@@ -181,15 +161,11 @@ pub(super) fn check_source(
             );
         }
     }
-    if !is_up(state, from) {
+    if !state.is_node_up(from) {
         if source != VolumeSource::Node {
             return Ok(());
         }
-        let status = if state.nodes.contains_key(&from) {
-            "is down"
-        } else {
-            "was removed"
-        };
+        let status = state.nodes.get(&from).map_or("was removed", |_| "is down");
         return refuse(
             format!("node {name}, which has volume {key}, {status}"),
             "use `--from-backup` to restore the latest backup, or `--adopt` if the files are already on the target",
@@ -202,21 +178,7 @@ pub(super) fn check_source(
         );
     }
     for user in users(state, group.iter().cloned()) {
-        let mut runs = state
-            .backups
-            .get(&user.key)
-            .into_iter()
-            .flat_map(|row| row.live());
-        if runs.any(|run| {
-            matches!(
-                run.task,
-                BackupTask::Restore {
-                    in_place: true,
-                    on: None,
-                    ..
-                }
-            )
-        }) {
+        if (state.live_backup_runs(&user.key)).any(|run| crate::backups::replaces_data(&run.task)) {
             return refuse(
                 format!("a backup of {} is being restored", user.key),
                 "wait until the restore has finished",
@@ -235,12 +197,11 @@ pub(super) fn check_target(
     now: Timestamp,
 ) -> Result<(), UnfitTarget> {
     let name = || target.facts.name.to_string();
-    if !target.up || target.cordoned {
-        return Err(if target.up {
-            UnfitTarget::Cordoned(name())
-        } else {
-            UnfitTarget::Down(name())
-        });
+    if !target.up {
+        return Err(UnfitTarget::Down(name()));
+    }
+    if target.cordoned {
+        return Err(UnfitTarget::Cordoned(name()));
     }
     scheduler::check_disk(state, target).map_err(|reason| UnfitTarget::Disk(name(), reason))?;
     let empty = Arc::new(AllocatedResources::default());
@@ -268,11 +229,8 @@ pub(super) fn check_target(
     let free = target.facts.disk_free;
     // An agent that cannot measure its disk reports zero.
     if source != VolumeSource::Target && free.0 > 0 && used.0 > free.0 {
-        return Err(UnfitTarget::Space {
-            node: name(),
-            used,
-            free,
-        });
+        let node = name();
+        return Err(UnfitTarget::Space { node, used, free });
     }
     Ok(())
 }
@@ -293,7 +251,7 @@ fn select_backups(
     from: NodeId,
     to: NodeId,
     now: Timestamp,
-) -> Result<(Vec<(WorkloadKey, BackupTask)>, String), MoveRefusal> {
+) -> Result<(Restores, Vec<String>), MoveRefusal> {
     let mut selected: Vec<(Candidate<'_>, Vec<&Name>)> = vec![];
     let mut losses = vec![];
     // The time at which a removed node went down is no longer known.
@@ -313,17 +271,15 @@ fn select_backups(
         let Candidate { owner, point, .. } = &candidate;
         let has_gap =
             (state.backups.get(*owner)).is_some_and(|row| row.broken_wal.contains(&point.snapshot));
-        losses.push(match candidate.replay_until.is_some() {
-            true if has_gap => format!(
-                "Volume {} will be restored from the backup of {} and its archived WAL, which has a gap. Changes after the gap will be lost.",
-                member.name, point.at
-            ),
-            true => format!(
-                "Volume {} will be restored from the backup of {} and its archived WAL. Changes that were not archived will be lost.",
-                member.name, point.at
-            ),
-            false => format!("Volume {} will be restored from the backup of {}. Later changes will be lost.", member.name, point.at),
-        });
+        let loss = match candidate.replay_until {
+            Some(_) if has_gap => " and its archived WAL, which has a gap. Changes after the gap",
+            Some(_) => " and its archived WAL. Changes that were not archived",
+            None => ". Later changes",
+        };
+        let (name, at) = (&member.name, point.at);
+        losses.push(format!(
+            "Volume {name} will be restored from the backup of {at}{loss} will be lost."
+        ));
         if let Some(lost_at) = lost_at {
             losses.push(format!(
                 "That is up to {} of changes before {} went down.",
@@ -333,10 +289,7 @@ fn select_backups(
         }
         let warnings = candidate.warnings.iter();
         losses.extend(warnings.map(|warning| format!("Warning: {}.", warning.describe(point))));
-        match selected
-            .iter_mut()
-            .find(|(other, _)| other.point.snapshot == point.snapshot)
-        {
+        match (selected.iter_mut()).find(|(other, _)| other.point.snapshot == point.snapshot) {
             Some((_, volumes)) => volumes.push(&member.name),
             None => selected.push((candidate, vec![&member.name])),
         }
@@ -348,11 +301,9 @@ fn select_backups(
         losses.push(format!("Warning: {}.", unread.describe()));
     }
     if selected.is_empty() {
+        let target = state.volume_node_name(to);
         return refuse(
-            format!(
-                "volume {key} has no backup that {} can reach",
-                state.volume_node_name(to)
-            ),
+            format!("volume {key} has no backup that {target} can reach"),
             "use `--adopt` to continue with the files on the target, or with an empty volume if it has none",
         );
     }
@@ -360,36 +311,18 @@ fn select_backups(
         let Candidate { owner, point, .. } = &candidate;
         // Anything else in the backup must not replace data on the target.
         let is_whole = point.directories.is_empty() && point.volumes.len() == volumes.len();
-        let paths = if is_whole {
-            vec![]
-        } else {
-            volumes.iter().map(|name| format!("/{name}")).collect()
-        };
-        let snapshot = point.snapshot.clone();
+        let paths = (volumes.iter().filter(|_| !is_whole)).map(|name| format!("/{name}"));
         let until = candidate.replay_until.map(|until| until.min(now));
-        (
-            WorkloadKey::clone(owner),
-            BackupTask::Restore {
-                snapshot,
-                paths,
-                in_place: true,
-                until,
-                into: None,
-                on: Some(to),
-                before: None,
-            },
-        )
+        let task = BackupTask::restore_for_move(point, paths.collect(), until, to);
+        (WorkloadKey::clone(owner), task)
     });
-    Ok((restores.collect(), losses.join(" ")))
+    Ok((restores.collect(), losses))
 }
 
 /// Returns the time that a move's restore must reach without a gap in the WAL, or it would lose more than was accepted.
 /// The failure marks that WAL as broken, so the next attempt uses another destination or announces the larger loss.
 pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option<Timestamp> {
-    let BackupTask::Restore {
-        until: Some(until), ..
-    } = run.task
-    else {
+    let BackupTask::Restore { until, .. } = run.task else {
         return None;
     };
     let mut moves = state.volume_moves.values();
@@ -401,13 +334,9 @@ pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option
         None => {
             let node = moving.from;
             let at = (state.nodes.get(&node)).map_or(moving.started_at, |node| node.changed_at);
-            planner::complete_until(state, owner, row, point, Outage { node, at })
+            Backup::new(state, owner, row, point).complete_until(Outage { node, at })
         }
     };
-    let accepted = if is_injected("gap-accepted") {
-        point.at
-    } else {
-        accepted.min(until)
-    };
-    (accepted > point.at && state.supports(Feature::RetentionTerms)).then_some(accepted)
+    let is_enforced = state.supports(Feature::RetentionTerms) && !is_injected("gap-accepted");
+    Some(accepted.min(until?)).filter(|accepted| is_enforced && *accepted > point.at)
 }

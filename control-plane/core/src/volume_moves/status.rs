@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::{Timestamp, WorkloadKey};
 
-use super::{MoveContext, is_up, users};
+use super::{MoveContext, users};
 use crate::backups::point_of;
 use crate::state::{BackupPhase, State, VolumeKey, VolumeMove};
 
@@ -16,7 +16,7 @@ pub fn status(state: &State, key: &VolumeKey, row: &VolumeMove) -> String {
     let to = state.volume_node_name(row.to);
     match row.phase {
         VolumeMovePhase::Succeeded | VolumeMovePhase::Failed => row.result.clone(),
-        _ if !is_up(state, row.to) => format!("waiting for {to}, which is down"),
+        _ if !state.is_node_up(row.to) => format!("waiting for {to}, which is down"),
         VolumeMovePhase::Stopping => {
             let holders = context.holders();
             match (
@@ -28,7 +28,7 @@ pub fn status(state: &State, key: &VolumeKey, row: &VolumeMove) -> String {
                 (None, None) => "starting the move".into(),
             }
         }
-        VolumeMovePhase::Copying if !is_up(state, row.from) => {
+        VolumeMovePhase::Copying if !state.is_node_up(row.from) => {
             format!("waiting for {from}, which is down")
         }
         VolumeMovePhase::Starting => context.unready_service().map_or_else(

@@ -168,7 +168,7 @@ pub(super) fn backups_by_host(state: &State) -> BTreeMap<NodeId, Vec<&WorkloadKe
                 by_host.entry(node).or_default().push(key);
             }
         }
-        for to in policy.to.iter().chain(&policy.secondary_destinations) {
+        for to in policy.destinations() {
             let host = resolved
                 .entry(to)
                 .or_insert_with(|| backups::repository_host(state, Some(to))?.ok());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_api_types::v1::ProtectionState;
 use optimus_common::backup::UnarchivedChanges;
+use optimus_common::model::backups::BackupTask as TaskKind;
 use optimus_common::spec::BackupPolicy;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Bytes, Reason, Span, Timestamp, WorkloadKey};
@@ -42,8 +43,7 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
             .or_else(|| corrupt(state, key, row))
             .or_else(|| overdue(state, key, policy, row, now)),
     );
-    let is_drill = |task: &BackupTask| matches!(task, BackupTask::Drill { .. });
-    if let Some(run) = open_failure(state, key, row, is_drill) {
+    if let Some(run) = open_failure(state, key, row, TaskKind::Drill) {
         found.push(warning(
             codes::RESTORE_TEST_FAILED,
             format!("the last restore test failed: {}", run.message),
@@ -239,7 +239,7 @@ fn overdue(
             && run.phase == BackupPhase::Waiting
             && now.since(run.created_at) > BACKUP_WAIT_MAX
     };
-    let failure = open_failure(state, key, row, |task| *task == BackupTask::Backup)
+    let failure = open_failure(state, key, row, TaskKind::Backup)
         .map(|run| format!("the last backup failed: {}", run.message));
     // The RPO of a continuous backup applies to its WAL. Without an RPO, every automatic backup must succeed.
     let must_succeed =
@@ -284,8 +284,7 @@ fn degraded(
         Some(Reason::Backups { what }) => what,
         _ => failed_copy().or_else(|| wal_lag(state, key, row, now))?,
     };
-    let is_check = |task: &BackupTask| matches!(task, BackupTask::Check { .. });
-    let failed_check = open_failure(state, key, row, is_check);
+    let failed_check = open_failure(state, key, row, TaskKind::Check);
     let is_slow = row
         .last_successful_drill
         .as_ref()

@@ -59,7 +59,8 @@ pub fn request_for_run(
             .map(|point| wanted.unwrap_or(point.at))
     };
     let wal_end = (row.zip(point.as_ref()))
-        .map(|(row, point)| backups::planner::replay_until(state, key, row, point, run.created_at));
+        .map(|(row, point)| backups::planner::Backup::new(state, key, row, point))
+        .map(|backup| backup.replay_until(run.created_at));
     let operation = match &run.task {
         BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => {
             let frozen = dump.is_empty()

@@ -12,8 +12,7 @@ use optimus_common::backup::{
 };
 use optimus_common::{AllocId, NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
-    WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy,
-    request_backup_after_failed_move, request_backup_for_chain, request_base_backup,
+    WalArchiveConfig, WalTarget, backup_after_gap, has_wal_gap, may_be_running, policy,
     unknown_backlog, update_wal_status, volumes_of, wal_archive_config, wal_status_of_silent_node,
     wal_targets,
 };
@@ -235,7 +234,7 @@ impl LeaderTask for WalTask {
                 }
                 tracker.reported_at = Some(now);
                 tracker.failing_since = None;
-                let gap = handle_gap(store, &key, wal_start, backlog.chain_start).await;
+                let gap = handle_gap(store, &key, wal_start, &backlog).await;
                 backlog.unarchived = backlog.unarchived.or_else(|| gap.clone());
                 check_rpo(store, &key, unsaved.or(gap)).await;
                 backlog
@@ -371,15 +370,12 @@ async fn handle_gap(
     store: &Store,
     key: &WorkloadKey,
     wal_start: Option<Timestamp>,
-    chain_start: Option<Timestamp>,
+    backlog: &WalBacklog,
 ) -> Option<UnarchivedChanges> {
     let state = store.state();
     let row = state.backups.get(key)?;
     let now = store.env.clock.now();
-    let after_gap = wal_start
-        .and_then(|start| request_base_backup(key, row, start, now))
-        .or_else(|| request_backup_for_chain(key, row, chain_start?, now));
-    if let Some(step) = after_gap.or_else(|| request_backup_after_failed_move(key, row)) {
+    if let Some(step) = backup_after_gap(key, row, wal_start, backlog, now) {
         propose(store, key, step).await;
     }
     let wal_start = wal_start?;

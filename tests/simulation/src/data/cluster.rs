@@ -362,9 +362,8 @@ impl Cluster {
         backlog.unarchived = chain_start
             .filter(|at| backups::has_wal_gap(&row, *at))
             .map(behind);
-        let backup = chain_start
-            .and_then(|at| backups::request_backup_for_chain(key, &row, at, now))
-            .or_else(|| backups::request_backup_after_failed_move(key, &row));
+        backlog.chain_start = chain_start;
+        let backup = backups::backup_after_gap(key, &row, None, &backlog, now);
         let status = backups::update_wal_status(&row, &targets, &backlog, self.previous_report);
         self.previous_report = Some(now);
         backup

@@ -6,44 +6,33 @@
 //! | Stack restore | [`plan_stack_restore`] |
 //! | Move, failover, impact of a lost node | [`plan_recovery`] |
 //! | Status, lists, RPO, impact of a lost node | [`protection()`], [`volume_protection`] |
-//! | Check, drill | [`backup_to_verify`], [`replay_until`] |
+//! | Check, drill | [`backup_to_verify`], [`Backup::replay_until`] |
 //! | Timeline of a database | [`plan_timeline_read`] |
 //! | Retention | `backups_to_keep` |
 
+mod backup;
+mod preview;
 mod protection;
 mod recovery;
+mod removals;
 mod restore;
 mod stack;
 mod timeline;
 
 use std::sync::Arc;
 
-use optimus_common::backup::Finding;
+pub use backup::{Backup, Condition};
 use optimus_common::injected_bugs::is_injected;
-use optimus_common::spec::ContinuousDatabase;
 use optimus_common::{Timestamp, WorkloadKey};
+pub use preview::restore_losses;
 pub use protection::{Assessment, protection, volume_protection};
-pub use recovery::complete_until;
 pub use recovery::{Candidate, Outage, plan_recovery};
-pub use restore::{Refusal, RestorePlan, describe_removal, find_backup, plan_restore, replays_wal};
+pub use removals::{AmbiguousRestore, Removals, describe_removal};
+pub use restore::{Refusal, RestorePlan, find_backup, plan_restore, replays_wal};
 pub use stack::plan_stack_restore;
 pub use timeline::{TimelineRead, check_timeline_support, plan_timeline_read};
 
-use super::{corruption, policy};
-use crate::state::{BackupRow, EpochCause, History, RecoveryPoint, Rewind, State, VolumeKey};
-
-/// The result of all reads of a backup in one destination, from best to worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Condition {
-    /// Nothing is known against it.
-    Sound,
-    /// Its repository has corrupt data, which it may share.
-    InCorruptRepository,
-    /// It can be restored only without its WAL.
-    CorruptWal,
-    /// Its last read failed because of its destination.
-    Unreadable,
-}
+use crate::state::{BackupRow, EpochCause, History, RecoveryPoint, State, VolumeKey};
 
 /// A fact about a selected backup that the user must know.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,27 +48,6 @@ pub enum Warning {
     Adopted(Timestamp),
     Suspect,
     Damaged,
-}
-
-impl Condition {
-    pub fn of(state: &State, key: &WorkloadKey, row: &BackupRow, point: &RecoveryPoint) -> Self {
-        use Finding::{CorruptData, CorruptWal, NoRepository, Unreadable};
-        let found = row
-            .failed_read(point)
-            .map(|read| read.findings)
-            .unwrap_or_default();
-        if !found.is_disjoint(&[CorruptData, Unreadable, NoRepository].into()) {
-            Condition::Unreadable
-        } else if found.contains(&CorruptWal) {
-            Condition::CorruptWal
-        } else if corruption::find(state, key, point).is_some()
-            && !is_injected("corruption-ignored")
-        {
-            Condition::InCorruptRepository
-        } else {
-            Condition::Sound
-        }
-    }
 }
 
 impl Warning {
@@ -131,59 +99,14 @@ fn history_warnings(
     }
     let path = history.epochs_since(point, at);
     let adoption = path.iter().find(|epoch| epoch.cause == EpochCause::Adopted);
-    let skipped = newest
-        .filter(|newest| newest.at > point.at && history.is_abandoned(newest, at))
-        .map(|newest| Warning::Skipped {
-            snapshot: newest.original().to_owned(),
-            at: newest.at,
-            is_inferred: path.iter().any(|epoch| epoch.is_inferred),
-        });
-    (adoption
-        .map(|epoch| Warning::Adopted(epoch.began))
-        .into_iter())
-    .chain(skipped)
-    .collect()
-}
-
-/// Returns the first restore since `point` that the WAL cannot be replayed past. The archive of SQLite does not record
-/// a restore, so a replay to its `to` gives the most recent data: that which the workload had at its `at`.
-fn replay_limit(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    point: &RecoveryPoint,
-) -> Option<Rewind> {
-    policy(state, key).filter(|(_, policy)| {
-        point.continuous && policy.continuous == Some(ContinuousDatabase::Sqlite)
-    })?;
-    let history = row.history();
-    let epochs = history.epochs_since(point, Timestamp::MAX).into_iter();
-    let limits = epochs.filter_map(|epoch| match epoch.cause {
-        EpochCause::Restored { until, .. } => Some(Rewind {
-            to: until,
-            at: epoch.began,
-        }),
-        EpochCause::Undone { until } => Some(Rewind {
-            to: until,
-            at: until,
-        }),
-        EpochCause::Adopted | EpochCause::Removed => None,
-    });
-    limits.min_by_key(|limit| limit.at)
-}
-
-/// Returns the time up to which the WAL continues `point`. That is `now` if it leads to the present.
-pub fn replay_until(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    point: &RecoveryPoint,
-    now: Timestamp,
-) -> Timestamp {
-    match row.history().is_abandoned(point, now) {
-        true => point.at,
-        false => replay_limit(state, key, row, point).map_or(now, |limit| limit.to),
-    }
+    let mut warnings = Vec::from_iter(adoption.map(|epoch| Warning::Adopted(epoch.began)));
+    let skipped = newest.filter(|newest| newest.at > point.at && history.is_abandoned(newest, at));
+    warnings.extend(skipped.map(|newest| Warning::Skipped {
+        snapshot: newest.original().to_owned(),
+        at: newest.at,
+        is_inferred: path.iter().any(|epoch| epoch.is_inferred),
+    }));
+    warnings
 }
 
 /// Returns the backup that a check or a drill reads in the primary destination, or in the secondary one `copies_in`.
@@ -206,17 +129,10 @@ pub(super) fn backups_to_keep<'a>(
     };
     let mut kept = Vec::from_iter(row.current_points().rfind(is_there));
     let newest = row.newest_in(copies_in).into_iter();
-    for name in newest.flat_map(|point| point.volumes.clone()) {
-        let (project, environment) = (key.project.clone(), key.environment.clone());
-        let volume = VolumeKey {
-            project,
-            environment,
-            name,
-        };
+    for name in newest.flat_map(|point| &point.volumes) {
+        let volume = VolumeKey::of(key, name);
         let history = History::of_volume(state, row, &volume);
-        kept.extend(recovery::ancestors(row, &history, &volume).find(is_there));
+        kept.extend(history.current_points().rfind(is_there));
     }
-    kept.into_iter()
-        .map(|point| point.snapshot.as_str())
-        .collect()
+    kept.iter().map(|point| point.snapshot.as_str()).collect()
 }

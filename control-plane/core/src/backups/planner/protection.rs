@@ -6,13 +6,11 @@ use optimus_api_types::v1::{Protection, ProtectionState};
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
-use super::recovery::{ancestors, complete_until};
-use super::{Condition, Outage, plan_recovery};
+use super::{Backup, Condition, Outage, plan_recovery};
 use crate::backups::destinations::{is_lost, volume_node};
-use crate::backups::pairs::is_up;
 use crate::backups::schedule::{BackupSchedule, next_start};
 use crate::backups::{policy, repository_host, volumes_of};
-use crate::state::{BackupRow, History, RecoveryPoint, State, VolumeKey};
+use crate::state::{History, RecoveryPoint, State, VolumeKey};
 
 /// The protection of some data, and the backup that it rests on.
 #[derive(Debug, Clone, Copy)]
@@ -22,44 +20,21 @@ pub struct Assessment<'a> {
     pub point: Option<&'a Arc<RecoveryPoint>>,
 }
 
-/// A backup and the workload that took it.
-#[derive(Clone, Copy)]
-struct Owned<'a> {
-    owner: &'a WorkloadKey,
-    row: &'a BackupRow,
-    point: &'a Arc<RecoveryPoint>,
-}
-
 /// Returns the worst protection among the volumes that a workload backs up, or that of its dumps or host directories.
 pub fn protection<'a>(state: &'a State, key: &WorkloadKey, now: Timestamp) -> Assessment<'a> {
-    let volumes = volumes_of(state, key).into_iter().filter_map(|name| {
-        let (project, environment) = (key.project.clone(), key.environment.clone());
-        state.volumes.get(&VolumeKey {
-            project,
-            environment,
-            name,
-        })
+    let assessed = volumes_of(state, key).into_iter().filter_map(|name| {
+        let volume = state.volumes.get(&VolumeKey::of(key, &name))?;
+        let (node, at) = (volume.node, now);
+        Some(volume_protection(state, &volume.key, Outage { node, at }))
     });
-    let assessed = volumes.map(|volume| {
-        let outage = Outage {
-            node: volume.node,
-            at: now,
-        };
-        volume_protection(state, &volume.key, outage)
-    });
-    let worst = assessed.max_by_key(|found| {
-        let Protection {
-            state,
-            possible_loss,
-        } = found.protection;
-        (state, possible_loss)
-    });
+    let worst =
+        assessed.max_by_key(|found| (found.protection.state, found.protection.possible_loss));
     worst.unwrap_or_else(|| {
-        let backups: Vec<Owned<'a>> = backups_of(state, key).collect();
+        let backups = backups_of(state, key);
         let newest = backups.last().map(|newest| newest.point.node);
         match volume_node(state, key).or(newest) {
             Some(node) => assess(state, None, &backups, Outage { node, at: now }),
-            None => unprotected(ProtectionState::NoBackup, None),
+            None => verdict(ProtectionState::NoBackup, None),
         }
     })
 }
@@ -72,14 +47,10 @@ pub fn volume_protection<'a>(
 ) -> Assessment<'a> {
     let mut backups = vec![];
     for (owner, row) in state.backups_beside(volume) {
-        if row
-            .points
-            .iter()
-            .any(|point| point.volumes.contains(&volume.name))
-        {
+        if row.has_backup_of(&volume.name) {
             let history = History::of_volume(state, row, volume);
-            let own = ancestors(row, &history, volume);
-            backups.extend(own.map(|point| Owned { owner, row, point }));
+            let points = history.current_points().rev();
+            backups.extend(points.map(|point| Backup::new(state, owner, row, point)));
         }
     }
     let planned = plan_recovery(state, volume, outage, None).and_then(|candidate| {
@@ -88,78 +59,69 @@ pub fn volume_protection<'a>(
     });
     // A dump lists no volumes. It has the data of those that its workload mounts.
     for user in state.volume_workloads(volume) {
-        let own = backups_of(state, &user.key);
+        let own = backups_of(state, &user.key).into_iter();
         backups.extend(own.filter(|backup| {
             backup.point.volumes.is_empty() && backup.point.directories.is_empty()
         }));
     }
     if backups.is_empty() && state.is_exempt_volume(volume) {
-        return unprotected(ProtectionState::TurnedOff, None);
+        return verdict(ProtectionState::TurnedOff, None);
     }
     backups.sort_by_key(|backup| backup.point.reported_at);
     assess(state, planned, &backups, outage)
 }
 
 /// Returns the ancestors among a workload's backups, oldest first.
-fn backups_of<'a>(
-    state: &'a State,
-    key: &WorkloadKey,
-) -> impl Iterator<Item = Owned<'a>> + use<'a> {
-    let found = state.backups.get_key_value(key).into_iter();
-    found.flat_map(|(owner, row)| {
-        let points = row.current_points();
-        points.map(move |point| Owned { owner, row, point })
-    })
+fn backups_of<'a>(state: &'a State, key: &WorkloadKey) -> Vec<Backup<'a>> {
+    let Some((key, row)) = state.backups.get_key_value(key) else {
+        return vec![];
+    };
+    Vec::from_iter((row.current_points()).map(|point| Backup::new(state, key, row, point)))
 }
 
 /// Judges the backup that a recovery has `planned`, or else the newest dump or directory among the ancestors, which
 /// come oldest first.
 fn assess<'a>(
     state: &State,
-    planned: Option<Owned<'a>>,
-    ancestors: &[Owned<'a>],
+    planned: Option<Backup<'a>>,
+    ancestors: &[Backup<'a>],
     outage: Outage,
 ) -> Assessment<'a> {
     let Some(newest) = ancestors.last() else {
-        return unprotected(ProtectionState::NoBackup, None);
+        return verdict(ProtectionState::NoBackup, None);
     };
     let off_host = || {
         let all = ancestors.iter().copied();
         all.filter(|backup| is_off_host(state, backup.point, outage.node))
     };
     let selected = planned.or_else(|| off_host().rfind(|backup| is_reachable(state, backup.point)));
-    let Some(backup @ Owned { owner, row, point }) = selected else {
+    let Some(backup @ Backup { row, point, .. }) = selected else {
         return match off_host().next_back() {
-            Some(stored) => unprotected(ProtectionState::Unreachable, Some(stored.point)),
-            None => unprotected(ProtectionState::LocalOnly, Some(newest.point)),
+            Some(stored) => verdict(ProtectionState::Unreachable, Some(stored.point)),
+            None => verdict(ProtectionState::LocalOnly, Some(newest.point)),
         };
     };
-    let fault = match Condition::of(state, owner, row, point) {
+    let fault = match backup.condition() {
         _ if state.recovery_key.is_none() && has_all_servers(state, outage.node) => {
             Some(ProtectionState::NoRecoveryKey)
         }
         Condition::Unreadable | Condition::InCorruptRepository => Some(ProtectionState::Damaged),
-        _ if row.suspect.contains(point.original()) => Some(ProtectionState::Suspect),
+        _ if row.is_suspect(point) => Some(ProtectionState::Suspect),
         Condition::Sound | Condition::CorruptWal => None,
     };
     if let Some(fault) = fault {
-        return unprotected(fault, Some(point));
+        return verdict(fault, Some(point));
     }
     let is_former = newest.point.reported_at > point.reported_at && !is_in_use(state, backup);
-    let (verdict, recovery_point) = match is_former {
-        true => (ProtectionState::LocalOnly, newest.point),
-        false => (ProtectionState::Protected, point),
+    let mut assessment = match is_former {
+        true => verdict(ProtectionState::LocalOnly, Some(newest.point)),
+        false => verdict(ProtectionState::Protected, Some(point)),
     };
-    Assessment {
-        protection: Protection {
-            state: verdict,
-            possible_loss: Some(possible_loss(state, backup, outage)),
-        },
-        point: Some(recovery_point),
-    }
+    assessment.protection.possible_loss = Some(possible_loss(backup, outage));
+    assessment
 }
 
-fn unprotected(state: ProtectionState, point: Option<&Arc<RecoveryPoint>>) -> Assessment<'_> {
+fn verdict(state: ProtectionState, point: Option<&Arc<RecoveryPoint>>) -> Assessment<'_> {
     let protection = Protection {
         state,
         possible_loss: None,
@@ -168,51 +130,39 @@ fn unprotected(state: ProtectionState, point: Option<&Arc<RecoveryPoint>>) -> As
 }
 
 /// Returns the changes that an outage loses at worst. Without a WAL, that is just before the next backup.
-fn possible_loss(state: &State, Owned { owner, row, point }: Owned<'_>, outage: Outage) -> Span {
-    let complete_until = complete_until(state, owner, row, point, outage);
+fn possible_loss(backup: Backup<'_>, outage: Outage) -> Span {
+    let (state, owner, row) = (backup.state, backup.key, backup.row);
+    let complete_until = backup.complete_until(outage);
     let without_wal = policy(state, owner).filter(|(_, policy)| policy.continuous.is_none());
     let scheduled = without_wal.and_then(|(_, policy)| {
         let next = row.next?;
-        let interval = BackupSchedule::new(policy, outage.at)
-            .next(next)?
-            .since(next);
+        let following = BackupSchedule::new(policy, outage.at).next(next)?;
         let until_next = next_start(state, owner, row, outage.at)?.since(complete_until);
-        Some(interval.max(until_next))
+        Some(following.since(next).max(until_next))
     });
-    let loss = outage
-        .at
-        .since(complete_until)
-        .max(scheduled.unwrap_or_default());
+    let loss = (outage.at.since(complete_until)).max(scheduled.unwrap_or_default());
     Span::secs(loss.0.div_ceil(1000))
 }
 
 fn is_off_host(state: &State, point: &RecoveryPoint, host: NodeId) -> bool {
-    let to = point.to.as_deref();
-    !BackupDestination::is_local(to)
-        && !is_lost(state, point)
-        && repository_host(state, to) != Some(Ok(host))
+    let storage_node = repository_host(state, point.to.as_deref());
+    !point.is_local() && !is_lost(state, point) && storage_node != Some(Ok(host))
 }
 
 fn is_reachable(state: &State, point: &RecoveryPoint) -> bool {
     let host = repository_host(state, point.to.as_deref());
-    host.is_none_or(|host| host.is_ok_and(|host| is_up(state, host)))
+    host.is_none_or(|host| host.is_ok_and(|host| state.is_node_up(host)))
 }
 
 /// Returns whether new backups still go to the destination of this one, or to another one off the host.
-fn is_in_use(state: &State, backup: Owned<'_>) -> bool {
-    policy(state, backup.owner).is_some_and(|(_, policy)| {
-        let mut destinations = policy.to.iter().chain(&policy.secondary_destinations);
-        destinations.any(|to| !BackupDestination::is_local(Some(to)))
+fn is_in_use(state: &State, backup: Backup<'_>) -> bool {
+    policy(state, backup.key).is_some_and(|(_, policy)| {
+        (policy.destinations()).any(|to| !BackupDestination::is_local(Some(to)))
     })
 }
 
 /// Returns whether the cluster's state, which has the passwords of the repositories, would be lost with a node's host.
 fn has_all_servers(state: &State, node: NodeId) -> bool {
-    let is_there = |server| {
-        state
-            .nodes_of_server(server)
-            .iter()
-            .any(|own| own.id == node)
-    };
+    let is_there = |server| (state.nodes_of_server(server).iter()).any(|own| own.id == node);
     !state.servers.is_empty() && state.servers.values().all(|server| is_there(server))
 }

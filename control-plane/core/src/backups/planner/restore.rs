@@ -6,17 +6,16 @@ use optimus_api_types::v1::RestoreRequest;
 use optimus_common::spec::database::Engine;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 
-use super::{Condition, Warning, history_warnings};
+use super::{AmbiguousRestore, Backup, Removals, Warning, describe_removal, history_warnings};
 use crate::backups::drift::{self, DriftError};
 use crate::backups::pairs::{PrimaryChangeError, check_restore};
-use crate::backups::{
-    AmbiguousRestore, Removals, alternatives, incomplete_load_before, last_sound_backup, rescan,
-    versions,
-};
+use crate::backups::{alternatives, incomplete_load_before, last_sound_backup, rescan, versions};
 use crate::state::{BackupRow, History, Lineage, RecoveryPoint, State};
 
 #[derive(Debug)]
 pub struct RestorePlan<'a> {
+    pub key: &'a WorkloadKey,
+    pub row: &'a BackupRow,
     pub point: &'a Arc<RecoveryPoint>,
     /// The same backup in other destinations, for the case that `point` cannot be read.
     pub copies: Vec<&'a Arc<RecoveryPoint>>,
@@ -99,6 +98,8 @@ pub fn plan_restore<'a>(
     let row = (state.backups.get(key)).ok_or_else(|| Refusal::NoBackups(key.clone()))?;
     let mut plan = match &request.backup {
         Some(id) => RestorePlan {
+            key,
+            row,
             point: select_named(row, key, id, request.at)?,
             copies: vec![],
             ambiguity: None,
@@ -114,13 +115,11 @@ pub fn plan_restore<'a>(
     }
     versions::check_restore(state, key, point, request.at, !request.beside)?;
     // A new database gets the data of a removed one only on an explicit request.
+    let time = request.at.unwrap_or(Timestamp::MAX);
     if request.backup.is_none()
         && !request.beside
         && crate::databases::release(state, key).is_some()
-        && row
-            .history()
-            .lineage(point, request.at.unwrap_or(Timestamp::MAX))
-            != Lineage::Ancestor
+        && row.history().lineage(point, time) != Lineage::Ancestor
         && let Some(choices) = describe_removal(state, key, point)
     {
         let key = key.clone();
@@ -131,7 +130,7 @@ pub fn plan_restore<'a>(
         drift::check_archiving(state, key, point, at)?;
         drift::check_retention(state, key, point, at, now)?;
     }
-    if plan.ambiguity.is_none() && row.suspect.contains(point.original()) {
+    if plan.ambiguity.is_none() && row.is_suspect(point) {
         plan.warnings.push(Warning::Suspect);
     }
     Ok(plan)
@@ -203,8 +202,9 @@ fn select_unnamed<'a>(
             .or(row.points.last())
             .ok_or_else(|| Refusal::NoBackups(key.clone()))?,
     };
-    let incomplete = incomplete_restore(state, key, row, newest, request, now);
-    let removals = Removals::new(state, key, row, newest, now);
+    let candidate = Backup::new(state, key, row, newest);
+    let incomplete = incomplete_restore(candidate, request, now);
+    let removals = Removals::new(candidate, now);
     let selected = match request.at {
         // An upgrade is always rehearsed on the current data.
         _ if request.rehearsal || incomplete.is_some() => Ok(newest),
@@ -212,22 +212,18 @@ fn select_unnamed<'a>(
         None => removals.default_point(),
     };
     let backup = selected.unwrap_or(newest);
-    let own = alternatives::is_reachable(state, backup).then_some(backup);
-    let mut copies: Vec<_> = (own
-        .into_iter()
-        .chain(alternatives::copies(state, row, backup)))
-    .filter(|point| check_restore(state, row, point, request.at).is_ok())
-    .collect();
-    copies.sort_by_key(|point| Condition::of(state, key, row, point));
+    let mut copies = Vec::from_iter(alternatives::is_reachable(state, backup).then_some(backup));
+    copies.extend(alternatives::copies(state, row, backup));
+    copies.retain(|point| check_restore(state, row, point, request.at).is_ok());
+    copies.sort_by_key(|point| Backup::new(state, key, row, point).condition());
     let at = request.at.unwrap_or(Timestamp::MAX);
     let warnings = history_warnings(&history, backup, expected.map(Arc::as_ref), at);
+    let mut copies = copies.into_iter();
     Ok(RestorePlan {
-        point: if copies.is_empty() {
-            backup
-        } else {
-            copies.remove(0)
-        },
-        copies,
+        key,
+        row,
+        point: copies.next().unwrap_or(backup),
+        copies: copies.collect(),
         warnings,
         ambiguity: incomplete.or_else(|| selected.err().map(|error| (error, removals.choices()))),
     })
@@ -248,27 +244,22 @@ fn no_backup_before(state: &State, key: &WorkloadKey, row: &BackupRow, at: Times
     }
 }
 
-/// Returns the choices that an incomplete restore leaves for a request without a time, whose newest backup is `point`.
+/// Returns the choices that an incomplete restore leaves for a request without a time, whose newest is `backup`.
 fn incomplete_restore(
-    state: &State,
-    key: &WorkloadKey,
-    row: &BackupRow,
-    point: &RecoveryPoint,
+    backup: Backup<'_>,
     request: &RestoreRequest,
     now: Timestamp,
 ) -> Option<(AmbiguousRestore, String)> {
+    let (state, key, row, point) = backup.parts();
     if request.at.is_some() {
         return None;
     }
-    let newest = format!(
-        "`--backup {:.8}` restores the backup of {}",
-        point.snapshot, point.at
-    );
+    let (id, at) = (&point.snapshot, point.at);
+    let newest = format!("`--backup {id:.8}` restores the backup of {at}");
     if let Some(loaded) = incomplete_load_before(row, point) {
-        let choices = format!(
-            "`optimus backup restore {key} --backup {:.8}` repeats that restore; {newest}",
-            loaded.snapshot
-        );
+        let id = &loaded.snapshot;
+        let command = format!("optimus backup restore {key} --backup {id:.8}");
+        let choices = format!("`{command}` repeats that restore; {newest}");
         return Some((AmbiguousRestore::PartlyLoaded, choices));
     }
     let planned = state.planned_restore(key, now);
@@ -282,46 +273,13 @@ fn incomplete_restore(
     }
     let is_planned =
         planned.is_some_and(|plan| row.is_same_backup(&plan.snapshot, &point.snapshot));
-    if request.rehearsal || is_planned || !row.suspect.contains(point.original()) {
+    if request.rehearsal || is_planned || !row.is_suspect(point) {
         return None;
     }
-    let mut choices = format!("`--backup {:.8}` restores it regardless", point.snapshot);
+    let mut choices = format!("`--backup {id:.8}` restores it regardless");
     if let Some(sound) = last_sound_backup(row) {
-        choices += &format!(
-            "; `--backup {:.8}` restores the last backup before that, of {}",
-            sound.snapshot, sound.at
-        );
+        let (id, at) = (&sound.snapshot, sound.at);
+        choices += &format!("; `--backup {id:.8}` restores the last backup before that, of {at}");
     }
     Some((AmbiguousRestore::Suspect, choices))
-}
-
-/// Explains whether a backup is from before its volume was removed, or before its database changed its version.
-pub fn describe_removal(state: &State, key: &WorkloadKey, point: &RecoveryPoint) -> Option<String> {
-    if state
-        .databases
-        .upgrades
-        .get(key)
-        .is_none_or(|row| row.former.is_empty())
-    {
-        return state.backups.get(key)?.describe_removal(point);
-    }
-    let Some(former) = versions::former_server(state, key, point) else {
-        let changed_at = state.databases.upgrades.get(key)?.former.last()?.until;
-        return (point.reported_at <= changed_at).then(|| {
-            format!(
-                "backup {:.8} is of a removed database of the same name; `--backup` selects it",
-                point.snapshot
-            )
-        });
-    };
-    if drift::origin(state, key, point).is_none() {
-        return Some(format!(
-            "backup {:.8} is from before the change of the version at {}, and its version was not recorded; `--backup` selects it",
-            point.snapshot, former.until
-        ));
-    }
-    Some(format!(
-        "backup {:.8} has the data of PostgreSQL {} from before the change of the version at {}; `--backup` selects it",
-        point.snapshot, former.server.version, former.until
-    ))
 }

@@ -3,14 +3,12 @@
 //! Several workloads can back up one volume, and a renamed or removed workload leaves backups of volumes that another now has.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
 
 use optimus_api_types::v1::{RestoreRequest, StackRestorePlan, StackRestoreStep};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 
-use super::{Refusal, Warning, describe_removal, plan_restore};
-use crate::backups::Removals;
+use super::{Backup, Refusal, Removals, Warning, plan_restore};
 use crate::state::{BackupRow, EnvironmentKey, RecoveryPoint, State};
 
 #[derive(Clone, Copy)]
@@ -29,10 +27,8 @@ impl Member<'_> {
     fn rank(&self) -> (bool, bool) {
         let mounts = self.spec.mounted_volumes(&self.key.workload);
         let only_writes = mounts.iter().all(|mount| !mount.read_only);
-        (
-            only_writes,
-            self.spec.database.is_some() || self.spec.database_image().is_some(),
-        )
+        let is_database = self.spec.database.is_some() || self.spec.database_image().is_some();
+        (only_writes, is_database)
     }
 
     fn uses_dump(&self) -> bool {
@@ -49,12 +45,7 @@ impl Member<'_> {
 /// Returns the member that has the volumes of a removed workload. A renamed service keeps only its named volumes.
 fn heir<'a>(members: &[Member<'a>], row: &BackupRow) -> Option<Member<'a>> {
     let volumes = &row.points.last()?.volumes;
-    let inherited = |member: &Member<'_>| {
-        volumes
-            .iter()
-            .filter(|volume| member.mounts(volume))
-            .count()
-    };
+    let inherited = |member: &Member<'_>| volumes.iter().filter(|name| member.mounts(name)).count();
     (members.iter().copied())
         .filter(|member| !member.has_own_data() && inherited(member) > 0)
         .max_by_key(|member| (inherited(member), member.rank()))
@@ -94,18 +85,15 @@ fn step(
 
 /// Returns the time of the last backup before the one from which a restore was incomplete.
 fn before_incomplete_restore(rows: &[&BackupRow]) -> Option<Timestamp> {
-    let points = |row: &BackupRow| -> Vec<(Timestamp, bool)> {
-        let judge = |point: &Arc<RecoveryPoint>| (point.at, row.suspect.contains(point.original()));
-        row.points.iter().rev().map(judge).collect()
-    };
-    let trailing = (rows.iter()).flat_map(|row| {
-        points(row)
-            .into_iter()
-            .take_while(|(_, is_suspect)| *is_suspect)
-    });
-    let (first_suspect, _) = trailing.min()?;
-    let all = rows.iter().flat_map(|row| points(row));
-    all.filter_map(|(at, is_suspect)| (!is_suspect && at < first_suspect).then_some(at))
+    let trailing = rows
+        .iter()
+        .flat_map(|row| (row.points.iter().rev()).take_while(|point| row.is_suspect(point)));
+    let first_suspect = trailing.map(|point| point.at).min()?;
+    let sound =
+        (rows.iter()).flat_map(|row| row.points.iter().filter(|point| !row.is_suspect(point)));
+    sound
+        .map(|point| point.at)
+        .filter(|at| *at < first_suspect)
         .max()
 }
 
@@ -119,10 +107,8 @@ pub fn plan_stack_restore(
     let members: Vec<Member<'_>> = (state.workloads_in(&stack.project, &stack.environment))
         .filter(|row| !row.removing)
         .filter_map(|row| {
-            Some(Member {
-                key: &row.key,
-                spec: &state.release(&row.key, row.release)?.spec,
-            })
+            let (key, spec) = (&row.key, state.target_spec_of(&row.key)?);
+            Some(Member { key, spec })
         })
         .collect();
     // The preview of each step finds the obstacles to a restore in place.
@@ -132,13 +118,8 @@ pub fn plan_stack_restore(
         ..RestoreRequest::default()
     };
     let (mut candidates, mut removals) = (vec![], vec![]);
-    for (key, row) in state.backups.iter() {
-        if key.project != stack.project
-            || key.environment != stack.environment
-            || row.backup_count() == 0
-        {
-            continue;
-        }
+    let rows = state.backups_in(&stack.project, &stack.environment);
+    for (key, row) in rows.filter(|(_, row)| !row.points.is_empty()) {
         let own = members.iter().copied().find(|member| member.key == key);
         let Some(user) = own.or_else(|| heir(&members, row)) else {
             continue;
@@ -151,8 +132,7 @@ pub fn plan_stack_restore(
         let Some(step) = step(&members, key, user, point) else {
             continue;
         };
-        let removal = (Removals::new(state, key, row, point, now).warning())
-            .or_else(|| describe_removal(state, key, point));
+        let removal = Removals::new(Backup::new(state, key, row, point), now).warning();
         if let Some(removal) = removal.filter(|_| at.is_none()) {
             // The rest of the sentence names options of `backup restore`.
             let origin = removal.split("; ").next().unwrap_or_default();
@@ -160,12 +140,8 @@ pub fn plan_stack_restore(
         }
         // A removed workload ranks just below the one that now has its volumes, even if its backup is newer.
         let is_owner = !step.removed && step.paths.is_empty();
-        candidates.push((
-            (is_ancestor, user.rank(), is_owner, point.at),
-            user,
-            &**row,
-            step,
-        ));
+        let rank = (is_ancestor, user.rank(), is_owner, point.at);
+        candidates.push((rank, user, plan.row, step));
     }
     if !removals.is_empty() {
         return Err(Refusal::RemovedVolumes(removals));

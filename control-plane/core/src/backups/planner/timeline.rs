@@ -6,7 +6,7 @@ use std::sync::Arc;
 use optimus_common::backup::TIMELINE_ATTRIBUTE;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 
-use super::Condition;
+use super::Backup;
 use crate::backups::drift::{DriftError, check_archiving};
 use crate::backups::{NodeError, PrimaryChangeError, alternatives, check_restore};
 use crate::state::{Lineage, RecoveryPoint, State};
@@ -41,34 +41,29 @@ pub fn plan_timeline_read<'a>(
             Err(DriftError::ArchivingOff(at)) => at,
             _ => until,
         };
-        match check_restore(state, row, point, Some(until)) {
-            Ok(()) => Some(TimelineRead { point, until }),
-            Err(PrimaryChangeError::WalEnds { limit, .. }) => Some(TimelineRead {
-                point,
-                until: limit,
-            }),
-            Err(_) => None,
-        }
+        let until = match check_restore(state, row, point, Some(until)) {
+            Ok(()) => until,
+            Err(PrimaryChangeError::WalEnds { limit, .. }) => limit,
+            Err(_) => return None,
+        };
+        (until > from).then_some(TimelineRead { point, until })
     });
-    reads
-        .filter(|read| read.until > from)
-        .min_by_key(|TimelineRead { point, until }| {
-            let distance = point.at.0.abs_diff(from.0);
-            let condition = Condition::of(state, key, row, point);
-            (
-                point.at > from,
-                distance,
-                Reverse(*until),
-                condition,
-                point.copy_of.is_some(),
-            )
-        })
+    reads.min_by_key(|TimelineRead { point, until }| {
+        let distance = (point.at > from, point.at.0.abs_diff(from.0));
+        let condition = Backup::new(state, key, row, point).condition();
+        (
+            distance,
+            Reverse(*until),
+            condition,
+            point.copy_of.is_some(),
+        )
+    })
 }
 
 /// An older agent would list no transaction, and restore to a time instead.
 pub fn check_timeline_support(state: &State, node: NodeId) -> Result<(), NodeError> {
-    match state.nodes.get(&node) {
-        Some(node) if node.facts.attributes.contains_key(TIMELINE_ATTRIBUTE) => Ok(()),
-        _ => Err(NodeError::NoTimeline(state.volume_node_name(node))),
+    match state.has_attribute(node, TIMELINE_ATTRIBUTE) {
+        true => Ok(()),
+        false => Err(NodeError::NoTimeline(state.volume_node_name(node))),
     }
 }
