@@ -2,8 +2,8 @@
 
 use optimus_common::Name;
 use optimus_common::backup::{
-    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, ReplayParams,
-    RestoreParams, WorkerJob,
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, ReplayParams, RestoreParams,
+    WorkerJob,
 };
 
 use super::gap_check::{GapCheck, WalRead};

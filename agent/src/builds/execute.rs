@@ -20,7 +20,9 @@ use super::cache_slots::{self, CacheSlot};
 use super::placeholders::Placeholders;
 use super::sandbox::{self, BuildSandbox};
 use super::secrets::{self, Scanner};
-use super::{Builds, bytecode, egress_proxy, hints, image, join_optional, shebang};
+use super::{
+    Builds, bytecode, egress_proxy, further_variables, hints, image, join_optional, shebang,
+};
 use crate::data_dir::make_dir;
 use crate::driver::process::supervisor::{self, RunnerHandle};
 use crate::driver::{Run, StartError, process};
@@ -380,9 +382,13 @@ impl BuildExecutor<'_> {
         if let Some(wanted) = Placeholders::for_failure(withheld, &output) {
             self.wanted.get_or_init(|| wanted);
         }
-        let cause = (self.placeholders.as_ref())
+        let mut cause = (self.placeholders.as_ref())
             .and_then(|placeholders| placeholders.connection_failure(&output))
             .or_else(|| hints::for_output(plan, withheld, &output));
+        if let Some(BuildCause::WithheldVariable { name, others, .. }) = &mut cause {
+            let source = (sandbox.app.as_path(), sandbox.app_in_sandbox.as_path());
+            *others = further_variables::find(name, withheld, &output, source);
+        }
         Err(self.step_failure(number, &reason.to_string(), cause))
     }
 

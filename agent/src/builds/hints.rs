@@ -228,6 +228,7 @@ fn missing_variable(
             name: name.to_owned(),
             supply: variable.supply,
             dockerfile,
+            others: BTreeMap::new(),
         },
         None => BuildCause::UnsetVariable {
             name: name.into(),
@@ -269,6 +270,7 @@ mod tests {
             name: "API_KEY".into(),
             supply: VariableSupply::BuildSecrets,
             dockerfile: false,
+            others: BTreeMap::new(),
         };
         let unset = BuildCause::UnsetVariable {
             name: "SITE_URL".into(),

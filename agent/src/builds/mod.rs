@@ -15,6 +15,7 @@ mod dockerfile;
 mod egress_proxy;
 mod engine;
 mod execute;
+mod further_variables;
 mod hints;
 mod image;
 mod placeholders;

@@ -16,7 +16,7 @@ pub mod entropy;
 pub mod env;
 pub mod failpoint;
 pub mod files;
-mod lookup;
+pub mod lookup;
 #[cfg(target_os = "linux")]
 pub mod net;
 pub mod open_files;

@@ -1,5 +1,6 @@
 //! The recognised causes of a failed build, and the step that fixes each.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,9 @@ pub enum BuildCause {
         supply: VariableSupply,
         /// Whether a Dockerfile must also declare the variable.
         dockerfile: bool,
+        /// The further such variables that the failing code names. A program stops at the first one that it misses.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        others: BTreeMap<String, VariableSupply>,
     },
     /// The build reads a variable that the workload does not have either.
     UnsetVariable {
@@ -75,8 +79,11 @@ pub enum VariableSupply {
 /// The next step after a failed build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BuildFix {
-    /// Add `line` to the workload in `optimus.toml`. `also` is what else the fix takes.
-    AddLine { line: String, also: Option<String> },
+    /// Add `lines` to the workload in `optimus.toml`. `also` is what else the fix takes.
+    AddLines {
+        lines: Vec<String>,
+        also: Option<String>,
+    },
     /// A step that no single setting expresses.
     Advice(String),
 }
@@ -86,7 +93,13 @@ impl BuildCause {
     /// clients. A server formats the cause with `Display`.
     pub fn message(&self) -> String {
         match self {
-            Self::WithheldVariable { name, .. } => format!("builds do not get {name}"),
+            Self::WithheldVariable { name, others, .. } if others.is_empty() => {
+                format!("builds do not get {name}")
+            }
+            Self::WithheldVariable { name, others, .. } => {
+                let others = Vec::from_iter(others.keys().map(String::as_str)).join(", ");
+                format!("builds do not get {name}, and the same code also names {others}")
+            }
             Self::UnsetVariable { name, .. } => format!("{} is not set", name.reveal()),
             Self::ConnectsToDatabase { name } => {
                 format!("the build connects to {name}, but builds cannot reach databases")
@@ -111,16 +124,20 @@ impl BuildCause {
 
     /// Returns the next step. Like [`message`](Self::message), it is for clients.
     pub fn fix(&self) -> BuildFix {
-        let add = |line: String| BuildFix::AddLine { line, also: None };
+        let add = |line: String| BuildFix::AddLines {
+            lines: vec![line],
+            also: None,
+        };
         let advice = |text: &str| BuildFix::Advice(text.to_owned());
         match self {
             Self::WithheldVariable {
                 name,
                 supply,
                 dockerfile,
-            } => supply.fix(name, *dockerfile),
+                others,
+            } => supply.fix(name, *dockerfile, others),
             Self::UnsetVariable { name, dockerfile } => {
-                VariableSupply::BuildEnv.fix(name.reveal(), *dockerfile)
+                VariableSupply::BuildEnv.fix(name.reveal(), *dockerfile, &BTreeMap::new())
             }
             Self::ConnectsToDatabase { .. } => advice(
                 "query the database only at runtime, and run migrations in `release_command`",
@@ -156,21 +173,55 @@ impl BuildCause {
 }
 
 impl VariableSupply {
-    fn fix(self, name: &str, dockerfile: bool) -> BuildFix {
-        let argument = dockerfile.then(|| format!("add `ARG {name}` to the Dockerfile"));
-        let (line, also) = match self {
-            Self::BuildVariables => (format!("build_variables = [\"{name}\"]"), argument),
-            Self::BuildEnv => (format!("build.env.{name} = \"VALUE\""), argument),
-            Self::BuildSecrets => (
-                format!("build.secrets = [\"{name}\"]"),
-                dockerfile.then(|| format!("use `RUN --mount=type=secret,id={name},env={name}`")),
-            ),
-            Self::Env => (
-                format!("env.{name} = \"VALUE\""),
-                Some("remove the secret of that name".to_owned()),
-            ),
+    /// Returns the lines of a project file that supply the variables.
+    fn lines(self, names: &[&str]) -> Vec<String> {
+        let each = |table: &str| {
+            Vec::from_iter(
+                names
+                    .iter()
+                    .map(|name| format!("{table}.{name} = \"VALUE\"")),
+            )
         };
-        BuildFix::AddLine { line, also }
+        match self {
+            _ if names.is_empty() => vec![],
+            Self::BuildVariables => vec![format!("build_variables = {names:?}")],
+            Self::BuildSecrets => vec![format!("build.secrets = {names:?}")],
+            Self::BuildEnv => each("build.env"),
+            Self::Env => each("env"),
+        }
+    }
+
+    fn fix(
+        self,
+        name: &str,
+        dockerfile: bool,
+        others: &BTreeMap<String, VariableSupply>,
+    ) -> BuildFix {
+        let mut lines = vec![];
+        let kinds = [
+            Self::BuildSecrets,
+            Self::BuildVariables,
+            Self::BuildEnv,
+            Self::Env,
+        ];
+        for kind in kinds {
+            let alike = others.iter().filter(|(_, supply)| **supply == kind);
+            let names = (kind == self)
+                .then_some(name)
+                .into_iter()
+                .chain(alike.map(|(name, _)| name.as_str()));
+            lines.extend(kind.lines(&Vec::from_iter(names)));
+        }
+        let also = match self {
+            _ if self == Self::Env || others.values().any(|supply| *supply == Self::Env) => {
+                Some("remove the secret of the same name as each `env` entry".to_owned())
+            }
+            Self::BuildSecrets => {
+                dockerfile.then(|| format!("use `RUN --mount=type=secret,id={name},env={name}`"))
+            }
+            _ => dockerfile.then(|| format!("add `ARG {name}` to the Dockerfile")),
+        };
+        BuildFix::AddLines { lines, also }
     }
 }
 
@@ -194,8 +245,12 @@ impl fmt::Display for BuildCause {
 impl fmt::Display for BuildFix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AddLine { line, also } => {
-                write!(f, "add `{line}` to optimus.toml")?;
+            Self::AddLines { lines, also } => {
+                write!(f, "add `{}` to optimus.toml", lines.join("` and `"))?;
+                // TOML cannot add a key to a string.
+                if lines.iter().any(|line| line.starts_with("build.")) {
+                    f.write_str(", in place of any `build = \"auto\"`")?;
+                }
                 also.iter().try_for_each(|also| write!(f, ", and {also}"))
             }
             Self::Advice(text) => f.write_str(text),
@@ -213,16 +268,17 @@ mod tests {
             name: "KEY".into(),
             supply,
             dockerfile,
+            others: BTreeMap::new(),
         };
         let limit = Bytes::mib(2048);
         for (cause, fix) in [
             (
                 BuildCause::OutOfMemory { limit },
-                "add `build.memory = \"4G\"` to optimus.toml",
+                "add `build.memory = \"4G\"` to optimus.toml, in place of any `build = \"auto\"`",
             ),
             (
                 withheld(VariableSupply::BuildSecrets, false),
-                "add `build.secrets = [\"KEY\"]` to optimus.toml",
+                "add `build.secrets = [\"KEY\"]` to optimus.toml, in place of any `build = \"auto\"`",
             ),
             (
                 withheld(VariableSupply::BuildVariables, true),
@@ -231,6 +287,28 @@ mod tests {
         ] {
             assert_eq!(cause.fix().to_string(), fix);
         }
+    }
+
+    #[test]
+    fn one_fix_supplies_every_variable_of_the_failing_code() {
+        use VariableSupply::{BuildSecrets, BuildVariables};
+        let cause = BuildCause::WithheldVariable {
+            name: "KEY".into(),
+            supply: BuildSecrets,
+            dockerfile: false,
+            others: [
+                ("HOSTS".into(), BuildVariables),
+                ("TOKEN".into(), BuildSecrets),
+            ]
+            .into(),
+        };
+        let lines = [
+            r#"build.secrets = ["KEY", "TOKEN"]"#,
+            r#"build_variables = ["HOSTS"]"#,
+        ]
+        .map(String::from)
+        .into();
+        assert_eq!(cause.fix(), BuildFix::AddLines { lines, also: None });
     }
 
     #[test]

@@ -110,6 +110,10 @@ fn build_gets_its_settings_and_placeholders_or_names_what_it_lacks() {
         ("echo $API_KEY", "build.secrets = [\"API_KEY\"]"),
         ("echo $SITE_NAME", "build_variables = [\"SITE_NAME\"]"),
         (
+            "echo $API_KEY $SITE_NAME",
+            "`build.secrets = [\"API_KEY\"]` and `build_variables = [\"SITE_NAME\"]`",
+        ),
+        (
             "python3 -c 'b\"x\" * 200_000_000'",
             "build.memory = \"128M\"",
         ),
