@@ -84,7 +84,7 @@ pub struct Args {
     /// Run the release command on a copy of the database and report the result, without deploying
     #[arg(long, conflicts_with_all = ["no_wait", "dry_run", "plan", "resume", "prune", "pull", "accept_breaking"])]
     rehearse_only: bool,
-    /// Deploy even if the rehearsal finds that the current release breaks on the new schema
+    /// Deploy even if the rehearsal finds dropped data, or that the current release breaks on the new schema
     #[arg(long, conflicts_with_all = ["dry_run", "resume"])]
     accept_breaking: bool,
     /// Do not prompt for confirmation of --prune, lost files, a replaced volume or secret, an update without a backup, or a stack from another directory

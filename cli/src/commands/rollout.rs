@@ -47,7 +47,7 @@ pub struct ApproveArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct RetryArgs {
-    /// Repeat a deploy that a rehearsal has stopped, although the current release breaks on its schema
+    /// Repeat a deploy that a rehearsal has stopped, although it drops data or the current release breaks on its schema
     #[arg(long)]
     accept_breaking: bool,
     #[command(flatten)]

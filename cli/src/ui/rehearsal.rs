@@ -43,6 +43,7 @@ pub fn next_step(fault: RehearsalFault) -> NextStep {
         RehearsalFault::BreaksCurrentRelease => {
             "first deploy code that works with both schemas, or accept errors during the rollout with `--accept-breaking`"
         }
+        RehearsalFault::DropsData => "if no code uses them, deploy again with `--accept-breaking`",
     };
     NextStep::Advice(advice.to_owned())
 }

@@ -120,10 +120,12 @@ impl RehearsalReport {
             Some(RehearsalFault::CommandFailed)
         } else if self.longest_lock.as_ref().is_some_and(is_long) {
             Some(RehearsalFault::LongLock)
-        } else if self.breaks_current_release() && mode != RehearsalMode::AcceptBreaking {
+        } else if mode == RehearsalMode::AcceptBreaking {
+            None
+        } else if self.breaks_current_release() {
             Some(RehearsalFault::BreaksCurrentRelease)
         } else {
-            None
+            (!self.dropped.is_empty()).then_some(RehearsalFault::DropsData)
         }
     }
 
@@ -188,7 +190,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_broken_release_can_be_accepted() {
+    fn dropped_column_stops_a_deploy_although_no_path_fails() {
+        let report = RehearsalReport {
+            dropped: vec!["users.about".into()],
+            compatibility: Compatibility::Works { paths: 1 },
+            ..RehearsalReport::default()
+        };
+        for mode in [RehearsalMode::Deploy, RehearsalMode::Only] {
+            assert_eq!(report.fault(mode), Some(RehearsalFault::DropsData));
+        }
+        assert_eq!(report.fault(RehearsalMode::AcceptBreaking), None);
+    }
+
+    #[test]
+    fn broken_release_can_be_accepted_and_a_failure_cannot() {
         let mut report = RehearsalReport {
             lock_limit: Span::secs(5),
             compatibility: Compatibility::Breaks {

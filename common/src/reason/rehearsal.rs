@@ -15,4 +15,14 @@ pub enum RehearsalFault {
     LongLock,
     #[error("the current release breaks on the new schema")]
     BreaksCurrentRelease,
+    /// The rehearsal cannot show that nothing needs them, and no rollback brings their data back.
+    #[error("the release command drops or renames a table or a column")]
+    DropsData,
+}
+
+impl RehearsalFault {
+    /// Returns whether a user can deploy despite the fault.
+    pub fn is_acceptable(self) -> bool {
+        matches!(self, Self::BreaksCurrentRelease | Self::DropsData)
+    }
 }

@@ -61,13 +61,18 @@ fn due(world: &World) -> Vec<DeploymentId> {
 }
 
 fn finish(world: &mut World, compatibility: Compatibility) {
+    let report = RehearsalReport {
+        compatibility,
+        ..RehearsalReport::default()
+    };
+    finish_with(world, report);
+}
+
+fn finish_with(world: &mut World, report: RehearsalReport) {
     let [id] = due(world)[..] else {
         panic!("one rehearsal must be due")
     };
-    let report = Arc::new(RehearsalReport {
-        compatibility,
-        ..RehearsalReport::default()
-    });
+    let report = Arc::new(report);
     let deployments = vec![DeploymentStep::Rehearsed { id, report }];
     world.apply(Command::Plan(Plan {
         deployments,
@@ -198,6 +203,21 @@ fn rehearsal_waits_for_the_approval() {
     }
     assert_eq!(releases(&world), [1, 1]);
     finish(&mut world, Compatibility::NoPaths);
+    assert_eq!(releases(&world), [2, 2]);
+}
+
+#[test]
+fn unchecked_drop_waits_until_it_is_accepted() {
+    let mut world = rehearsing();
+    let report = RehearsalReport {
+        dropped: vec!["users.about".into()],
+        ..RehearsalReport::default()
+    };
+    finish_with(&mut world, report.clone());
+    assert_eq!(releases(&world), [1, 1]);
+    act(&mut world, "web", DeploymentAction::AcceptBreaking);
+    finish_with(&mut world, report);
+    world.run(60);
     assert_eq!(releases(&world), [2, 2]);
 }
 

@@ -1,7 +1,7 @@
 //! Makes held deployments wait for rehearsals, and stores the reports. [`crate::deployments::rehearsal`] has the rules.
 
 use optimus_common::DeploymentId;
-use optimus_common::model::rehearsal::{RehearsalFault, RehearsalMode, RehearsalReport};
+use optimus_common::model::rehearsal::{RehearsalMode, RehearsalReport};
 
 use super::*;
 use crate::deployments::rehearsal;
@@ -62,17 +62,14 @@ impl Applier<'_> {
         true
     }
 
-    /// Requests a deploy again that was stopped only because the current release breaks on its schema.
+    /// Requests a deploy again that was stopped only by a fault that a user can accept.
     pub(super) fn accept_breaking(&mut self, key: WorkloadKey, id: DeploymentId) -> ApplyResult {
-        let breaks = Some(Reason::RehearsalStopped {
-            fault: RehearsalFault::BreaksCurrentRelease,
-        });
         let is_newest = |row: &&Arc<Deployment>| {
             (self.state.workload(&row.key))
                 .is_some_and(|workload| workload.newest == row.release && workload.held.is_none())
         };
         let stopped = (self.state.deployments_of(&key).rev().find(is_newest))
-            .filter(|row| row.reason == breaks);
+            .filter(|row| matches!(row.reason, Some(Reason::RehearsalStopped { fault }) if fault.is_acceptable()));
         let Some(stopped) = stopped.map(|row| row.id) else {
             let why = DeploymentActionError::NotStoppedByRehearsal;
             return ApplyResult::Refused(CommandError::InvalidDeploymentAction { key, why });

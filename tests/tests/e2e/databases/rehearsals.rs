@@ -292,11 +292,11 @@ fn rehearsal_reaches_only_its_copy_and_is_removed_after_a_crash() {
     let script = escape_script(&format!("{INSTALLS}/postgres/bin/psql"), &targets);
     assert_says(
         &rehearse(&sandbox, &script, "--rehearse-only"),
-        0,
+        6,
         &[
             "unknown whether",
             "dropped or renamed: orders",
-            "nothing was deployed",
+            "--accept-breaking",
         ],
     );
     mail.set_nonblocking(true).unwrap();
@@ -364,7 +364,7 @@ fn container_is_rehearsed_on_a_copy_in_a_container() {
         format!("release_command = '''test $(ls /sys/class/net) = lo || exit 8; {script}'''");
     let dir = sandbox.project("shop", &[("optimus.toml", &(file + &command))]);
     let output = sandbox.run(&["deploy", dir.to_str().unwrap(), "--rehearse-only"]);
-    assert_says(&output, 0, &["dropped or renamed: orders"]);
+    assert_says(&output, 6, &["dropped or renamed: orders"]);
     assert_eq!(sql(&sandbox, "select count(*) from orders"), "0");
     assert_eq!(
         engine.docker(&["ps", "--all", "--quiet"]).lines().count(),

@@ -54,8 +54,13 @@ export function deploymentActions(deployment: Deployment, workload?: Workload) {
       title: `Deploy release ${release} of ${name} anyway`,
       request: () => ({ path: `${workloadPath(deployment)}:retry`, body: { accept_breaking: true }, cli: optimus("retry", name, "--accept-breaking") }),
       danger: true,
-      hidden: phase !== "failed" || deployment.rehearsal?.fault !== "breaks_current_release",
-      dialog: <p>This will rehearse and run the migration. The current release will fail some requests until it is replaced, and there will be no automatic rollback to it.</p>,
+      hidden: phase !== "failed" || !["breaks_current_release", "drops_data"].includes(deployment.rehearsal?.fault ?? ""),
+      dialog:
+        deployment.rehearsal?.fault === "drops_data" ? (
+          <p>This will rehearse and run the migration. A rollback will not bring back the tables and columns that it drops.</p>
+        ) : (
+          <p>This will rehearse and run the migration. The current release will fail some requests until it is replaced, and there will be no automatic rollback to it.</p>
+        ),
     },
     retry: { ...command("retry", "Retry", "Retrying"), icon: "restart", hidden: workload?.deployment?.id !== deployment.id || !["failed", "rolled_back", "cancelled"].includes(phase) },
     pause: { ...command("pause", "Pause", "Paused"), icon: "pause", hidden: !rollingOut || paused, dialog: confirm("This will pause the rollout, its bake time and its deadline. Failed replicas will still be replaced.") },
