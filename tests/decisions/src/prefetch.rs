@@ -113,6 +113,32 @@ fn wait_for_lost_code_says_so() {
 }
 
 #[test]
+fn rollback_is_refused_if_no_host_can_have_its_code() {
+    let mut world = updating(Kind::Service);
+    world.observations.fetched = None;
+    world.run(120);
+    let row = world.state.artifacts.get_mut(&Digest([1; 32])).unwrap();
+    Arc::make_mut(row).holders.clear();
+    let server = *world.state.servers.keys().next().unwrap();
+    // A node that is older than the restored server may still have the code.
+    for (restored_at, is_refused) in [(Timestamp(0), true), (world.now, false)] {
+        Arc::make_mut(world.state.servers.get_mut(&server).unwrap()).joined_at = restored_at;
+        let deployment = DeploymentId(world.next_id());
+        let result = world.apply(Command::ControlDeployment {
+            key: key("web"),
+            action: DeploymentAction::RollBack { to: Some(1) },
+            reason: None,
+            deployment,
+        });
+        assert_eq!(
+            format!("{result:?}").contains("CodeGone(1)"),
+            is_refused,
+            "{result:?}"
+        );
+    }
+}
+
+#[test]
 fn failed_prefetch_rolls_back_without_touching_replicas() {
     for kind in [Kind::Service, Kind::Daemon] {
         let mut world = updating(kind);

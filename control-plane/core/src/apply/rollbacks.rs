@@ -42,6 +42,9 @@ impl Applier<'_> {
             newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
         let before = from.filter(|_| is_left_in_place && kept != Kept::Settings);
         match (to.or(before)).map_or_else(|| self.previous_release(&workload, kept), Ok) {
+            Ok(to) if self.is_code_gone(&workload.key, to) => {
+                refuse(DeploymentActionError::CodeGone(to))
+            }
             Ok(to) => self.redeploy_release(workload, id, to, Some(kept)),
             Err(_) if is_forward && newest.from_release.is_some() && kept != Kept::Settings => {
                 self.abort_deployment(&newest, workload, Reason::Aborted { why }, false);
@@ -62,6 +65,12 @@ impl Applier<'_> {
             }
             Err(refusal) => refuse(refusal),
         }
+    }
+
+    fn is_code_gone(&self, key: &WorkloadKey, release: u64) -> bool {
+        let release = self.state.release(key, release);
+        self.state.supports(Feature::Changes)
+            && release.is_some_and(|row| self.state.is_code_gone(&row.spec))
     }
 
     fn previous_release(

@@ -115,6 +115,13 @@ impl State {
         })
     }
 
+    /// Returns whether no node can have the lost code of `spec` either, because none is older than the servers.
+    pub(crate) fn is_code_gone(&self, spec: &WorkloadSpec) -> bool {
+        let since = self.servers.values().map(|server| server.joined_at).min();
+        self.lacks_code(spec)
+            && !(self.nodes.values()).any(|node| node.up && Some(node.joined_at) < since)
+    }
+
     /// Returns whether a majority of the servers hold the artifact, so that it survives the loss of any minority.
     pub fn is_stored(&self, artifact: &Artifact) -> bool {
         // A new cluster has not recorded its only server yet.

@@ -154,7 +154,9 @@ fn deployment_action(error: &DeploymentActionError) -> String {
         JobNotResizable => {
             "each run of a job has the limits it began with; deploy it with others".into()
         }
-        NoOtherCode | SameCode(_) | OnlyRelease | OnlyCode | Ineligible { .. } => error.to_string(),
+        NoOtherCode | SameCode(_) | OnlyRelease | OnlyCode | CodeGone(_) | Ineligible { .. } => {
+            error.to_string()
+        }
         InProgress => {
             "one is under way; when it has ended, or was aborted, its copies can be resized".into()
         }

@@ -265,6 +265,8 @@ pub enum DeploymentActionError {
         "no other code has been deployed successfully; to restore earlier settings, roll back without `--code-only`"
     )]
     OnlyCode,
+    #[error("the code of release {0} was not restored with the cluster; deploy its source again")]
+    CodeGone(u64),
     #[error("release {release} {obstacle}; to roll back to it anyway, pass `--to {release}`")]
     Ineligible {
         release: u64,
