@@ -66,6 +66,11 @@ const MESSAGES: &[(&[&str], Hint)] = &[
     (&["requires-python"], Hint::Version("python")),
     (&["requires a different python"], Hint::Version("python")),
     (&["require a different python"], Hint::Version("python")),
+    // A package is compiled only if it has no wheel for this Python, whose C API it may not know.
+    (
+        &["error: command '", "' failed with exit code"],
+        Hint::Version("python"),
+    ),
     (&["error code ebadengine"], Hint::Version("node")),
     (&["err_pnpm_unsupported_engine"], Hint::Version("node")),
     (
@@ -262,6 +267,16 @@ mod tests {
         let withheld = ["API_KEY", "DEBUG"].map(|name| (name.to_owned(), secret.clone()));
         let lines = Vec::from_iter(output.lines().map(str::to_owned));
         for_output(&plan, &withheld.into(), &lines)
+    }
+
+    #[test]
+    fn extension_that_does_not_compile_suggests_another_python() {
+        let output = "error: command '/usr/bin/g++' failed with exit code 1";
+        let (tool, minimum) = ("python".into(), None);
+        assert_eq!(
+            cause(output),
+            Some(BuildCause::ToolVersion { tool, minimum })
+        );
     }
 
     #[test]

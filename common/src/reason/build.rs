@@ -155,7 +155,9 @@ impl BuildCause {
             )),
             Self::ToolVersion { tool, minimum } => match minimum {
                 Some(minimum) => add(format!("build.tools = [\"{tool} >= {minimum}\"]")),
-                None => BuildFix::Advice(format!("select a version of {tool} in `build.tools`")),
+                None => BuildFix::Advice(format!(
+                    "select the version of {tool} that the application was written for in `build.tools`"
+                )),
             },
             Self::NoCompiler => advice(
                 "run `apt-get install build-essential` on the node, or add \"gcc\", \"gxx\" and \"make\" to `build.tools`",
