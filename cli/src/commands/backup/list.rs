@@ -59,10 +59,11 @@ pub(super) async fn list(session: &Session, wide: bool) -> Result<(), Failure> {
             terminal.line(&format!("{}: {message}", backups.key))?;
         }
     }
-    print_next_steps(
-        &terminal,
-        workloads.iter().filter_map(|backups| backups.protection),
-    );
+    // A first backup that is under way needs no step.
+    let settled = workloads.iter().filter(|backups| {
+        backups.count > 0 || backups.last_run.iter().all(|run| run.phase.is_final())
+    });
+    print_next_steps(&terminal, settled.filter_map(|backups| backups.protection));
     Ok(())
 }
 
