@@ -24,8 +24,8 @@ use optimus_server::Server;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    admin_context, create_agent_dirs, host_name, init_logging, proxy, runner_path, service,
-    stop_replicas, sync_context_ca, warn_unenforced,
+    admin_context, create_agent_dirs, dev_agent_dir, host_name, init_logging, proxy, runner_path,
+    service, stop_replicas, sync_context_ca, warn_unenforced,
 };
 use crate::commands::dev::DevConfig;
 use crate::commands::proxy::ListenAddresses;
@@ -88,7 +88,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     let shutdown = CancellationToken::new();
     let (agent, link) = match dev_agent(
         &server,
-        &data_dir.join("agent"),
+        &dev_data.agent_dir,
         (*ports.start(), *ports.end()),
         listen,
         &env,
@@ -236,6 +236,7 @@ async fn dev_agent(
 /// The data directory of `dev`.
 struct DevData {
     dir: PathBuf,
+    agent_dir: PathBuf,
     created: bool,
     /// Whether `dev` created the cluster, and no run has had `--keep`. Only then is the data deleted on exit.
     is_temporary: bool,
@@ -259,8 +260,11 @@ impl DevData {
             false => Ok(()),
         }
         .with_context(|| format!("failed to update {}", marker.display()))?;
+        let agent_dir =
+            dev_agent_dir::locate(dir).context("failed to create the agent's directory")?;
         Ok(DevData {
             dir: dir.to_owned(),
+            agent_dir,
             created: is_new,
             is_temporary,
         })
@@ -269,7 +273,11 @@ impl DevData {
     /// Deletes the data, and the downloaded toolchains if they are kept elsewhere.
     fn remove(self, toolchains: Option<PathBuf>) {
         let subdirs = DEV_SUBDIRS.map(|subdir| self.dir.join(subdir));
-        for path in subdirs.into_iter().chain(toolchains) {
+        for path in subdirs
+            .into_iter()
+            .chain([self.agent_dir])
+            .chain(toolchains)
+        {
             if let Err(error) = optimus_host::tree::remove(&path)
                 && error.kind() != std::io::ErrorKind::NotFound
             {

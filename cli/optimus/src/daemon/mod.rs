@@ -3,6 +3,7 @@
 
 pub mod allocator;
 mod dev;
+mod dev_agent_dir;
 mod parent_dir;
 mod proxy;
 mod service;
