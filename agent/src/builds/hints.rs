@@ -270,16 +270,6 @@ mod tests {
     }
 
     #[test]
-    fn extension_that_does_not_compile_suggests_another_python() {
-        let output = "error: command '/usr/bin/g++' failed with exit code 1";
-        let (tool, minimum) = ("python".into(), None);
-        assert_eq!(
-            cause(output),
-            Some(BuildCause::ToolVersion { tool, minimum })
-        );
-    }
-
-    #[test]
     fn missing_variables_are_named() {
         let withheld = BuildCause::WithheldVariable {
             name: "API_KEY".into(),
@@ -404,7 +394,10 @@ mod tests {
             ),
             (
                 "error: command '/usr/bin/gcc' failed with exit code 1",
-                None,
+                Some(BuildCause::ToolVersion {
+                    tool: "python".into(),
+                    minimum: None,
+                }),
             ),
             ("npm warn EBADENGINE Unsupported engine", None),
         ] {
