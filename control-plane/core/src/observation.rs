@@ -7,6 +7,7 @@ use optimus_common::workload_text::WorkloadText;
 use optimus_common::{AllocId, NodeId, Span, Timestamp, WorkloadKey};
 
 use crate::request_failures::RequestFailures;
+use crate::state::ServerRow;
 
 /// The time between two observations.
 pub const OBSERVATION_INTERVAL: Span = Span::secs(10);
@@ -71,6 +72,12 @@ pub enum Measured {
 }
 
 impl Observation {
+    /// Returns whether a server failed to respond. One that joined later, or was still starting, has not failed.
+    pub fn is_silent(&self, server: &ServerRow) -> bool {
+        let was_running = server.joined_at + OBSERVATION_INTERVAL <= self.at;
+        was_running && !self.servers.is_empty() && !self.servers.contains(&server.id)
+    }
+
     pub fn of(&self, subject: &Measured) -> Option<&Gauges> {
         match subject {
             Measured::Workload(key) => self.workloads.get(key),

@@ -152,6 +152,30 @@ fn quorum_is_at_risk_only_after_the_announced_time_and_a_second_drain_warns() {
 }
 
 #[test]
+fn server_is_not_down_before_it_could_respond() {
+    let mut world = three_servers();
+    let mut monitor = Monitor::new();
+    monitor.latest.servers = world.state.servers.keys().take(1).copied().collect();
+    let joined = world.now;
+    world.now = joined + Span::secs(15);
+    for (observed_at, is_down) in [
+        (Timestamp(joined.0 - 1000), false),
+        (joined + Span::secs(1), false),
+        (world.now, true),
+    ] {
+        monitor.latest.at = observed_at;
+        let warning =
+            drain::quorum_warning(&world.state, Some(&monitor.latest), node(0), world.now);
+        assert_eq!(warning.is_some(), is_down, "{warning:?}");
+        let problems = list(&world, &monitor).problems;
+        let is_reported = problems
+            .iter()
+            .any(|problem| problem.code == "quorum_at_risk");
+        assert_eq!(is_reported, is_down, "{problems:?}");
+    }
+}
+
+#[test]
 fn replicas_on_one_node_get_a_notice_except_during_a_deployment() {
     let mut world = World::new(2);
     let monitor = Monitor::new();

@@ -14,9 +14,6 @@ pub fn quorum_warning(
     now: Timestamp,
 ) -> Option<String> {
     let name = &state.nodes.get(&node)?.facts.name;
-    let responding = observation
-        .map(|seen| &seen.servers)
-        .filter(|servers| !servers.is_empty());
     let mut total = 0;
     let mut local = 0;
     let mut absent = vec![];
@@ -24,7 +21,7 @@ pub fn quorum_warning(
         total += 1;
         let nodes = state.nodes_of_server(server);
         let is_off = !nodes.is_empty() && nodes.iter().all(|row| !row.up);
-        let is_silent = responding.is_some_and(|ids| !ids.contains(&server.id));
+        let is_silent = observation.is_some_and(|seen| seen.is_silent(server));
         if nodes.iter().any(|row| row.id == node) {
             local += 1;
         } else if is_silent || is_off {

@@ -181,9 +181,7 @@ fn is_responding(state: &State, observation: Option<&Observation>, server: &Serv
         .max()
         .filter(|_| nodes.iter().all(|node| !node.up));
     match observation.filter(|seen| !seen.servers.is_empty()) {
-        Some(seen) => {
-            seen.servers.contains(&server.id) && down_since.is_none_or(|since| seen.at > since)
-        }
+        Some(seen) => !seen.is_silent(server) && down_since.is_none_or(|since| seen.at > since),
         None => down_since.is_none() || state.servers.len() == 1,
     }
 }

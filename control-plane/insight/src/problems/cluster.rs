@@ -195,14 +195,14 @@ pub fn lost_artifacts(state: &State) -> Option<Problem> {
 }
 
 fn servers_down(health: &Health<'_>) -> Option<Problem> {
-    let responding = &health.observation?.servers;
+    let seen = health.observation?;
     let servers = health
         .state
         .servers
         .values()
         .filter(|server| !server.leaving);
-    let (up, down): (Vec<_>, Vec<_>) = servers.partition(|server| responding.contains(&server.id));
-    if responding.is_empty() || down.is_empty() {
+    let (down, up): (Vec<_>, Vec<_>) = servers.partition(|server| seen.is_silent(server));
+    if down.is_empty() {
         return None;
     }
     let total = up.len() + down.len();
