@@ -216,6 +216,54 @@ pub(super) fn sqlite_note(tree: &SourceTree<'_>) -> Option<String> {
     })
 }
 
+/// Returns a warning for each step that a Python project lacks before it can use its SQL database.
+pub(super) fn python_notes(tree: &SourceTree<'_>, found: &Detected) -> Vec<String> {
+    let ecosystem = ECOSYSTEMS.iter().find(|one| one.language == "python");
+    let is_python = found.build.language.as_deref() == Some("python");
+    let Some(python) = ecosystem.filter(|_| is_python) else {
+        return vec![];
+    };
+    let manifests: Vec<Manifest> = read(tree, python).collect();
+    let lists = |names: &str| {
+        let has = |name| manifests.iter().any(|one| one.packages.contains(name));
+        names.split(' ').any(has)
+    };
+    let mut notes = Vec::new();
+    for addon in &found.app.addons {
+        let (drivers, usual) = match addon.engine {
+            // django-heroku installs a driver.
+            database::Engine::Postgres if !lists("django-heroku django-on-heroku") => {
+                (python.postgres, "psycopg2-binary")
+            }
+            database::Engine::Mariadb => (python.mariadb, "mysqlclient"),
+            _ => continue,
+        };
+        if let Some(manifest) = manifests.first().filter(|_| !lists(drivers)) {
+            notes.push(format!(
+                "app.json asks for {}, but {} lists no driver for it: add one, such as `{usual}`",
+                addon.engine.facts().name,
+                manifest.path
+            ));
+        }
+    }
+    let mut commands = found.processes.iter().filter_map(|one| one.run.as_ref());
+    let is_migrated =
+        found.release_command.is_some() || commands.any(|run| run.contains(" upgrade"));
+    if let Some(file) = tree
+        .first(&["migrations/env.py", "alembic/env.py"])
+        .filter(|_| !is_migrated)
+    {
+        let command = match lists("flask-migrate alchemical") {
+            true => "flask db upgrade",
+            false => "alembic upgrade head",
+        };
+        notes.push(format!(
+            "{file} belongs to migrations, but no command applies them: set `release_command = \"{command}\"` in optimus.toml"
+        ));
+    }
+    notes
+}
+
 /// Makes a proposed cache Celery's broker. Celery reads this variable whatever its settings say.
 pub(super) fn add_celery_broker(tree: &SourceTree<'_>, proposals: &mut [DatabaseProposal]) {
     let python = ECOSYSTEMS.iter().filter(|one| one.language == "python");

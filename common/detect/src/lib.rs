@@ -531,6 +531,8 @@ fn detect_checked(
             found.databases = databases::propose(&tree, &found.processes);
             found.app = AppManifest::read(&tree, &mut found.databases);
             databases::add_celery_broker(&tree, &mut found.databases);
+            let notes = databases::python_notes(&tree, &found);
+            found.notes.extend(notes);
             volumes::propose(&tree, &mut found);
             found.heroku = Heroku::detect(&tree, &mut found);
             if options.heroku && found.heroku.is_some() && found.build.dockerfile.is_none() {

@@ -178,6 +178,51 @@ fn only_a_new_application_gains_volumes_and_it_never_loses_them() {
 }
 
 #[test]
+fn python_project_is_told_about_a_missing_driver_and_unapplied_migrations() {
+    let driver = "lists no driver";
+    for (requirements, procfile, expected, unexpected) in [
+        (
+            "flask-migrate",
+            "web: flask run",
+            "flask db upgrade",
+            "alembic",
+        ),
+        (
+            "alembic\npsycopg2",
+            "web: flask run",
+            "alembic upgrade head",
+            driver,
+        ),
+        (
+            "alembic",
+            "web: flask run\nrelease: ./migrate",
+            driver,
+            "applies",
+        ),
+        (
+            "alembic",
+            "web: alembic upgrade head && flask run",
+            driver,
+            "applies",
+        ),
+    ] {
+        let files = [
+            ("requirements.txt", requirements),
+            ("Procfile", procfile),
+            ("app.json", r#"{"addons": ["heroku-postgresql"]}"#),
+            ("migrations/env.py", ""),
+        ];
+        let notes = deploy(&files, &mut DeployedWorkloads::new())
+            .warnings
+            .join("\n");
+        assert!(
+            notes.contains(expected) && !notes.contains(unexpected),
+            "{notes}"
+        );
+    }
+}
+
+#[test]
 fn own_steps_keep_the_package_manager_and_the_virtual_environment() {
     let workspace = ("pyproject.toml", "[tool.uv.workspace]\nmembers = ['api']");
     let pip = ("requirements.txt", "flask");
