@@ -7,6 +7,7 @@ STOCK=/opt/optimus-test/stock-host
 README_PACKAGES=curl,python3
 STOCK_RUNTIMES=(python:python@3.13.15 node:nodejs@24.16.0)
 WAGTAIL=wagtail==7.4.5
+KEYRINGS=/usr/share/keyrings
 
 # Prints the package's Depends and Recommends, separated by commas. Of several alternatives, it prints the first.
 package_dependencies() {
@@ -32,11 +33,14 @@ need_stock_variants() {
   need_wagtail
 }
 
-need_debian_root() { need_root "$1" debian-archive-keyring "${OPTIMUS_DEBIAN_MIRROR:-http://deb.debian.org/debian}"; }
+need_debian_root() {
+  [ -e "$KEYRINGS/debian-archive-keyring.gpg" ] || need_packages debian-archive-keyring
+  need_root "$1" "$KEYRINGS/debian-archive-keyring.gpg" "${OPTIMUS_DEBIAN_MIRROR:-http://deb.debian.org/debian}"
+}
 
 # Some networks reach only Debian's archive. The test then reports the content of `noble.unreachable`.
 need_ubuntu_root() {
-  local archive=http://archive.ubuntu.com/ubuntu note=$STOCK/roots/noble.unreachable error
+  local archive=http://archive.ubuntu.com/ubuntu note=$STOCK/roots/noble.unreachable keyring=$KEYRINGS/ubuntu-archive-keyring.gpg error
   [ "$(uname -m)" = x86_64 ] || archive=http://ports.ubuntu.com/ubuntu-ports
   archive=${OPTIMUS_UBUNTU_MIRROR:-$archive}
   if [ ! -d "$STOCK/roots/noble" ]; then
@@ -47,16 +51,20 @@ need_ubuntu_root() {
     fi
     rm -f "$note"
   fi
-  need_root noble ubuntu-archive-keyring "$archive"
+  # Debian 12 has no package with Ubuntu's keys. apt reads them without root, so they cannot be in the cache.
+  if [ ! -e "$keyring" ]; then
+    keyring=$STOCK/ubuntu-keyring$keyring
+    [ -e "$keyring" ] || planned "$UNPACKED" ubuntu-keyring || unpack_debian "$STOCK/ubuntu-keyring" trixie ubuntu-keyring
+  fi
+  need_root noble "$keyring" "$archive"
 }
 
 # need_root SUITE KEYRING ARCHIVE: creates $STOCK/roots/SUITE, and creates it again when the list of packages changes.
 need_root() {
-  local root=$STOCK/roots/$1 keyring=/usr/share/keyrings/$2.gpg packages
+  local root=$STOCK/roots/$1 keyring=$2 packages
   packages=$README_PACKAGES,$(package_dependencies)
   is_current "$root" "$packages" && return
   need mmdebstrap mmdebstrap
-  [ -e "$keyring" ] || need_packages "${2/ubuntu-archive/ubuntu}"
   planned mmdebstrap "$1" && planned "$OUTSIDE" "$STOCK" && return
   is_root || fail "$root is missing. Run this as root"
   say "creating a minimal $1 system"
