@@ -81,7 +81,13 @@ impl NetworkNamespace {
     /// Sets up egress in a namespace that has only a loopback interface. Connections to `127.SUBNET.0.0/16` are
     /// steered too, if `loopback_subnet` is set. It can be repeated; the oldest open sockets receive the connections.
     pub fn egress(&self, loopback_subnet: Option<u8>) -> io::Result<EgressSockets> {
-        self.run(|| set_up_egress(self, loopback_subnet))
+        self.run(|| {
+            let sockets = set_up_egress(self, loopback_subnet)?;
+            if let Err(error) = super::ping::refuse_outside() {
+                tracing::warn!(%error, "failed to add routing rules, so every address will reply to ping in this network");
+            }
+            Ok(sockets)
+        })
     }
 
     /// Runs `work` with the calling thread in this namespace. Sockets that it creates stay in the namespace.
@@ -171,9 +177,6 @@ fn set_up_egress(
     match route_all_to_loopback() {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
-    }
-    if let Err(error) = super::ping::refuse_outside() {
-        tracing::warn!(%error, "failed to add routing rules, so every address will reply to ping in this network");
     }
     // Any port works, because nothing connects to this address directly.
     let connections = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;

@@ -1,6 +1,9 @@
 //! Makes `ping` fail in an isolated network, where every address is local and would otherwise reply.
 //!
 //! Routing rules refuse ICMP to the outside. Loopback addresses, which include service names, still reply.
+//!
+//! The network must have no other interface, so builds do without them. Once a namespace has rules, the kernel searches the
+//! local table on its own, and its default route hides the route to a bridge.
 
 use std::io;
 
