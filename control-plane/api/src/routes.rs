@@ -11,6 +11,7 @@ use utoipa::openapi::RefOr;
 use utoipa::openapi::path::HttpMethod;
 
 use crate::auth::Permission;
+use crate::request::preconditions::UNVERSIONED_PATHS;
 use crate::request::route::{Route, ScopeSource, TimeoutClass, paths_after_v1};
 use crate::v1;
 
@@ -55,7 +56,7 @@ fn method(methods: &[HttpMethod]) -> Method {
     }
 }
 
-/// Generates a PATCH route for every path that has a GET and a PUT with a JSON body.
+/// Generates a PATCH route for every object with a revision that has a GET and a PUT with a JSON body.
 fn patch_routes(routes: &[Route]) -> Vec<Route> {
     let has_get = |path: &str| {
         routes
@@ -91,7 +92,7 @@ fn patch_routes(routes: &[Route]) -> Vec<Route> {
     routes
         .iter()
         .filter(is_json_put)
-        .filter(|route| has_get(route.path))
+        .filter(|route| has_get(route.path) && !UNVERSIONED_PATHS.contains(&route.path))
         .map(patch)
         .collect()
 }

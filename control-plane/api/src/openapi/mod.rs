@@ -27,19 +27,13 @@ use crate::auth::{Permission, join_secret};
 use crate::json::MERGE_PATCH;
 use crate::problem::PROBLEM_JSON;
 use crate::request::context::Consistency;
+use crate::request::preconditions::UNVERSIONED_PATHS;
 use crate::request::route::{LATEST_VERSION, Route, TimeoutClass, split_verb};
 use crate::routes::{find, table};
 use crate::v1::git_hooks;
 
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
-/// Objects that have no revision, and therefore support neither preconditions nor merge patches.
-const UNVERSIONED_PATHS: [&str; 4] = [
-    "/v1/alert-rules/{rule}",
-    "/v1/ingress",
-    "/v1/certificates/{name}",
-    "/v1/projects/{project}/repository",
-];
 
 /// Builds the OpenAPI document for an API version.
 pub fn document(version: u8) -> OpenApi {

@@ -16,6 +16,15 @@ use super::lookup::{find_node, user_name};
 use super::route::split_verb;
 use crate::problem::ApiError;
 
+/// Objects that have no revision, and therefore support neither preconditions nor merge patches.
+pub(crate) const UNVERSIONED_PATHS: [&str; 5] = [
+    "/v1/alert-rules/{rule}",
+    "/v1/backups/bucket",
+    "/v1/ingress",
+    "/v1/certificates/{name}",
+    "/v1/projects/{project}/repository",
+];
+
 /// Returns the object that a request targets, if that kind of object has a stamp.
 pub(crate) fn target_row(ctx: &Ctx, state: &State) -> Result<Option<ObjectRef>, ApiError> {
     let route = ctx.trace.route.get().copied().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! `PATCH` support: applies a JSON merge patch (RFC 7396) to an object's settable fields.
 //!
-//! Every object with a `GET` and a `PUT` also has a `PATCH`. The patch is merged into the current settings, and the
+//! Every object with a revision, a `GET` and a `PUT` has a `PATCH`. The patch is merged into the current settings, and the
 //! request continues as a `PUT` with the same permission, validation and response. `apply` rejects it if the settings
 //! have changed in the meantime.
 

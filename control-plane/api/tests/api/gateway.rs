@@ -329,6 +329,19 @@ async fn v2_requires_a_precondition_to_replace_or_delete() {
 }
 
 #[tokio::test]
+async fn no_patch_route_fails_with_an_internal_error() {
+    let server = crate::users::start_upgraded().await;
+    let routes = optimus_api::routes::table().iter();
+    for route in routes.filter(|route| route.method == "PATCH") {
+        let path = route.path.replace(['{', '}'], "");
+        let response = server.request("PATCH", &path).json(&json!({})).send();
+        let status = response.await.unwrap().status();
+        assert!(!status.is_server_error(), "{path}: {status}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn replaceable_objects_support_patch() {
     let server = crate::users::start_upgraded().await;
     server.add_user("ana", &[]).await;
