@@ -1,6 +1,8 @@
 //! Restores the volumes of the lost nodes with ordinary moves, so the restore planner selects their backups.
 
-use optimus_api_types::v1::{BucketCoverage, BucketVolume, Volume, VolumeMoveRequest};
+use std::time::{Duration, Instant};
+
+use optimus_api_types::v1::{BucketCoverage, BucketVolume, Node, Volume, VolumeMoveRequest};
 use optimus_cli::client::Client;
 use optimus_cli::commands::backup::setup::overview;
 use optimus_cli::ui::error::{Exit, Failure, escape_control};
@@ -15,8 +17,28 @@ use super::POLL_INTERVAL;
 /// The size of the data and the bandwidth are unknown, and a restore that is cut off would start again.
 const DEADLINE: Span = Span::secs(7 * 24 * 3600);
 
+/// A node without any toolchain, and without downloads, never shows that its search has ended.
+const SCAN_DEADLINE: Duration = Duration::from_secs(30);
+
+/// Waits for the node's first search for toolchains. Until then, a move is refused because the node cannot run the workload.
+async fn wait_for_toolchains(client: &Client, node: &str) -> Result<(), Failure> {
+    let (path, started) = (format!("/v1/nodes/{node}"), Instant::now());
+    while started.elapsed() < SCAN_DEADLINE {
+        let node = client
+            .get::<Node>(&path, &[], "cannot read the node")
+            .await?;
+        let mut attributes = node.value.attributes.keys();
+        if attributes.any(|name| name.starts_with("toolchain.")) {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 /// Moves each lost volume to `node` if it has a backup, or is meant to have none.
 pub async fn restore(client: &Client, node: &str, terminal: &Terminal) -> Result<(), Failure> {
+    wait_for_toolchains(client, node).await?;
     let mut notice = WaitNotice::start();
     loop {
         let volumes = overview(client).await?.volumes;
