@@ -310,7 +310,7 @@ def moment(dir, turn):
         second = ask("""select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"')""")
         time.sleep(1)  # the mistake is of the next one
         ask("drop table pgbench_history")
-        last = ask("select pg_walfile_name(pg_switch_wal())")
+        last = ask("select pg_walfile_name(pg_switch_wal() - 1)")
         while not os.path.exists(f"{inbox}/{last}"):
             time.sleep(0.05)
     with open(f"{data}/global/pg_control", "rb") as f:

@@ -179,7 +179,7 @@ has_users() { curl --silent --show-error --insecure --location --max-time 10 --c
 # Adds a row, and waits until the bucket has it.
 add_user() {
   host "optimus run web --no-volumes -- python manage.py createsuperuser --noinput --username $1 --email a@example.com"
-  wait_for "the WAL to reach the bucket" grep "PUT .*$(sql 'select pg_walfile_name(pg_switch_wal())').zst.age" "$WORK/requests"
+  wait_for "the WAL to reach the bucket" grep "PUT .*$(sql 'select pg_walfile_name(pg_switch_wal() - 1)').zst.age" "$WORK/requests"
 }
 
 check_django() {
@@ -230,7 +230,7 @@ check_django() {
   writes=$(count_writes)
   for name in fourth fifth; do
     sql "update auth_user set first_name = '$name'"
-    segment=$(sql 'select pg_walfile_name(pg_switch_wal())')
+    segment=$(sql 'select pg_walfile_name(pg_switch_wal() - 1)')
     wait_for "the local archive" host "find /var/lib/optimus/agent/backups -name '$segment*' | grep ."
   done
   host "optimus stop shop/dev/db"

@@ -73,7 +73,7 @@ def start_cluster(hosts: list[Host], binaries: Path) -> Host:
 
 def copy_backups(host: Host) -> Path:
     """Copies the node's repositories, with all WAL up to now."""
-    segment = sql(host, "select pg_walfile_name(pg_switch_wal())")
+    segment = sql(host, "select pg_walfile_name(pg_switch_wal() - 1)")
     until("the WAL is archived", lambda: sql(host, "select last_archived_wal from pg_stat_archiver") >= segment)
     return Path(shutil.copytree(host.dir / "agent/backups", ROOT / "offsite"))
 

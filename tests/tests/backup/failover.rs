@@ -38,7 +38,7 @@ pub(crate) fn sql(sandbox: &Sandbox, query: &str) -> String {
 /// Inserts a row, and waits until its WAL is in the repository on `vault`.
 pub(crate) fn insert_and_archive(sandbox: &Sandbox, row: u32) {
     sql(sandbox, &format!("insert into orders values ({row})"));
-    let segment = sql(sandbox, "select pg_walfile_name(pg_switch_wal())");
+    let segment = sql(sandbox, "select pg_walfile_name(pg_switch_wal() - 1)");
     let archive = sandbox.path("vault/kept-backups/shop/prod/wal/db");
     wait_for("the WAL to reach the other node", || {
         let mut databases = fs::read_dir(&archive).ok()?.flatten();

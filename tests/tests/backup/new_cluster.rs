@@ -144,9 +144,9 @@ fn sql(cluster: &Sandbox, query: &str) -> String {
     output.expect(0).stdout.trim().to_owned()
 }
 
-/// Waits until the bucket has all commits so far.
+/// Waits until the bucket has all commits so far. If a backup has just switched segments, the position is the first of the next one.
 fn ship_wal(offsite: &Offsite, cluster: &Sandbox) {
-    let segment = sql(cluster, "select pg_walfile_name(pg_switch_wal())");
+    let segment = sql(cluster, "select pg_walfile_name(pg_switch_wal() - 1)");
     wait_for("the WAL to reach the bucket", || {
         offsite
             .bucket

@@ -68,7 +68,7 @@ fn wal_is_replicated_to_all_copy_destinations() {
     // One destination loses a segment.
     let [_, lost, newest] = [(); 3].map(|()| {
         db.sql("insert into orders values ('later')");
-        db.sql("select pg_walfile_name(pg_switch_wal())")
+        db.sql("select pg_walfile_name(pg_switch_wal() - 1)")
     });
     let archive = database_in(&disk.join("shop/prod"));
     wait_for("the newest segment on the disk", || {

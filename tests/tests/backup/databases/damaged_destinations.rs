@@ -49,7 +49,7 @@ impl Shop {
     /// Inserts a row, and returns the name of its segment once both destinations have it.
     fn archive_row(&self) -> String {
         self.db.sql("insert into orders values ('archived')");
-        let name = self.db.sql("select pg_walfile_name(pg_switch_wal())");
+        let name = self.db.sql("select pg_walfile_name(pg_switch_wal() - 1)");
         wait_for("the segment in the secondary destination", || {
             self.segment("secondary", &name).exists().then_some(())
         });

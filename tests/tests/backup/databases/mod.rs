@@ -257,7 +257,7 @@ fn restore_that_cannot_succeed_does_not_stop_the_database() {
     db.sql("create table orders (id int)");
     let segments = [1, 2, 3].map(|id| {
         db.sql(&format!("insert into orders values ({id})"));
-        db.sql("select pg_walfile_name(pg_switch_wal())")
+        db.sql("select pg_walfile_name(pg_switch_wal() - 1)")
     });
     wait_for("the segments to be archived", || {
         (db.sql("select last_archived_wal from pg_stat_archiver") >= segments[2]).then_some(())
@@ -338,7 +338,7 @@ fn backup_that_ends_with_a_discarded_segment_is_continued_by_the_next_one() {
         db.sql("select pid from pg_stat_activity where backend_type = 'background writer'");
     send_signal(writer.parse().unwrap(), libc::SIGSTOP);
     db.sql("create table orders as select 1 as id");
-    let segment = db.sql("select pg_walfile_name(pg_switch_wal())");
+    let segment = db.sql("select pg_walfile_name(pg_switch_wal() - 1)");
     wait_for("the segment to be archived", || {
         (db.sql("select last_archived_wal from pg_stat_archiver") == segment).then_some(())
     });
@@ -349,7 +349,7 @@ fn backup_that_ends_with_a_discarded_segment_is_continued_by_the_next_one() {
     db.sql("insert into orders values (2)");
     let target_time = db.recovery_target();
     db.sql("delete from orders");
-    let next = db.sql("select pg_walfile_name(pg_switch_wal())");
+    let next = db.sql("select pg_walfile_name(pg_switch_wal() - 1)");
     wait_for("the next segment to be archived", || {
         (db.sql("select last_archived_wal from pg_stat_archiver") == next).then_some(())
     });

@@ -76,7 +76,7 @@ fn check_reports_a_gap_in_the_nodes_own_archive_until_the_segment_is_back() {
     db.sql("create table orders (id int)");
     let [_, lost, newest] = [(); 3].map(|()| {
         db.sql("insert into orders values (1)");
-        db.sql("select pg_walfile_name(pg_switch_wal())")
+        db.sql("select pg_walfile_name(pg_switch_wal() - 1)")
     });
     let archived = |segment: &str| db.wal().join(format!("{segment}.zst.age"));
     wait_for("the newest segment", || {
