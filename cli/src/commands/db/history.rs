@@ -1,6 +1,6 @@
 //! `optimus db history`: lists the transactions that removed or overwrote data.
 
-use optimus_api_types::v1::{DatabaseHistory, DatabaseTransaction};
+use optimus_api_types::v1::{DatabaseHistory, DatabaseTransaction, UnreadCause};
 use optimus_common::Timestamp;
 use optimus_common::backup::TableChange;
 use optimus_common::text::counted;
@@ -77,6 +77,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.table(&["ID", "TIME", "TABLE", "CHANGE", "DURING"], rows.collect())?;
     }
     for unread in &history.unread {
+        // Every database is older than its first backup, so that is a problem only for a start that the user chose.
+        if args.since.is_none()
+            && unread.cause == UnreadCause::NoBackup
+            && unread.until < history.until
+        {
+            terminal.note(&format!(
+                "the history begins with the backup of {}",
+                zoned_time(unread.until)
+            ));
+            continue;
+        }
         warn(
             &terminal,
             &format!(

@@ -102,7 +102,9 @@ fn bad_delete_is_found_and_undone_exactly() {
             && !listed.contains("card")
     );
     // The database is older than its first backup.
-    assert!(listed.contains("not read from"));
+    assert!(listed.contains("begins with the backup") && !listed.contains("is that old"));
+    let listed = run("db history db --since 1h").expect(0).all();
+    assert!(listed.contains("is that old"), "{listed}");
 
     let id = |index: usize| all[index]["id"].as_str().unwrap();
     run(&format!("db restore db --before {} --as old", id(32))).expect(0);
