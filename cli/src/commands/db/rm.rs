@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use optimus_api_types::v1::{
-    ActionResponse, RemoveBackupsRequest, RemoveResponse, Volume, Workload,
+    ActionResponse, RemoveBackupsRequest, RemoveResponse, Secret, Volume, Workload,
 };
 use optimus_common::WorkloadKey;
+use optimus_common::spec::database::password_secret;
 
 use super::{DatabaseArgs, fetch};
 use crate::client::{Session, target};
@@ -67,11 +68,25 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             }
         };
         removed.map_err(|failure| failure.hint(format!("optimus backup rm {key} --all")))?;
+        report_kept_password(&quiet, key).await;
     }
     if terminal.json {
         terminal.json_document(&database)?;
     }
     Ok(())
+}
+
+/// The server deletes a password only with its environment, because the releases of clients may need it.
+async fn report_kept_password(session: &Session, key: &WorkloadKey) {
+    let (project, environment) = (&key.project, &key.environment);
+    let name = password_secret(&key.workload);
+    let path = format!("/v1/projects/{project}/envs/{environment}/secrets/{name}");
+    let (client, headline) = (&session.client, "cannot read the password");
+    if client.get::<Secret>(&path, &[], headline).await.is_ok() {
+        session.terminal.note(&format!(
+            "kept its password, which a new database of this name would get\n  hint: delete it with `optimus secret rm {project}/{environment}/{name}`"
+        ));
+    }
 }
 
 /// Returns whether a database exists, or has left its volume.

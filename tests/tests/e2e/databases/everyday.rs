@@ -170,7 +170,15 @@ fn valkey_starts_with_a_log_that_ends_in_zeros_and_removed_backups_are_freed() {
             .contains("removed 200000 zero bytes")
     );
 
-    run("db rm db --backups --yes").expect(0);
+    let removed = run("db rm db --backups --yes").expect(0).all();
+    let hint = removed
+        .split('`')
+        .find_map(|text| text.strip_prefix("optimus "));
+    run(&format!("{} --yes", hint.expect(&removed))).expect(0);
+    assert_eq!(
+        run("secret --json").expect(0).json()["items"],
+        serde_json::json!([])
+    );
     let packs = || {
         let dirs = fs::read_dir(sandbox.path("dev/agent/backups/shop/dev/data")).unwrap();
         dirs.flatten()
