@@ -118,6 +118,10 @@ impl Process {
     pub fn signal(&self, signal: i32) {
         send_signal(self.child.id() as i32, signal);
     }
+    /// Signals the process group, as a terminal does. The process must lead one.
+    pub fn press_ctrl_c(&self) {
+        send_signal(-(self.child.id() as i32), libc::SIGINT);
+    }
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -298,6 +302,15 @@ impl Sandbox {
     /// Starts `optimus dev` and waits until its node is up. The API responds before the node exists.
     pub fn dev(&mut self, extra_args: &[&str]) -> usize {
         let command = self.dev_command(&self.bin, extra_args);
+        let index = self.start_command("dev", command);
+        self.wait_up(index, 1);
+        index
+    }
+
+    /// Like [`dev`](Self::dev), in a process group of its own, as a shell starts it.
+    pub fn foreground_dev(&mut self) -> usize {
+        let mut command = self.dev_command(&self.bin, &[]);
+        std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let index = self.start_command("dev", command);
         self.wait_up(index, 1);
         index

@@ -133,6 +133,8 @@ impl Backups {
     ) -> io::Result<Worker> {
         let child = command
             .env_remove(crate::systemd::NOTIFY_SOCKET_ENV)
+            // Ctrl-C must reach only the agent, which stops a worker in order by closing its stdin.
+            .process_group(0)
             .spawn()?;
         let group = self.create_cgroup(child.id().unwrap_or_default(), backup_limits);
         Ok(Worker { child, group })

@@ -139,6 +139,20 @@ fn database_is_restored_copied_and_deleted_and_its_disk_is_explained() {
 }
 
 #[test]
+fn ctrl_c_does_not_interrupt_the_archiving_of_changes() {
+    let mut sandbox = Sandbox::new();
+    use_test_toolchains(&sandbox);
+    let dev = sandbox.foreground_dev();
+    let file = "[database.db]\nengine = 'postgres'\nversion = 17\ndriver = 'process'";
+    deploy(&sandbox, file).expect(0);
+    wait_for_first_backup(&sandbox);
+    let dev = sandbox.process(dev);
+    dev.press_ctrl_c();
+    assert_eq!(dev.wait(), Some(0), "{}", dev.output());
+    assert!(!dev.output().contains("backup worker"), "{}", dev.output());
+}
+
+#[test]
 fn valkey_starts_with_a_log_that_ends_in_zeros_and_removed_backups_are_freed() {
     let mut sandbox = Sandbox::new();
     dev(&mut sandbox);

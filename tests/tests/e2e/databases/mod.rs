@@ -25,9 +25,13 @@ pub const INSTALLS: &str = "/opt/optimus-test/databases/installs";
 
 /// Starts `optimus dev` with the installed servers, and returns its index.
 pub(crate) fn dev(sandbox: &mut Sandbox) -> usize {
+    use_test_toolchains(sandbox);
+    sandbox.dev(&[])
+}
+
+fn use_test_toolchains(sandbox: &Sandbox) {
     let config = format!("[toolchains]\ndirs = [\"{INSTALLS}\"]\n");
     sandbox.project("dev/agent", &[("node.toml", &config)]);
-    sandbox.dev(&[])
 }
 
 /// Returns the first `parts` numbers of the version that a program prints after `marker`.
