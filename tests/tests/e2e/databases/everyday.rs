@@ -187,8 +187,8 @@ fn valkey_starts_with_a_log_that_ends_in_zeros_and_removed_backups_are_freed() {
     let removed = run("db rm db --backups --yes").expect(0).all();
     let hint = removed
         .split('`')
-        .find_map(|text| text.strip_prefix("optimus "));
-    run(&format!("{} --yes", hint.expect(&removed))).expect(0);
+        .find_map(|text| text.strip_prefix("optimus secret rm "));
+    run(&format!("secret rm {} --yes", hint.expect(&removed))).expect(0);
     assert_eq!(
         run("secret --json").expect(0).json()["items"],
         serde_json::json!([])
