@@ -10,6 +10,8 @@ use optimus_api_types::v1::{
 };
 use optimus_common::Name;
 use optimus_common::secret::{SECRET_MAX, SecretValue};
+use optimus_common::spec::database::password_owner;
+use optimus_common::spec::secret_name_error;
 use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
@@ -155,7 +157,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     match &args.what {
         None | Some(SecretCommand::Ls { .. }) => list(&session).await,
         Some(SecretCommand::Show { secret, .. }) => {
-            let (name, path) = resolve_secret(&session, secret)?;
+            let (name, path) = resolve_listed_secret(&session, secret)?;
             let secret = session
                 .client
                 .get::<Secret>(&path, &[], &format!("cannot read secret {name}"))
@@ -213,7 +215,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(SecretCommand::Rm {
             secret, force, yes, ..
         }) => {
-            let (name, path) = resolve_secret(&session, secret)?;
+            let (name, path) = resolve_listed_secret(&session, secret)?;
             let rollbacks = if *force {
                 " A rollback to a release that needs it will fail."
             } else {
@@ -318,6 +320,21 @@ fn generate_random() -> SecretValue {
 
 /// Resolves a secret name to its display name and API path.
 fn resolve_secret(session: &Session, input: &str) -> Result<(String, String), Failure> {
+    resolve(session, input, secret_name_error)
+}
+
+/// Like [`resolve_secret`], but also accepts a database's password, which only Optimus may write.
+fn resolve_listed_secret(session: &Session, input: &str) -> Result<(String, String), Failure> {
+    resolve(session, input, |name| {
+        secret_name_error(name).filter(|_| password_owner(name).is_none())
+    })
+}
+
+fn resolve(
+    session: &Session,
+    input: &str,
+    name_error: fn(&str) -> Option<String>,
+) -> Result<(String, String), Failure> {
     let scope = session.project_scope();
     let parts: Vec<&str> = input.split('/').collect();
     let found = match parts.as_slice() {
@@ -335,7 +352,7 @@ fn resolve_secret(session: &Session, input: &str) -> Result<(String, String), Fa
         return Err(Failure::usage(format!("cannot determine the project and environment of secret `{}`", escape_control(input)))
             .hint("use `shop/prod/NAME`, pass --project and --env, or run this in the project's directory"));
     };
-    if let Some(cause) = optimus_common::spec::secret_name_error(name) {
+    if let Some(cause) = name_error(name) {
         return Err(Failure::usage(cause));
     }
     Ok((

@@ -28,14 +28,32 @@ use crate::request::idempotency::RequestFingerprint;
 /// Maximum number of workloads that an error message names.
 const WORKLOADS_NAMED_MAX: usize = 10;
 
+/// Returns the key of a secret that users may write.
 fn secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
+    check_name(unchecked_key(ctx)?)
+}
+
+/// Like [`secret_key`], but also accepts a database's password, which is listed with the other secrets.
+fn listed_secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
+    let key = unchecked_key(ctx)?;
+    match password_owner(&key.name) {
+        Some(_) => Ok(key),
+        None => check_name(key),
+    }
+}
+
+fn unchecked_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
     let scope = SecretScope {
         project: ctx.name("project")?,
         environment: ctx.name("env")?,
     };
     let name = ctx.param("secret")?.to_owned();
-    match optimus_common::spec::secret_name_error(&name) {
-        None => Ok(SecretKey { scope, name }),
+    Ok(SecretKey { scope, name })
+}
+
+fn check_name(key: SecretKey) -> Result<SecretKey, ApiError> {
+    match optimus_common::spec::secret_name_error(&key.name) {
+        None => Ok(key),
         Some(reason) => Err(ApiError::bad_request(reason)),
     }
 }
@@ -105,7 +123,7 @@ pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
     params(ReadQuery), responses((status = 200, body = v1::Secret)))]
 pub(crate) async fn get_secret(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
-    let key = secret_key(&ctx)?;
+    let key = listed_secret_key(&ctx)?;
     let state = ctx.read(query.fresh()).await?;
     ctx.object(&state, &to_api(&state, &key)?)
 }
@@ -286,7 +304,7 @@ pub(crate) struct RemoveSecretQuery {
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "remove_secret",
     params(RemoveSecretQuery), responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let key = secret_key(&ctx)?;
+    let key = listed_secret_key(&ctx)?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let RemoveSecretQuery { dry_run, force } = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
@@ -316,6 +334,9 @@ fn hint_for_secret_in_use(state: &State, key: &SecretKey) -> Option<String> {
     let mut references = spec.runtime.env_references.iter();
     let variable = references.find(|(_, secrets)| secrets.contains(name));
     let step = match variable {
+        _ if password_owner(name).as_ref() == Some(&workload.workload) => {
+            format!("delete the database with `optimus db rm {workload}`")
+        }
         _ if spec.secrets.contains(name) => {
             format!("run `optimus unset {workload} --secret {name}`")
         }

@@ -184,6 +184,17 @@ fn valkey_starts_with_a_log_that_ends_in_zeros_and_removed_backups_are_freed() {
             .contains("removed 200000 zero bytes")
     );
 
+    let password = "shop/dev/OPTIMUS_DATABASE_DB_PASSWORD";
+    run(&format!("secret show {password}")).expect(0);
+    assert_fails(
+        &run(&format!("secret rm {password} --force --yes")),
+        "optimus db rm shop/dev/db",
+    );
+    let path = "/v1/projects/shop/envs/dev/secrets/OPTIMUS_DATABASE_DB_PASSWORD";
+    assert_fails(
+        &run(&format!(r#"api PUT {path} {{"value":"mine"}}"#)),
+        "is set by Optimus",
+    );
     let removed = run("db rm db --backups --yes").expect(0).all();
     let hint = removed
         .split('`')
