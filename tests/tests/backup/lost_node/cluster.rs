@@ -158,18 +158,25 @@ impl Cluster {
         self.change_by_command("sqlite3 notes.db 'insert into notes values (1)'");
     }
 
-    /// Runs a script in the stopped database's volume, and waits for the backup that follows the gap.
+    /// Runs a script in the stopped database's volume, and waits until its change is saved. A follower that is still
+    /// reading the WAL archives the change. Otherwise there is a gap, and a backup follows.
     pub fn change_by_command(&self, script: &str) {
         let started_at = now();
         let script = format!("cd $OPTIMUS_VOLUME_DATA && {script}");
         (self.sandbox)
             .run(&["run", "db", "--", "sh", "-c", &script])
             .expect(0);
-        wait_for("a backup after the command", || {
+        let is_archived_in = |node: &str| {
+            let mut files = self.files(node);
+            files.retain(|file| archived_until(file) > started_at);
+            !files.is_empty() && !files.iter().any(|file| is_mark(file.to_str().unwrap()))
+        };
+        wait_for("the command's change to be archived or backed up", || {
             let listed = self.run("backup ls db --json").expect(0).json();
             let newest: Timestamp =
                 serde_json::from_value(listed["items"][0]["at"].clone()).unwrap();
-            (newest > started_at).then_some(())
+            (newest > started_at || (is_archived_in("vault") && is_archived_in("new")))
+                .then_some(())
         });
     }
 
