@@ -220,7 +220,14 @@ fn next_agent_learns_what_happened_while_none_was_running() {
     let before = node.ready(survivor.id);
     node.until(exiting.id, "running", |s| s.phase == Phase::Running);
     node.crash();
-    engine.docker(&["exec", &container_name(exiting.id, 1), "touch", "/tmp/end"]);
+    // The file ends the container, and with it a command that has not exited yet.
+    engine.docker(&[
+        "exec",
+        "--detach",
+        &container_name(exiting.id, 1),
+        "touch",
+        "/tmp/end",
+    ]);
     wait_for("the container has exited", || {
         (engine.docker(&[
             "inspect",
