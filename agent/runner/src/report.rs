@@ -65,7 +65,9 @@ impl ExitFile {
         loop {
             match record::write_atomic(run_dir, EXIT_FILE, &bytes) {
                 Ok(()) => return Ok(()),
-                Err(error) if tries >= 5 => return Err(error),
+                Err(error) if tries >= 5 || error.kind() == io::ErrorKind::NotFound => {
+                    return Err(error);
+                }
                 Err(_) => {
                     // The exit record matters more than the oldest logs.
                     output::drop_oldest_segment(run_dir);
