@@ -39,6 +39,7 @@ use crate::link::handler::Handlers;
 use crate::manager::Manager;
 use crate::metrics::collector::{Collector, SAMPLE_INTERVAL};
 use crate::metrics::history::HistoryConfig;
+use crate::metrics::node_memory::NodeMemory;
 use crate::node;
 use crate::node::conditions::{self, Conditions};
 use crate::node::devices::Devices;
@@ -265,7 +266,16 @@ impl Agent {
             &data_dir,
             &cgroup_owner,
         );
+        let reserved = node_info.node_config.reserved.memory;
+        let for_workloads = crate::node::fingerprint::memory()
+            .0
+            .saturating_sub(reserved.0);
+        let memory = Arc::new(NodeMemory::new(
+            node.to_string(),
+            optimus_common::Bytes(for_workloads),
+        ));
         let builds = BuildConfig {
+            memory: Arc::clone(&memory),
             toolchains: Arc::clone(&toolchains),
             data_dir: data_dir.clone(),
             runner: runner.clone(),
@@ -337,6 +347,7 @@ impl Agent {
             metrics,
             leases: Arc::default(),
             run_registry: Arc::default(),
+            memory,
             checks: Arc::default(),
             scrapes: Arc::default(),
             artifacts: Some(artifacts),
@@ -377,6 +388,7 @@ impl Agent {
             data_dir: data_dir.clone(),
             toolchains_dir: toolchains.external_cache(),
             artifacts: ctx.artifacts.clone(),
+            runs: Arc::clone(&ctx.run_registry),
             builds: Arc::clone(&builds),
             container: Arc::clone(&container),
         };

@@ -17,6 +17,7 @@ pub mod disk;
 pub mod env;
 pub mod environment;
 pub mod exposition;
+pub mod first_answer;
 pub mod forwarded;
 pub mod gate;
 pub mod gauge;

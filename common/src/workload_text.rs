@@ -26,6 +26,8 @@ const LABELS: &[&str] = &[
     // The `Display` of `WorkloadText`, and an image build engine that does not start.
     "(?:workload|;) output: ",
     "last log line: ",
+    // The access log.
+    "[Tt]op (?:route|client|user agent): ",
     // Health checks.
     r#"(?:^|"|not passing: |failed: )(?:HTTP \d{3}|exit status -?\d+): "#,
     r"gRPC status \d* ?(?:\((?:not found|unavailable|unimplemented: the server has no health service)\) ?)?",

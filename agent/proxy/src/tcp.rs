@@ -187,7 +187,7 @@ pub async fn serve_published(
             .services
             .get(key)
             .ok_or_else(|| denied("the service no longer exists"))?;
-        if !backend.allows_client(source) {
+        if !backend.allows_client(source) || backend.policy.denies(source, b"") {
             return Err(denied(format!(
                 "{source} is not on the allow-list of {key}"
             )));

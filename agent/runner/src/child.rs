@@ -53,6 +53,7 @@ pub struct SpawnPlan {
     user: Option<User>,
     nofile: Option<u64>,
     umask: u32,
+    oom_score_adj: String,
     allow_new_privs: bool,
     binds: Vec<(CString, CString)>,
     /// Path of a mount namespace to join instead of creating one.
@@ -127,6 +128,7 @@ impl SpawnPlan {
             user: start.user.clone(),
             nofile: start.nofile,
             umask: start.umask,
+            oom_score_adj: start.oom_score_adj.to_string(),
             allow_new_privs: start.allow_new_privs,
             binds: start
                 .binds
@@ -289,7 +291,7 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
             libc::O_WRONLY | libc::O_CLOEXEC,
         );
         if fd >= 0 {
-            libc::write(fd, c"0".as_ptr().cast(), 1);
+            libc::write(fd, p.oom_score_adj.as_ptr().cast(), p.oom_score_adj.len());
             libc::close(fd);
         }
         let no_core = libc::rlimit {

@@ -78,6 +78,13 @@ impl RunGroup {
         }
     }
 
+    /// Returns the live members of the process group that `leader` has started.
+    pub fn process_group(&self, leader: u32) -> Vec<u32> {
+        let mut found = self.pids();
+        found.retain(|&pid| sys::process_group(pid) == Some(leader) && is_alive(pid));
+        found
+    }
+
     /// Kills all known processes once and returns their number.
     fn kill_round(&self) -> usize {
         // v2's `cgroup.kill` cannot be outrun by forks, but misses a process whose main thread has exited, so those are

@@ -18,7 +18,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::group::{RunGroup, is_alive};
+use crate::group::RunGroup;
 use crate::output::Output;
 use crate::report::{ExitFile, notify_starter, write_run};
 use crate::serve::{Action, Server};
@@ -126,7 +126,7 @@ fn run(dir: &Path) -> io::Result<()> {
         server,
         output,
         kill_at: None,
-        stopping: Vec::new(),
+        not_stopping: None,
         lease,
         lease_expired: false,
         sidecars,
@@ -213,9 +213,8 @@ struct Supervisor {
     output: Output,
     /// End of a stop's grace period.
     kill_at: Option<Instant>,
-    /// The programs of a shell line that are shutting down. They keep their grace period after the stop signal has
-    /// killed the shell.
-    stopping: Vec<u32>,
+    /// The processes that ignored the stop signal, once it has been sent. Nothing waits for them.
+    not_stopping: Option<Vec<u32>>,
     /// Fires when the lease expires. `None` if there is no lease or it has already expired.
     lease: Option<sys::BootTimer>,
     lease_expired: bool,
@@ -223,7 +222,7 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    /// Runs until the main process and the stopping programs have exited. Returns the wait status of the main process.
+    /// Runs until the main process has exited, and after a stop signal its whole process group. Returns the wait status of the main process.
     fn watch(&mut self) -> i32 {
         let mut main_status = None;
         loop {
@@ -255,9 +254,8 @@ impl Supervisor {
             }
             self.output.pump(&set);
             main_status = self.reap().or(main_status);
-            self.stopping.retain(|&pid| is_alive(pid));
             if let Some(status) = main_status
-                && self.stopping.is_empty()
+                && !self.is_group_stopping()
             {
                 return status;
             }
@@ -282,8 +280,20 @@ impl Supervisor {
             if self.kill_at.is_some_and(|at| at <= Instant::now()) {
                 self.kill_at = None;
                 self.group.kill_all();
+                if let Some(status) = main_status {
+                    return status;
+                }
             }
         }
+    }
+
+    /// A launcher such as npm or a shell exits at once on the stop signal, while its program is still shutting down.
+    fn is_group_stopping(&self) -> bool {
+        let (Some(ignored), Some(_)) = (&self.not_stopping, self.kill_at) else {
+            return false;
+        };
+        let members = self.group.process_group(self.child);
+        members.iter().any(|pid| !ignored.contains(pid))
     }
 
     /// Reaps all exited children. Returns the wait status of the main process if it has exited.
@@ -333,9 +343,11 @@ impl Supervisor {
                 }
             }
             Stop { signal, grace_ms } => {
-                if self.stopping.is_empty() {
-                    self.stopping = shell::stopping_programs(self.child, signal);
-                }
+                self.not_stopping.get_or_insert_with(|| {
+                    let mut members = self.group.process_group(self.child);
+                    members.retain(|&pid| shell::ignores(pid, signal));
+                    members
+                });
                 // Signal the process group, which includes children that did not detach.
                 sys::kill(-(self.child as i32), signal);
                 let at = Instant::now() + Duration::from_millis(grace_ms);

@@ -1,6 +1,7 @@
 //! Finds the programs that a shell line runs, so that signals reach them.
 //!
-//! `/bin/sh -c LINE` often stays the parent of its program. It forwards no signal, and most signals kill it.
+//! `/bin/sh -c LINE` often stays the parent of its program. It forwards no signal, and most signals kill it. The package
+//! managers of Node.js run their scripts in such a shell, and exit with it.
 
 use std::fs;
 
@@ -8,6 +9,7 @@ use std::fs;
 pub const SIDECAR_SCRIPT_NAME: &str = "optimus";
 /// The init processes of Docker and Podman, which forward signals to their first child.
 const ENGINE_INITS: [&str; 2] = ["/sbin/docker-init", "/run/podman-init"];
+const PACKAGE_MANAGERS: [&str; 5] = ["npm", "npm-cli", "npx", "pnpm", "yarn"];
 /// Maximum number of processes examined. Any further ones are not signalled.
 const PROCESSES_MAX: usize = 1024;
 
@@ -30,13 +32,9 @@ pub fn signal_recipients(main: u32, signal: i32) -> Vec<u32> {
     }
 }
 
-/// Returns the programs that start to shut down when the process group of `main` gets `signal`.
-pub fn stopping_programs(main: u32, signal: i32) -> Vec<u32> {
-    let mut found = programs(main, signal);
-    found.retain(|&pid| {
-        crate::sys::process_group(pid) == Some(main) && !is_in_mask(pid, "SigIgn:", signal)
-    });
-    found
+/// Whether a process ignores `signal`, and so does not shut down when it gets it.
+pub fn ignores(pid: u32, signal: i32) -> bool {
+    is_in_mask(pid, "SigIgn:", signal)
 }
 
 /// Returns the children of a wrapper shell and of its subshells, or none if `main` is not a wrapper.
@@ -58,9 +56,13 @@ fn programs(main: u32, signal: i32) -> Vec<u32> {
     found
 }
 
-/// Whether a process is `sh -c LINE` and has no trap for `signal`.
+/// Whether a process is a package manager that runs a script, or is `sh -c LINE` and has no trap for `signal`.
 fn is_wrapper(pid: u32, signal: i32) -> bool {
     let arguments = arguments(pid);
+    if is_package_manager(&arguments) {
+        // Some load the program into their own process.
+        return !children(pid).is_empty();
+    }
     let [name, flag, line] = arguments.as_slice() else {
         return false;
     };
@@ -68,6 +70,16 @@ fn is_wrapper(pid: u32, signal: i32) -> bool {
     let has_trap =
         is_in_mask(pid, "SigCgt:", signal) && (signal != libc::SIGINT || line.contains("trap "));
     name.rsplit('/').next() == Some("sh") && flag == "-c" && !has_trap
+}
+
+/// npm sets its title to `npm run NAME`. The others appear as `node /usr/bin/yarn NAME` or `node yarn-4.1.0.cjs NAME`.
+fn is_package_manager(arguments: &[String]) -> bool {
+    let words = arguments.iter().flat_map(|argument| argument.split(' '));
+    let mut names = words.map(|word| word.rsplit('/').next().unwrap_or(word));
+    let program = names.find(|name| *name != "node").unwrap_or_default();
+    let stem = program.split('.').next().unwrap_or(program);
+    let stem = stem.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
+    PACKAGE_MANAGERS.contains(&stem)
 }
 
 fn is_sidecar_loop(pid: u32) -> bool {
@@ -87,7 +99,7 @@ fn arguments(pid: u32) -> Vec<String> {
     text.split_terminator('\0').map(str::to_owned).collect()
 }
 
-/// Returns the children of a single-threaded process, oldest first.
+/// Returns the children of a process's main thread, oldest first.
 fn children(pid: u32) -> Vec<u32> {
     read(pid, &format!("task/{pid}/children"))
         .split_ascii_whitespace()
@@ -99,4 +111,27 @@ fn children(pid: u32) -> Vec<u32> {
 fn read(pid: u32, file: &str) -> String {
     let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn package_managers_are_recognized_by_their_title_or_script() {
+        for (line, expected) in [
+            ("npm run worker", true),
+            ("node\0/usr/local/bin/yarn\0start", true),
+            (
+                "/usr/bin/node\0/app/.yarn/releases/yarn-4.1.0.cjs\0start",
+                true,
+            ),
+            ("node\0/usr/lib/node_modules/pnpm/bin/pnpm.cjs\0start", true),
+            ("node\0server.js\0npm", false),
+            ("npm-proxy", false),
+        ] {
+            let arguments = Vec::from_iter(line.split('\0').map(str::to_owned));
+            assert_eq!(is_package_manager(&arguments), expected, "{line:?}");
+        }
+    }
 }

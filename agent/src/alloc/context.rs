@@ -14,6 +14,7 @@ use crate::driver::registry::RunRegistry;
 use crate::health::results::CheckHistory;
 use crate::ledger::LedgerWriter;
 use crate::metrics::collector::Collector;
+use crate::metrics::node_memory::NodeMemory;
 use crate::node::retention::RetentionSection;
 use crate::proxy::RunNetworks;
 use crate::runtime::Runtime;
@@ -36,6 +37,7 @@ pub struct AllocContext {
     /// The lease that exclusive allocations need in order to run.
     pub leases: Arc<Leases>,
     pub run_registry: Arc<RunRegistry>,
+    pub memory: Arc<NodeMemory>,
     /// Latest health check results.
     pub checks: Arc<CheckHistory>,
     /// Latest application metrics.

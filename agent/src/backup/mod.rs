@@ -75,6 +75,7 @@ use crate::storage::config_files::ConfigFileRenderer;
 pub use continuous::FollowGuard;
 pub use drill::DrillTarget;
 pub use previous_data::remove as remove_previous_data;
+pub(crate) use scratch::remove_run;
 
 /// Timeout of a pre- or post-backup hook.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(600);

@@ -69,7 +69,7 @@ pub(super) fn sweep(volumes_dir: &Path) {
 }
 
 /// Kills the only attempt of a temporary run, and removes all of it, including its logs.
-pub(super) async fn remove_run(ctx: &BackupContext, driver: &dyn Driver, id: AllocId) {
+pub(crate) async fn remove_run(ctx: &BackupContext, driver: &dyn Driver, id: AllocId) {
     driver.reap(id, 1).await;
     ctx.networks.detach(id).await;
     driver.clean_up(id, 1).await;

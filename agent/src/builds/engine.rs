@@ -23,6 +23,7 @@
 //! `docker` CLI would be more programs to install.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -46,7 +47,7 @@ use crate::data_dir::make_dir;
 use crate::driver::container::engine::Engine;
 use crate::driver::environment::default_path;
 use crate::driver::{Run, dynamic_user, process, users};
-use crate::isolation::{ControlGroup, Limits, weights};
+use crate::isolation::{ControlGroup, Limits, Priority, weights};
 use crate::ledger::error_chain;
 use crate::logs;
 use optimus_host::net::namespace::{EgressSockets, NetworkNamespace, RESOLVER};
@@ -70,6 +71,7 @@ const LOG_SEGMENT: u64 = 256 << 10;
 /// Number of log lines quoted in an error.
 const ERROR_LINES: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+const OOM_PRIORITY_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running image engine.
@@ -149,6 +151,23 @@ pub(super) async fn start(
     )))
 }
 
+/// Keeps the steps of an image build first in line for the OOM killer. The engine resets that for each step.
+pub(super) async fn keep_steps_expendable(builds: &Builds, id: BuildId, env: &Env) -> Infallible {
+    let name = sandbox::group_name(id);
+    let steps = builds
+        .cgroups
+        .as_ref()
+        .map(|root| Arc::new(root.group(&name)));
+    loop {
+        env.clock.sleep(OOM_PRIORITY_INTERVAL).await;
+        if let Some(steps) = steps.clone() {
+            // It cannot fail.
+            let _ =
+                tokio::task::spawn_blocking(move || steps.set_oom_priority(Priority::Build)).await;
+        }
+    }
+}
+
 /// Returns the name of the directory for a build's images and layers.
 ///
 /// BuildKit reuses a step's layer whatever its cache mounts contained, so builds that share layers can plant files in
@@ -200,12 +219,13 @@ impl EngineIsolation {
             ));
         };
         let limits = Limits {
-            cpu_request: Some(weights::BACKGROUND_REQUEST),
+            cpu_request: Some(weights::BUILD_REQUEST),
             ..Limits::default()
         };
         let group = root
             .create(&group_name(job.id), &limits)
             .map_err(|error| ExecuteError::NodeFault(error_chain(&error)))?;
+        group.deprioritize();
         let (network, egress) = sandbox::network(job).map_err(ExecuteError::NodeFault)?;
         Ok((
             EngineIsolation {
@@ -328,6 +348,7 @@ fn launch(
         cgroup_procs: isolation.group.procs_files(),
         cgroup_kill: isolation.group.kill_file(),
         cgroup_freezer: isolation.group.freezer_file(),
+        oom_score_adj: Priority::Build.oom_score_adj(),
         log_segment: LOG_SEGMENT,
         log_segments: 2,
         nofile: open_files::raise_limit(),

@@ -17,6 +17,7 @@ use optimus_runner::StartFile;
 use tokio::sync::watch;
 
 use super::cache_slots::{self, CacheSlot};
+use super::memory::Grant;
 use super::placeholders::Placeholders;
 use super::sandbox::{self, BuildSandbox};
 use super::secrets::{self, Scanner};
@@ -27,6 +28,7 @@ use crate::data_dir::make_dir;
 use crate::driver::process::supervisor::{self, RunnerHandle};
 use crate::driver::{Run, StartError, process};
 use crate::logs;
+use crate::metrics::node_memory;
 use crate::storage::artifacts::UploadError;
 use crate::toolchains::{Selection, ToolchainError};
 use optimus_host::net::namespace::NetworkNamespace;
@@ -72,11 +74,7 @@ pub(super) async fn run_build(
     for warning in secrets::warnings(&order.secrets) {
         log.log_message(0, &warning);
     }
-    let result = match &order.plan.dockerfile {
-        Some(file) => image::build(builds, order, file, progress, &log).await,
-        None => build_from_steps(builds, order, progress, &log).await,
-    };
-    match result {
+    match build_within_spare_memory(builds, order, progress, &log).await {
         Ok(outcome) => BuildUpdate::Done(Box::new(outcome)),
         Err(ExecuteError::Failed(mut failure)) => {
             failure.why = secrets::masked(&order.secrets, &failure.why);
@@ -93,6 +91,25 @@ pub(super) async fn run_build(
             BuildUpdate::NodeFailed(why)
         }
     }
+}
+
+async fn build_within_spare_memory(
+    builds: &Arc<Builds>,
+    job: &BuildJob,
+    progress: &watch::Sender<BuildUpdate>,
+    log: &BuildLogWriter,
+) -> Result<BuildProduct, ExecuteError> {
+    let grant = Grant::acquire(builds, job, log).await?;
+    let mut job = job.clone();
+    job.plan.memory = grant.limit;
+    let mut result = match &job.plan.dockerfile {
+        Some(file) => image::build(builds, &job, file, progress, log).await,
+        None => build_from_steps(builds, &job, progress, log).await,
+    };
+    if let Err(ExecuteError::Failed(failure)) = &mut result {
+        grant.explain(&job, failure).await;
+    }
+    result
 }
 
 /// A build's log: the output of its steps, and the agent's messages between them.
@@ -373,8 +390,13 @@ impl BuildExecutor<'_> {
             return Ok(());
         };
         let BuildJob { plan, withheld, .. } = self.job;
-        if let Reason::OutOfMemory { .. } = reason {
-            let cause = BuildCause::OutOfMemory { limit: plan.memory };
+        if let Reason::OutOfMemory { oom, .. } = reason {
+            let is_by_host = node_memory::is_well_below(oom.peak, plan.memory);
+            let limit = if is_by_host { oom.peak } else { plan.memory };
+            let cause = BuildCause::OutOfMemory {
+                limit,
+                shortage: None,
+            };
             return Err(self.step_failure(number, "killed", Some(cause)));
         }
         let output =

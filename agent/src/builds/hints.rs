@@ -127,7 +127,10 @@ pub fn for_output(
     };
     let hint = MESSAGES.iter().find(|(parts, _)| is_printed(parts));
     match hint.map(|(_, hint)| *hint) {
-        Some(Hint::Heap) => Some(BuildCause::OutOfMemory { limit: plan.memory }),
+        Some(Hint::Heap) => Some(BuildCause::OutOfMemory {
+            limit: plan.memory,
+            shortage: None,
+        }),
         // The node's tools have no part in an image.
         _ if plan.dockerfile.is_some() => missing_variable(plan, withheld, lines),
         Some(Hint::Version(tool)) => Some(BuildCause::ToolVersion {

@@ -18,6 +18,7 @@ mod execute;
 mod further_variables;
 mod hints;
 mod image;
+mod memory;
 mod placeholders;
 mod sandbox;
 mod secrets;
@@ -29,8 +30,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use optimus_common::BuildId;
 use optimus_common::protocol::{BuildLogRequest, BuildRequest, BuildUpdate, LogChunk};
+use optimus_common::{BuildId, Bytes};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -39,6 +40,7 @@ use self::caches::Caches;
 use crate::driver::container::{ContainerDriver, remove_cgroup_dirs};
 use crate::isolation::CgroupRoot;
 use crate::logs::{self, LogError};
+use crate::metrics::node_memory::{self, NodeMemory};
 use crate::node::config::BuildSection;
 use crate::runtime::Runtime;
 use crate::storage::artifacts::Artifacts;
@@ -62,6 +64,7 @@ pub struct BuildConfig {
     pub artifacts: Arc<Artifacts>,
     pub container: Arc<ContainerDriver>,
     pub toolchains: Arc<Toolchains>,
+    pub memory: Arc<NodeMemory>,
 }
 
 /// Runs and tracks the builds on this node.
@@ -74,6 +77,10 @@ pub struct Builds {
     tracked: Mutex<BTreeMap<BuildId, TrackedBuild>>,
     /// UIDs in use by running builds.
     users: Arc<Mutex<BTreeSet<u32>>>,
+    /// The sum of the running builds' memory limits.
+    granted: Mutex<Bytes>,
+    /// The entries of the running builds among the users of the node's memory.
+    memory_users: Mutex<BTreeMap<BuildId, Arc<node_memory::User>>>,
 }
 
 /// A build that is running or has finished.
@@ -96,6 +103,8 @@ impl Builds {
             config,
             tracked: Mutex::default(),
             users: Arc::default(),
+            granted: Mutex::new(Bytes(0)),
+            memory_users: Mutex::default(),
         };
         for build in fs::read_dir(&builds.dir)? {
             let build = build?;
@@ -119,6 +128,7 @@ impl Builds {
     /// Kills every process of a build and removes its cgroups. Blocking.
     fn kill_build(&self, id: BuildId) {
         let Some(root) = &self.cgroups else { return };
+        self.memory_users.lock().remove(&id);
         // Kill the image engine first, because it could start more steps.
         for name in [engine::group_name(id), sandbox::group_name(id)] {
             let Some(group) = root.open_group(&name) else {

@@ -247,6 +247,7 @@ impl BuildSandbox {
             oom_file: limits.and_then(ControlGroup::oom_file),
             peak_file: limits.and_then(ControlGroup::peak_file),
             memory_limit: limits.map(|_| job.plan.memory.0),
+            oom_score_adj: crate::isolation::Priority::Build.oom_score_adj(),
             log_segment: LOG_SEGMENT,
             log_segments: LOG_SEGMENTS,
             log_masks: secrets::log_masks(&job.secrets),
@@ -299,7 +300,7 @@ pub fn network(job: &BuildJob) -> Result<(NetworkNamespace, Option<EgressSockets
 pub fn group(builds: &Builds, job: &BuildJob) -> Result<Option<Arc<ControlGroup>>, String> {
     let limits = Limits {
         cpu_millicores: Some(job.plan.cpu.0),
-        cpu_request: Some(weights::BACKGROUND_REQUEST),
+        cpu_request: Some(weights::BUILD_REQUEST),
         memory_limit: Some(job.plan.memory.0),
         memory_request: None,
         pids: Some(PIDS),
@@ -307,9 +308,11 @@ pub fn group(builds: &Builds, job: &BuildJob) -> Result<Option<Arc<ControlGroup>
     match &builds.cgroups {
         Some(root) => {
             let group = root.create(&group_name(job.id), &limits);
-            group
-                .map(|group| Some(Arc::new(group)))
-                .map_err(|error| crate::ledger::error_chain(&error))
+            let group = group.map_err(|error| crate::ledger::error_chain(&error))?;
+            group.deprioritize();
+            let user = builds.config.memory.add_user(&job.key, true, group.files());
+            builds.memory_users.lock().insert(job.id, user);
+            Ok(Some(Arc::new(group)))
         }
         None if builds.config.allow_unenforced => Ok(None),
         None => {

@@ -40,6 +40,9 @@ before_start() { :; }
 
 before_stop() { :; }
 
+# Prints the options that turn off settings which need files of the real data.
+trial_options() { :; }
+
 # Runs before the first start of data that was restored from another database. It is repeated if it is interrupted.
 separate_copy() { :; }
 
@@ -85,7 +88,6 @@ require_format() {
 
 # Starts the server in the background with these options, and waits until it has recovered. The shell stays as its
 # parent, because PostgreSQL would take the exit of an unknown child for a crash.
-# shellcheck disable=SC2120 # Only an upgrade passes options.
 launch() {
   require_format
   signalled=
@@ -162,6 +164,17 @@ check() {
   wait "$server"
 }
 
+# Starts a server on empty data and without a network port, to try a change of its settings, extensions or program.
+trial() {
+  unset PORT
+  create_data
+  # shellcheck disable=SC2046 # The options are separate words.
+  launch $(trial_options)
+  run_or_stop provision
+  stop_server
+  wait "$server" || true
+}
+
 # Prints what the application gets when it logs in, and how close the server is to its limits. It writes nothing.
 # control-plane/core/src/databases/checkup.rs judges the line.
 checkup() {
@@ -186,7 +199,7 @@ main() {
   command=$1
   shift
   case $command in
-    start | check | checkup | provision | dump) "$command" ;;
+    start | check | trial | checkup | provision | dump) "$command" ;;
     info) echo "version $(server_version)" && info ;;
     ready) is_ready ;;
     shell) open_shell "$@" ;;

@@ -19,6 +19,8 @@ data_format() {
 # A fast shutdown, which does not wait for clients to disconnect.
 stop_signal() { echo INT; }
 
+trial_options() { echo '-c ssl=off -c synchronous_standby_names='; }
+
 initialize() {
   found=$(postgres --version)
   case $found in

@@ -84,6 +84,13 @@ impl RunRegistry {
             .map(|(alloc, entry)| (*alloc, Arc::clone(&entry.run)))
             .collect()
     }
+    /// Returns the workload and the process of each live run.
+    pub fn all(&self) -> Vec<(AllocId, WorkloadKey, u32)> {
+        let runs = self.0.lock();
+        runs.iter()
+            .map(|(alloc, entry)| (*alloc, entry.key.clone(), entry.run.pid()))
+            .collect()
+    }
     fn matching(&self, matches: impl Fn(&Entry) -> bool) -> Vec<Arc<dyn Run>> {
         self.0
             .lock()

@@ -12,14 +12,16 @@ use crate::backup::remove_previous_data;
 use crate::builds::Builds;
 use crate::driver::container::ContainerDriver;
 use crate::driver::container::images::ImageGcWatermarks;
+use crate::driver::registry::RunRegistry;
 use crate::link::handler::DiskHandler;
 use crate::storage::artifacts::Artifacts;
-use crate::storage::disk_usage::{ExternalDirs, measure};
+use crate::storage::disk_usage::{ExternalDirs, Replica, measure};
 
 pub struct DiskRequests {
     pub data_dir: PathBuf,
     pub toolchains_dir: Option<PathBuf>,
     pub artifacts: Option<Arc<Artifacts>>,
+    pub runs: Arc<RunRegistry>,
     pub builds: Arc<Builds>,
     pub container: Arc<ContainerDriver>,
 }
@@ -51,7 +53,10 @@ impl DiskHandler for DiskRequests {
                 images: self.container.image_dir(),
                 toolchains: self.toolchains_dir.clone(),
             };
-            spawn_blocking(move || measure(&data_dir, &external)).await?
+            let runs = self.runs.all().into_iter();
+            let replicas =
+                Vec::from_iter(runs.map(|(alloc, key, pid)| Replica { alloc, key, pid }));
+            spawn_blocking(move || measure(&data_dir, &external, &replicas)).await?
         })
     }
 }

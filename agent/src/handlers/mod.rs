@@ -5,6 +5,7 @@
 mod attach;
 pub mod backup;
 mod build;
+mod database_trial;
 pub mod disk;
 pub mod facts;
 mod lease;
@@ -67,7 +68,7 @@ pub fn create(
         }),
         otlp,
         attach: Arc::new(AttachRequests::new(ctx.clone())),
-        prefetch: Arc::new(PrefetchRequests::new(manager.clone())),
+        prefetch: Arc::new(PrefetchRequests::new(manager.clone(), ctx.clone())),
         volumes: Arc::new(VolumeRequests {
             volumes_dir: ctx.allocs_dir.with_file_name(VOLUMES),
         }),

@@ -7,10 +7,13 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use optimus_common::protocol::ImageInspection;
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::database::TRIAL_LABEL;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::database_trial;
+use crate::alloc::context::AllocContext;
 use crate::link::handler::{ConnectionListener, PrefetchHandler};
 use crate::manager::Manager;
 use crate::network::ServerLink;
@@ -28,6 +31,7 @@ const INSPECTIONS_MAX: usize = 1024;
 
 pub struct PrefetchRequests {
     manager: Arc<Manager>,
+    ctx: Arc<AllocContext>,
     /// The inspections in progress and their recent results, by image, pull policy and login.
     inspections: Mutex<BTreeMap<String, Inspection>>,
     /// When a request was last told that its pull continues.
@@ -40,9 +44,10 @@ struct Inspection {
 }
 
 impl PrefetchRequests {
-    pub fn new(manager: Arc<Manager>) -> Self {
+    pub fn new(manager: Arc<Manager>, ctx: Arc<AllocContext>) -> Self {
         PrefetchRequests {
             manager,
+            ctx,
             inspections: Mutex::default(),
             deferred_at: Mutex::default(),
         }
@@ -117,10 +122,18 @@ impl PrefetchHandler for PrefetchRequests {
             let Some(driver) = self.manager.driver_for(&spec) else {
                 return Ok(());
             };
-            driver
-                .fetch(Arc::new(spec))
-                .await
-                .map_err(|error| error.reason.to_string())
+            let spec = Arc::new(spec);
+            let fetched = driver.fetch(Arc::clone(&spec)).await;
+            fetched.map_err(|error| error.reason.to_string())?;
+            if !spec.labels.contains_key(TRIAL_LABEL) {
+                return Ok(());
+            }
+            // The trial must be removed even if the request is abandoned.
+            let ctx = Arc::clone(&self.ctx);
+            let driver = Arc::clone(driver);
+            let trial =
+                tokio::spawn(async move { database_trial::run(&ctx, &*driver, &spec).await });
+            (trial.await.unwrap_or(Ok(()))).map_err(|refusal| refusal.to_string())
         })
     }
 }

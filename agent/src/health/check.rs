@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use optimus_common::backoff::Backoff;
 use optimus_common::spec::{Check, Probe};
@@ -182,9 +183,6 @@ async fn http_get(
     host: Option<&str>,
     mut masker: Masker,
 ) -> Result<String, String> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|e| e.to_string())?;
     let request = http::Request::get(path)
         .header(
             http::header::HOST,
@@ -197,8 +195,7 @@ async fn http_get(
         .header(http::header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|e| format!("invalid request path {path:?}: {e}"))?;
-    let exchange = async {
-        let mut response = sender.send_request(request).await.map_err(http_error)?;
+    let judge = async move |mut response: http::Response<Incoming>| {
         let status = response.status();
         if status.is_success() || status.is_redirection() {
             return Ok(format!("HTTP {}", status.as_u16()));
@@ -229,6 +226,18 @@ async fn http_get(
             format!("HTTP {}: {excerpt}", status.as_u16())
         })
     };
+    exchange(stream, request, judge).await.map_err(http_error)?
+}
+
+/// Sends one request on a connection, and passes the response to `read`.
+pub(super) async fn exchange<T>(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: http::Request<Empty<Bytes>>,
+    read: impl AsyncFnOnce(http::Response<Incoming>) -> T,
+) -> hyper::Result<T> {
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let exchange = async { Ok(read(sender.send_request(request).await?).await) };
     // Drive the connection alongside the request and drop both together, so that no task outlives the check.
     tokio::pin!(connection);
     tokio::pin!(exchange);

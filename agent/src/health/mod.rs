@@ -5,6 +5,7 @@
 //! keeps the latest results.
 
 pub mod check;
+mod first_request;
 mod grpc;
 pub mod probe_state;
 pub mod prober;

@@ -116,6 +116,8 @@ mod tests {
             interval,
             timeout,
             grace,
+            connect_only: false,
+            first_request: None,
             healthy_after: 2,
             unhealthy_after: 3,
         }

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use optimus_common::AllocId;
 use optimus_common::env::Clock;
+use optimus_common::first_answer::Answer;
 use optimus_common::model::checks::CheckResult;
 use optimus_common::spec::{Check, Probe};
 use tokio::sync::mpsc;
 
 use super::check;
+use super::first_request::{PendingRequest, Progress};
 use super::probe_state::{ProbeState, Verdict};
 use super::results::CheckHistory;
 use crate::driver::Run;
@@ -22,6 +24,8 @@ pub const QUIET_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeOutcome {
     Good,
+    /// The run has answered its first request. Its health is reported separately.
+    Answered(Answer),
     /// The check is failing, but has not reached the threshold.
     Failing {
         probe: String,
@@ -53,6 +57,8 @@ pub struct ProberConfig {
     pub eager: bool,
     /// Whether the run was healthy when last checked.
     pub resumed_good: bool,
+    /// Returns whether the run is answering visitors.
+    pub is_answering: Arc<dyn Fn() -> bool + Send + Sync>,
     pub sink: ResultSink,
 }
 
@@ -76,6 +82,7 @@ pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<
         started,
         eager,
         resumed_good,
+        is_answering,
         sink: result_sink,
     } = config;
     let ResultSink {
@@ -89,29 +96,57 @@ pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<
         ProbeState::new(&probe, eager)
     };
     let mut last_sent: Option<ProbeOutcome> = resumed_good.then_some(ProbeOutcome::Good);
-    loop {
-        clock.sleep(state.next_delay()).await;
-        let at = clock.now();
-        let check_start = clock.monotonic();
-        let result = match (&probe.check, container_port) {
+    let private_pid = is_private.then(|| run.pid());
+    let perform_check = || async {
+        match (&probe.check, container_port) {
             (Check::Command { argv }, _) => {
                 check::run_command_check(&*run, argv, probe.timeout.as_duration()).await
             }
             (_, Some(container_port)) => {
                 check::run_mapped_port_check(&probe, port, run.pid(), container_port).await
             }
-            (_, None) => {
-                let private_pid = is_private.then(|| run.pid());
-                check::run_network_check(&probe, port, private_pid, run.masker()).await
+            (_, None) => check::run_network_check(&probe, port, private_pid, run.masker()).await,
+        }
+    };
+    let mut first_request = (probe.first_request.clone())
+        .filter(|_| !resumed_good)
+        .map(|request| PendingRequest::new(*request));
+    loop {
+        clock.sleep(state.next_delay()).await;
+        let at = clock.now();
+        let check_start = clock.monotonic();
+        let mut asked = check::describe(&probe, port);
+        let mut result = perform_check().await;
+        if result.is_ok()
+            && let Some(request) = &mut first_request
+        {
+            match request.send(port, private_pid).await {
+                Progress::Answered(answer, text) => {
+                    asked = request.describe(port);
+                    result = Ok(text);
+                    first_request = None;
+                    if out.send(ProbeOutcome::Answered(answer)).await.is_err() {
+                        return;
+                    }
+                }
+                Progress::Failed(why) => {
+                    asked = request.describe(port);
+                    result = Err(why);
+                }
+                // A crash also ends a request without an answer.
+                Progress::Unanswered { is_final } => {
+                    result = perform_check().await;
+                    first_request.take_if(|_| is_final && result.is_ok());
+                }
             }
-        };
+        }
         let up = clock.monotonic().saturating_sub(started);
         results.add(
             alloc,
             CheckResult {
                 at,
                 check: name.to_owned(),
-                asked: check::describe(&probe, port),
+                asked: asked.clone(),
                 good: result.is_ok(),
                 answer: match &result {
                     Ok(text) | Err(text) => text.clone(),
@@ -123,18 +158,20 @@ pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<
         if result.is_err() && cgroup_of(run.pid()).is_some_and(|group| group.is_frozen()) {
             continue;
         }
+        // A check that times out while visitors get their answers is only queued behind them. Removing or restarting the
+        // replica would turn a slow site into one that is down.
+        let has_timed_out = clock.monotonic() >= check_start + probe.timeout.as_duration();
+        if result.is_err() && has_timed_out && is_answering() {
+            continue;
+        }
         let before = state.verdict();
         let verdict = state.record(result.is_ok(), up);
         let outcome = match (verdict, result) {
             (Verdict::Good, _) => ProbeOutcome::Good, // isolated failures of a healthy run are not reported
-            (Verdict::Bad, Err(last)) => ProbeOutcome::Bad {
-                probe: check::describe(&probe, port),
-                last,
-            },
-            (Verdict::Unknown, Err(last)) if up >= QUIET_PERIOD => ProbeOutcome::Failing {
-                probe: check::describe(&probe, port),
-                last,
-            },
+            (Verdict::Bad, Err(last)) => ProbeOutcome::Bad { probe: asked, last },
+            (Verdict::Unknown, Err(last)) if up >= QUIET_PERIOD => {
+                ProbeOutcome::Failing { probe: asked, last }
+            }
             (Verdict::Unknown | Verdict::Bad, _) => continue,
         };
         // Send the same outcome only once, unless the verdict changed in between.

@@ -14,9 +14,10 @@ use super::detect::{Detected, Hierarchy, Version, detect, is_workloads_unit};
 use super::group::read_number;
 use crate::systemd::{CALL_TIMEOUT, systemctl};
 
-/// The request of builds and backups, in millicores. With the default weight, they would starve replicas that have small
-/// requests.
+/// The request of backups, in millicores. With the default weight, they would starve replicas that have small requests.
 pub const BACKGROUND_REQUEST: u32 = 100;
+/// The request of builds, which gives the lowest weight.
+pub const BUILD_REQUEST: u32 = 10;
 /// The parent of containers whose cgroups systemd manages. The name makes it a sibling of the workloads unit.
 const CONTAINERS_SLICE: &str = "optimus-containers.slice";
 /// The largest ratio between the two parents. The agent and the proxy compete at the same level and must not starve.
@@ -119,7 +120,8 @@ fn new_weight(version: Version, containers: &Path, processes: &Path) -> Option<u
                     .to_string_lossy()
                     .starts_with("libpod-conmon-")
             })
-            .filter_map(|child| read(&child.path()))
+            // An idle cgroup has the weight 0.
+            .filter_map(|child| Some(read(&child.path())?.max(1)))
             .sum()
     };
     let default = of_request(version, 1000);

@@ -45,6 +45,9 @@ fn record(n: u128) -> AllocRecord {
         volumes: vec![],
         child_oom_kills: None,
         uncovered_volumes: vec![],
+        answer: None,
+        killed_after: None,
+        full_host: None,
         image: None,
     };
     AllocRecord {

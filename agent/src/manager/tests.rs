@@ -75,6 +75,10 @@ impl TestNode {
             metrics: None,
             leases: Default::default(),
             run_registry: Default::default(),
+            memory: Arc::new(crate::metrics::node_memory::NodeMemory::new(
+                "h1".into(),
+                optimus_common::Bytes::mib(1024),
+            )),
             checks: Default::default(),
             scrapes: Default::default(),
             artifacts: None,

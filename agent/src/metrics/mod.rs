@@ -16,6 +16,7 @@ pub mod files;
 pub mod group;
 pub mod history;
 pub mod host;
+pub mod node_memory;
 pub mod rates;
 pub mod sled_open;
 

@@ -10,6 +10,8 @@ use tokio::sync::Notify;
 
 /// Unsent counts are dropped at this age, because a server would take them for current traffic.
 const TRAFFIC_AGE_MAX: Duration = Duration::from_secs(5);
+/// A replica counts as answering for this long after a response.
+const ANSWERING_FOR: Duration = Duration::from_secs(10);
 /// Maximum number of replicas in one report. The others follow in the next.
 const REPORT_REPLICAS_MAX: usize = 1000;
 
@@ -17,6 +19,8 @@ const REPORT_REPLICAS_MAX: usize = 1000;
 pub struct Reports {
     unsent: Mutex<Unsent>,
     added: Notify,
+    /// When each replica last answered a visitor without a server error, on the monotonic clock.
+    answered_at: Mutex<BTreeMap<AllocId, Duration>>,
 }
 
 #[derive(Default)]
@@ -38,7 +42,17 @@ impl Reports {
         self.added.notify_one();
     }
 
+    /// Returns whether a replica has answered a visitor of this node's proxy in the last seconds.
+    pub fn is_answering(&self, alloc: AllocId, now: Duration) -> bool {
+        (self.answered_at.lock().get(&alloc)).is_some_and(|at| now < *at + ANSWERING_FOR)
+    }
+
     pub fn add_traffic(&self, traffic: Vec<Traffic>, now: Duration) {
+        let answered = (traffic.iter()).filter(|row| row.counts.requests() > row.counts.errors());
+        let mut answered_at = self.answered_at.lock();
+        answered_at.retain(|_, at| now < *at + ANSWERING_FOR);
+        answered_at.extend(answered.filter_map(|row| Some((row.alloc?, now))));
+        drop(answered_at);
         let mut unsent = self.unsent.lock();
         if unsent.traffic.is_empty() || now > unsent.traffic_since + TRAFFIC_AGE_MAX {
             unsent.traffic = BTreeMap::new();

@@ -162,6 +162,15 @@ impl RunNetworks {
         }
     }
 
+    /// Whether an allocation is answering visitors, as far as this node's proxy can tell.
+    pub fn is_answering(&self, alloc: AllocId) -> bool {
+        (self.0.as_ref()).is_some_and(|proxy| {
+            proxy
+                .reports
+                .is_answering(alloc, proxy.env.clock.monotonic())
+        })
+    }
+
     /// Whether the run of an allocation has a private network.
     pub fn is_private(&self, alloc: AllocId) -> bool {
         let network = self.0.as_ref().and_then(|proxy| {

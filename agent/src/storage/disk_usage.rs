@@ -7,13 +7,16 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use optimus_common::model::disk::DiskCategory::{
-    Artifacts, Backups, Caches, Images, Logs, PreviousData, State, Volumes, Wal,
+    Artifacts, Backups, Caches, Images, Logs, PreviousData, Replicas, State, Volumes, Wal,
 };
 use optimus_common::model::disk::{DISK_ENTRIES_MAX, DiskCategory, DiskEntry, DiskUsage};
+use optimus_common::{AllocId, WorkloadKey};
+use optimus_host::overlay;
 
 use super::volumes::PRE_RESTORE_PREFIX;
 use crate::data_dir::{
     ALLOCS, ARTIFACTS, BACKUPS, BUILD_CACHES, HOSTED_BACKUPS, PREVIOUS_DUMPS, PROXY, VOLUMES,
+    alloc_dir,
 };
 
 /// A measurement ends after this time, and is then marked as partial.
@@ -37,7 +40,19 @@ struct Meter {
     is_partial: bool,
 }
 
-pub fn measure(data_dir: &Path, external: &ExternalDirs) -> io::Result<DiskUsage> {
+/// A running replica, whose files are attributed to its workload.
+pub struct Replica {
+    pub alloc: AllocId,
+    pub key: WorkloadKey,
+    pub pid: u32,
+}
+
+/// Measures the disk.
+pub fn measure(
+    data_dir: &Path,
+    external: &ExternalDirs,
+    replicas: &[Replica],
+) -> io::Result<DiskUsage> {
     let mut meter = Meter {
         device: data_dir.metadata()?.dev(),
         deadline: Instant::now() + TIME_MAX,
@@ -74,15 +89,26 @@ pub fn measure(data_dir: &Path, external: &ExternalDirs) -> io::Result<DiskUsage
         "not yet collected from containers",
         &data_dir.join("handed-over"),
     );
+    for Replica { alloc, key, pid } in replicas {
+        if let Some(layer) = container_layer(*pid) {
+            meter.add(Replicas, key.to_string(), &layer);
+        }
+        let dir = alloc_dir(&data_dir.join(ALLOCS), *alloc);
+        // The logs of an attempt lie beside the directories that it writes to.
+        for (_, attempt) in subdirs(&dir) {
+            let uncovered = overlay::Uncovered::open(&attempt).ok();
+            let attempt = uncovered.as_ref().map_or(attempt, overlay::Uncovered::path);
+            for (_, written) in subdirs(&attempt) {
+                meter.add(Replicas, key.to_string(), &written);
+            }
+        }
+        meter.add(Logs, key.to_string(), &dir);
+    }
     meter.add(Artifacts, "unpacked releases", &data_dir.join(ARTIFACTS));
     meter.add(Caches, "build caches", &data_dir.join(BUILD_CACHES));
     let toolchains = (external.toolchains.clone()).unwrap_or_else(|| data_dir.join("toolchains"));
     meter.add(Artifacts, "downloaded runtimes", &toolchains);
-    meter.add(
-        Logs,
-        "logs and temporary files of replicas",
-        &data_dir.join(ALLOCS),
-    );
+    meter.add(Logs, "replicas that have ended", &data_dir.join(ALLOCS));
     meter.add(Logs, "build logs", &data_dir.join("builds"));
     meter.add(Logs, "access logs", &data_dir.join(PROXY));
     meter.add(State, "agent", data_dir);
@@ -159,6 +185,14 @@ impl Meter {
     }
 }
 
+/// Returns the directory in which the engine stores what a container writes to its root file system.
+fn container_layer(pid: u32) -> Option<PathBuf> {
+    let process = procfs::process::Process::new(pid.try_into().ok()?).ok()?;
+    let mut mounts = process.mountinfo().ok()?.into_iter();
+    let mut root = mounts.find(|mount| mount.mount_point == Path::new("/"))?;
+    root.super_options.remove("upperdir")?.map(PathBuf::from)
+}
+
 fn subdirs(dir: &Path) -> Vec<(String, PathBuf)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
@@ -189,6 +223,31 @@ fn environments(dir: &Path) -> Vec<(String, PathBuf)> {
 mod tests {
     use super::*;
 
+    fn web() -> Replica {
+        Replica {
+            alloc: AllocId(uuid::Uuid::from_u128(1)),
+            key: optimus_test_support::desired(1, &optimus_test_support::spec(&["a"])).key,
+            pid: 0,
+        }
+    }
+
+    #[test]
+    fn files_below_an_overlay_count_without_its_dependencies() {
+        let root = tempfile::tempdir().unwrap();
+        let agent = optimus_host::tree::Temporary(root.path().join("agent"));
+        let app = alloc_dir(&agent.path().join(ALLOCS), web().alloc).join("1/app");
+        let dependencies = root.path().join("dependencies");
+        for dir in [&app, &dependencies] {
+            fs::create_dir_all(dir).unwrap();
+        }
+        fs::write(dependencies.join("library"), vec![1; 4 << 20]).unwrap();
+        overlay::mount(&app, &[dependencies]).unwrap();
+        fs::write(app.join("upload"), vec![1; 2 << 20]).unwrap();
+        let usage = measure(agent.path(), &ExternalDirs::default(), &[web()]).unwrap();
+        let largest = &usage.entries[0];
+        assert_eq!((largest.category, largest.bytes >> 20), (Replicas, 2));
+    }
+
     #[test]
     fn each_file_counts_once_in_its_category() {
         let root = tempfile::tempdir().unwrap();
@@ -201,6 +260,16 @@ mod tests {
             ),
             ("agent/backups/shop/prod/wal/db/7/a", Wal, "shop/prod/db"),
             ("agent/backups/shop/prod/data/a", Backups, "shop/prod"),
+            (
+                "agent/allocs/00000000-0000-0000-0000-000000000001/1/tmp/a",
+                Replicas,
+                "p/dev/web",
+            ),
+            (
+                "agent/allocs/00000000-0000-0000-0000-000000000001/1/log.0",
+                Logs,
+                "p/dev/web",
+            ),
             ("agent/build-caches/key/a", Caches, "build caches"),
             ("server/raft/a", State, "server"),
         ];
@@ -212,7 +281,12 @@ mod tests {
             fs::hard_link(&path, path.with_file_name("link")).unwrap();
             std::os::unix::fs::symlink(root.path(), path.with_file_name("loop")).unwrap();
         }
-        let usage = measure(&root.path().join("agent"), &ExternalDirs::default()).unwrap();
+        let usage = measure(
+            &root.path().join("agent"),
+            &ExternalDirs::default(),
+            &[web()],
+        )
+        .unwrap();
         let found: BTreeSet<_> = (usage.entries.iter())
             .map(|entry| (entry.category, entry.name.as_str(), entry.bytes >> 20))
             .filter(|(_, _, mib)| *mib > 0)

@@ -1,8 +1,10 @@
-//! `optimus requests`: shows the count, the share of errors and the latency of HTTP requests by route.
+//! `optimus requests`: shows the count, the share of errors and the latency of HTTP requests by route, client or user agent.
 
 use std::cmp::Reverse;
 
-use optimus_api_types::v1::{LogCoverage, RequestRoute, RequestRoutes, RequestStats};
+use optimus_api_types::v1::{
+    LogCoverage, RequestRoute, RequestRoutes, RequestSender, RequestStats,
+};
 use optimus_common::{Name, Span};
 use serde::Serialize;
 
@@ -16,6 +18,7 @@ use crate::ui::remote_text::plain_text;
 pub const EXAMPLES: &str = "Examples:
   optimus requests web                  list the busiest routes of the last hour
   optimus requests web --sort p95       list the slowest routes first
+  optimus requests web --by client      list the addresses with the most requests
   optimus requests web --compare 6,7    compare two releases, route by route
   optimus requests --since 1d -s '@method:POST'";
 
@@ -42,14 +45,30 @@ pub struct Args {
     /// Show two releases side by side
     #[arg(long, value_name = "A,B", requires = "workload", conflicts_with = "release", value_parser = parse_releases)]
     compare: Option<[u64; 2]>,
-    /// Order of the routes, highest first; `errors` is the number of 5xx responses
+    /// Group the requests by route, by client address or by user agent
+    #[arg(
+        long,
+        value_enum,
+        value_name = "GROUP",
+        default_value = "route",
+        conflicts_with = "compare"
+    )]
+    by: Group,
+    /// Order of the rows, highest first; `errors` is the number of 5xx responses
     #[arg(long, value_enum, value_name = "KEY", default_value = "count")]
     sort: Sort,
-    /// Number of routes to show
+    /// Number of rows to show
     #[arg(long, value_name = "N", default_value_t = 50)]
     limit: usize,
     #[command(flatten)]
     scope: ScopeArgs,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Group {
+    Route,
+    Client,
+    Agent,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -115,13 +134,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         scope: &scope,
         range,
     };
-    let total = match args.compare {
-        Some(releases) => report.print_comparison(&requests, releases)?,
-        None => report.print_routes(&mut requests)?,
+    let (total, rows) = match (args.compare, args.by) {
+        (Some(releases), _) => (report.print_comparison(&requests, releases)?, "routes"),
+        (None, Group::Route) => (report.print_routes(&mut requests)?, "routes"),
+        (None, Group::Client) => (
+            report.print_senders(&mut requests, "CLIENT", |all| &mut all.clients)?,
+            "busiest clients",
+        ),
+        (None, Group::Agent) => (
+            report.print_senders(&mut requests, "AGENT", |all| &mut all.agents)?,
+            "busiest agents",
+        ),
     };
     if total > args.limit {
         terminal.note(&format!(
-            "showing {} of {total} routes; use --limit to see more",
+            "showing {} of {total} {rows}; use --limit to see more",
             args.limit
         ));
     }
@@ -160,6 +187,42 @@ impl Report<'_> {
                 row
             });
             self.print_table(rows.collect())?;
+        }
+        Ok(total)
+    }
+
+    /// Returns the number of senders before the limit.
+    fn print_senders(
+        &self,
+        requests: &mut RequestRoutes,
+        title: &str,
+        select: fn(&mut RequestRoutes) -> &mut Vec<RequestSender>,
+    ) -> Result<usize, Failure> {
+        let senders = select(requests);
+        let total = senders.len();
+        senders.sort_by_key(|sender| self.args.sort.key(sender.total));
+        senders.truncate(self.args.limit);
+        let rows = senders.iter().map(|sender| {
+            let name = if sender.name.is_empty() {
+                "(none)"
+            } else {
+                &sender.name
+            };
+            // Visitors choose their user agent.
+            cells(Some(sender.total))
+                .into_iter()
+                .chain([plain_text(name)])
+                .collect()
+        });
+        let rows: Vec<Vec<String>> = rows.collect();
+        if self.terminal.json {
+            self.terminal.json_document(requests)?;
+        } else if total == 0 {
+            self.terminal
+                .note(&format!("no requests {}", self.range.describe()));
+        } else {
+            self.terminal
+                .table(&[&STATS_HEADER[..], &[title]].concat(), rows)?;
         }
         Ok(total)
     }

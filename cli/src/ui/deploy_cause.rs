@@ -2,7 +2,8 @@
 
 use optimus_api_types::diagnosis::{Cause, Confidence, Diagnosis, Finding};
 use optimus_api_types::v1::ReasonView;
-use optimus_common::reason::{InfeasibleNode, InfeasibleReason, Oom};
+use optimus_common::model::diagnosis::{NODE_TOO_SMALL, Remedy};
+use optimus_common::reason::{HostMemory, InfeasibleNode, InfeasibleReason, Oom};
 use optimus_common::signal::signal_name;
 use optimus_common::{Bytes, Reason, Span, WorkloadKey};
 
@@ -110,6 +111,10 @@ impl Evidence<'_> {
                 None => of_workload("did not fit on any node".into(), advice("add a node")),
             },
             Reason::OverQuota { scope, .. } => statement(root.to_string(), quota_step(scope)),
+            Reason::OutOfMemory { oom, .. } if oom.by_host => of_workload(
+                "was killed because its node ran out of memory".to_owned(),
+                advice(HostMemory::FIX),
+            ),
             Reason::OutOfMemory { oom, .. } => of_workload(
                 format!("ran out of memory at its limit of {}", oom.limit.human()),
                 self.memory_step(oom),
@@ -188,13 +193,28 @@ impl Evidence<'_> {
     }
 
     fn memory_step(&self, oom: &Oom) -> NextStep {
-        match self.finding() {
-            Some(leak) if leak.cause == Cause::MemoryLeak => advice(&leak.fix),
-            _ => NextStep::RaiseMemory {
-                key: self.key.clone(),
-                request: self.memory_request.unwrap_or(oom.limit),
-                limit: Bytes(oom.limit.0.saturating_mul(2)),
-            },
+        let raise = |limit| NextStep::RaiseMemory {
+            key: self.key.clone(),
+            request: self.memory_request.unwrap_or(oom.limit),
+            limit,
+        };
+        let doubled = Bytes(oom.limit.0.saturating_mul(2));
+        // The diagnosis knows how much memory the node has.
+        let is_about_memory =
+            |found: &&Finding| matches!(found.cause, Cause::MemoryLeak | Cause::OutOfMemory);
+        match self.finding().filter(is_about_memory) {
+            Some(Finding {
+                remedy: Some(Remedy::RaiseMemory { limit }),
+                ..
+            }) => raise(doubled.min(*limit)),
+            // A finding without a remedy can also be about a release that has been rolled back.
+            Some(finding)
+                if finding.cause == Cause::MemoryLeak
+                    || finding.subcause.as_deref() == Some(NODE_TOO_SMALL) =>
+            {
+                advice(&finding.fix)
+            }
+            _ => raise(doubled),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Judges a deployed site's response to its own host name. A health check can pass while the program refuses every
 //! visitor, because it does not know that name.
 //!
-//! The request must not change data. Its path is therefore [`USER_AGENT`], and a replica gets `GET` only after it has
+//! The request must not change data. Its path is therefore [`optimus_common::first_answer::USER_AGENT`], and a replica gets `GET` only after it has
 //! refused `HEAD`.
 
 use std::time::Duration;
@@ -11,7 +11,6 @@ use crate::v1::Workload;
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 /// Only the start of a response is read.
 pub const BODY_MAX: usize = 8192;
-pub const USER_AGENT: &str = concat!("optimus-deploy/", env!("CARGO_PKG_VERSION"));
 /// The pages with which Django, Rails, Vite, webpack, Starlette, Flask and ASP.NET refuse a host, in lowercase.
 const REFUSALS: [&str; 8] = [
     "disallowedhost",

@@ -216,6 +216,9 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
     if let Some(memory) = formation.memory.or(found.memory) {
         add(&format!("memory = \"{memory}\""), "request..limit");
     }
+    if process.procfile_name.is_some() {
+        add("stop.grace = \"30s\"", "the time to stop, as on Heroku");
+    }
     match (&found.release_command, first) {
         (Some(line), None) => add(
             &format!("release_command = {}", quoted(line)),

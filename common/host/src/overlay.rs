@@ -5,7 +5,8 @@
 use std::ffi::CString;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::path::{Path, PathBuf};
 
 /// The source name that identifies these mounts in the mount table. The package's purge script knows it too.
 const SOURCE: &str = "optimus-layers";
@@ -42,6 +43,30 @@ pub fn mount(dir: &Path, lower: &[impl AsRef<Path>]) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::last_os_error())
+}
+
+/// A view of a directory without the mounts below it, in which each overlay has only its own files.
+pub struct Uncovered(OwnedFd);
+
+impl Uncovered {
+    /// # Errors
+    /// Fails without root, and before Linux 5.2.
+    pub fn open(dir: &Path) -> io::Result<Self> {
+        let dir = CString::new(dir.as_os_str().as_encoded_bytes())?;
+        let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
+        // SAFETY: the path is NUL-terminated and outlives the call.
+        let fd = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, dir.as_ptr(), flags) };
+        if fd < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        // SAFETY: the call has returned a new descriptor, which nothing else owns.
+        Ok(Uncovered(unsafe { OwnedFd::from_raw_fd(fd as RawFd) }))
+    }
+
+    /// Returns a path to the view, which is valid until this is dropped.
+    pub fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
 }
 
 /// Resolves a path for use in mount options. One that would need escaping there or in the mount table is refused.

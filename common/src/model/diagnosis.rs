@@ -6,6 +6,9 @@ use utoipa::ToSchema;
 use crate::ids::NodeId;
 use crate::units::{Bytes, Millicores};
 
+/// The subcause of a kill at a memory limit that the node cannot exceed.
+pub const NODE_TOO_SMALL: &str = "node_too_small";
+
 /// One cause of a workload's problem. A finding never contains log text or the value of a secret or variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Finding {

@@ -37,6 +37,8 @@ pub enum DiskCategory {
     Backups,
     /// The data that in-place restores have replaced.
     PreviousData,
+    /// The files that running replicas have written outside their volumes, by workload.
+    Replicas,
     Artifacts,
     Images,
     Caches,
@@ -63,6 +65,7 @@ impl DiskCategory {
             DiskCategory::Wal => "WAL",
             DiskCategory::Backups => "backups",
             DiskCategory::PreviousData => "previous data",
+            DiskCategory::Replicas => "files of replicas",
             DiskCategory::Artifacts => "artifacts",
             DiskCategory::Images => "images",
             DiskCategory::Caches => "caches",

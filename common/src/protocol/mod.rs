@@ -271,6 +271,9 @@ mod tests {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            answer: None,
+            killed_after: None,
+            full_host: None,
             image: None,
         };
         assert_eq!(

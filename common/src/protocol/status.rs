@@ -3,10 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
+use crate::first_answer::Answer;
 use crate::ids::{AllocId, Name};
-use crate::reason::{Exit, Reason};
+use crate::reason::{Exit, HostMemory, Reason};
 use crate::spec::{ResolvedImage, Resources};
-use crate::time::Timestamp;
+use crate::time::{Span, Timestamp};
 use crate::units::Bytes;
 use crate::workload_text::WorkloadText;
 
@@ -109,6 +110,15 @@ pub struct AllocStatus {
     /// The image that the container was started from, if the replica's spec has not recorded one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Box<ResolvedImage>>,
+    /// The response to the replica's [first request](crate::first_answer), once it has counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub answer: Option<Answer>,
+    /// The `stop.grace` after which the last run was killed, because it had not exited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub killed_after: Option<Span>,
+    /// The node's memory at the replica's last OOM kill, if the node and not the replica had run out of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full_host: Option<Box<HostMemory>>,
 }
 
 /// The space used by a volume.
@@ -145,7 +155,23 @@ impl AllocStatus {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            answer: None,
+            killed_after: None,
+            full_host: None,
             image: None,
+        }
+    }
+
+    /// Removes what a server below cluster version 10 would drop, because all servers must store the same status.
+    pub fn downgrade_to_version_9(&mut self) {
+        self.answer = None;
+        self.killed_after = None;
+        self.full_host = None;
+        if let Some(oom) = self.last_exit.as_mut().and_then(|exit| exit.oom.as_mut()) {
+            oom.by_host = false;
+        }
+        if let Some(reason) = &mut self.reason {
+            reason.set_oom_by_host(false);
         }
     }
 
@@ -197,11 +223,12 @@ impl AllocStatus {
     }
 }
 
-/// Returns the last line with a message. Node.js ends a crash with a stack and its version, so its error is further up.
+/// Returns the last line with a message. Node.js ends a crash with a stack and its version, and gunicorn with its own
+/// shutdown, so their error is further up.
 fn last_message<'l>(lines: impl DoubleEndedIterator<Item = &'l str>) -> Option<&'l str> {
     let mut lines = lines.rev().map(str::trim).filter(|line| !line.is_empty());
     let last = lines.next()?;
-    if !last.starts_with("Node.js v") {
+    if !last.starts_with("Node.js v") && !last.contains("Worker failed to boot") {
         return Some(last);
     }
     let is_error = |line: &&str| {
@@ -220,6 +247,17 @@ pub const LAST_LINES_MAX: usize = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn crash_of_a_gunicorn_worker_is_quoted_by_its_error() {
+        let error = "ModuleNotFoundError: No module named 'nope'";
+        let log = [
+            error,
+            "[7] [ERROR] Shutting down: Master",
+            "[7] [ERROR] Reason: Worker failed to boot.",
+        ];
+        assert_eq!(last_message(log.into_iter()), Some(error));
+    }
 
     #[test]
     fn crash_of_node_is_quoted_by_its_error() {

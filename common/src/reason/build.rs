@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::HostMemory;
 use crate::time::Span;
 use crate::units::Bytes;
 use crate::workload_text::WorkloadText;
@@ -42,6 +43,9 @@ pub enum BuildCause {
     },
     OutOfMemory {
         limit: Bytes,
+        /// Set if the node cannot spare twice the limit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        shortage: Option<MemoryShortage>,
     },
     TimedOut {
         limit: Span,
@@ -60,6 +64,13 @@ pub enum BuildCause {
     },
     /// The node's Python cannot create a virtual environment.
     NoVenv,
+}
+
+/// The memory that a node could spare for a build.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MemoryShortage {
+    pub spare: Bytes,
+    pub host: HostMemory,
 }
 
 /// The setting that gives a build one of the workload's variables.
@@ -108,7 +119,14 @@ impl BuildCause {
                 "the build wrote its placeholder for {name} into {}",
                 file.reveal()
             ),
-            Self::OutOfMemory { limit } => {
+            Self::OutOfMemory {
+                limit,
+                shortage: Some(MemoryShortage { spare, host }),
+            } if spare <= limit => format!(
+                "the node ran out of memory, and could spare only {} for the build; {host}",
+                spare.human()
+            ),
+            Self::OutOfMemory { limit, .. } => {
                 format!("the build ran out of memory (limit {limit})")
             }
             Self::TimedOut { limit } => format!("the build exceeded `build.timeout` ({limit})"),
@@ -145,10 +163,16 @@ impl BuildCause {
             Self::PlaceholderInOutput { name, .. } => {
                 BuildFix::Advice(format!("read {name} at runtime instead of compiling it in"))
             }
-            Self::OutOfMemory { limit } => add(format!(
-                "build.memory = \"{}\"",
-                Bytes(limit.0.saturating_mul(2))
-            )),
+            Self::OutOfMemory { limit, shortage } => {
+                let doubled = Bytes(limit.0.saturating_mul(2));
+                match shortage.as_ref().map_or(doubled, |short| short.spare) {
+                    raised if raised > *limit => add(format!("build.memory = \"{raised}\"")),
+                    _ => BuildFix::Advice(format!(
+                        "build with fewer parallel workers, or {}",
+                        HostMemory::FIX
+                    )),
+                }
+            }
             Self::TimedOut { limit } => add(format!(
                 "build.timeout = \"{}\"",
                 Span::secs(limit.as_duration().as_secs().saturating_mul(2))
@@ -275,7 +299,10 @@ mod tests {
         let limit = Bytes::mib(2048);
         for (cause, fix) in [
             (
-                BuildCause::OutOfMemory { limit },
+                BuildCause::OutOfMemory {
+                    limit,
+                    shortage: None,
+                },
                 "add `build.memory = \"4G\"` to optimus.toml, in place of any `build = \"auto\"`",
             ),
             (

@@ -67,7 +67,8 @@ codes! {
          docker`.";
     NOT_READY = "OPT-2201", "readiness check failing",
         "The process is running but its readiness check is failing. The message shows the last result and the ports that the process \
-         listens on. Usually the process listens on a port other than $PORT, or the check uses the wrong path.";
+         listens on. Usually the process listens on a port other than $PORT, or the check uses the wrong path. \
+         Without `health`, a web service must answer an HTTP request; `health = \"tcp\"` requires only an open port.";
     LIVENESS_FAILED = "OPT-2202", "restarted after failed liveness checks",
         "The liveness check failed too many times in a row, so the replica was restarted.";
     DISK_NEARLY_FULL = "OPT-2203", "disk limit nearly reached",
@@ -86,8 +87,8 @@ codes! {
     EXITED = "OPT-2301", "the process exited",
         "The process exited or was killed by a signal. See its last log lines with `optimus logs`.";
     OUT_OF_MEMORY = "OPT-2302", "out of memory",
-        "The replica reached its memory limit and the kernel killed it. Raise `memory` or check for a leak. The message shows the \
-         peak usage.";
+        "The kernel killed the replica for lack of memory. If the message names its limit, raise `memory` or check for a leak. If it \
+         names its node, a higher limit does not help.";
     CRASH_LOOP = "OPT-2303", "crash loop",
         "The process exited several times shortly after starting. The restart delay doubles each time. The message shows the cause \
          of the last exit.";

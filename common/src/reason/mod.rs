@@ -6,11 +6,13 @@
 
 mod build;
 mod codes;
+mod memory;
 mod need;
 mod rehearsal;
 
-pub use build::{BuildCause, BuildFix, VariableSupply};
+pub use build::{BuildCause, BuildFix, MemoryShortage, VariableSupply};
 pub use codes::{CODES, Code, code};
+pub use memory::{HostMemory, MemoryUser, Oom};
 pub use need::{NeedFix, UnmetNeed};
 pub use rehearsal::RehearsalFault;
 
@@ -44,15 +46,6 @@ pub struct Exit {
     pub at: Timestamp,
     /// How long the process ran.
     pub ran_for: Span,
-}
-
-/// The details of an out-of-memory kill.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Oom {
-    pub limit: Bytes,
-    pub peak: Bytes,
-    /// How many processes the kernel killed.
-    pub kills: u64,
 }
 
 /// The reason why a replica cannot be placed on a node.
@@ -788,6 +781,12 @@ impl fmt::Display for Reason {
             }
             LivenessFailed { probe, last } => write!(f, "{probe} failed: {last}"),
             Exited { exit } => write!(f, "{exit}"),
+            OutOfMemory { oom, exit } if oom.by_host => write!(
+                f,
+                "its node ran out of memory: killed below its own limit of {} after {}",
+                oom.limit.human(),
+                exit.ran_for.human()
+            ),
             OutOfMemory { oom, exit } => write!(
                 f,
                 "out of memory: killed at its limit of {} (peak {}) after {}",

@@ -984,6 +984,8 @@ impl Validator {
             grace,
             healthy_after,
             unhealthy_after,
+            connect_only: _,
+            first_request: _,
         } = probe;
         let needs_port = match check {
             Check::Http { path } | Check::Https { path } => {

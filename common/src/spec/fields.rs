@@ -187,9 +187,10 @@ fields! {
          port, so only one replica fits on a node.";
     "ports", "a table of ports", "none", "ports = { http = \"auto\", admin = 9000 }", true,
         "Several named ports, instead of `port`. Each is passed in $PORT_<NAME>, and the first also in $PORT.";
-    "health", "\"/path\", \"tcp\", \"none\" or a table", "\"tcp\" with a port, else \"none\"", "health = \"/healthz\"", true,
+    "health", "\"/path\", \"tcp\", \"none\" or a table", "an answer or an open port; \"none\" without a port", "health = \"/healthz\"", true,
         "The readiness check. A path is requested with HTTP GET and must return a status from 200 to 399; redirects are not \
-         followed. Only ready replicas count in a deployment.";
+         followed. Only ready replicas get traffic and count in a deployment. By default, a web service is ready once it has \
+         answered an HTTP request, and any other service once its port is open. \"tcp\" requires only the open port.";
     "health.http", "a path", "none", "health = { http = \"/healthz\" }", true, "The path to request with HTTP GET.";
     "health.https", "a path", "none", "health = { https = \"/healthz\" }", true, "The path to request with HTTP GET over TLS. The certificate is not verified, because the request does not leave the node.";
     "health.host", "a host name", "127.0.0.1 and the port", "health = { http = \"/\", host = \"shop.example\" }", true, "The `Host` header of the request, for programs that only respond to their own host name.";
@@ -233,7 +234,7 @@ fields! {
         "The backoff is reset after the process has run for this long, and for at least 5s.";
     "stop", "a table", "see its fields", "stop = { signal = \"INT\", grace = \"30s\" }", true, "How a replica is stopped.";
     "stop.signal", "TERM, INT, QUIT, HUP, USR1 or USR2", "TERM, or the image's STOPSIGNAL", "stop = { signal = \"QUIT\" }", true, "The signal sent to stop the process.";
-    "stop.grace", "a duration, at most 1h", "10s", "stop = { grace = \"30s\" }", true, "The grace period between the stop signal and killing all processes.";
+    "stop.grace", "a duration, at most 1h", "10s; 30s for the processes of a Procfile", "stop = { grace = \"30s\" }", true, "The time that the whole process group has to exit after the stop signal. What remains is then killed.";
     "update", "\"rolling\", \"canary\", \"blue-green\" or a table", "\"rolling\"", "update = { parallel = 2, deadline = \"5m\" }", true,
         "How a new release is rolled out. Replicas are replaced a few at a time. The new replica starts first, unless a fixed port \
          prevents it. If there is no progress before the deadline, the previous release is restored.";
@@ -473,6 +474,11 @@ fields! {
     "ingress.max_body", "a size, at most 1T", "no limit", "ingress = { max_body = \"10M\" }", true, "The maximum size of a request body.";
     "ingress.rate_limit", "REQUESTS/PERIOD, with a period of 1s to 1h", "no limit", "ingress = { rate_limit = \"100/s\" }", true,
         "The number of requests that one client address may send to one ingress node in a period. They may come in a burst.";
+    "ingress.path_limits", "a table of rate limits by path prefix", "none", "ingress = { path_limits = { \"/search\" = \"10/m\" } }", true,
+        "Rate limits for parts of the site, in addition to `rate_limit`. The longest matching prefix applies.";
+    "ingress.deny", "a list of addresses, networks or agent:TEXT", "none", "ingress = { deny = [\"203.0.113.0/24\", \"agent:GPTBot\"] }", true,
+        "The clients that get status 403. agent:TEXT matches a `User-Agent` header that contains the text, in any case. Addresses \
+         are also refused on published ports.";
     "ingress.allow", "a list of addresses or networks", "all clients", "ingress = { allow = [\"10.0.0.0/8\"] }", true,
         "The IP allow-list for HTTP requests and published ports. An empty list admits all clients.";
     "ingress.auth", "\"login\" or \"none\"", "\"none\"", "ingress = { auth = \"login\" }", true,

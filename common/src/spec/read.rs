@@ -706,7 +706,10 @@ impl SpecReader<'_> {
         let network = self.network(&f, &ports);
         let has_ports = !ports.is_empty() || !network.expose.is_empty();
         let readiness = match f.get("health") {
-            Some(node) => self.probe("health", node),
+            Some(node) => self.probe("health", node).map(|probe| Probe {
+                connect_only: probe.check == Check::Tcp,
+                ..probe
+            }),
             None if kind == Kind::Service && has_ports => {
                 default_readiness(driver.as_ref(), &ports, &network)
             }

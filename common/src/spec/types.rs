@@ -19,6 +19,7 @@ pub use super::update::{
     UpdatePolicy,
 };
 use crate::artifact::Digest;
+use crate::first_answer::FirstRequest;
 use crate::ids::Name;
 use crate::secret::SecretValue;
 use crate::time::Span;
@@ -293,6 +294,24 @@ pub struct Probe {
     pub healthy_after: u32,
     /// The number of consecutive failures needed to fail.
     pub unhealthy_after: u32,
+    /// Whether the readiness check was set to `tcp`. By default, a web service must also answer one HTTP request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub connect_only: bool,
+    /// Set only in the spec that is sent to the replica's agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(ignore)]
+    pub first_request: Option<Box<FirstRequest>>,
+}
+
+impl Probe {
+    /// Returns whether this is the readiness check of a service that sets none.
+    pub fn is_default(&self) -> bool {
+        let default = Probe {
+            port: self.port.clone(),
+            ..super::values::default_probe(Check::Tcp)
+        };
+        *self == default
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -262,6 +262,11 @@ impl WorkloadSpec {
                 generated_secrets: Default::default(),
                 ..spec.clone()
             };
+            // These apply only while a replica starts.
+            if let Some(probe) = &mut relevant.health.readiness {
+                probe.connect_only = false;
+                probe.first_request = None;
+            }
             // A release can get its record while its replicas run.
             relevant.set_recorded_image(None);
             // Only the control plane reads these options.

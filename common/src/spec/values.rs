@@ -569,7 +569,7 @@ impl SpecReader<'_> {
                 .get("unhealthy_after")
                 .and_then(|n| self.integer("unhealthy_after", n, 1, 100))
                 .map_or(default.unhealthy_after, |n| n as u32),
-            check: default.check,
+            ..default
         })
     }
 
@@ -741,6 +741,8 @@ pub(super) fn default_probe(check: Check) -> Probe {
         interval: DEFAULT_PROBE_INTERVAL,
         timeout: Span::secs(1),
         grace: Span::secs(10),
+        connect_only: false,
+        first_request: None,
         healthy_after: 1,
         unhealthy_after: 3,
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use optimus_common::model::builds::BuildPhase;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::{BuildFailure, BuildProduct, PROTOCOL_ATTRIBUTE};
-use optimus_common::reason::{InfeasibleNode, InfeasibleReason, UnmetNeed};
+use optimus_common::reason::{BuildCause, InfeasibleNode, InfeasibleReason, UnmetNeed};
 use optimus_common::spec::build::toolchains::{Availability, PHP_EXTENSIONS_ATTRIBUTE};
 use optimus_common::spec::build::{INLINE_ATTRIBUTE, SECRETS_ATTRIBUTE};
 use optimus_common::spec::placement::architecture;
@@ -257,6 +257,9 @@ pub fn failure_step(state: &State, failure: BuildFailure) -> BuildStep {
     } = failure;
     if let Some(cause) = cause.take_if(|_| !state.supports(Feature::BuildCauses)) {
         why = format!("{why}; {cause}");
+    }
+    if let Some(BuildCause::OutOfMemory { shortage, .. }) = cause.as_deref_mut() {
+        shortage.take_if(|_| !state.supports(Feature::KillCauses));
     }
     BuildStep::Fail {
         reason: Reason::BuildFailed {

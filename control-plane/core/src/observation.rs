@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_common::gauge::Gauges;
+use optimus_common::gauge::{Gauge, Gauges};
 use optimus_common::workload_text::WorkloadText;
 use optimus_common::{AllocId, NodeId, Span, Timestamp, WorkloadKey};
 
@@ -41,6 +41,26 @@ pub struct LogFindings {
     pub new_errors: BTreeMap<WorkloadKey, Vec<NewError>>,
     /// The number of lines that each search of an alert rule matches. A search that could not be answered is absent.
     pub matches: BTreeMap<LogSearch, u64>,
+    /// The recent requests of each workload in [`Observation::congested`].
+    pub traffic: BTreeMap<WorkloadKey, RecentTraffic>,
+}
+
+/// A summary of a workload's access log.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct RecentTraffic {
+    pub requests: u64,
+    pub server_errors: u64,
+    /// The most requested route, without its method.
+    pub route: TopSource,
+    pub client: TopSource,
+    pub agent: TopSource,
+}
+
+/// The route, client or user agent with the most requests.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct TopSource {
+    pub name: String,
+    pub requests: u64,
 }
 
 /// A group of exceptions that earlier releases did not log.
@@ -71,7 +91,24 @@ pub enum Measured {
     Node(NodeId),
 }
 
+/// Requests queue at a workload if this many wait for each ready replica, and the slowest take this many milliseconds.
+const QUEUE_MIN: f64 = 5.0;
+const SLOW_MS: f64 = 2000.0;
+
 impl Observation {
+    /// Returns the workloads at which requests queue.
+    pub fn congested(&self) -> impl Iterator<Item = &WorkloadKey> {
+        self.workloads.keys().filter(|key| self.is_congested(key))
+    }
+
+    pub fn is_congested(&self, key: &WorkloadKey) -> bool {
+        let gauge = |gauge| self.workloads.get(key)?.get(gauge);
+        let ready = gauge(Gauge::ReadyReplicas).unwrap_or(0.0);
+        ready >= 1.0
+            && gauge(Gauge::Concurrency) >= Some(ready * QUEUE_MIN)
+            && gauge(Gauge::LatencyP95) >= Some(SLOW_MS)
+    }
+
     /// Returns whether a server failed to respond. One that joined later, or was still starting, has not failed.
     pub fn is_silent(&self, server: &ServerRow) -> bool {
         let was_running = server.joined_at + OBSERVATION_INTERVAL <= self.at;

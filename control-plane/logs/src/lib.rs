@@ -29,3 +29,4 @@ pub use snapshot::{ReadSegment, Snapshot, Visibility};
 pub use sources::SourceId;
 pub use store::{Incarnation, ListRequest, Listing, Store, StreamListing};
 pub use stream::{AGE_DEFAULT, Retention, StreamKey};
+pub use summaries::RequestSummary;

@@ -1,11 +1,13 @@
-//! Counts the lines that a query selects over time, and the requests by route.
+//! Counts the lines that a query selects over time, and the requests by route, client and user agent.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use optimus_api_types::v1::{LogBucket, LogGap, ReleaseRequests, RequestRoute, RequestStats};
+use optimus_api_types::v1::{
+    LogBucket, LogGap, ReleaseRequests, RequestRoute, RequestSender, RequestStats,
+};
 use optimus_common::{Span, Timestamp, WorkloadKey};
-use optimus_log_text::routes::{Latency, RouteStats, RouteTable};
+use optimus_log_text::routes::{Latency, RouteStats, RouteTable, SenderTable};
 use optimus_log_text::{Level, LevelCounter, access};
 
 use crate::gap::{GapReason, describe_gap};
@@ -14,6 +16,16 @@ use crate::snapshot::Snapshot;
 
 /// Maximum number of routes in an answer.
 const ROUTES_MAX: usize = 2000;
+/// Maximum number of clients, and of user agents, in an answer.
+const SENDERS_MAX: usize = 100;
+
+/// The selected requests in three groupings, each with the busiest first.
+#[derive(Debug, Default)]
+pub struct RequestSummary {
+    pub routes: Vec<RequestRoute>,
+    pub clients: Vec<RequestSender>,
+    pub agents: Vec<RequestSender>,
+}
 
 impl Snapshot {
     /// Returns `count` buckets of `step` from the query's start, and what could not be read.
@@ -59,8 +71,8 @@ impl Snapshot {
         (buckets, scan.gaps)
     }
 
-    /// Returns the routes of the selected requests, the busiest first, and what is missing from them.
-    pub fn routes(&self, query: &Query) -> (Vec<RequestRoute>, Vec<LogGap>) {
+    /// Summarizes the selected requests, and returns what is missing from them.
+    pub fn requests(&self, query: &Query) -> (RequestSummary, Vec<LogGap>) {
         // The notes about requests that were not logged match no filter, so the filter is applied here.
         let unfiltered = Query {
             since: query.since,
@@ -73,6 +85,8 @@ impl Snapshot {
         // One table at a time bounds the memory.
         parts.sort_by_key(|part| (part.key, Reverse(part.segment.info.last)));
         let mut routes = Vec::new();
+        let mut clients = SenderTable::default();
+        let mut agents = SenderTable::default();
         let mut is_cut = false;
         for parts in parts.chunk_by(|a, b| a.key == b.key) {
             let mut table = RouteTable::default();
@@ -86,6 +100,8 @@ impl Snapshot {
                             request.release = request.release.filter(|_| !is_former);
                             if query.release.is_none() || !is_former {
                                 table.add(&request);
+                                clients.add(request.client, &request);
+                                agents.add(request.agent.unwrap_or_default(), &request);
                             }
                         }
                         Some(_) => {}
@@ -105,8 +121,25 @@ impl Snapshot {
         }
         scan.gaps
             .extend(is_cut.then(|| describe_gap(&GapReason::TooMany, None, None, None)));
-        (routes, scan.gaps)
+        let summary = RequestSummary {
+            routes,
+            clients: senders(clients, str::to_owned),
+            agents: senders(agents, access::decode_agent),
+        };
+        (summary, scan.gaps)
     }
+}
+
+fn senders(table: SenderTable, name_of: fn(&str) -> String) -> Vec<RequestSender> {
+    let busiest = table.busiest(SENDERS_MAX).into_iter();
+    let senders = busiest.map(|(name, stats)| RequestSender {
+        name: name_of(&name),
+        total: request_stats(
+            [stats.count, stats.client_errors, stats.server_errors],
+            &stats.latency,
+        ),
+    });
+    senders.collect()
 }
 
 /// Visits the frames of a segment, or reports it if the deadline has passed.
@@ -164,10 +197,23 @@ fn join_releases(workload: &WorkloadKey, rows: Vec<RouteStats>) -> Vec<RequestRo
 fn sum(rows: &[RouteStats]) -> RequestStats {
     let mut latency = Latency::default();
     rows.iter().for_each(|row| latency.merge(&row.latency));
+    let total = |count: fn(&RouteStats) -> u64| rows.iter().map(count).sum();
+    let counts = [
+        total(|row| row.count),
+        total(|row| row.client_errors),
+        total(|row| row.server_errors),
+    ];
+    request_stats(counts, &latency)
+}
+
+fn request_stats(
+    [count, client_errors, server_errors]: [u64; 3],
+    latency: &Latency,
+) -> RequestStats {
     RequestStats {
-        count: rows.iter().map(|row| row.count).sum(),
-        client_errors: rows.iter().map(|row| row.client_errors).sum(),
-        server_errors: rows.iter().map(|row| row.server_errors).sum(),
+        count,
+        client_errors,
+        server_errors,
         p50_ms: latency.percentile(50.0),
         p95_ms: latency.percentile(95.0),
         p99_ms: latency.percentile(99.0),

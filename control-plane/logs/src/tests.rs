@@ -741,7 +741,8 @@ fn requests_are_summed_by_route_and_release() {
     );
     let servers = Servers::new();
     (0..2).for_each(|server| servers.store(server, &log, 0, 101));
-    let (routes, gaps) = servers.snapshot().routes(&Query::default());
+    let (crate::RequestSummary { routes, .. }, gaps) =
+        servers.snapshot().requests(&Query::default());
     let [route] = &routes[..] else {
         panic!("{routes:?}")
     };

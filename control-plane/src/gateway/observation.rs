@@ -47,6 +47,7 @@ impl Recorder {
         if let Some(telemetry) = shared.telemetry.get() {
             let mut observation = self.observer.observe(state, readings);
             if let Some(history) = shared.log_history() {
+                history.watch_traffic(observation.congested());
                 observation.logs = history.findings();
             }
             telemetry.record(observation);

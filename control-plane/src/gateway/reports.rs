@@ -83,6 +83,9 @@ impl ReportQueue {
             if !state.supports(Feature::EventRepeats) {
                 status.child_oom_kills = None; // an older server does not know this field
             }
+            if !state.supports(Feature::KillCauses) {
+                status.downgrade_to_version_9();
+            }
             status
                 .uncovered_volumes
                 .retain(|_| state.supports(Feature::Compose));
@@ -330,6 +333,9 @@ mod tests {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            answer: None,
+            killed_after: None,
+            full_host: None,
             image: None,
         }
     }

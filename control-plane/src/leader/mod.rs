@@ -74,6 +74,7 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
     let mut loops = vec![
         LeaderLoop::new(deps, |d| {
             reconcile::ReconcileTask::new(d.store.clone(), Some(d.agents.clone()))
+                .with_telemetry(d.telemetry.clone())
         }),
         LeaderLoop::new(deps, |d| {
             builds::BuildTask::new(d.agents.clone(), d.identity.clone())

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{DeploymentId, NodeId};
-use optimus_core::deployments::{LeaderObservations, PrefetchResult, PrefetchTask};
+use optimus_core::deployments::{
+    LeaderObservations, PrefetchResult, PrefetchTask, spec_to_prefetch,
+};
 use optimus_core::state::State;
 use tokio::task::JoinSet;
 
@@ -81,8 +83,7 @@ impl Prefetcher {
             let spec = state
                 .deployments
                 .get(&deployment)
-                .and_then(|d| state.release(&d.key, d.release))
-                .map(|r| r.spec.clone());
+                .and_then(|d| spec_to_prefetch(state, d));
             let Some(spec) = spec.filter(|_| !self.attempts.contains_key(&key)) else {
                 continue;
             };
@@ -122,8 +123,8 @@ impl Prefetcher {
             Err(AgentCallError::Refused(why)) => {
                 let state = self.store.state();
                 let row = state.deployments.get(&key.0);
-                if let Some(release) = row.and_then(|d| state.release(&d.key, d.release)) {
-                    self.spawn(key, release.spec.clone(), RETRY_DELAY);
+                if let Some(spec) = row.and_then(|d| spec_to_prefetch(&state, d)) {
+                    self.spawn(key, spec, RETRY_DELAY);
                 }
                 PrefetchResult::Retrying(why)
             }

@@ -9,6 +9,7 @@ use optimus_common::injected_bugs::is_injected;
 use optimus_common::lease::FENCED_AFTER;
 use optimus_common::{AllocId, NodeId, Span, Timestamp};
 use optimus_core::deployments::LeaderObservations;
+use optimus_core::observation::Observation;
 use optimus_core::reconciler::{self, WorkloadTracker};
 use optimus_core::state::{ApplyResult, Command, Plan, State, VolumeMoveStep};
 use optimus_host::speedup::startup_check_factor;
@@ -19,6 +20,7 @@ use super::prefetch::{PrefetchOutput, Prefetcher};
 use crate::agent_calls::AgentCalls;
 use crate::recovery::volumes::can_resume_automatically;
 use crate::store::{ConsensusStatus, ProposeError, Store};
+use crate::telemetry::Telemetry;
 
 /// Minimum wait for a deadline.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -37,6 +39,7 @@ const MAX_INEFFECTIVE_PLANS: u32 = 3;
 /// Converges the allocations towards the desired state.
 pub struct ReconcileTask {
     prefetcher: Prefetcher,
+    telemetry: Option<Telemetry>,
     progress: LoopState,
     /// The number of consecutive plans that had no effect.
     ineffective_plans: u32,
@@ -47,9 +50,16 @@ impl ReconcileTask {
     pub fn new(store: Store, agents: Option<Arc<dyn AgentCalls>>) -> Self {
         ReconcileTask {
             prefetcher: Prefetcher::new(store, agents),
+            telemetry: None,
             progress: LoopState::default(),
             ineffective_plans: 0,
         }
+    }
+
+    /// Lets updates use memory that is reserved, but measured to be free.
+    pub fn with_telemetry(mut self, telemetry: Telemetry) -> Self {
+        self.telemetry = Some(telemetry);
+        self
     }
 }
 
@@ -63,7 +73,12 @@ impl LeaderTask for ReconcileTask {
     type Job = PrefetchOutput;
 
     async fn pass(&mut self, store: &Store) -> NextPass {
-        match reconcile_pass(store, &mut self.prefetcher, &mut self.progress).await {
+        let now = store.env.clock.now();
+        let usage = self
+            .telemetry
+            .as_ref()
+            .and_then(|telemetry| telemetry.latest(now));
+        match reconcile_pass(store, &mut self.prefetcher, &mut self.progress, usage).await {
             Ok(PassOutcome::WakeAt(wake_at)) => {
                 self.ineffective_plans = 0;
                 NextPass::by_deadline(
@@ -183,6 +198,7 @@ async fn reconcile_pass(
     store: &Store,
     prefetcher: &mut Prefetcher,
     progress: &mut LoopState,
+    usage: Option<Arc<Observation>>,
 ) -> Result<PassOutcome, ProposeError> {
     let status = store.status();
     if !progress.all_plans_applied(&status, *store.applied().borrow()) {
@@ -218,6 +234,7 @@ async fn reconcile_pass(
         startup_check_speedup: startup_check_factor(),
         fenced: progress.down_nodes.fenced_nodes(&state, started_at),
         down_for: progress.down_nodes.down_for(started_at),
+        usage,
         ..prefetcher.observations()
     };
     let decide = || {
@@ -412,7 +429,7 @@ mod tests {
             .await
             .unwrap();
         for index in 1..LAST_LOG {
-            reconcile_pass(&store, &mut prefetcher, &mut progress)
+            reconcile_pass(&store, &mut prefetcher, &mut progress, None)
                 .await
                 .unwrap();
             assert_eq!(
@@ -428,7 +445,7 @@ mod tests {
                 .await
                 .unwrap();
         }
-        reconcile_pass(&store, &mut prefetcher, &mut progress)
+        reconcile_pass(&store, &mut prefetcher, &mut progress, None)
             .await
             .unwrap();
         assert_eq!(

@@ -9,6 +9,7 @@
 
 mod ingest;
 mod reading;
+mod traffic;
 mod upkeep;
 mod watch;
 
@@ -82,6 +83,8 @@ pub struct LogHistory {
     synced: Mutex<BTreeMap<NodeId, Timestamp>>,
     scans: Arc<Semaphore>,
     findings: Mutex<(Timestamp, LogFindings)>,
+    /// The workloads whose recent requests are summarized.
+    congested: Mutex<Vec<optimus_common::WorkloadKey>>,
 }
 
 impl LogHistory {
@@ -102,6 +105,7 @@ impl LogHistory {
             synced: Mutex::default(),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
             findings: Mutex::default(),
+            congested: Mutex::default(),
             cluster,
         })
     }

@@ -64,11 +64,14 @@ pub(super) async fn run(history: &Arc<LogHistory>) {
                 matches.insert(search, count);
             }
         }
+        let traffic =
+            super::traffic::summarize(history, &state, Instant::now() + SCAN_TIME_MAX).await;
         *history.findings.lock() = (
             at,
             LogFindings {
                 new_errors,
                 matches,
+                traffic,
             },
         );
         tokio::time::sleep((PAUSE_FACTOR * started.elapsed()).clamp(INTERVAL, PAUSE_MAX)).await;

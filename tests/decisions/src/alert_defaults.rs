@@ -1,10 +1,12 @@
 //! Each default alert rule fires and resolves, and none reacts to normal operation.
 
+use optimus_common::alert::AlertRuleSpec;
 use optimus_common::gauge::Gauge;
+use optimus_common::model::alerts::AlertScope;
 use optimus_common::reason::Oom;
 use optimus_common::spec::network::NetworkSpec;
 
-use super::alerts::{Monitor, NONE, active, running};
+use super::alerts::{Monitor, NONE, active, running, set_rule};
 use super::backups::{BackupHarness, policy};
 use super::*;
 
@@ -199,12 +201,63 @@ fn crash_loop_fires_even_if_the_replica_is_ready_between_crashes() {
 }
 
 #[test]
+fn replica_that_crashes_at_every_start_is_one_alarm_and_one_recovery() {
+    let killed = Oom {
+        limit: Bytes::mib(64),
+        peak: Bytes::mib(64),
+        kills: 1,
+        by_host: false,
+    };
+    for oom in [None, Some(killed)] {
+        let (mut world, mut monitor) = running(1);
+        let mut transitions = vec![];
+        for _ in 0..12 {
+            let exit = Exit {
+                code: Some(1),
+                signal: None,
+                oom,
+                at: world.now,
+                ran_for: Span::secs(1),
+            };
+            report(&mut world, |status| {
+                status.restarts += 1;
+                status.ready = false;
+                status.phase = Phase::Backoff;
+                status.last_exit = Some(exit);
+            });
+            transitions.extend(monitor.watch(&mut world, 20));
+        }
+        report(&mut world, |status| {
+            status.phase = Phase::Running;
+            status.ready = true;
+        });
+        transitions.extend(monitor.watch(&mut world, 900));
+        let expected = ["firing", "resolved"]
+            .map(|state| format!("{state} workload-unavailable shop/dev/web"));
+        assert_eq!(transitions, expected);
+    }
+}
+
+#[test]
+fn first_deploy_that_fits_nowhere_is_one_alarm() {
+    let mut world = World::new(1);
+    let mut large = spec();
+    large.resources.memory_request = Bytes::mib(1 << 19);
+    large.resources.memory_limit = large.resources.memory_request;
+    world.deploy("web", large);
+    world.run(5);
+    let transitions = Monitor::new().watch(&mut world, 600);
+    assert_eq!(transitions, ["firing deployment-failed shop/dev/web"]);
+}
+
+#[test]
 fn oom_kill_of_a_replica_or_its_child_fires_for_ten_minutes() {
     let (mut world, mut monitor) = running(1);
     let oom = Some(Oom {
         limit: Bytes::mib(64),
         peak: Bytes::mib(64),
         kills: 1,
+        by_host: false,
     });
     let exit = Exit {
         code: None,
@@ -277,10 +330,17 @@ fn summary_of_repeated_oom_kills_counts_from_the_last_kill() {
 #[test]
 fn crash_loop_names_an_oom_kill_while_the_replica_runs_again() {
     let (mut world, mut monitor) = running(1);
+    // The first kill's own alert would stand for the whole incident.
+    let disabled = AlertRuleSpec {
+        disabled: true,
+        ..AlertRuleSpec::default()
+    };
+    set_rule(&mut world, AlertScope::WORKLOADS, "out-of-memory", disabled);
     let oom = Some(Oom {
         limit: Bytes::mib(64),
         peak: Bytes::mib(64),
         kills: 1,
+        by_host: false,
     });
     for _ in 0..10 {
         let exit = Exit {

@@ -180,6 +180,7 @@ fn kill(fleet: &mut Fleet) {
         limit: limit(fleet),
         peak: limit(fleet),
         kills: 1,
+        by_host: false,
     });
     let last_exit = Some(Exit {
         code: None,

@@ -25,6 +25,8 @@ fn web() -> WorkloadSpec {
         interval,
         timeout,
         grace,
+        connect_only: false,
+        first_request: None,
         healthy_after: 1,
         unhealthy_after: 3,
     };
@@ -121,6 +123,7 @@ fn oom_killed(peak_mib: u64) -> World {
         limit: Bytes::mib(64),
         peak: Bytes::mib(peak_mib),
         kills: 1,
+        by_host: false,
     };
     let alloc = world.replicas("web").remove(0);
     let exit = Exit {
@@ -991,6 +994,7 @@ fn restored_release_is_not_blamed_for_the_kills_of_the_failed_one() {
         limit,
         peak: limit,
         kills: 1,
+        by_host: false,
     };
     let exit = Exit {
         oom: Some(oom),

@@ -52,7 +52,9 @@ mod drains;
 mod event_repeats;
 mod failed_checks;
 mod failover;
+mod first_requests;
 mod fleet;
+mod full_nodes;
 mod host_owners;
 mod impact;
 mod local_data;
@@ -63,6 +65,7 @@ mod needs;
 mod new_databases;
 mod node_faults;
 mod outdated_files;
+mod overload;
 mod overrides;
 mod pipelines;
 mod prefetch;
@@ -414,6 +417,9 @@ impl World {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            answer: None,
+            killed_after: None,
+            full_host: None,
             image: None,
         })
     }
@@ -1263,6 +1269,7 @@ fn oom_kill_is_reported_despite_immediate_restart() {
         limit: Bytes::mib(64),
         peak: Bytes::mib(64),
         kills: 1,
+        by_host: false,
     });
     let exit = Exit {
         code: None,

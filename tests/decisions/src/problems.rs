@@ -177,7 +177,7 @@ const FAULTS: [Fault; 14] = [
     Fault {
         name: "crashes at once",
         code: "crash_loop",
-        rule: "crash-loop",
+        rule: "workload-unavailable",
         seconds: 130,
         inject: |world, _| behave(world, Behaviour::Crashes),
     },
@@ -240,6 +240,7 @@ const FAULTS: [Fault; 14] = [
                     limit,
                     peak: limit,
                     kills: 1,
+                    by_host: false,
                 }),
             );
         },

@@ -301,6 +301,9 @@ impl Agents {
             volumes: vec![],
             child_oom_kills: None,
             uncovered_volumes: vec![],
+            answer: None,
+            killed_after: None,
+            full_host: None,
             image: None,
         })
     }

@@ -86,6 +86,8 @@ pub fn probe(check: Check) -> Probe {
         interval,
         timeout,
         grace,
+        connect_only: false,
+        first_request: None,
         healthy_after: 1,
         unhealthy_after: 2,
     }

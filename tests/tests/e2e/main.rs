@@ -19,6 +19,7 @@ mod engine;
 mod environments;
 mod everyday;
 mod exclusive;
+mod full_host;
 mod hostile;
 mod images;
 mod import;

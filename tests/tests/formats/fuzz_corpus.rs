@@ -60,6 +60,7 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             limit: Bytes::mib(64),
             peak: Bytes::mib(64),
             kills: 1,
+            by_host: false,
         }),
         at: Timestamp(1_700_000_000_000),
         ran_for: Span::secs(3),
@@ -89,6 +90,9 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         volumes: vec![],
         child_oom_kills: None,
         uncovered_volumes: vec![],
+        answer: None,
+        killed_after: None,
+        full_host: None,
         image: None,
     };
     let key = WorkloadKey {

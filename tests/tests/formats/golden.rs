@@ -89,6 +89,7 @@ fn exit() -> Exit {
         limit: Bytes(64),
         peak: Bytes(63),
         kills: 2,
+        by_host: false,
     });
     Exit {
         code: None,
@@ -125,6 +126,9 @@ fn status() -> AllocStatus {
         volumes: vec![],
         child_oom_kills: None,
         uncovered_volumes: vec![],
+        answer: None,
+        killed_after: None,
+        full_host: None,
         image: None,
     }
 }
@@ -388,6 +392,13 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("plan_rehearsed", Command::Plan(rehearsed_plan())),
+        (
+            "plan_shared_reservation",
+            Command::Plan(Plan {
+                share: vec![(AllocId(uuid(19)), AllocId(uuid(20)))],
+                ..Plan::default()
+            }),
+        ),
         (
             "deploy_if",
             Command::DeployIf {

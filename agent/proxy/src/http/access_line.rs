@@ -13,7 +13,8 @@ use optimus_common::routing::Replica;
 const METHOD_MAX: usize = 32;
 const HOST_MAX: usize = 255;
 const PATH_MAX: usize = 512;
-/// The length of a typical line, apart from its host, path and request ID.
+const USER_AGENT_MAX: usize = 256;
+/// The length of a typical line, apart from its host, path, request ID and user agent.
 const TYPICAL_REST: usize = 80;
 
 /// A request that has been answered.
@@ -28,6 +29,7 @@ pub struct AccessLine<'a> {
     /// The replica that responded, or that the request was last sent to.
     pub replica: Option<&'a Replica>,
     pub request_id: &'a str,
+    pub user_agent: &'a [u8],
 }
 
 impl AccessLine<'_> {
@@ -35,8 +37,11 @@ impl AccessLine<'_> {
         let method = truncate(self.method, METHOD_MAX);
         let host = truncate(self.host, HOST_MAX);
         let path = truncate(self.path, PATH_MAX);
-        let mut line =
-            String::with_capacity(host.len() + path.len() + self.request_id.len() + TYPICAL_REST);
+        let agent =
+            String::from_utf8_lossy(&self.user_agent[..self.user_agent.len().min(USER_AGENT_MAX)]);
+        let mut line = String::with_capacity(
+            host.len() + path.len() + self.request_id.len() + agent.len() + TYPICAL_REST,
+        );
         // Writing to a string cannot fail.
         let _ = write!(
             line,
@@ -53,6 +58,10 @@ impl AccessLine<'_> {
         );
         if let Some(replica) = self.replica {
             let _ = write!(line, " release={}", replica.release);
+        }
+        if !agent.is_empty() {
+            let is_unsafe = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '=' | '%');
+            let _ = write!(line, " agent={}", Escaped(&agent, is_unsafe));
         }
         line
     }
@@ -72,7 +81,11 @@ impl<P: Fn(char) -> bool> fmt::Display for Escaped<'_, P> {
         for (at, character) in text.match_indices(is_unsafe) {
             f.write_str(&text[written..at])?;
             for byte in character.bytes() {
-                write!(f, "%{byte:02X}")?;
+                match byte {
+                    // Most lines have several of these, and formatting is slow.
+                    b' ' => f.write_str("%20")?,
+                    _ => write!(f, "%{byte:02X}")?,
+                }
             }
             written = at + character.len();
         }

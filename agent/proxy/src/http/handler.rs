@@ -48,6 +48,13 @@ struct Routed {
     api_token: Option<HeaderValue>,
     is_trusted_peer: bool,
     request_id: RequestId,
+    user_agent: Option<HeaderValue>,
+}
+
+impl Routed {
+    fn user_agent(&self) -> &[u8] {
+        self.user_agent.as_ref().map_or(b"", HeaderValue::as_bytes)
+    }
 }
 
 /// Logs a request as abandoned if it is dropped before [`Self::disarm`]. hyper drops the handler when the client leaves.
@@ -240,6 +247,7 @@ fn route(
         api_token: api.and_then(|api| HeaderValue::from_bytes(&api.token.0).ok()),
         is_trusted_peer: table.is_trusted_proxy(connection.peer.client),
         request_id: RequestId::for_request(request.headers()),
+        user_agent: request.headers().get(header::USER_AGENT).cloned(),
         authority,
     })
 }
@@ -288,6 +296,24 @@ async fn serve(
         );
         response
     };
+    if routed
+        .backend
+        .policy
+        .denies(routed.origin.client, routed.user_agent())
+    {
+        // A blocked client says nothing about the service's health.
+        let status = StatusCode::FORBIDDEN;
+        record(
+            shared,
+            routed,
+            (&method, &uri),
+            status,
+            None,
+            started,
+            false,
+        );
+        return error(status, "this client is blocked");
+    }
     if let Some(refusal) = check_policy(routed, &request, started) {
         return finish(refusal, None);
     }
@@ -415,13 +441,7 @@ fn check_policy(
     if !backend.allows_client(client) {
         return Some(error(StatusCode::FORBIDDEN, "your address is not allowed"));
     }
-    if let Some(Err(wait)) = backend.policy.rate_limit.map(|limit| {
-        backend
-            .activity
-            .rate_limiter
-            .lock()
-            .check(limit, client, now)
-    }) {
+    if let Err(wait) = backend.check_rate(client, request.uri().path(), now) {
         let mut response = error(StatusCode::TOO_MANY_REQUESTS, "the rate limit is exceeded");
         response
             .headers_mut()
@@ -530,6 +550,7 @@ fn record(
                 latency,
                 replica,
                 request_id: routed.request_id.as_str(),
+                user_agent: routed.user_agent(),
             };
             (log_time(), line.format())
         });

@@ -156,6 +156,10 @@ impl Controller {
         let now = Instant::now();
         for backend in table.services.values().chain(&table.api) {
             backend.activity.rate_limiter.lock().prune(now);
+            backend.activity.path_limiters.lock().retain(|_, limiter| {
+                limiter.prune(now);
+                !limiter.is_empty()
+            });
             backend.activity.verifier.wrong_passwords.lock().prune(now);
             backend
                 .endpoints

@@ -38,6 +38,8 @@ pub struct Backend {
 pub struct Activity {
     turn: AtomicU64,
     pub rate_limiter: Mutex<RateLimiter>,
+    /// A limiter for each entry of `ingress.path_limits` that has recent requests.
+    pub path_limiters: Mutex<BTreeMap<String, RateLimiter>>,
     pub verifier: Verifier,
     pub records: Mutex<Records>,
     /// Whether a request or connection has looked for a replica since the last collection.
@@ -211,6 +213,28 @@ impl Backend {
                 .allow
                 .iter()
                 .any(|network| network.contains(client))
+    }
+
+    /// Admits a request under the rate limits, or returns the time until the next one is admitted.
+    pub fn check_rate(
+        &self,
+        client: std::net::IpAddr,
+        path: &str,
+        now: Instant,
+    ) -> Result<(), std::time::Duration> {
+        let activity = &self.activity;
+        // A request that its path refuses does not use up the allowance for the rest of the site.
+        if let Some((prefix, limit)) = self.policy.path_limit(path) {
+            let mut limiters = activity.path_limiters.lock();
+            limiters
+                .entry(prefix.to_owned())
+                .or_default()
+                .check(limit, client, now)?;
+        }
+        match self.policy.rate_limit {
+            Some(limit) => activity.rate_limiter.lock().check(limit, client, now),
+            None => Ok(()),
+        }
     }
 
     /// Whether a request that finds no replica should wait for one.

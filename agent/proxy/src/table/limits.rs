@@ -56,6 +56,10 @@ impl RateLimiter {
     pub fn prune(&mut self, now: Instant) {
         self.0.retain(|_, full_at| *full_at > now);
     }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 /// Limits repeated requests, so that retries cannot multiply the load on a failing service.

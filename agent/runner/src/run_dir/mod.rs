@@ -55,6 +55,7 @@ mod tests {
             oom_file: Some("/o".into()),
             peak_file: None,
             memory_limit: Some(7),
+            oom_score_adj: 400,
             log_segment: 1,
             log_segments: 2,
             nofile: Some(9),

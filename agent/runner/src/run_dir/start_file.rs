@@ -42,6 +42,8 @@ pub struct StartFile {
     pub peak_file: Option<PathBuf>,
     /// Memory limit in bytes, reported with an OOM kill.
     pub memory_limit: Option<u64>,
+    /// The processes' `oom_score_adj`. The kernel kills those with higher values first.
+    pub oom_score_adj: u32,
     /// Size of one log segment in bytes. `log_segments` is the number of segments kept.
     pub log_segment: u64,
     pub log_segments: u32,
@@ -132,6 +134,7 @@ impl StartFile {
         if let Some(limit) = self.memory_limit {
             w.put("memory_limit", limit);
         }
+        w.put("oom_score_adj", self.oom_score_adj);
         w.put("log_segment", self.log_segment);
         w.put("log_segments", self.log_segments);
         if let Some(age) = self.log_age_ms {
@@ -217,6 +220,7 @@ impl StartFile {
                 "oom_file" => start.oom_file = Some(value.into()),
                 "peak_file" => start.peak_file = Some(value.into()),
                 "memory_limit" => start.memory_limit = Some(record::number(key, value)?),
+                "oom_score_adj" => start.oom_score_adj = record::number(key, value)?,
                 "log_segment" => start.log_segment = record::number(key, value)?,
                 "log_segments" => start.log_segments = record::number(key, value)?,
                 "log_age" => start.log_age_ms = Some(record::number(key, value)?),

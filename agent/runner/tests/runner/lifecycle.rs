@@ -99,6 +99,15 @@ fn program_of_a_shell_line_gets_its_grace_period() {
 }
 
 #[test]
+fn program_of_any_launcher_gets_its_grace_period() {
+    let launcher = r#"python3 -c 'import os, subprocess; subprocess.run(["sh", "-c", os.environ["SERVER"], "server"])'"#;
+    let mut run = start_server(&format!("exec {launcher}"));
+    run.stop(Duration::from_secs(3600));
+    assert_eq!(signal_of(&run.wait()), Some(libc::SIGTERM));
+    assert!(run.lines().iter().any(|(_, text)| text == "drained"));
+}
+
+#[test]
 fn later_stop_only_shortens_the_deadline() {
     let mut run = Run::start(&program("stubborn 0"));
     run.wait_for_output("escaped");

@@ -49,7 +49,11 @@ impl Worker {
         let Some(run) = self.run.clone() else { return }; // the next start applies them
         match self
             .driver
-            .resize(self.alloc.id, run.attempt(), wanted)
+            .resize(
+                self.alloc.id,
+                run.attempt(),
+                self.priority().weighted(wanted),
+            )
             .await
         {
             Ok(()) => {

@@ -83,7 +83,13 @@ impl Worker {
         resumed_good: bool,
         cancel_probes: &CancellationToken,
     ) -> Option<mpsc::Receiver<ProbeOutcome>> {
-        let target = self.probed_port(probe);
+        let mut probe = probe.clone();
+        if let Some(request) = &mut probe.first_request {
+            // After a crash, the replica replaces no release.
+            request.refuses_errors &= self.status.answer.is_none();
+            request.needs_answer |= self.status.answer.is_some();
+        }
+        let target = self.probed_port(&probe);
         let is_private = self.ctx.networks.is_private(self.alloc.id);
         let port = match &probe.check {
             Check::Command { .. } => Some(0),
@@ -109,8 +115,11 @@ impl Worker {
             },
             history: Arc::clone(&self.ctx.checks),
         };
+        let networks = self.ctx.networks.clone();
+        let alloc = self.alloc.id;
         let config = ProberConfig {
-            probe: probe.clone(),
+            is_answering: Arc::new(move || networks.is_answering(alloc)),
+            probe,
             port,
             is_private,
             inner_port,
@@ -138,7 +147,8 @@ impl Worker {
         let mut ports = ports::run_ports(&self.alloc, &self.spec)
             .into_iter()
             .filter(|_| !matches!(probe.check, Check::Command { .. }));
-        ports.find(|port| probe.port.as_ref().is_none_or(|name| *name == port.name))
+        let name = (probe.first_request.as_ref()).map_or(&probe.port, |request| &request.port);
+        ports.find(|port| name.as_ref().is_none_or(|name| *name == port.name))
     }
 
     pub(super) async fn on_readiness(&mut self, outcome: Option<ProbeOutcome>) {
@@ -152,6 +162,7 @@ impl Worker {
                     self.record_volume_use().await;
                 }
             }
+            Some(ProbeOutcome::Answered(answer)) => self.status.answer = Some(answer),
             Some(ProbeOutcome::Failing { probe, last } | ProbeOutcome::Bad { probe, last }) => {
                 let Some(run) = self.run.clone() else { return };
                 let port = self
@@ -222,7 +233,8 @@ impl Worker {
                 })
                 .await;
             }
-            Some(ProbeOutcome::Good | ProbeOutcome::Failing { .. }) => {}
+            Some(ProbeOutcome::Good | ProbeOutcome::Answered(_) | ProbeOutcome::Failing { .. }) => {
+            }
             None => self
                 .health
                 .probes

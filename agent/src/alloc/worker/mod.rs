@@ -5,13 +5,14 @@
 //! never stops a workload implicitly.
 //!
 //! [`runs`] starts and stops runs, [`checks`] handles health checks, [`changes`] applies in-place updates, [`files`]
-//! refreshes config files, [`lease`] passes on lease renewals, [`poll`] checks conditions that raise no event, [`scrape`]
+//! refreshes config files, [`kills`] finds the cause of a kill, [`lease`] passes on lease renewals, [`poll`] checks conditions that raise no event, [`scrape`]
 //! has the run's metrics scraped, [`shared_network`] joins another service's network, and [`after_stop`] runs the post-stop hook.
 
 mod after_stop;
 mod changes;
 mod checks;
 mod files;
+mod kills;
 mod lease;
 mod poll;
 mod runs;
@@ -20,7 +21,7 @@ mod shared_network;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -44,8 +45,10 @@ use crate::backup::FollowGuard;
 use crate::data_dir::alloc_dir;
 use crate::driver::{Driver, RecoveredRun, Run, RunEnd, StartError};
 use crate::health::prober::ProbeOutcome;
+use crate::isolation::Priority;
 use crate::ledger::AllocRecord;
 use crate::logs;
+use crate::metrics::node_memory;
 
 /// Interval for polling a running allocation for conditions that raise no event, such as dropped log lines.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -86,6 +89,10 @@ pub struct Worker {
     files: FileState,
     health: HealthState,
     polling: PollState,
+    /// The run's entry among the users of the node's memory.
+    memory_user: Option<Arc<node_memory::User>>,
+    /// The time at which the run is killed, once it has got its stop signal.
+    kill_at: Arc<OnceLock<Duration>>,
     /// `None` unless the allocation is exclusive.
     lease: Option<LeaseState>,
     /// Keeps continuous backup of the allocation's databases active while it runs.
@@ -202,6 +209,8 @@ impl Worker {
             files,
             health: HealthState::default(),
             polling: PollState::default(),
+            memory_user: None,
+            kill_at: Arc::default(),
             lease,
             follow_guard: None,
         }
@@ -573,6 +582,10 @@ impl Worker {
     async fn detached(&mut self) {
         self.health.probes = None;
         while self.cleaning.next().await.is_some() {}
+    }
+
+    fn priority(&self) -> Priority {
+        Priority::of(&self.alloc, &self.spec)
     }
 
     fn alloc_dir(&self) -> PathBuf {

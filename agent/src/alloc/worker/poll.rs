@@ -96,8 +96,10 @@ impl Worker {
         let Some((kills, has_left_cgroup, dropped_lines)) = run_blocking(inspect).await else {
             return;
         };
-        if kills.is_some() && self.final_state.is_none() {
+        if kills > self.status.child_oom_kills && self.final_state.is_none() {
             self.status.child_oom_kills = kills;
+            let limits = self.status.limits.unwrap_or(self.spec.resources);
+            self.explain_oom_kill(limits.memory_limit, None).await;
         }
         if self.polling.count.is_multiple_of(POLLS_PER_LOG_COMPACTION) {
             self.compact_logs(run.attempt()).await;
@@ -118,6 +120,7 @@ impl Worker {
         }
         if checks_limits
             && let Some(limits) = self.status.limits.filter(|_| self.resize_error.is_none())
+            && let limits = self.priority().weighted(limits)
             && self
                 .driver
                 .has_drifted(self.alloc.id, run.attempt(), limits)

@@ -105,13 +105,15 @@ impl Worker {
             .as_ref()
             .map(|command| command.argv())
             .or_else(|| crate::database::persist_command(&self.spec, variable_name));
+        let clock = Arc::clone(&self.ctx.runtime.env.clock);
+        let kill_at = Arc::clone(&self.kill_at);
         if drain.is_some() {
             self.machine.extend_stop_deadline(drain_limit.as_duration());
         } else if hook.is_none() {
+            kill_at.get_or_init(|| clock.monotonic() + grace.as_duration());
             return stop_or_kill(alloc, &*run, signal, grace).await;
         }
         // Use a separate task: the run may exit, or its deadline pass, first.
-        let clock = Arc::clone(&self.ctx.runtime.env.clock);
         let detach = self.ctx.runtime.detach.clone();
         self.ctx.runtime.spawn("before-stop", async move {
             let prepare = async {
@@ -136,6 +138,7 @@ impl Worker {
             };
             // If the agent detaches first, the next agent repeats the stop.
             if let Some(grace_left) = detach.run_until_cancelled(prepare).await {
+                kill_at.get_or_init(|| clock.monotonic() + grace_left.as_duration());
                 stop_or_kill(alloc, &*run, signal, grace_left).await;
             }
         });
@@ -164,7 +167,7 @@ impl Worker {
     /// run through the driver.
     fn start_run(&self, attempt: u32) -> StartFuture {
         let alloc = Arc::clone(&self.alloc);
-        let spec = self.spec_with_image();
+        let spec = self.spec_for_start();
         let request = StartRequest {
             alloc,
             spec,
@@ -236,8 +239,12 @@ impl Worker {
     }
 
     /// Returns the spec for a start. A replica that was placed before its release recorded an image keeps its first one.
-    fn spec_with_image(&self) -> Arc<WorkloadSpec> {
+    fn spec_for_start(&self) -> Arc<WorkloadSpec> {
         let mut spec = Arc::clone(&self.spec);
+        let weighted = self.priority().weighted(spec.resources);
+        if weighted != spec.resources {
+            Arc::make_mut(&mut spec).resources = weighted;
+        }
         if let Some(image) = &self.status.image
             && spec.recorded_image().is_none()
         {
@@ -336,6 +343,10 @@ impl Worker {
         self.health.probes = Some(self.start_probes(&run, ready));
         let group_files = run.group_files();
         self.polling.oom_file = group_files.as_ref().and_then(|files| files.oom.clone());
+        self.memory_user = group_files.clone().map(|files| {
+            self.priority().set_disk_weight(&files);
+            self.ctx.memory.add_user(&self.alloc.key, false, files)
+        });
         if let (Some(metrics), Some(files)) = (&self.ctx.metrics, group_files) {
             metrics.watch(self.alloc.id, files);
         }
@@ -363,7 +374,9 @@ impl Worker {
     pub(super) async fn on_ended(&mut self, ended: RunEnd) {
         failpoint::hit("agent.ended");
         let attempt = self.attempt;
-        let ended = ended.with_limit(self.status.limits.map(|limits| limits.memory_limit));
+        let mut ended = ended.with_limit(self.status.limits.map(|limits| limits.memory_limit));
+        self.explain_end(&mut ended).await;
+        self.memory_user = None;
         let was_supervised = self.run.take().is_some_and(|run| !run.was_unsupervised());
         self.follow_guard = None;
         self.ctx.run_registry.remove(self.alloc.id);

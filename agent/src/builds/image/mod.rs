@@ -216,6 +216,7 @@ pub(super) async fn build(
         built = tokio::time::timeout(plan.timeout.as_duration(), building) => built,
         Err(proxy_error) = run_proxy => return Err(proxy_error),
         full = disk_is_full(log) => return Err(ExecuteError::NodeFault(full)),
+        never = engine::keep_steps_expendable(builds, job.id, &log.env) => match never {},
     };
     let failed = |why: String, cause: Option<BuildCause>| {
         let last_lines = logs::last_lines(&dir, ATTEMPT).unwrap_or_default();
@@ -239,7 +240,10 @@ pub(super) async fn build(
         Ok(Err(BuildError::Failed(why))) => {
             let output = logs::tail(&dir, ATTEMPT, hints::LINES_READ).unwrap_or_default();
             let cause = match KILLED.iter().any(|text| why.contains(text)) {
-                true => Some(BuildCause::OutOfMemory { limit: plan.memory }),
+                true => Some(BuildCause::OutOfMemory {
+                    limit: plan.memory,
+                    shortage: None,
+                }),
                 false => hints::for_output(plan, &job.withheld, &output),
             };
             return Err(failed(why, cause));

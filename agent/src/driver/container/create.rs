@@ -207,6 +207,11 @@ fn host_config(
         memory_reservation: (resources.memory_request < resources.memory_limit)
             .then(|| bytes(resources.memory_request)),
         pids_limit: Some(i64::from(resources.pids)),
+        oom_score_adj: Some(
+            crate::isolation::Priority::of(alloc, spec)
+                .oom_score_adj()
+                .into(),
+        ),
         // The agent handles restarts: the engine knows nothing of deployments, backoff or leases.
         restart_policy: Some(RestartPolicy {
             name: Some(RestartPolicyNameEnum::NO),

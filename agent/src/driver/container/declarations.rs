@@ -44,6 +44,8 @@ fn probe(check: &HealthConfig) -> Option<Probe> {
         interval: span(check.interval).unwrap_or(DEFAULT_PERIOD),
         timeout: span(check.timeout).unwrap_or(DEFAULT_PERIOD),
         grace: span(check.start_period).unwrap_or_default(),
+        connect_only: false,
+        first_request: None,
         healthy_after: 1,
         unhealthy_after: retries.unwrap_or(DEFAULT_RETRIES).min(100) as u32,
     })

@@ -52,7 +52,12 @@ fn classify_exit(
         .unwrap_or(0)
         .max(u64::from(state.oom_killed == Some(true)));
     let peak = peak.filter(|p| p.0 > 0).map_or(limit, |p| p.min(limit));
-    let oom = (kills > 0).then_some(Oom { limit, peak, kills });
+    let oom = (kills > 0).then_some(Oom {
+        limit,
+        peak,
+        kills,
+        by_host: false,
+    });
     // The engine reports a signal as 128 + its number, which is also a valid exit code, so report the code unchanged.
     let code = state.exit_code.and_then(|code| i32::try_from(code).ok());
     let exit = Exit {
@@ -119,7 +124,8 @@ mod tests {
                 Oom {
                     limit: Bytes::mib(32),
                     peak: Bytes::mib(32),
-                    kills: 1
+                    kills: 1,
+                    by_host: false,
                 }
             );
         }

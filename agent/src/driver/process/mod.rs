@@ -427,6 +427,7 @@ fn start_file(
         oom_file: group.and_then(ControlGroup::oom_file),
         peak_file: group.and_then(ControlGroup::peak_file),
         memory_limit: group.map(|_| spec.resources.memory_limit.0),
+        oom_score_adj: crate::isolation::Priority::of(alloc, spec).oom_score_adj(),
         log_segment: budget.0 / u64::from(LOG_SEGMENTS),
         log_segments: LOG_SEGMENTS,
         log_masks: masks::masker(spec).secrets().to_vec(),

@@ -452,6 +452,7 @@ pub fn exit_reason(record: ExitRecord) -> Reason {
                 limit,
                 peak: peak.map_or(limit, Bytes),
                 kills: oom_kills,
+                by_host: false,
             });
             let exit = Exit {
                 code,

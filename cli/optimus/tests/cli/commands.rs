@@ -449,6 +449,8 @@ fn nodes_are_listed_and_join_tokens_created() {
         cpu_reserved: Millicores(500),
         memory: Bytes::mib(1024),
         memory_reserved: Bytes::mib(64),
+        cpu_used: Some(Millicores(120)),
+        memory_used: Some(Bytes::mib(900)),
         copies: 3,
         joined_at: Timestamp(0),
         last_seen: Timestamp(0),

@@ -15,6 +15,8 @@ use crate::ui::error::{Failure, escape_control};
 
 /// The number of entries that a category's row names.
 const NAMED_MAX: usize = 3;
+/// An entry is notable from this share of all measured files, as a divisor.
+const NOTABLE_DIVISOR: u64 = 4;
 
 #[derive(Debug, clap::Args)]
 pub struct PruneArgs {
@@ -69,7 +71,22 @@ pub(super) async fn show(session: &Session, node: Option<&NodeArg>) -> Result<()
         "To free caches and unreferenced data: optimus nodes prune {node}"
     ));
     suggest_previous_data(session, &node, &usage);
+    suggest_restart(session, &usage);
     Ok(())
+}
+
+/// Names the workload whose own files take a notable part of what the node stores.
+fn suggest_restart(session: &Session, usage: &DiskUsage) {
+    let mut entries = usage.entries.iter();
+    let largest =
+        entries.find(|entry| entry.category == DiskCategory::Replicas && entry.name.contains('/'));
+    if let Some(entry) = largest.filter(|entry| entry.bytes >= total(usage) / NOTABLE_DIVISOR) {
+        session.terminal.note(&escape_control(&format!(
+            "To delete the {} that {name} has written outside its volumes: optimus restart {name}",
+            format_size(entry.bytes),
+            name = entry.name
+        )));
+    }
 }
 
 pub(super) async fn prune(session: &Session, args: &PruneArgs) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_api_types::v1::{ActionResponse, BackupRepository, JoinTokenRequest, Node, Page};
 use optimus_common::join_token::Role;
-use optimus_common::{Name, Span, clock_skew};
+use optimus_common::{Bytes, Millicores, Name, Span, clock_skew};
 
 use self::join_tokens::JoinTokenCommand;
 use crate::client::Session;
@@ -197,8 +197,20 @@ async fn list(session: Session) -> Result<(), Failure> {
                 node.name.clone(),
                 node_actions::format_status(node, paint),
                 node.copies.to_string(),
-                format!("{}/{}", node.cpu_reserved, node.cpu),
-                format!("{}/{}", node.memory_reserved.human(), node.memory.human()),
+                format!(
+                    "{}/{}",
+                    node.cpu_reserved,
+                    Millicores(node.cpu.0.saturating_sub(node.host_reserve.cpu.0))
+                ),
+                format!(
+                    "{}/{}",
+                    node.memory_reserved.human(),
+                    Bytes(node.memory.0.saturating_sub(node.host_reserve.memory.0)).human()
+                ),
+                match (node.cpu_used, node.memory_used) {
+                    (Some(cpu), Some(memory)) => format!("{cpu} CPU, {}", memory.human()),
+                    _ => "-".to_owned(),
+                },
                 node.pool.clone(),
                 node.address.clone(),
                 node.drivers.join(","),
@@ -212,8 +224,9 @@ async fn list(session: Session) -> Result<(), Failure> {
             "NODE",
             "STATUS",
             "REPLICAS",
-            "CPU",
-            "MEMORY",
+            "CPU RESERVED",
+            "MEMORY RESERVED",
+            "IN USE",
             "POOL",
             "ADDRESS",
             "DRIVERS",

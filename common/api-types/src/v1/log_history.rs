@@ -150,7 +150,20 @@ pub struct ErrorGroup {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RequestRoutes {
     pub routes: Vec<RequestRoute>,
+    /// The 100 client addresses with the most requests, in descending order.
+    #[serde(default)]
+    pub clients: Vec<RequestSender>,
+    /// The same for user agents. The name is empty for requests without one.
+    #[serde(default)]
+    pub agents: Vec<RequestSender>,
     pub coverage: LogCoverage,
+}
+
+/// The requests of one client address or user agent.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RequestSender {
+    pub name: String,
+    pub total: RequestStats,
 }
 
 /// The requests of one workload that have the same method and route.

@@ -35,6 +35,12 @@ pub struct Node {
     pub cpu_reserved: Millicores,
     pub memory: Bytes,
     pub memory_reserved: Bytes,
+    /// The CPU that the whole host uses. Only reads of nodes have it, once the node has been measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_used: Option<Millicores>,
+    /// The memory that the whole host uses, without the file cache. It is set whenever `cpu_used` is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_used: Option<Bytes>,
     pub copies: u32,
     pub joined_at: Timestamp,
     pub last_seen: Timestamp,

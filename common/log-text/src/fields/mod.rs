@@ -80,6 +80,7 @@ pub fn visit_access(text: &str, visitor: &mut Visitor<'_>) {
     let status = request.status.to_string();
     let duration = request.duration_ms.to_string();
     let release = request.release.map(|release| release.to_string());
+    let agent = request.agent.map(access::decode_agent);
     let fields = [
         ("client", Some(request.client)),
         ("method", Some(request.method)),
@@ -90,6 +91,7 @@ pub fn visit_access(text: &str, visitor: &mut Visitor<'_>) {
         ("replica", request.replica),
         ("request_id", request.request_id),
         ("release", release.as_deref()),
+        ("agent", agent.as_deref()),
     ];
     let mut present = fields
         .into_iter()

@@ -4,6 +4,7 @@ use optimus_log_text::routes::{Latency, RouteTable, fold};
 fn add(table: &mut RouteTable, path: &str, status: u16, release: u64) {
     let release = Some(release);
     table.add(&Request {
+        agent: None,
         client: "",
         method: "GET",
         host: "",

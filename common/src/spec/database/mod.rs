@@ -28,6 +28,8 @@ use crate::ids::Name;
 pub const ATTRIBUTE: &str = "agent.databases";
 /// The node attribute of agents that can restore a backup as a new database.
 pub const RESTORE_AS_ATTRIBUTE: &str = "agent.restore-as";
+/// The label of a prefetched spec that the agent must start on empty data before the running server is replaced.
+pub const TRIAL_LABEL: &str = "optimus-trial";
 /// The default backup schedule. The jitter suits only this schedule, and is dropped with it.
 pub const BACKUP_CRON: &str = "0 3 * * *";
 pub const BACKUP_JITTER: crate::time::Span = crate::time::Span::secs(30 * 60);

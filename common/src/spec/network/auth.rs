@@ -81,7 +81,7 @@ pub fn validate_exempt_paths(prefixes: &[String]) -> Result<(), String> {
 }
 
 /// Servers disagree about escapes, backslashes, path parameters, dot segments and empty segments.
-fn is_unambiguous(path: &str) -> bool {
+pub fn is_unambiguous(path: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~@:+=,".contains(&byte);
     let is_segment = |segment: &str| {
         !matches!(segment, "" | ".") && !segment.starts_with("..") && segment.bytes().all(is_plain)

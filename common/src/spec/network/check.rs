@@ -4,9 +4,14 @@ use super::{ExposedPort, IngressPolicy, NetworkSpec};
 use crate::ids::Name;
 use crate::spec::check::{PORTS_MAX, Validator};
 use crate::spec::container::ContainerNetwork;
+use crate::spec::error::printable;
 use crate::spec::types::{Driver, Kind, WorkloadSpec};
 use crate::time::Span;
 
+const PATH_LIMITS_MAX: usize = 20;
+const PATH_LENGTH_MAX: usize = 200;
+/// Every request is compared with each rule.
+const DENY_RULES_MAX: usize = 200;
 /// Maximum number of entries in `domain`, in `allow_from` and in `ingress.allow`.
 const ENTRIES_MAX: usize = 100;
 /// The ports on which the ingress serves HTTP and HTTPS.
@@ -175,6 +180,8 @@ fn check_policy(rules: &mut Validator, spec: &WorkloadSpec) {
         hold,
         max_body,
         rate_limit,
+        path_limits,
+        deny,
         allow,
         ..
     } = &spec.network.ingress;
@@ -211,11 +218,29 @@ fn check_policy(rules: &mut Validator, spec: &WorkloadSpec) {
         "ingress.max_body",
         || "`ingress.max_body` must be from 1 byte to 1T; omit it for no limit".into(),
     );
-    if let Some(limit) = rate_limit {
+    let limits = rate_limit.iter().map(|limit| ("ingress.rate_limit", limit));
+    for (field, limit) in limits.chain(
+        path_limits
+            .values()
+            .map(|limit| ("ingress.path_limits", limit)),
+    ) {
         let valid = (1..=RATE_LIMIT_MAX).contains(&limit.requests)
             && (Span::secs(1)..=Span::secs(3600)).contains(&limit.per);
-        rules.require(valid, "ingress.rate_limit", || {
-            format!("`ingress.rate_limit` must allow 1 to {RATE_LIMIT_MAX} requests in a period of 1s to 1h")
+        rules.require(valid, field, || {
+            format!("`{field}` must allow 1 to {RATE_LIMIT_MAX} requests in a period of 1s to 1h")
+        });
+    }
+    for (field, count, most) in [
+        ("ingress.path_limits", path_limits.len(), PATH_LIMITS_MAX),
+        ("ingress.deny", deny.len(), DENY_RULES_MAX),
+    ] {
+        rules.require(count <= most, field, || {
+            format!("`{field}` has {count} entries; at most {most} are allowed")
+        });
+    }
+    for path in path_limits.keys().take(PATH_LIMITS_MAX) {
+        rules.require(path.len() <= PATH_LENGTH_MAX && super::is_unambiguous(path), "ingress.path_limits", || {
+            format!("`ingress.path_limits`: `{}` is not a path prefix such as /search; `ingress.rate_limit` covers the whole site", printable(path))
         });
     }
     rules.require(allow.len() <= ENTRIES_MAX, "ingress.allow", || {

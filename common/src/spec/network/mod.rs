@@ -1,6 +1,7 @@
 //! A workload's network settings: private ports, access grants, domains and ingress policy.
 
 mod auth;
+mod blocking;
 mod check;
 mod ports;
 mod read;
@@ -9,7 +10,8 @@ mod site;
 #[cfg(test)]
 mod tests;
 
-pub use auth::{IngressAuth, is_exempt_path, validate_exempt_paths};
+pub use auth::{IngressAuth, is_exempt_path, is_unambiguous, validate_exempt_paths};
+pub use blocking::DenyRule;
 pub(super) use check::check;
 pub use route::validate_host;
 pub use site::{HtmlPage, PAGE_MAX, validate_page};
@@ -152,6 +154,12 @@ pub struct IngressPolicy {
     pub max_body: Option<Bytes>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<RateLimit>,
+    /// Further rate limits, by path prefix.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub path_limits: BTreeMap<String, RateLimit>,
+    /// The clients that are refused, even if `allow` lists them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub deny: Vec<DenyRule>,
     /// The client networks that are admitted. If empty, all are.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<Cidr>,
@@ -196,6 +204,8 @@ impl Default for IngressPolicy {
             hold: Span::secs(15),
             max_body: None,
             rate_limit: None,
+            path_limits: BTreeMap::new(),
+            deny: vec![],
             allow: vec![],
             auth: IngressAuth::None,
             basic_auth: None,
@@ -238,4 +248,10 @@ impl IngressPolicy {
 pub struct RateLimit {
     pub requests: u32,
     pub per: Span,
+}
+
+impl std::fmt::Display for RateLimit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.requests, self.per)
+    }
 }

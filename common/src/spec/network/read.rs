@@ -251,7 +251,17 @@ impl SpecReader<'_> {
                     .map(|n| r.one_or_many("auth_exempt", n, |text| Ok(text.to_owned())))
                     .unwrap_or_default(),
                 max_body: f.get("max_body").and_then(|n| r.size("max_body", n)),
-                rate_limit: f.get("rate_limit").and_then(|n| r.rate_limit(n)),
+                rate_limit: f
+                    .get("rate_limit")
+                    .and_then(|n| r.rate_limit("rate_limit", n)),
+                path_limits: f
+                    .get("path_limits")
+                    .map(|n| r.path_limits(n))
+                    .unwrap_or_default(),
+                deny: f
+                    .get("deny")
+                    .map(|n| r.one_or_many("deny", n, |text| parse(text).map_err(Invalid::new)))
+                    .unwrap_or_default(),
                 allow: f
                     .get("allow")
                     .map(|n| r.one_or_many("allow", n, |text| parse(text).map_err(Invalid::new)))
@@ -260,7 +270,18 @@ impl SpecReader<'_> {
         })
     }
 
-    fn rate_limit(&mut self, node: &Node) -> Option<RateLimit> {
+    fn path_limits(&mut self, node: &Node) -> BTreeMap<String, RateLimit> {
+        let entries = self.table("path_limits", node).unwrap_or_default();
+        let limits = entries.iter().filter_map(|entry| {
+            Some((
+                entry.key.clone(),
+                self.rate_limit("path_limits", &entry.node)?,
+            ))
+        });
+        limits.collect()
+    }
+
+    fn rate_limit(&mut self, key: &str, node: &Node) -> Option<RateLimit> {
         let limit = if let Value::Text(text) = &node.value {
             parse_rate_limit(text)
         } else {
@@ -269,8 +290,8 @@ impl SpecReader<'_> {
         if limit.is_none() {
             self.error(
                 &node.span,
-                Some("rate_limit"),
-                "`ingress.rate_limit` must be a number of requests per period",
+                Some(key),
+                format!("`ingress.{key}` must be a number of requests per period"),
             )
             .hint = Some("for example \"100/s\", \"600/m\" or \"20/10s\"".into());
         }

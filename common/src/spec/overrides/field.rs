@@ -62,11 +62,13 @@ plain_fields! {
     "ingress.basic_auth" => network.ingress.basic_auth;
     "ingress.compress" => network.ingress.compress;
     "ingress.default_url" => network.ingress.default_url;
+    "ingress.deny" => network.ingress.deny;
     "ingress.error_page" => network.ingress.error_page;
     "ingress.headers" => network.ingress.headers;
     "ingress.hold" => network.ingress.hold;
     "ingress.maintenance_page" => network.ingress.maintenance_page;
     "ingress.max_body" => network.ingress.max_body;
+    "ingress.path_limits" => network.ingress.path_limits;
     "ingress.port" => network.ingress.port;
     "ingress.ports" => network.ingress.ports;
     "ingress.rate_limit" => network.ingress.rate_limit;

@@ -453,7 +453,7 @@ pub(crate) async fn list_errors(ctx: Ctx) -> Result<Response, ApiError> {
     respond(&ctx, &state, &ErrorGroups { groups, coverage })
 }
 
-/// List the count, errors and latency of a project's requests by route and release. The default range is the last hour.
+/// List the count, errors and latency of a project's requests by route and release, by client and by user agent. The default range is the last hour.
 #[utoipa::path(get, path = "/v1/projects/{project}/requests", tag = "workloads", operation_id = "list_request_routes",
     params(RoutesQuery), responses((status = 200, body = RequestRoutes)))]
 pub(crate) async fn list_request_routes(ctx: Ctx) -> Result<Response, ApiError> {
@@ -463,9 +463,17 @@ pub(crate) async fn list_request_routes(ctx: Ctx) -> Result<Response, ApiError> 
     selection.set_source(Some("access"))?;
     let (state, reading) = selection.read(&ctx, parameters.fresh()).await?;
     let query = selection.query.clone();
-    let (routes, unread) = reading.scan(move |snapshot| snapshot.routes(&query)).await;
+    let (summary, unread) = reading
+        .scan(move |snapshot| snapshot.requests(&query))
+        .await;
     let coverage = reading.coverage(&selection.query, unread);
-    respond(&ctx, &state, &RequestRoutes { routes, coverage })
+    let requests = RequestRoutes {
+        routes: summary.routes,
+        clients: summary.clients,
+        agents: summary.agents,
+        coverage,
+    };
+    respond(&ctx, &state, &requests)
 }
 
 /// Every line is from an environment with the `logs` permission, so the response is not filtered again.

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use axum::response::Response;
 use optimus_api_types::v1::{ActionResponse, Node, Page};
 use optimus_common::NodeId;
+use optimus_common::gauge::Gauge;
+use optimus_common::{Bytes, Millicores};
 use optimus_core::state::{self, Command, State};
 use optimus_insight::view;
 
@@ -32,7 +34,7 @@ pub(crate) async fn list_nodes(ctx: Ctx) -> Result<Response, ApiError> {
         state.index,
         rows,
         |row: &&Arc<state::Node>| row.id.to_string(),
-        |row| Some(view::node(&state, row, ctx.received_at)),
+        |row| Some(measured_node(&ctx, &state, row)),
     )?;
     ctx.page(&page)
 }
@@ -44,10 +46,19 @@ pub(crate) async fn get_node(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
     let node = find_node(&state, ctx.param("node")?)?;
-    ctx.object(
-        &state,
-        &view::node(&state, &node, ctx.store().env.clock.now()),
-    )
+    ctx.object(&state, &measured_node(&ctx, &state, &node))
+}
+
+/// Returns a node with what it really uses, which is not part of the state.
+fn measured_node(ctx: &Ctx, state: &state::State, row: &state::Node) -> Node {
+    let now = ctx.store().env.clock.now();
+    let observation = ctx.shared.deps.telemetry.latest(now);
+    let gauge = |gauge| observation.as_ref()?.nodes.get(&row.id)?.get(gauge);
+    Node {
+        cpu_used: gauge(Gauge::Cpu).map(|used| Millicores(used as u32)),
+        memory_used: gauge(Gauge::Memory).map(|used| Bytes(used as u64)),
+        ..view::node(state, row, now)
+    }
 }
 
 /// Remove a node permanently. Its certificate is revoked, its sessions end, and its replicas start on other nodes.

@@ -18,6 +18,7 @@ impl Applier<'_> {
             adopt,
             drain,
             migrate,
+            share,
         } = plan;
         let mut changed = false;
         for id in migrate {
@@ -55,7 +56,8 @@ impl Applier<'_> {
             changed |= self.stop_alloc(id, reason);
         }
         for placement in with_injected_order(place) {
-            changed |= self.place(placement);
+            let lender = share.iter().find(|(new, _)| *new == placement.alloc);
+            changed |= self.place(placement, lender.map(|(_, old)| *old));
         }
         self.update_watch_clocks(watched);
         for step in deployments {
@@ -77,7 +79,8 @@ impl Applier<'_> {
         }
     }
 
-    fn place(&mut self, placement: Placement) -> bool {
+    /// Places a replica. It may share the reservation of `lender`.
+    fn place(&mut self, placement: Placement, lender: Option<AllocId>) -> bool {
         if placement.index == RELEASE_SLOT {
             return self.place_release_step(placement);
         }
@@ -116,7 +119,12 @@ impl Applier<'_> {
         {
             return false;
         }
-        if scheduler::fits(self.state, node, &key, &spec, Some(&ports), self.at).is_err() {
+        let lender = lender.and_then(|id| self.state.allocs.get(&id));
+        let fits = match lender.filter(|old| old.node == node && old.key == key) {
+            Some(old) => scheduler::fits_beside(self.state, old, &spec, Some(&ports), self.at),
+            None => scheduler::fits(self.state, node, &key, &spec, Some(&ports), self.at),
+        };
+        if fits.is_err() {
             return false;
         }
         if spec.database.is_some() && !self.place_instance(&key, spec.has_standby(), index, node) {

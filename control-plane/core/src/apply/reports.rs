@@ -85,6 +85,9 @@ impl Applier<'_> {
             .filter(|_| self.state.supports(Feature::EventRepeats));
         new.uncovered_volumes
             .retain(|_| self.state.supports(Feature::Compose));
+        if !self.state.supports(Feature::KillCauses) {
+            new.downgrade_to_version_9();
+        }
         new.ready_since = new
             .ready
             .then(|| ready_since(old.as_deref(), &new, self.at));
@@ -96,6 +99,12 @@ impl Applier<'_> {
         let routable = alloc.run && crate::endpoints::has_ports(self.state, alloc);
         self.record_image(&slot.0, release, node, new.image.take());
         self.watch_pull(&slot.0, release, old.as_deref(), &new);
+        if new.answer.is_some()
+            && new.answer != old.as_ref().and_then(|old| old.answer)
+            && let Some(record) = self.record_mut(&slot.0, release)
+        {
+            record.answer = new.answer;
+        }
         let new = Arc::new(new);
         self.state
             .change_alloc(new.id, |alloc| alloc.status = Some(new.clone()));
@@ -200,9 +209,16 @@ impl Applier<'_> {
             .child_oom_kills
             .filter(|kills| *kills > known_kills && new.started_at.is_some())
         {
-            let detail = EventDetail::ChildOomKill {
-                kills: kills - known_kills,
-                limit: new.limits.map(|limits| limits.memory_limit),
+            let kills = kills - known_kills;
+            let detail = match &new.full_host {
+                Some(host) => EventDetail::HostOomKill {
+                    kills,
+                    host: host.clone(),
+                },
+                None => EventDetail::ChildOomKill {
+                    kills,
+                    limit: new.limits.map(|limits| limits.memory_limit),
+                },
             };
             self.replica_event(new.id, EventKind::ReplicaOomKill, subject, detail, None);
         }
@@ -221,7 +237,9 @@ impl Applier<'_> {
                     new.id,
                     EventKind::ReplicaStopped,
                     subject,
-                    EventDetail::ReplicaStopped,
+                    (new.killed_after).map_or(EventDetail::ReplicaStopped, |grace| {
+                        EventDetail::ReplicaKilled { grace }
+                    }),
                     None,
                 ),
                 Phase::Failed => self.replica_event(

@@ -56,7 +56,6 @@ struct CountedRelease {
     /// The release had served well before counting began, so it is not to blame for these errors.
     follows_success: bool,
     responses: Responses,
-    not_found: u64,
     /// Some request got a response other than 404 or 5xx.
     has_answered: bool,
 }
@@ -75,7 +74,7 @@ impl CountedRelease {
             return finding;
         }
         let baseline = state.release_record(key, state.baseline_for(key, release)?)?;
-        let has_collapsed = self.not_found >= NOT_FOUND_MIN && baseline.served.is_some();
+        let has_collapsed = self.responses.not_found >= NOT_FOUND_MIN && baseline.served.is_some();
         (has_collapsed && !record.finds_nothing && !record.is_proven())
             .then_some(ReleaseFinding::NotFound)
     }
@@ -109,7 +108,8 @@ impl ErrorWatch {
                 total: row.counts.requests(),
             };
             counted.responses.add(counts, now);
-            counted.not_found = counted.not_found.saturating_add(row.counts.not_found);
+            counted.responses.not_found =
+                (counted.responses.not_found).saturating_add(row.counts.not_found);
             counted.has_answered |= counts.total > counts.bad.saturating_add(row.counts.not_found);
         }
     }

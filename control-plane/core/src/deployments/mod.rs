@@ -25,6 +25,7 @@ pub mod analysis;
 pub mod blame;
 mod dependencies;
 mod error_watch;
+pub(crate) mod first_request;
 pub mod gates;
 pub(crate) mod lapses;
 pub mod migrations;
@@ -46,7 +47,9 @@ pub mod watch;
 pub(crate) use dependencies::{awaited_dependency, has_dependency_outage};
 pub use error_watch::ErrorWatch;
 pub use preflight::failed_precondition;
-pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
+pub use preflight::{
+    LeaderObservations, PrefetchResult, PrefetchTask, preflight, spec_to_prefetch,
+};
 pub(crate) use preflight::{
     NEVER_FITS_GRACE, PrefetchStatus, never_fits, prefetch_renewal_at, prefetch_status,
 };

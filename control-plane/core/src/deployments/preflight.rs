@@ -1,8 +1,11 @@
 //! Preflight checks: determine whether a release can run before any replica is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use optimus_common::model::deployments::DeploymentPhase;
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::database::TRIAL_LABEL;
 use optimus_common::spec::{Kind, PULL_DURATION_MAX};
 use optimus_common::{Bytes, DeploymentId, NodeId, Reason, Span, Timestamp, WorkloadKey};
 
@@ -32,6 +35,8 @@ pub struct LeaderObservations {
     pub startup_check_speedup: u32,
     /// See [`super::ErrorWatch::suspects`].
     pub suspects: BTreeSet<DeploymentId>,
+    /// The latest measurements of the nodes and replicas.
+    pub usage: Option<Arc<crate::observation::Observation>>,
 }
 
 /// A request for a node to fetch a release's image or artifact before the deployment starts.
@@ -127,7 +132,9 @@ pub(crate) fn prefetch_status(
             }
         }
     }
-    // A failed fetch blocks the deployment only if no node succeeded, because replicas can be placed elsewhere.
+    // A failed fetch blocks the deployment only if no node succeeded, because replicas can be placed elsewhere. A database
+    // stays with its data.
+    let any_done = any_done && release.spec.database.is_none();
     match pending.is_empty() {
         true if any_done => PrefetchStatus::default(),
         none_pending => PrefetchStatus {
@@ -136,6 +143,25 @@ pub(crate) fn prefetch_status(
             requests: pending,
         },
     }
+}
+
+/// Returns the spec that a deployment's nodes prefetch. A database whose server is configured differently also gets a
+/// trial start, so that a mistake does not stop the running one.
+pub fn spec_to_prefetch(state: &State, deployment: &Deployment) -> Option<Arc<WorkloadSpec>> {
+    let mut spec = state
+        .release(&deployment.key, deployment.release)?
+        .spec
+        .clone();
+    let previous =
+        (deployment.from_release).and_then(|number| state.release(&deployment.key, number));
+    let image = |spec: &WorkloadSpec| spec.container().map(|container| container.image.clone());
+    let has_changed = previous.is_some_and(|previous| {
+        previous.spec.database != spec.database || image(&previous.spec) != image(&spec)
+    });
+    if spec.database.is_some() && has_changed && deployment.trigger != DeploymentTrigger::Rollback {
+        (Arc::make_mut(&mut spec).labels).insert(TRIAL_LABEL.to_owned(), "1".to_owned());
+    }
+    Some(spec)
 }
 
 /// Returns when to restart the deadline of a deployment whose nodes are still pulling its image. A node aborts a pull

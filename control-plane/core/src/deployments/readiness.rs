@@ -34,8 +34,8 @@ pub fn time_to_verdict(probe: &Probe) -> Span {
     )
 }
 
-/// Returns when to fail an update whose new replica lacks the path of its health check while no other replica serves.
-/// Waiting for the deadline would only prolong the outage.
+/// Returns when to fail an update whose new replica lacks the path of its health check, or fails its first request,
+/// while no other replica serves. Waiting for the deadline would only prolong the outage.
 pub(super) fn wrong_path_fails_at(state: &State, deployment: &Deployment) -> Option<Timestamp> {
     let key = &deployment.key;
     let replicas = || {
@@ -46,18 +46,21 @@ pub(super) fn wrong_path_fails_at(state: &State, deployment: &Deployment) -> Opt
     if !deployment.phase.is_forward() || replicas().any(|alloc| alloc.is_ready()) {
         return None;
     }
+    let release = state.release(key, deployment.release)?;
+    let probe = release.spec.health.readiness.as_ref();
+    let is_wrong = |status: u16| match probe.is_some_and(Probe::is_default) {
+        true => status >= 500,
+        false => matches!(status, 404 | 405 | 410),
+    };
     let replica = replicas().find(|alloc| {
         alloc.release == deployment.release
-            && matches!(
-                failed_check(alloc).and_then(http_status),
-                Some(404 | 405 | 410)
-            )
+            && failed_check(alloc)
+                .and_then(http_status)
+                .is_some_and(is_wrong)
     })?;
-    let release = state.release(key, deployment.release)?;
     let previous = state
         .release(key, deployment.from_release?)
         .filter(|previous| !previous.is_equivalent_to(release))?;
-    let probe = release.spec.health.readiness.as_ref();
     // Some servers respond with 404 while they load the application, so an unchanged check gets its usual time.
     let usual = state
         .deployments_of(key)

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use optimus_common::first_answer::Answer;
 use optimus_common::{Span, Timestamp};
 
 use super::proportion::Proportion;
@@ -25,6 +26,8 @@ const GOOD_START_EVIDENCE: f64 = 4.0;
 
 /// This many failed requests in a row mark a release as failing.
 const FAILING_REQUESTS: u64 = 5;
+/// A release that fails at least this many requests, and serves none, is worse than one that failed none.
+const TOTAL_FAILURE_REQUESTS: u64 = 3;
 /// Minimum time from a recovery to the next failure that is recorded. It bounds the writes to the Raft log.
 const FAILING_AGAIN_AFTER: Span = Span::secs(10);
 /// A release that serves well is recorded after each of these numbers of requests: early, and with a useful sample.
@@ -39,6 +42,8 @@ const GAP_MAX: Span = Span::secs(30);
 pub(super) struct Responses {
     first_at: Option<Timestamp>,
     total: Proportion,
+    /// The responses in `total` with status 404.
+    pub not_found: u64,
     /// Earlier values of `total`. Each is a quarter larger than the last, so there are at most 200.
     checkpoints: Vec<Proportion>,
     /// The newest seconds that had requests, oldest first.
@@ -64,10 +69,11 @@ impl Responses {
 
     /// Stands in for the responses of a release that this server has not counted, or has forgotten.
     pub fn recorded(record: &ReleaseRecord) -> Option<Self> {
-        record
-            .served
+        let has_only_answered =
+            record.answer == Some(Answer::Normal) && record.last_failed_at == Timestamp(0);
+        (record.served.map(Self::from_sample))
+            .or_else(|| has_only_answered.then(Self::default))
             .filter(|_| !record.is_failing)
-            .map(Self::from_sample)
     }
 
     pub fn from_sample(sample: RequestSample) -> Self {
@@ -214,24 +220,37 @@ impl Responses {
                 .is_some_and(|old| self.total.fraction() - old.fraction() > MIN_EFFECT)
     }
 
+    /// A quiet site never has enough requests to compare error rates, but a total failure needs no comparison. A
+    /// missing favicon is no success.
+    fn fails_where_none_failed(&self, previous: &Responses) -> bool {
+        self.total.bad.saturating_add(self.not_found) >= self.total.total
+            && self.total.bad >= TOTAL_FAILURE_REQUESTS
+            && !previous.has_errors()
+    }
+
     /// Describes the regression, if this release is to blame for its errors.
     pub fn regression_from(&self, previous: &Responses) -> Option<String> {
         let new = self.total;
         if !self.has_many_errors() {
             return None;
         }
-        let old = previous.tails().last()?;
+        let old = previous.tails().last().unwrap_or_default();
         let is_failing = |part: Proportion| part.fraction() >= new.fraction() / 2.0;
         // The newer half of the requests must prove the regression too, or a burst that has ended would count.
         let mut ongoing = self
             .tails()
             .take_while(|tail| is_failing(*tail) && tail.total <= new.total / 2);
-        let is_to_blame = self.last_at().since(self.first_at?) >= WARM_UP
+        let fails_more = old.total > 0
             && new.clearly_exceeds(old, MIN_EFFECT)
             && (new.bad == new.total || ongoing.any(|tail| tail.clearly_exceeds(old, MIN_EFFECT)))
             && !previous.tails().any(is_failing)
             && !self.started_well();
+        let is_to_blame = self.last_at().since(self.first_at?) >= WARM_UP
+            && (fails_more || self.fails_where_none_failed(previous));
         is_to_blame.then(|| {
+            if old.total == 0 {
+                return format!("{} requests to the new replicas failed and none succeeded, and the previous release had failed none", new.bad);
+            }
             format!(
                 "{:.1}% of {} requests to the new replicas failed, compared with {:.1}% of the last {} to the previous release",
                 new.percent(), new.total, old.percent(), old.total

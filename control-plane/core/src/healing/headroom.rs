@@ -64,6 +64,17 @@ pub fn node_headroom(state: &State, key: &WorkloadKey) -> Headroom {
     }))
 }
 
+/// Returns the memory limit to suggest to a workload that has reached `limit`: twice as much, but no more than its nodes
+/// have. Returns `None` if they have no more.
+pub fn raised_memory_limit(state: &State, key: &WorkloadKey, limit: Bytes) -> Option<Bytes> {
+    let nodes = state
+        .allocs_of(key)
+        .filter_map(|alloc| state.nodes.get(&alloc.node));
+    let largest = nodes.map(|node| scheduler::capacity(node).1).max();
+    let most = largest.map_or(u64::MAX, |bytes| bytes >> 20 << 20);
+    Some(Bytes(limit.0.saturating_mul(2).min(most))).filter(|raised| *raised > limit)
+}
+
 /// Returns the lowest of several bounds on CPU and memory.
 fn tightest(bounds: impl Iterator<Item = (Option<u64>, Option<u64>)>) -> Headroom {
     let (cpu, memory): (Vec<_>, Vec<_>) = bounds.unzip();

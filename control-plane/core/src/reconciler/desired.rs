@@ -147,6 +147,7 @@ pub fn agent_spec(
 ) -> Option<Arc<WorkloadSpec>> {
     let spec = with_secrets(state, release, open)?.for_agent();
     let spec = crate::recorded_images::for_agent(state, release, spec);
+    let spec = crate::deployments::first_request::for_agent(state, release, spec);
     let spec = with_unseeded_volumes(state, &release.key, spec);
     Some(with_commit(spec, release))
 }

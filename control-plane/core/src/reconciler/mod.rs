@@ -17,6 +17,7 @@ mod daemons;
 mod desired;
 mod disconnected;
 mod event_repeats;
+mod full_nodes;
 mod gate;
 mod job_allocs;
 mod pairs;
@@ -185,7 +186,8 @@ fn reconcile_workloads<'a>(
     pass.outcome
 }
 
-/// Sorts workloads by descending priority, so that higher priorities are placed first.
+/// Sorts workloads by descending priority, so that higher priorities are placed first. Within a priority, restarts come
+/// before pending replicas.
 fn by_priority<'a>(
     state: &State,
     workloads: impl Iterator<Item = &'a Arc<Workload>>,
@@ -196,7 +198,12 @@ fn by_priority<'a>(
             .map_or(0, |r| r.spec.placement.priority)
     };
     let mut workloads: Vec<_> = workloads
-        .map(|w| (std::cmp::Reverse(priority(w)), w))
+        .map(|w| {
+            (
+                std::cmp::Reverse((priority(w), full_nodes::has_vacated_slot(state, w))),
+                w,
+            )
+        })
         .collect();
     workloads.sort_by_key(|(priority, _)| *priority); // The sort is stable, so equal priorities stay in key order.
     workloads
@@ -842,6 +849,7 @@ impl<'a> ReconcilePass<'a> {
             adopt,
             drain,
             migrate,
+            share: _,
         } = &self.outcome.plan;
         place.len()
             + stop.len()

@@ -622,7 +622,7 @@ impl SlotReconciler<'_, '_> {
     }
 
     /// Places one replica of `release`. If `may_preempt` is set, lower-priority allocations are preempted when no node
-    /// has capacity.
+    /// has capacity. Otherwise it is the extra replica of an update, which may use memory that is reserved but free.
     fn place_one(
         &mut self,
         slot: &Slot,
@@ -651,12 +651,15 @@ impl SlotReconciler<'_, '_> {
             alloc,
             avoid_nodes: &avoided,
         };
-        let view = self.pass.view();
-        let Some((node, ports)) = view.place(request) else {
+        let mut placed = self.pass.view().place(request);
+        if placed.is_none() && !may_preempt {
+            placed = self.pass.place_beyond_reservations(&slot.current, request);
+        }
+        let Some((node, ports)) = placed else {
             if !may_preempt {
                 return false;
             }
-            let preemption = view.plan_preemption(request);
+            let preemption = self.pass.view().plan_preemption(request);
             self.has_capacity[side] = self.pass.preempt(preemption, self.workload);
             return false;
         };

@@ -54,6 +54,48 @@ pub fn fits(
     report_node(state, row, key, spec, ports, now, &mut Err)
 }
 
+/// Like [`fits`], for a replica that starts beside `old` and will replace it. The two share one reservation of CPU and
+/// memory. A node that is beyond its reservations in this way takes no further replica until `old` has ended.
+pub fn fits_beside(
+    state: &State,
+    old: &Alloc,
+    spec: &WorkloadSpec,
+    ports: Option<&[(String, u16)]>,
+    now: Timestamp,
+) -> Result<(), InfeasibleReason> {
+    let node = (state.nodes.get(&old.node)).ok_or(InfeasibleReason::NodeDown)?;
+    quota::check_quotas(state, &old.key, spec, |scope| quota::usage(state, scope))?;
+    report_node(
+        state,
+        node,
+        &old.key,
+        spec,
+        ports,
+        now,
+        &mut |reason| match reason {
+            InfeasibleReason::Cpu { .. } | InfeasibleReason::Memory { .. } => Ok(()),
+            other => Err(other),
+        },
+    )?;
+    let shared = sharing_with(state, &allocated_resources(state, old.node), old);
+    check_resources(node, &shared, spec, ports, now)
+}
+
+/// Returns a node's totals without the CPU and memory that `old` reserves. Its ports, disk and devices stay taken.
+pub(super) fn sharing_with(
+    state: &State,
+    allocated: &AllocatedResources,
+    old: &Alloc,
+) -> AllocatedResources {
+    let mut shared = allocated.clone();
+    if let Some(spec) = state.spec_of(old) {
+        let rest = allocated.without(old, &spec);
+        shared.cpu = rest.cpu;
+        shared.memory = rest.memory;
+    }
+    shared
+}
+
 /// Reports the failed checks of [`fits`], except for quotas, which do not depend on the node.
 pub(super) fn report_node(
     state: &State,

@@ -34,7 +34,7 @@ pub use constraint::{attribute_value, check_constraints, daemon_nodes};
 pub use device::{assign_devices, kind_of as device_kind};
 pub use explain::{explain_placement, unschedulable_reason};
 pub use failed_checks::{FailedCheck, failed_node_checks, failed_quota_checks};
-pub use fit::{allocated_resources, fits, fits_resized, fits_with};
+pub use fit::{allocated_resources, fits, fits_beside, fits_resized, fits_with};
 pub use needs::unmet_need;
 pub use preempt::{PREEMPTION_DISTANCE, PreemptionDecision};
 pub use quota::usage;

@@ -264,6 +264,23 @@ impl<'a> SchedulerView<'a> {
             .ok_or(InfeasibleReason::NoFreePort)
     }
 
+    /// Places a replica on the node of `old`, whose reservation it shares, and returns its ports.
+    pub fn place_beside(
+        &mut self,
+        old: &Alloc,
+        request: PlacementRequest<'_>,
+    ) -> Option<Vec<(String, u16)>> {
+        self.check_quota_and_volumes(request.key, request.spec)
+            .ok()?;
+        fit::fits_beside(self.state, old, request.spec, None, self.now).ok()?;
+        let index = (self.rows.binary_search_by_key(&old.node, |row| row.id)).ok()?;
+        let row = &self.rows[index];
+        let shared = fit::sharing_with(self.state, &row.allocated, old);
+        fit::check_resources(row.node, &shared, request.spec, None, self.now).ok()?;
+        self.batch(request.key, request.spec);
+        self.allocate_on(&request, index)
+    }
+
     fn allocate_on(
         &mut self,
         request: &PlacementRequest<'_>,

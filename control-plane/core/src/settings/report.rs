@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use optimus_api_types::v1::{ChangeReport, DeploymentPhase, Override, SettingChange};
 use optimus_common::spec::build::changed_variables;
 use optimus_common::spec::overrides::{Cause, removals};
-use optimus_common::spec::processes::GENERATED_HEADER;
 use optimus_common::spec::{ImageStorage, Kind, ParseContext, WorkloadSpec, parse_toml};
 use optimus_common::{Name, WorkloadKey};
 use serde_json::{Map, Value, json};
@@ -44,7 +43,7 @@ fn is_set_in_file(release: &Release, field: &str) -> bool {
     let Some(source) = release.source.as_deref() else {
         return release.spec.extends().is_none();
     };
-    if source.starts_with(GENERATED_HEADER) {
+    if release.has_generated_source() {
         return false;
     }
     // The limits are the only defaults that `values` writes out.

@@ -279,7 +279,8 @@ fn network(spec: &WorkloadSpec) -> Value {
     let limits = json!({
         "max_body": text(ingress.max_body),
         "redirect_from": ingress.redirect_from.iter().map(ToString::to_string).collect::<Value>(),
-        "rate_limit": ingress.rate_limit.map(|limit| format!("{}/{}", limit.requests, limit.per)),
+        "rate_limit": text(ingress.rate_limit),
+        "path_limits": ingress.path_limits.iter().map(|(path, limit)| (path.clone(), limit.to_string())).collect::<Value>(),
     });
     let rest = json!({
         "expose": expose,
@@ -296,6 +297,7 @@ fn network(spec: &WorkloadSpec) -> Value {
 fn lifecycle(spec: &WorkloadSpec) -> Value {
     let has_ports = !spec.ports.is_empty() || !spec.network.expose.is_empty();
     let health = match &spec.health.readiness {
+        Some(readiness) if readiness.is_default() => Value::Null,
         Some(readiness) => probe(readiness),
         None if spec.kind == Kind::Service && has_ports => json!("none"),
         None => Value::Null,
@@ -347,6 +349,7 @@ fn probe(probe: &Probe) -> Value {
         "grace": "10s",
         "healthy_after": 1,
         "unhealthy_after": 3,
+        "connect_only": true,
     });
     with(without(json!(probe), omitted), check)
 }

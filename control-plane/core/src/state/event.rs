@@ -350,6 +350,15 @@ pub enum EventDetail {
         kills: u64,
         limit: Option<Bytes>,
     },
+    /// Like `ChildOomKill`, because the node ran out of memory.
+    HostOomKill {
+        kills: u64,
+        host: Box<optimus_common::reason::HostMemory>,
+    },
+    /// The replica was asked to stop, and had not exited at the end of its grace period.
+    ReplicaKilled {
+        grace: optimus_common::Span,
+    },
     /// Stands for `count` occurrences of an event. `last` is the newest of them.
     Repeated {
         count: u32,
@@ -566,6 +575,22 @@ impl fmt::Display for EventDetail {
                     write!(f, " (limit {})", limit.human())?;
                 }
                 "; the replica is still running"
+            }
+            HostOomKill { kills, host } => {
+                match kills {
+                    1 => f.write_str("the node ran out of memory: a child process was killed")?,
+                    _ => write!(
+                        f,
+                        "the node ran out of memory: {kills} child processes were killed"
+                    )?,
+                }
+                return write!(f, "; {host}");
+            }
+            ReplicaKilled { grace } => {
+                return write!(
+                    f,
+                    "killed, because it did not exit within {grace} of the stop signal; `stop.grace` sets that time"
+                );
             }
             Repeated { .. } => return f.write_str(&self.render(None)),
 

@@ -231,6 +231,14 @@ features! {
     KeptProtection = 9;
     /// A deploy can wait for the rehearsal of a release command.
     Rehearsals = 9;
+    /// Releases record how their replicas answered, and a readiness check can ask for a connection only.
+    FirstAnswers = 10;
+    /// Replicas report kills at their stop deadline, and replicas and builds report that their node ran out of memory.
+    KillCauses = 10;
+    /// The extra replica of a rolling update can exceed its node's reservations.
+    SurgeBeyondReservations = 10;
+    /// The ingress can block clients, and limit their requests for a path.
+    ClientBlocking = 10;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

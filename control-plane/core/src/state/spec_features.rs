@@ -27,7 +27,7 @@ pub(crate) fn required_features(
         ports: _,
         network,
         resources,
-        health: _,
+        health,
         restart: _,
         stop: _,
         update,
@@ -128,6 +128,10 @@ pub(crate) fn required_features(
     require(Feature::Rehearsals, &|| {
         (update.release.as_ref()).is_some_and(|step| step.rehearse || step.lock_limit.is_some())
     });
+    require(Feature::FirstAnswers, &|| {
+        let mut probes = health.readiness.iter().chain(&health.liveness);
+        probes.any(|probe| probe.connect_only || probe.first_request.is_some())
+    });
     require(Feature::NonRoot, &|| labels.contains_key(NON_ROOT_LABEL));
     require(Feature::PrivateSites, &|| {
         network.ingress.has_auth_settings()
@@ -147,6 +151,9 @@ pub(crate) fn required_features(
         rules.any(|rule| rule.search.is_some())
     });
     require(Feature::DomainPorts, &|| !network.ingress.ports.is_empty());
+    require(Feature::ClientBlocking, &|| {
+        !network.ingress.deny.is_empty() || !network.ingress.path_limits.is_empty()
+    });
     require(Feature::SiteSettings, &|| {
         network.ingress.has_site_settings()
     });

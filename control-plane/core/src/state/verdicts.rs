@@ -65,6 +65,9 @@ pub struct ReleaseRecord {
     /// The release that a rollback made this one from, by adding the settings that it kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<u64>,
+    /// How its newest replica answered its first request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub answer: Option<optimus_common::first_answer::Answer>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -141,6 +141,12 @@ pub struct Release {
 }
 
 impl Release {
+    /// Returns whether the release comes from a detected application, which has no project file of its own.
+    pub fn has_generated_source(&self) -> bool {
+        let header = optimus_common::spec::processes::GENERATED_HEADER;
+        (self.source.as_deref()).is_some_and(|source| source.starts_with(header))
+    }
+
     /// Returns whether both releases have the same spec and secret versions.
     pub fn is_equivalent_to(&self, other: &Release) -> bool {
         self.spec == other.spec && self.secrets == other.secrets

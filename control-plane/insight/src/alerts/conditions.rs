@@ -12,6 +12,7 @@ use optimus_common::spec::Kind;
 use optimus_common::{Name, Timestamp};
 use optimus_core::state::{AlertKey, AlertSubject, Node, Trigger};
 
+use super::incidents;
 use super::readings::{Finding, Reading, compare, compare_value};
 use crate::alert_rules::rules_of;
 use crate::problems::readiness::failed_runs;
@@ -116,8 +117,30 @@ impl<'a> Checker<'a> {
             {
                 Reading::Inapplicable
             }
+            // A workload that has never been live has had no outage besides its failed deployment.
+            (_, Some(Unavailable), Reading::Breach(_))
+                if workload.row.stable.is_none()
+                    && self.is_firing(workload, incidents::DEPLOYMENT_FAILED) =>
+            {
+                Reading::Borderline
+            }
             // A new deployment does not end an outage until a replica is ready.
             (_, Some(Unavailable), Reading::Clear) if !workload.is_serving() => Reading::Borderline,
+            // Nor does a replica that is ready between its crashes, unless they have an alert of their own.
+            (_, Some(Unavailable), Reading::Clear)
+                if self.problem(codes::CRASH_LOOP).is_some()
+                    && !self.is_firing(workload, incidents::CRASH_LOOP) =>
+            {
+                Reading::Borderline
+            }
+            // If the outage lasts, its alert reports the kill too.
+            (_, Some(OutOfMemory), Reading::Breach(_))
+                if self.problem(codes::UNAVAILABLE).is_some()
+                    && !self.is_firing(workload, incidents::UNAVAILABLE)
+                    && self.alerts_on_outage(workload) =>
+            {
+                Reading::Borderline
+            }
             // Redundancy is not back while an outage or a planned change hides its loss.
             (_, Some(NoRedundancy), Reading::Clear)
                 if self.problems.iter().any(|problem| {
@@ -166,6 +189,17 @@ impl<'a> Checker<'a> {
             }
             (.., reading) => reading,
         }
+    }
+
+    fn is_firing(&self, workload: &WorkloadFacts<'a>, rule: &str) -> bool {
+        let subject = AlertSubject::Workload(workload.row.key.clone());
+        incidents::firing_severity(self.health.state, &subject, rule).is_some()
+    }
+
+    fn alerts_on_outage(&self, workload: &WorkloadFacts<'a>) -> bool {
+        let subject = AlertSubject::Workload(workload.row.key.clone());
+        let rules = crate::alert_rules::rules_of(self.health.state, &subject);
+        (rules.iter()).any(|(rule, spec)| rule.as_str() == incidents::UNAVAILABLE && !spec.disabled)
     }
 
     fn is_distorted_by_maintenance(&self, workload: &WorkloadFacts<'a>, metric: Gauge) -> bool {

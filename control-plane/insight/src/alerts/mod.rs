@@ -14,6 +14,7 @@
 
 mod announcements;
 mod conditions;
+mod incidents;
 mod readings;
 mod searches;
 
@@ -54,6 +55,8 @@ const SUMMARY_MAX: usize = 400;
 pub struct AlertEvaluator {
     /// For each alert that is active or may start: the trend of its readings, and the time of the first such reading.
     streaks: BTreeMap<AlertKey, (Trend, Timestamp)>,
+    /// The out-of-memory alerts whose kills another alert has reported. A kill stays a problem after its outage has ended.
+    reported_kills: BTreeSet<AlertKey>,
 }
 
 impl AlertEvaluator {
@@ -202,6 +205,9 @@ impl Pass<'_> {
         let state = stored.map(|alert| alert.state);
         let reading = match reading {
             Reading::Borderline if state != Some(Firing) => Reading::Clear,
+            Reading::Breach(_) if state != Some(Firing) && self.is_reported(&key, spec) => {
+                Reading::Clear
+            }
             other => other,
         };
         let trend = reading.trend();
@@ -284,6 +290,16 @@ impl Pass<'_> {
             }
         }
         self.steps.push(AlertStep::Set(key, Box::new(alert)));
+    }
+
+    /// Returns whether another alert has reported the incident that a rule sees.
+    fn is_reported(&mut self, key: &AlertKey, spec: &AlertRuleSpec) -> bool {
+        let is_reported = self.before.reported_kills.contains(key)
+            || incidents::is_covered(self.state, key, spec.severity);
+        if is_reported && key.rule.as_str() == incidents::OUT_OF_MEMORY {
+            self.after.reported_kills.insert(key.clone());
+        }
+        is_reported
     }
 
     fn waits_for_node(&self, finding: &Finding<'_>) -> bool {

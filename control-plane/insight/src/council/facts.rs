@@ -175,7 +175,7 @@ pub(super) fn oom_kills(state: &State, key: &WorkloadKey) -> Vec<OomKill> {
         kills.extend(status.last_exit.as_ref().and_then(|exit| {
             Some(OomKill {
                 at: exit.at,
-                limit: exit.oom?.limit,
+                limit: exit.oom.filter(|oom| !oom.by_host)?.limit,
             })
         }));
         // The status only counts the kills of child processes. Their times and limits are in the events.

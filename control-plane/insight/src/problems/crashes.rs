@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use optimus_api_types::problems::Problem;
-use optimus_common::{Bytes, Reason, Span, Timestamp, WorkloadKey};
+use optimus_common::reason::HostMemory;
+use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 use optimus_core::crash_loops::{crash_loop, server_time};
-use optimus_core::state::{EventDetail, EventKind, State};
+use optimus_core::healing::headroom::raised_memory_limit;
+use optimus_core::state::{Alloc, EventDetail, EventKind, State};
 
 use super::{Health, WorkloadFacts, codes, symptom};
 
@@ -28,7 +30,7 @@ pub(super) fn problem(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Option<
         if matches!(reason.root_cause(), Reason::OutOfMemory { .. })
             && alloc.release == facts.release.number
         {
-            problem.evidence.push(raise_memory(facts));
+            add_memory_advice(&mut problem, health.state, facts, full_host(alloc));
         }
         Some(problem)
     })
@@ -61,9 +63,16 @@ pub(super) fn out_of_memory(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> O
         .max()
         .filter(|at| *at >= facts.release.created_at && health.now.since(*at) < OOM_WINDOW)?;
     let limit = facts.release.spec.resources.memory_limit.human();
-    let summary = format!("a process was killed for lack of memory at {at}; the limit is {limit}");
+    let host = own().find_map(|alloc| full_host(alloc));
+    let summary = match host {
+        Some(host) => format!(
+            "a process was killed at {at}, because node {} ran out of memory",
+            host.node
+        ),
+        None => format!("a process was killed for lack of memory at {at}; the limit is {limit}"),
+    };
     let mut problem = symptom(codes::OUT_OF_MEMORY, key, summary, None);
-    problem.evidence.push(raise_memory(facts));
+    add_memory_advice(&mut problem, health.state, facts, host);
     Some(problem)
 }
 
@@ -77,18 +86,29 @@ fn may_be_of_another_release(state: &State, key: &WorkloadKey, at: Timestamp) ->
     })
 }
 
-fn raise_memory(facts: &WorkloadFacts<'_>) -> String {
-    let raised = Bytes(
-        facts
-            .release
-            .spec
-            .resources
-            .memory_limit
-            .0
-            .saturating_mul(2),
-    );
+/// Returns the node's memory, if the replica's last OOM kill was not at its own limit.
+fn full_host(alloc: &Alloc) -> Option<&HostMemory> {
+    alloc.status.as_ref()?.full_host.as_deref()
+}
+
+fn add_memory_advice(
+    problem: &mut Problem,
+    state: &State,
+    facts: &WorkloadFacts<'_>,
+    host: Option<&HostMemory>,
+) {
     let key = &facts.row.key;
-    format!("`optimus scale {key} --memory {raised}` raises the limit")
+    let limit = facts.release.spec.resources.memory_limit;
+    // A larger reservation might fit on no node.
+    let request = facts.release.spec.resources.memory_request;
+    let advice = match (host, raised_memory_limit(state, key, limit)) {
+        (Some(host), _) => host.to_string(),
+        (None, Some(raised)) => {
+            format!("`optimus scale {key} --memory {request}..{raised}` raises the limit")
+        }
+        (None, None) => "the node has no more memory than this limit".to_owned(),
+    };
+    problem.evidence.push(advice);
 }
 
 /// Returns the time of the last recent OOM kill in the event log, by workload.

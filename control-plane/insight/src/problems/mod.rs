@@ -24,6 +24,7 @@ mod local_data;
 mod maintenance;
 mod merge;
 pub(crate) mod new_errors;
+mod overload;
 mod own_proxy;
 mod private_sites;
 pub(crate) mod readiness;
@@ -206,6 +207,7 @@ impl<'a> Health<'a> {
             found.extend(databases::problems(self.state, key));
             found.extend(crashes::out_of_memory(self, facts));
             found.extend(spread::problem(self, facts));
+            found.extend(overload::problem(self, facts));
         }
         if !facts.is_idle() || facts.is_asleep() {
             found.extend(
@@ -247,6 +249,7 @@ impl<'a> Health<'a> {
         self.observation.is_some_and(|seen| {
             seen.failing_requests.contains_key(key)
                 || seen.logs.new_errors.contains_key(key)
+                || seen.logs.traffic.contains_key(key)
                 || rejections(seen, key).is_some()
         }) || self.logged_oom_kill(key).is_some()
             || self.has_recorded_problem(key)

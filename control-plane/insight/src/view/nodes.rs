@@ -72,6 +72,8 @@ pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
         cpu_reserved: Millicores(u32::try_from(allocated.cpu).unwrap_or(u32::MAX)),
         memory,
         memory_reserved: Bytes(allocated.memory),
+        cpu_used: None,
+        memory_used: None,
         copies: allocated.allocs,
         joined_at: *joined_at,
         last_seen: if *up {

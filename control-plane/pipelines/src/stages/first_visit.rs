@@ -1,7 +1,8 @@
 //! Requests a deployed site from one of its replicas, with the host name that visitors send.
 
-use optimus_api_types::first_visit::{BODY_MAX, Refusal, TIMEOUT, USER_AGENT, judge, may_refuse};
+use optimus_api_types::first_visit::{BODY_MAX, Refusal, TIMEOUT, judge, may_refuse};
 use optimus_api_types::v1::Workload;
+use optimus_common::first_answer::USER_AGENT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -425,6 +425,9 @@ pub fn status(id: AllocId, seq: u64) -> AllocStatus {
         volumes: vec![],
         child_oom_kills: None,
         uncovered_volumes: vec![],
+        answer: None,
+        killed_after: None,
+        full_host: None,
         image: None,
     }
 }

@@ -1,5 +1,6 @@
 //! End-to-end tests of managed databases, with the real servers.
 
+mod changes;
 mod checkups;
 pub mod engines;
 mod everyday;

@@ -13,6 +13,7 @@ pub mod load;
 mod load_balancer;
 mod maintenance;
 mod names;
+mod overload;
 mod partitions;
 mod ports;
 mod postgres;

@@ -149,7 +149,7 @@ memory = "16M"
     assert!(
         text.contains("out of memory")
             && text.contains("Evidence:")
-            && text.contains("--memory 32M"),
+            && text.contains("--memory 16M..32M"),
         "{text}"
     );
     sandbox.run(&["diagnose", "idle"]).expect(0);
@@ -280,7 +280,7 @@ fn injected_faults_get_the_right_first_cause_and_a_healthy_fleet_gets_none() {
     assert!(
         text.contains("out of memory")
             && text.contains("Evidence:")
-            && text.contains("--memory 32M"),
+            && text.contains("--memory 16M..32M"),
         "{text}"
     );
     let all = sandbox.run(&["diagnose", "--json"]).expect(1).json();

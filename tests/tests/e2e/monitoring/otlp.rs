@@ -226,7 +226,7 @@ fn otlp_export_has_severity_and_access_logs_with_the_request_id() {
         response.starts_with("HTTP/1.1 500").then(|| id.to_owned())
     });
     let output = format!("Str(ERROR no stock for request {id})");
-    let access = format!("ms web-0 request_id={id} release=1)");
+    let access = format!("ms web-0 request_id={id} release=1 agent=curl/");
     wait_for_output(
         &mut sandbox,
         collector,

@@ -1,6 +1,6 @@
 import { Field, Input, Select } from "../../ui/form";
 import { ChangePreview, FieldRow, type FormProps } from "./form";
-import { CHECKS, healthDraft, healthValue } from "./health";
+import { CHECKS, type CheckType, healthDraft, healthValue } from "./health";
 import { changeTo } from "./settings";
 import { useDraft } from "./use-settings";
 
@@ -10,6 +10,7 @@ const TARGETS = {
   https: PATH,
   grpc: { name: "service", label: "gRPC service", hint: "Leave empty to check the whole server." },
   command: { name: "command", label: "Command", hint: "Runs in the replica, and must exit with code 0." },
+  automatic: undefined,
   tcp: undefined,
   none: undefined,
 } as const;
@@ -20,6 +21,12 @@ const TIMING = [
   ["failures", "Failure threshold", "3"],
 ] as const;
 
+/** The choices that have no settings. */
+const HINTS: Partial<Record<CheckType, string>> = {
+  automatic: "A web service will count as ready once it answers a request, and any other service once its port is open.",
+  none: "A replica will count as ready while its process runs.",
+};
+
 export function HealthForm({ edit }: FormProps) {
   const { health } = edit.base.values;
   const initial = healthDraft(health);
@@ -29,7 +36,7 @@ export function HealthForm({ edit }: FormProps) {
   return (
     <>
       <FieldRow>
-        <Field label="Check" hint={draft.type === "none" ? "A replica will count as ready while its process runs." : "Only replicas that pass the check receive traffic."}>
+        <Field label="Check" hint={HINTS[draft.type] ?? "Only replicas that pass the check receive traffic."}>
           <Select {...bind("type")}>
             {Object.entries(CHECKS).map(([value, label]) => (
               <option key={value} value={value}>
@@ -44,7 +51,7 @@ export function HealthForm({ edit }: FormProps) {
           </Field>
         )}
       </FieldRow>
-      {draft.type !== "none" && (
+      {!(draft.type in HINTS) && (
         <div className="grid grid-cols-2 gap-3 sm:grid-cols-4">
           {TIMING.map(([name, label, fallback]) => (
             <Field key={name} label={label}>

@@ -1,7 +1,7 @@
 /** Converts between the `health` field of a project file and the fields of its form. */
 import { scalar, type Table, type Values } from "./settings";
 
-export const CHECKS = { http: "HTTP request", https: "HTTPS request", tcp: "TCP connection", grpc: "gRPC health check", command: "Command", none: "None" };
+export const CHECKS = { automatic: "Automatic", http: "HTTP request", https: "HTTPS request", tcp: "TCP connection", grpc: "gRPC health check", command: "Command", none: "None" };
 export type CheckType = keyof typeof CHECKS;
 
 const quoted = (word: string) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`);
@@ -10,7 +10,7 @@ const tableOf = (health: Values["health"]): Table => (typeof health === "object"
 
 export function healthDraft(health: Values["health"]) {
   const table = tableOf(health);
-  const type = (Object.keys(CHECKS) as CheckType[]).find((name) => name in table) ?? "none";
+  const type = (Object.keys(CHECKS) as CheckType[]).find((name) => name in table) ?? (health === "none" ? "none" : "automatic");
   const { http, https, grpc, command, interval, timeout, grace, unhealthy_after } = table;
   return { type, path: text(http ?? https ?? "/"), service: text(grpc), command: text(command), interval: text(interval), timeout: text(timeout), grace: text(grace), failures: text(unhealthy_after) };
 }
@@ -20,6 +20,7 @@ type HealthDraft = ReturnType<typeof healthDraft>;
 /** Returns the field with the draft applied. Settings that the form does not show are kept if the check can use them. */
 export function healthValue(health: Values["health"], { type, path, service, command, interval, timeout, grace, failures }: HealthDraft): Values["health"] {
   if (type === "none") return "none";
+  if (type === "automatic") return undefined;
   const old = tableOf(health);
   const target = { http: path.trim(), https: path.trim(), tcp: true, grpc: service.trim(), command: command === text(old.command) ? (old.command ?? "") : command }[type];
   return {

@@ -14,6 +14,7 @@ const CATEGORIES: Record<DiskUsage["entries"][number]["category"], string> = {
   wal: "WAL",
   backups: "Backups",
   previous_data: "Previous data",
+  replicas: "Files of replicas",
   artifacts: "Artifacts",
   images: "Images",
   caches: "Caches",

@@ -23,6 +23,9 @@ pub struct Plan {
     /// Allocations to move to another node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub migrate: Vec<AllocId>,
+    /// Placements that share the reservation of the allocation that they will replace, as pairs of new and old.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub share: Vec<(AllocId, AllocId)>,
 }
 
 impl Plan {

@@ -53,10 +53,19 @@ fn roll_back(facts: &WorkloadFacts) -> Option<Proposal> {
 
 fn raise_memory(snapshot: &CouncilSnapshot, facts: &WorkloadFacts) -> Option<Proposal> {
     let from = facts.limits;
+    // The diagnosis knows how much memory the node has.
+    let advised = facts
+        .findings
+        .iter()
+        .find_map(|finding| match finding.remedy {
+            Some(Remedy::RaiseMemory { limit }) => Some(limit),
+            _ => None,
+        });
     let double = |limit: Bytes, summary: &str, evidence| {
+        let doubled = Bytes(limit.0.saturating_mul(2));
         let action = CouncilAction::Resize {
             from,
-            to: from.with_memory(Bytes(limit.0.saturating_mul(2))),
+            to: from.with_memory(advised.map_or(doubled, |advised| advised.min(doubled))),
         };
         Proposal::action(
             Topic::RaiseMemory,

@@ -38,6 +38,11 @@ pub(super) fn add(case: &Case<'_>, proofs: &mut Vec<Proof>) {
                 };
                 proofs.insert(0, proof);
             }
+            code @ codes::OVERLOADED => {
+                // The other rules would take the queue for a program that hangs.
+                proofs.retain(|proof| proof.finding.cause != Cause::Unknown);
+                proofs.insert(0, restate(case, problem, Cause::Unknown).subcause(code));
+            }
             codes::OUT_OF_MEMORY | codes::DEPLOYMENT_WAITING if is_explained => {}
             codes::OUT_OF_MEMORY => proofs.push(restate(case, problem, Cause::OutOfMemory)),
             code @ codes::CLIENT_FAILING => {

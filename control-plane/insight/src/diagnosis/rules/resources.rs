@@ -3,10 +3,12 @@
 use optimus_common::metric::Metric;
 use optimus_common::model::diagnosis::Confidence::{High, Medium};
 use optimus_common::model::diagnosis::EvidenceSource::{Metrics, Node, Status};
-use optimus_common::model::diagnosis::{Cause, Remedy};
+use optimus_common::model::diagnosis::{Cause, NODE_TOO_SMALL, Remedy};
+use optimus_common::reason::HostMemory;
 use optimus_common::spec::Kind;
 use optimus_common::text::counted;
 use optimus_common::{Bytes, Millicores, Reason, Span};
+use optimus_core::healing::headroom::raised_memory_limit;
 
 use super::environment::cordon;
 use crate::diagnosis::case::{Case, Replica};
@@ -64,7 +66,8 @@ pub(super) fn limit_below_usage(_: &Case<'_>, replica: &Replica<'_>) -> Option<P
 }
 
 pub(super) fn memory_leak(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
-    let was_killed = matches!(replica.failure, Some(Reason::OutOfMemory { .. }));
+    let was_killed =
+        matches!(replica.failure, Some(Reason::OutOfMemory { oom, .. }) if !oom.by_host);
     // A job may accumulate its input, and ends before that matters.
     if replica.spec.kind == Kind::Job || (replica.failure.is_some() && !was_killed) {
         return None;
@@ -128,15 +131,21 @@ pub(super) fn memory_leak(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proo
 pub(super) fn out_of_memory(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
     let limit = replica.spec.resources.memory_limit;
     let raise = |summary: String| {
-        let raised = Bytes(limit.0.saturating_mul(2));
+        let Some(raised) = raised_memory_limit(case.state, &case.workload.key, limit) else {
+            let fix = "reduce the program's memory use or move it to a larger node, because this one has no more memory";
+            return Proof::new(Cause::OutOfMemory, High, summary, fix).subcause(NODE_TOO_SMALL);
+        };
         let fix = format!(
-            "raise the memory limit: `optimus scale {} --memory {raised}`",
-            case.workload.key
+            "raise the memory limit: `optimus scale {} --memory {}..{raised}`",
+            case.workload.key, replica.spec.resources.memory_request
         );
         Proof::new(Cause::OutOfMemory, High, summary, fix)
             .remedy(Some(Remedy::RaiseMemory { limit: raised }))
     };
     if let Some(Reason::OutOfMemory { oom, .. }) = &replica.failure {
+        if oom.by_host {
+            return Some(full_host(replica, "the replica"));
+        }
         if oom.peak.0 < oom.limit.0 / 10 * 8 && replica.has_condition("memory_pressure") {
             return None; // The host ran out of memory, so a higher limit would make it worse.
         }
@@ -153,6 +162,11 @@ pub(super) fn out_of_memory(case: &Case<'_>, replica: &Replica<'_>) -> Option<Pr
     let kills = replica.usage.samples(Metric::OomKills);
     let is_recent =
         kills.first() < kills.last() || replica.run.end.since(replica.run.start) < RECENT;
+    let has_lost_children = (replica.status())
+        .is_some_and(|status| status.child_oom_kills.is_some() && status.full_host.is_some());
+    if has_lost_children && is_recent {
+        return Some(full_host(replica, "child processes"));
+    }
     // Kills at an earlier, lower limit do not count.
     let reached_limit = replica
         .usage
@@ -189,6 +203,22 @@ pub(super) fn out_of_memory(case: &Case<'_>, replica: &Replica<'_>) -> Option<Pr
         )
         .logged(Some(logged)),
     )
+}
+
+fn full_host(replica: &Replica<'_>, victim: &str) -> Proof {
+    let node = &replica.node.facts.name;
+    let summary = format!(
+        "node {node} ran out of memory, and the kernel killed {victim} below the memory limit"
+    );
+    let proof = Proof::new(Cause::OutOfMemory, High, summary, HostMemory::FIX)
+        .subcause("node_out_of_memory");
+    match replica
+        .status()
+        .and_then(|status| status.full_host.as_ref())
+    {
+        Some(host) => proof.evidence(Node, host.to_string()),
+        None => proof,
+    }
 }
 
 pub(super) fn disk_full(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {

@@ -249,9 +249,16 @@ impl Gated for Plan {
             adopt,
             drain,
             migrate,
+            share,
         } = self;
         let steps = newest(Feature::Base, deployments.iter().map(Gated::feature));
         let changes_replicas = !adopt.is_empty() || !drain.is_empty() || !migrate.is_empty();
-        newest_used(steps, [(Feature::Orchestration, changes_replicas)])
+        newest_used(
+            steps,
+            [
+                (Feature::Orchestration, changes_replicas),
+                (Feature::SurgeBeyondReservations, !share.is_empty()),
+            ],
+        )
     }
 }
