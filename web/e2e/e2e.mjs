@@ -4,9 +4,8 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Commands } from "./commands.mjs";
 import { elsewhere } from "./elsewhere.mjs";
-import { failover } from "./failover.mjs";
 import { editorText, setEditorText } from "./flows/editor.mjs";
-import { flows } from "./flows/index.mjs";
+import { DEFAULT_TIER, flows } from "./flows/index.mjs";
 import { choose, expectToast, freePort, noViolations, open, PAGES, reportFailure, settled, start, stranger, tabTo, until } from "./harness.mjs";
 
 // CI may keep only the last lines of the output, so they repeat the start of the error and its location.
@@ -566,9 +565,7 @@ try {
 } finally {
   await world.end();
 }
-await flows(optimus);
+await flows(optimus, DEFAULT_TIER);
 console.log("and in each feature's flows");
-await failover(optimus);
-console.log("and with three");
 await elsewhere(optimus);
 console.log("and with an identity provider");

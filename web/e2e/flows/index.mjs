@@ -1,6 +1,7 @@
-// Runs the feature flows on a cluster of their own. To run only some: node e2e/flows/index.mjs OPTIMUS NAME...
+// Runs feature flows on a cluster of their own. As a program, it runs those of the extended tier, or the named ones.
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
+import { failover } from "../failover.mjs";
 import { open, reportFailure, start } from "../harness.mjs";
 import { alertRuleSilenceAndReceiver } from "./alerts.mjs";
 import { restoreAndDeleteBackup, scheduleBackups, setUpBucket } from "./backups.mjs";
@@ -25,8 +26,21 @@ import { newFromComposeAndTemplate, stopAndStartStack } from "./stacks.mjs";
 import { invitedViewer } from "./team.mjs";
 import { concurrentSecretWrites, twoFactorLogin } from "./two-factor.mjs";
 
-const FLOWS = [
+/** `make test` runs these: one for each feature of the console. */
+export const DEFAULT_TIER = [
   settingsSurvivePush,
+  environmentLoginClosesPorts,
+  restoreAndDeleteBackup,
+  invitedViewer,
+  alertOnPhone,
+  twoFactorLogin,
+  newFromGit,
+  projectWithoutFile,
+  newFromComposeAndTemplate,
+  createAndConnectDatabase,
+];
+
+const EXTENDED_TIER = [
   projectFileEditor,
   healthBannerShowsServerProblems,
   activityGroupsJobRuns,
@@ -41,7 +55,6 @@ const FLOWS = [
   errorsAndRequests,
   domainAndTraffic,
   siteSettings,
-  environmentLoginClosesPorts,
   loginThroughIngress,
   canaryPromotion,
   rollBackCodeOnly,
@@ -52,25 +65,17 @@ const FLOWS = [
   settingsForms,
   editOneService,
   scheduleBackups,
-  restoreAndDeleteBackup,
   nodeMapAndQuotaShowReplicas,
   addNodeShowsJoinCommand,
   grantedRoleIsCheckedAndAudited,
-  invitedViewer,
   webhookReceivesTestEvent,
   alertRuleSilenceAndReceiver,
   firingAlertIsProblem,
-  alertOnPhone,
   installableWithoutLogin,
   privatePreview,
-  twoFactorLogin,
   concurrentSecretWrites,
-  newFromGit,
-  projectWithoutFile,
   newFromImage,
-  newFromComposeAndTemplate,
   stopAndStartStack,
-  createAndConnectDatabase,
   newFromFileWithoutBaseDomain,
   // This comes last, because a bucket changes the backups of every workload.
   setUpBucket,
@@ -79,12 +84,11 @@ const FLOWS = [
 /** The browser logs an error for a preview that races with a new release, for a concurrent write of a secret, and for a deploy that waits for an image. */
 const isExpected = (fault) => /status of (409|412|503)/.test(fault);
 
-export async function flows(optimus, names = []) {
-  const selected = names.map((name) => FLOWS.find((flow) => flow.name === name) ?? assert.fail(`unknown flow ${name}`));
+export async function flows(optimus, selected) {
   const world = await start(optimus, []);
   try {
     const { page, faults, foreign } = await open(world);
-    for (const flow of names.length > 0 ? selected : FLOWS) {
+    for (const flow of selected) {
       console.log(`  ${flow.name} (at ${Math.round(process.uptime())} s)`);
       await flow(world, page);
       assert.deepEqual(faults().filter((fault) => !isExpected(fault)), [], "errors in the browser console");
@@ -98,4 +102,9 @@ export async function flows(optimus, names = []) {
   }
 }
 
-if (process.argv[1] === fileURLToPath(import.meta.url)) await flows(process.argv[2], process.argv.slice(3));
+if (process.argv[1] === fileURLToPath(import.meta.url)) {
+  const [optimus, ...names] = process.argv.slice(2);
+  const named = names.map((name) => [...DEFAULT_TIER, ...EXTENDED_TIER].find((flow) => flow.name === name) ?? assert.fail(`unknown flow ${name}`));
+  await flows(optimus, named.length > 0 ? named : EXTENDED_TIER);
+  if (named.length === 0) await failover(optimus);
+}
