@@ -3,7 +3,7 @@
 
 Usage: schedule.py probe >MACHINE          Measures the free cores and their speed.
        schedule.py config MACHINE FILE     Writes nextest's settings for each test to FILE, and prints the number of slots.
-       schedule.py record MACHINE TIMES    Replaces the table with the times that the wrapper recorded in a whole run.
+       schedule.py record MACHINE TIMES    Updates the table with the times that the wrapper recorded for the tests that passed.
 """
 
 import os
@@ -17,11 +17,14 @@ from typing import NamedTuple
 
 TABLE = Path(__file__).with_name("times.txt")
 HEADER = """\
-# The slower tests of a whole run, as `BINARY TEST ELAPSED CPU` in seconds. `scripts/test --record-times` rewrites this file.
-# The first line is the speed of the machine that measured them. An outdated line does no harm.
+# The times of tests, as `BINARY TEST ELAPSED CPU` in seconds. `scripts/test --record-times` updates this file.
+# The first line is the speed of the reference machine, to which all times are converted.
 """
-# Faster tests are left out of the table.
+# These binaries start real servers, and mostly wait for them.
+SYSTEM_BINARIES = ("agent", "backup", "cluster", "e2e")
+# Faster tests of the other binaries are left out of the table.
 ELAPSED_MIN = 4.0
+REFERENCE_CORES = 2
 SLOTS_PER_CORE = 100
 # The rest is for bursts and for the console's tests. On a saturated host, leases expire.
 TARGET_LOAD = 0.7
@@ -58,6 +61,14 @@ class Run(NamedTuple):
     test: str
     times: Times
     leftovers: int
+    has_passed: bool
+
+
+class Table(NamedTuple):
+    """The recorded times by binary and test, on a machine of this speed."""
+
+    speed: float
+    times: dict[tuple[str, str], Times]
 
 
 # A new end-to-end test may be long, so it starts early. Other unlisted tests fill the gaps at the end.
@@ -89,14 +100,29 @@ def probe() -> Machine:
 
 def parse_runs(text: str) -> list[Run]:
     return [
-        Run(suite.rpartition("::")[2], test, Times(float(elapsed), float(cpu)), int(leftovers))
-        for suite, test, elapsed, cpu, leftovers in map(str.split, text.splitlines())
+        Run(suite.rpartition("::")[2], test, Times(float(elapsed), float(cpu)), int(leftovers), result == "passed")
+        for suite, test, elapsed, cpu, leftovers, result in map(str.split, text.splitlines())
     ]
 
 
-def format_table(speed: float, runs: list[Run]) -> str:
-    slow = sorted(run for run in runs if run.times.elapsed >= ELAPSED_MIN)
-    return f"{HEADER}{speed:.1f}\n" + "".join(f"{run.binary} {run.test} {run.times.elapsed:.0f} {run.times.cpu:.1f}\n" for run in slow)
+def parse_table(text: str) -> Table:
+    (speed,), *rows = [line.split() for line in text.splitlines() if not line.startswith("#")]
+    return Table(float(speed), {(binary, test): Times(float(elapsed), float(cpu)) for binary, test, elapsed, cpu in rows})
+
+
+def format_table(table: Table) -> str:
+    rows = [
+        f"{binary} {test} {max(times.elapsed, 1):.0f} {times.cpu:.1f}\n"
+        for (binary, test), times in sorted(table.times.items())
+        if binary in SYSTEM_BINARIES or times.elapsed >= ELAPSED_MIN
+    ]
+    return f"{HEADER}{table.speed:.1f}\n" + "".join(rows)
+
+
+def updated(table: Table, speed: float, runs: list[Run]) -> Table:
+    """Adds runs from a machine of this speed. A failed test may have ended early."""
+    new = {(run.binary, run.test): run.times.slowed(speed / table.speed) for run in runs if run.has_passed}
+    return Table(table.speed, table.times | new)
 
 
 def total_slots(machine: Machine) -> int:
@@ -109,12 +135,17 @@ def slots(times: Times, total: int) -> int:
     return min(max(load, SLOTS_MIN, -(-total // AT_ONCE_MAX)), total // AT_ONCE_MIN)
 
 
-def nextest_config(table: str, machine: Machine) -> str:
+def minutes(times: Times) -> float:
+    """Returns what a test adds to a run on the reference machine, where it shares the slots with others."""
+    total = total_slots(Machine(REFERENCE_CORES, 0))
+    return max(times.elapsed * slots(times, total) / total, times.cpu / (REFERENCE_CORES * TARGET_LOAD)) / 60
+
+
+def nextest_config(table: Table, machine: Machine) -> str:
     """Returns one override for each test. Long tests start first, so that the run does not end by waiting for one."""
-    (speed,), *rows = [line.split() for line in table.splitlines() if not line.startswith("#")]
     # A faster machine earns no further tests, because the probe says nothing about its disk.
-    factor = max(1.0, float(speed) / machine.speed)
-    listed = {f"test(={test})": Times(float(elapsed), float(cpu)) for _, test, elapsed, cpu in rows}
+    factor = max(1.0, table.speed / machine.speed)
+    listed = {f"test(={test})": times for (_, test), times in table.times.items()}
     return "".join(
         f"[[profile.default.overrides]]\nfilter = '{filterset}'\n"
         f"threads-required = {slots(times.slowed(factor), total_slots(machine))}\n"
@@ -132,10 +163,11 @@ def main() -> None:
         case ["probe"]:
             print("{:.1f} {:.1f}".format(*probe()))
         case ["config", machine, file]:
-            Path(file).write_text(nextest_config(TABLE.read_text(), read_machine(machine)))
+            Path(file).write_text(nextest_config(parse_table(TABLE.read_text()), read_machine(machine)))
             print(total_slots(read_machine(machine)))
         case ["record", machine, times]:
-            TABLE.write_text(format_table(read_machine(machine).speed, parse_runs(Path(times).read_text())))
+            runs = parse_runs(Path(times).read_text())
+            TABLE.write_text(format_table(updated(parse_table(TABLE.read_text()), read_machine(machine).speed, runs)))
         case _:
             sys.exit(__doc__)
 

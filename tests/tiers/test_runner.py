@@ -12,8 +12,9 @@ import schedule
 import slowest
 from schedule import Machine
 
-RUNS = schedule.parse_runs("a::e2e waits 60.0 9.0 0\na::e2e computes 10.0 10.0 0\na::e2e sleeps 9.0 0.0 0\ncore brief 0.1 0.1 2\n")
-TABLE = schedule.format_table(50, RUNS)
+LINES = ["a::e2e waits 60.0 9.0 0", "a::e2e computes 10.0 10.0 0", "a::e2e sleeps 9.0 0.0 0", "core brief 0.1 0.1 2"]
+RUNS = schedule.parse_runs("".join(f"{line} passed\n" for line in LINES))
+TABLE = schedule.parse_table(schedule.format_table(schedule.updated(schedule.Table(50, {}), 50, RUNS)))
 
 
 def slots(machine: Machine) -> dict[str, int]:
@@ -33,6 +34,10 @@ class ScheduleTests(unittest.TestCase):
         for machine in [Machine(0, 1), Machine(1, 10), Machine(2, 50), Machine(128, 50)]:
             for count in slots(machine).values():
                 self.assertIn(schedule.total_slots(machine) // count, range(schedule.AT_ONCE_MIN, schedule.AT_ONCE_MAX + 1))
+
+    def test_record_converts_the_times_of_passed_tests_and_keeps_the_others(self) -> None:
+        runs = schedule.parse_runs("a::e2e waits 70.0 20.0 0 passed\na::e2e computes 1.0 1.0 0 failed\n")
+        self.assertEqual(schedule.updated(TABLE, 25, runs).times, TABLE.times | {("e2e", "waits"): (60.0, 10.0)})
 
     def test_report_ranks_tests_and_names_those_with_leftovers(self) -> None:
         sections = "\n".join(slowest.report(RUNS)).split("\n\n")

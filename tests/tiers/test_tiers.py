@@ -6,10 +6,11 @@ import unittest
 import tiers
 
 TESTS = {"e2e": {"monitoring::fires", "monitoring::fires_twice", "spec::nested::parses"}, "cli": {"monitoring::lists"}}
+TABLE_HEAD = f"{tiers.FEATURES_HEADING}\n| Feature | Test |\n|---|---|\n"
 
 
 def filterset(extended: str, feature: str = "cli monitoring::lists", partial: bool = False) -> str:
-    features = tiers.parse_features(f"{tiers.FEATURES_HEADING}\n| `optimus alerts` | `{feature}` |\n")
+    features = tiers.parse_features(f"{TABLE_HEAD}| `optimus alerts` | `{feature}` |\n")
     return tiers.default_filterset(TESTS, tiers.parse_extended(extended), features, partial)
 
 
@@ -38,6 +39,10 @@ class TierTests(unittest.TestCase):
             filterset("", feature="e2e monitoring::gone")
         with self.assertRaisesRegex(tiers.TierError, "must run in the default tier"):
             filterset("e2e monitoring::", feature="e2e monitoring::fires")
+
+    def test_feature_without_a_test_fails(self) -> None:
+        with self.assertRaisesRegex(tiers.TierError, "`Alerts` names no test"):
+            tiers.parse_features(f"{TABLE_HEAD}| Logs | `e2e logs::follows` |\n| Alerts | see above |\n")
 
     def test_guide_without_a_feature_table_fails(self) -> None:
         with self.assertRaisesRegex(tiers.TierError, "no tests are listed"):

@@ -18,6 +18,7 @@ EXTENDED = "tests/extended.txt"
 NEEDS_ROOT = "tests/needs-root.txt"
 GUIDE = "docs/development/testing.md"
 FEATURES_HEADING = "## End-to-end tests by feature\n"
+CONSOLE_TESTS = "web/e2e/"
 
 # The names of the tests in each binary.
 Tests = dict[str, set[str]]
@@ -56,9 +57,13 @@ def parse_extended(text: str, file: str = EXTENDED) -> list[Entry]:
 
 
 def parse_features(guide: str) -> list[Entry]:
-    """Returns the tests in the last column of the guide's feature table."""
+    """Returns the Rust tests in the last column of the guide's feature table. Fails if a feature has no test."""
     section = guide.partition(FEATURES_HEADING)[2].partition("\n## ")[0]
-    cells = [line.split("|")[-2] for line in section.splitlines() if line.startswith("|")]
+    rows = [line.split("|") for line in section.splitlines() if line.startswith("|")][2:]
+    cells = [row[-2] for row in rows]
+    for row in rows:
+        if "`" not in row[-2] and CONSOLE_TESTS not in row[-2]:
+            raise TierError(f"{GUIDE}: the feature `{row[1].strip()}` names no test")
     entries = [parse_entry(text, GUIDE) for cell in cells for text in re.findall(r"`([^`]*)`", cell)]
     if not entries:
         raise TierError(f"{GUIDE}: no tests are listed under `{FEATURES_HEADING.strip()}`")

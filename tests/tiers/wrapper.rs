@@ -39,7 +39,8 @@ fn main() -> io::Result<ExitCode> {
             .and_then(|process| process.stat())
             .map_err(io::Error::other)?;
         let cpu = (own.cutime + own.cstime) as f64 / procfs::ticks_per_second() as f64;
-        let line = format!("{suite} {test} {elapsed:.2} {cpu:.2} {killed}\n");
+        let result = if status.success() { "passed" } else { "failed" };
+        let line = format!("{suite} {test} {elapsed:.2} {cpu:.2} {killed} {result}\n");
         // One write, because other tests append to the same file.
         let mut file = OpenOptions::new().create(true).append(true).open(path)?;
         file.write_all(line.as_bytes())?;
