@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -117,8 +117,26 @@ fn completion_does_not_wait_for_a_cluster_that_hangs() {
     let fake = FakeApi::start(|_| {
         Reply::json(page(vec![key("shop/prod/web")])).after(Duration::from_secs(10))
     });
-    let output = TestEnv::with(&fake)
+    let test_env = TestEnv::with(&fake);
+    let output = test_env
         .run(&["complete-names", "--", "logs", "w"])
         .expect(0);
     assert_eq!(output.out + &output.err, "");
+
+    // The request goes on in a subprocess, which must end once it has its reply.
+    let dir = test_env.dir.path().to_str().unwrap();
+    let is_subprocess = |process: std::fs::DirEntry| {
+        let environment = std::fs::read(process.path().join("environ")).unwrap_or_default();
+        String::from_utf8_lossy(&environment).contains(dir)
+    };
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while std::fs::read_dir("/proc")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(is_subprocess)
+    {
+        assert!(Instant::now() < deadline, "the subprocess is still running");
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
