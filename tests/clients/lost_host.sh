@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
-# Tests `optimus backup setup` and `optimus setup --restore` with the commands of the guide: lost_host.sh BIN_DIR files|django, as root.
+# Tests `optimus backup setup` and `optimus setup --restore` with the commands of the guide, as root:
+#
+#   lost_host.sh BIN_DIR files|django   lose a host, and restore it
+#   lost_host.sh BIN_DIR record         store the bucket that a release writes in tests/compat/buckets
+#   lost_host.sh BIN_DIR stored         restore each of those buckets
+#
 # The bucket and the hosts share a private network. Each host is a set of namespaces, in which only systemd is a stand-in.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
@@ -11,6 +16,7 @@ KEY_ID=AKIDOPTIMUS KEY=wJalrXUtnFEMI/K7MDENG
 PASSWORD='the old password'
 WHEELS=/opt/optimus-test/django
 QUICK_START=getting-started/first-deploy
+BUCKETS=$ROOT/tests/compat/buckets
 
 # Runs as the first process of a host. Its disk is $WORK/NAME, which it keeps when it is switched off.
 run_host() {
@@ -235,6 +241,50 @@ check_django() {
   done
   host "optimus stop shop/dev/db"
   [ "$(count_writes)" = "$writes" ] || fail "the old cluster shipped WAL to the bucket"
+}
+
+copy_bucket() { "$TOOLS/bin/python" "$ROOT/tests/compat/copy_bucket.py" "$1" "$WORK/user/bucket" "$(cat "$WORK/port")" "$KEY_ID" "$KEY"; }
+
+check_record() {
+  mkdir "$WORK/user/notes"
+  cat >"$WORK/user/notes/optimus.toml" <<'TOML'
+project = "notes"
+[service.web]
+run = ["sh", "-c", "exec busybox httpd -f -p $PORT"]
+port = "auto"
+volumes = ["data"]
+secrets = ["TOKEN"]
+TOML
+  boot old 192.0.2.10
+  host "optimus setup && echo 'a secret' | optimus secret set notes/dev/TOKEN"
+  host "echo 'a page' >notes/page && optimus deploy notes --timeout 3m && echo 'a note' >/var/lib/optimus/agent/volumes/notes/dev/data/note"
+  host "echo '$PASSWORD' | optimus access users add ben --role developer --in notes"
+  host "$(guide "Back up the cluster")"
+  wait_for_state
+  local version
+  version=$(host "optimus --version" | cut -d ' ' -f 2)
+  cut_power
+  copy_bucket download
+  tar -C "$WORK/user" --numeric-owner -I 'zstd -19' -cf "$BUCKETS/$version.tar.zst" bucket recovery-key.txt
+}
+
+check_stored() {
+  local archive ca
+  for archive in "$BUCKETS"/*.tar.zst; do
+    rm -rf "$WORK/user/bucket"
+    tar -C "$WORK/user" -xf "$archive"
+    copy_bucket upload
+    boot "release-$(basename "$archive" .tar.zst | tr . -)" 192.0.2.11
+    host "$(guide "Restore on a new host")"
+    # shellcheck disable=SC2016
+    wait_for "the application" host 'optimus exec notes/dev/web -- sh -c "echo \$(cat page \$OPTIMUS_VOLUME_DATA/note) \$TOKEN" |
+      grep -x "a page a note a secret"'
+    ca=$(host "optimus cluster" 2>&1 | sed -n 's/^CA fingerprint: //p')
+    host "export XDG_CONFIG_HOME=/run/ben; echo '$PASSWORD' | optimus login https://$ADDRESS:7600 --user ben --ca $ca"
+    host "optimus backup run notes/dev/web"
+    cut_power
+    echo "the bucket of $(basename "$archive" .tar.zst) restores whole"
+  done
 }
 
 # Runs outside the namespaces, after all their processes have ended.

@@ -12,3 +12,4 @@ mod golden_coverage;
 mod golden_pipelines;
 mod good_specs;
 mod layout;
+mod replay;
