@@ -434,15 +434,20 @@ pub fn project_name_from_dir(folder: &Path) -> Option<Name> {
 /// Returns the project and environment of the project file in the working directory, if it exists and is valid.
 pub fn current_dir_scope() -> Scope {
     let file = Path::new(FILE_NAME);
-    let parsed = file
-        .is_file()
-        .then(|| ProjectFile::read(file))
-        .and_then(Result::ok)
-        .and_then(|source| source.parse_declared(None, None).ok());
-    parsed.map_or_else(Scope::default, |parsed| Scope {
-        project: Some(parsed.spec.project),
-        environment: Some(parsed.spec.environment),
-    })
+    if !file.is_file() {
+        return Scope::default();
+    }
+    // The rest of the file is not checked. Otherwise a mistake in it would direct commands to another project.
+    let text = ProjectFile::read(file)
+        .map(|source| source.text)
+        .unwrap_or_default();
+    let (table, _) = toml::de::DeTable::parse_recoverable(&text);
+    let stated = (table.get_ref().get("project"))
+        .and_then(|value| Name::new(value.get_ref().as_str()?).ok());
+    Scope {
+        project: stated.or_else(|| project_name_from_dir(&std::env::current_dir().ok()?)),
+        environment: Name::new(spec::DEFAULT_ENVIRONMENT).ok(),
+    }
 }
 
 /// Returns the project and environment that a deploy of the working directory would use if it has no project file.

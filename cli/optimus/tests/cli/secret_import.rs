@@ -105,3 +105,26 @@ fn set_reads_env_files_as_import_does() {
         }
     }
 }
+
+#[test]
+fn project_file_with_a_mistake_still_selects_its_project() {
+    for (text, project) in [
+        (
+            "project = 'shop'\nname = 'web'\nrun = 'x'\ncopies = 2\n",
+            "shop",
+        ),
+        ("project = 'shop'\nname = \n", "shop"),
+        ("name = 'web'\ncopies = 2\n", "work"),
+    ] {
+        let fake = api();
+        let cli = TestEnv::with(&fake);
+        cli.run(&["context", "use", "fake"]).expect(0);
+        cli.run(&["context", "set", "--project", "blog"]).expect(0);
+        cli.write("work/optimus.toml", text);
+        cli.write("work/.env", "A=hunter1\n");
+        cli.run(&["secret", "import", ".env", "-e", "prod"])
+            .expect(0);
+        let stored = format!("/v1/projects/{project}/envs/prod/secrets/A");
+        assert_eq!(fake.requests_to("PUT", &stored).len(), 1, "{text}");
+    }
+}
