@@ -26,23 +26,6 @@ theme:
       scheme: slate
       toggle: { icon: material/weather-sunny, name: Use the light theme }
 
-extra:
-  # Pages that were merged or moved, and the page that replaces each.
-  redirects:
-    guides/artifacts.md: guides/building.md
-    guides/build-variables.md: guides/building.md
-    guides/certificates.md: guides/ingress.md
-    guides/diagnosis.md: operations/troubleshooting.md
-    guides/load-balancers.md: guides/ingress-failover.md
-    guides/notifications.md: guides/alerts.md
-    guides/point-in-time-recovery.md: guides/restore.md
-    guides/toolchains.md: guides/building.md
-    guides/webhooks.md: guides/alerts.md
-    operations/full-disk.md: operations/troubleshooting.md
-    operations/host-loss.md: operations/replacing-a-host.md
-    operations/metric-history.md: operations/monitoring.md
-    operations/moving-a-volume.md: operations/replacing-a-host.md
-
 markdown_extensions:
   - admonition
   - pymdownx.superfences

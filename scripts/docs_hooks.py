@@ -9,7 +9,6 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
-from mkdocs.utils import get_relative_url
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
@@ -26,12 +25,6 @@ RELATIVE_LINK = re.compile(r"\[([^\[\]]+)\]\(([\w./-]+)(#[^)\s]*)?\)")
 LIST_MARKER = re.compile(r" *(-|\d+\.) ")
 # GitHub's syntax for a box: a quotation whose first line is, for example, `[!WARNING]`.
 BOX = re.compile(r"^> \[!(NOTE|WARNING)\]\n((?:>.*\n?)+)", re.MULTILINE)
-REDIRECT_PAGE = """<!doctype html>
-<title>Page moved</title>
-<script>location.replace("{url}" + location.hash)</script>
-<noscript><meta http-equiv="refresh" content="0; url={url}"></noscript>
-<a href="{url}">This page has moved.</a>
-"""
 
 Navigation = list[dict[str, "str | Navigation"]]
 
@@ -57,17 +50,9 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Adds the pages that are outside docs/, and a redirect for each page that has moved."""
+    """Adds the pages that are outside docs/."""
     for source, path in OUTSIDE_PAGES.items():
         files.append(File.generated(config, path, abs_src_path=str(source)))
-    for old, new in config.extra["redirects"].items():
-        target = files.get_file_from_path(new)
-        if target is None or files.get_file_from_path(old):
-            log.warning("cannot redirect %s to %s: the old page still exists, or the new one does not", old, new)
-            continue
-        old_url = old.removesuffix(".md") + "/"
-        content = REDIRECT_PAGE.format(url=get_relative_url(target.url, old_url))
-        files.append(File.generated(config, old_url + "index.html", content=content))
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, **_: object) -> str:

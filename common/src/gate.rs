@@ -52,7 +52,7 @@ pub struct LoginSettings {
     pub console_url: Option<String>,
     #[serde(with = "serde_bytes")]
     pub public_key: Vec<u8>,
-    /// Set while any site requires login, unless the server is of release 0.3.0.
+    /// Set while any site requires login.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub visitors: Option<Arc<Visitors>>,
 }

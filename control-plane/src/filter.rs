@@ -1,7 +1,7 @@
 //! Filter expressions in AIP-160 syntax, for the `filter=` parameter of lists and for webhooks.
 //!
 //! ```text
-//!   phase = "degraded" AND (copies_ready < 3 OR NOT spec.labels.team = "web") AND name = "web-*"
+//!   phase = "degraded" AND (replicas_ready < 3 OR NOT spec.labels.team = "web") AND name = "web-*"
 //! ```
 //! The comparison operators are `=  !=  <  <=  >  >=`. `:` tests whether a list or string contains a value, and `:*`
 //! whether a field is set. `AND`, `OR` and `NOT` must be spelled out. As in AIP-160, `OR` binds tighter than `AND`.
@@ -369,7 +369,7 @@ mod tests {
     use super::*;
 
     fn item() -> Value {
-        json!({"workload": "web-api", "phase": "degraded", "copies_ready": 2, "restarts": 10, "stopped": false,
+        json!({"workload": "web-api", "phase": "degraded", "replicas_ready": 2, "restarts": 10, "stopped": false,
             "spec": {"labels": {"team": "web"}, "ports": [{"name": "http"}, {"name": "admin"}]}, "reason": null})
     }
 
@@ -378,7 +378,7 @@ mod tests {
         for (filter, matches) in [
             ("phase = \"degraded\"", true),
             ("phase=ready", false),
-            ("phase != ready AND copies_ready < 3", true),
+            ("phase != ready AND replicas_ready < 3", true),
             ("restarts > 9", true),
             ("restarts > 9.5 AND restarts <= 10", true),
             ("workload = web-*", true),
@@ -398,7 +398,7 @@ mod tests {
             ("phase = x AND phase = degraded OR phase = degraded", false),
             ("(phase = x AND phase = y) OR phase = degraded", true),
             ("NOT (phase = x OR phase = degraded)", false),
-            ("copies_ready = two", false),
+            ("replicas_ready = two", false),
         ] {
             assert_eq!(
                 Filter::parse(filter).unwrap().matches(&item()),

@@ -64,7 +64,7 @@ class Server:
         folder = self.dir + "/project"
         os.makedirs(folder, exist_ok=True)
         with open(folder + "/optimus.toml", "w") as f:
-            f.write('project = "bench"\nname = "w-0"\nrun = "sleep 1000"\ncopies = 1\ncpu = 0.01\nmemory = "1M"\n')
+            f.write('project = "bench"\nname = "w-0"\nrun = "sleep 1000"\nreplicas = 1\ncpu = 0.01\nmemory = "1M"\n')
         done = subprocess.run([self.bin + "/optimus", "validate", folder, "--json"], env=self.env, capture_output=True, text=True, check=True)
         body = json.loads(done.stdout)
         spec = body["workloads"]["w-0"]

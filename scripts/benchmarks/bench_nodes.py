@@ -131,7 +131,7 @@ class Servers:
             folder = f"{self.dir}/{name}"
             os.makedirs(folder, exist_ok=True)
             with open(folder + "/optimus.toml", "w") as f:
-                f.write(f'project = "bench"\nname = "{name}"\nrun = ["sleep", "100000"]\ncopies = {count}\ncpu = 0.01\nmemory = "1M"\n[update]\ndeadline = "30m"\n')
+                f.write(f'project = "bench"\nname = "{name}"\nrun = ["sleep", "100000"]\nreplicas = {count}\ncpu = 0.01\nmemory = "1M"\n[update]\ndeadline = "30m"\n')
             self.call("POST", "/v1/deploy", json.loads(self.run("validate", folder, "--json")))
 
 
@@ -226,7 +226,7 @@ def bench_place(args):
         took = time.monotonic() - at
         yield f"{args.copies} copies placed and running", "s", took
         yield "placements, committed and seen by agents", "/s", args.copies / took
-        wait_for("all copies to be known as ready", lambda: servers.get("/v1/status")["copies_ready"] == args.copies, pause=0.2)
+        wait_for("all copies to be known as ready", lambda: servers.get("/v1/status")["replicas_ready"] == args.copies, pause=0.2)
         yield "until the server knows all of them ready", "s", time.monotonic() - at
         yield "server CPU for all of it", "s", cpu_seconds(server) - before
         status = agents.ask("status")

@@ -244,7 +244,7 @@ class Product(Servers):
         base = "/v1/projects/bench/envs/dev/workloads"
         os.makedirs(self.dir + "/w0")
         with open(self.dir + "/w0/optimus.toml", "w") as f:
-            f.write('project = "bench"\nname = "w0"\nrun = ["/bin/true"]\ncopies = 1\n')
+            f.write('project = "bench"\nname = "w0"\nrun = ["/bin/true"]\nreplicas = 1\n')
         with open(self.credentials()) as f:
             context = json.load(f)
         body = json.loads(self.cli(0, "validate", self.dir + "/w0", "--json"))

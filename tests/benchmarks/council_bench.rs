@@ -159,6 +159,7 @@ async fn deploy(store: &Store, workloads: u32) {
             source: None,
             file: None,
             deployment: DeploymentId(store.env.new_id()),
+            provenance: Default::default(),
         };
         store
             .propose(Command::Deploy { items: vec![item] })

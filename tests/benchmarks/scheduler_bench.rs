@@ -200,6 +200,7 @@ impl Bench {
                     source: None,
                     file: None,
                     deployment,
+                    provenance: Default::default(),
                 }],
             });
             let ids: Vec<AllocId> = (0..copies).map(|_| AllocId(self.id())).collect();

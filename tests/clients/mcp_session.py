@@ -157,7 +157,7 @@ async def main(root: Path) -> None:
 
         await call(writer, "restart", workload=WEB, wait_seconds=WAIT_SECONDS)
         await call(writer, "scale", workload=WEB, replicas=0, wait_seconds=WAIT_SECONDS)
-        assert cli.json("api", "/v1/projects/shop/envs/dev/workloads/web")["copies_wanted"] == 0
+        assert cli.json("api", "/v1/projects/shop/envs/dev/workloads/web")["replicas_desired"] == 0
 
         write_project(root, GOOD)
         assert "has no replicas" in (await call(writer, "deploy", wait_seconds=WAIT_SECONDS))["messages"]

@@ -4,7 +4,6 @@
   old_backups.py RELEASED BINARIES
 """
 
-import json
 import shutil
 import subprocess
 import sys
@@ -15,8 +14,6 @@ import crm  # noqa: E402
 from hosts import ROOT, Host, sandbox, until  # noqa: E402
 
 DATABASE = "crm/prod/db"
-PREVIEW = f"{crm.ENVIRONMENT}/workloads/db:preview-restore"
-AMBIGUOUS = "needs `--backup` or `--at`"
 
 
 def sql(host: Host, statement: str, database: str = "app") -> str:
@@ -42,23 +39,10 @@ def expect_restore(host: Host, time: str, rows: str) -> None:
     assert found == rows, (time, found)
 
 
-def check_released_cli(host: Host, released: Path, time: str, rows: str) -> None:
-    """The released CLI must not take the empty first backup of a recreated database for the removed data."""
-    def newest_backup() -> str:
-        return str(json.loads(host.cli("backup", "ls", DATABASE, "--json"))["items"][0]["id"])
-
-    host.cli("stack", "rm", "crm/prod", "--volumes", "--yes")
-    last = newest_backup()
-    create_database(host)
-    until("the new database has a backup", lambda: newest_backup() != last)
-    # A CLI before 0.4.0 restores whatever its preview selected, so the server must refuse the preview.
-    preview = host.run("api", "POST", PREVIEW, "{}", "-H", "User-Agent: optimus/0.3.0")
-    assert preview.returncode == 5 and AMBIGUOUS in preview.stderr, preview
-    command = [str(released / "optimus"), "backup", "restore", DATABASE, "--yes"]
-    refused = subprocess.run(command, env=host.env, capture_output=True, text=True, check=False)
-    assert refused.returncode == 5 and AMBIGUOUS in refused.stderr, refused
-    subprocess.run([*command, "--at", time], env=host.env, check=True)
-    assert read_rows(host) == rows
+def check_released_cli(host: Host, released: Path) -> None:
+    """The released CLI cannot read the new responses, so it must be told to upgrade."""
+    refused = subprocess.run([str(released / "optimus"), "nodes"], env=host.env, capture_output=True, text=True, check=False)
+    assert refused.returncode == 5 and "upgrade the CLI" in refused.stderr, refused
 
 
 def start_cluster(hosts: list[Host], binaries: Path) -> Host:
@@ -106,8 +90,8 @@ def main() -> None:
         expect_restore(host, second, "1 3")
         expect_restore(host, first, "1")
         print("the release's backup restores to a point in time")
-        check_released_cli(host, released, second, "1 3")
-        print("the release's CLI recovers a removed database")
+        check_released_cli(host, released)
+        print("the release's CLI is told to upgrade")
 
         new = start_cluster(hosts, binaries)
         new.cli("backup", "attach", offsite, "--node", new.name, stdin=recovery_key)

@@ -21,7 +21,7 @@ REPLICAS = 6
 PROJECT = f"""project = "shop"
 [service.web]
 run = "busybox httpd -f -p $PORT"
-copies = {REPLICAS}
+replicas = {REPLICAS}
 port = "auto"
 health = "/page"
 cpu = 0.1

@@ -55,6 +55,7 @@ ANSWERS = [
     "/v1/projects/shop/envs/prod/workloads/web/releases/2",
     "/v1/projects/shop/envs/prod/workloads/report/runs",
     "/v1/deployments",
+    "/v1/changes",
     "/v1/quotas",
     "/v1/users",
     "/v1/roles/releaser",
@@ -68,18 +69,22 @@ TEXT_FIELDS = {"message", "text", "summary", "hint"}
 AGE = 2 * 24 * 3600
 
 
+def raft_snapshots(host: Host) -> set[Path]:
+    return set((host.dir / "server/raft").glob("snapshot-*.snap"))
+
+
 def create(host: Host, name: str) -> None:
     KEPT.mkdir()
     # The node reports the tools in its PATH, and the fixture must not record the user's directories.
     host.env["PATH"] = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     peers.start()
-    host.start("server")
+    host.start("server", "--raft-snapshot-threshold", "100")
     crm.configure_agent(host)
     host.start("agent", "--join", host.cli("nodes", "join-token").strip())
     until("the node is up", lambda: host.is_up(host.name))
     host.cli("nodes", "label", host.name, "zone=a")
     host.cli("env", "create", "shop/prod")
-    host.cli("env", "set", "shop/prod", "--description", "the real one", "--max-copies", 7)
+    host.cli("env", "set", "shop/prod", "--description", "the real one", "--max-replicas", 7)
     host.cli("quota", "set", "shop/prod", "--cpu", 3, "--memory", "5G")
     for value in ("an older value", SECRET):
         host.cli("secret", "set", "shop/prod/TOKEN", stdin=value)
@@ -115,6 +120,7 @@ def create(host: Host, name: str) -> None:
     (KEPT / "time").write_text(str(int(time.time())))
     host.stop("agent")
     host.stop("server")
+    assert raft_snapshots(host), "the fixture has no Raft snapshot"
     contents = ["--exclude=*.sock", f"{host.name}/server", f"{host.name}/agent", KEPT.name]
     # The long window finds the catalogue files that PostgreSQL repeats in each of its databases.
     compress = "zstd -19 --long"
@@ -125,13 +131,26 @@ def create(host: Host, name: str) -> None:
 CORRECTED = {("/v1/ingress/api_url", "http://console.test"): "https://console.test"}
 
 
+# The fields that responses no longer have, with their replacements.
+RENAMED = {
+    "asked_by": "triggered_by",
+    "copies": "replicas",
+    "copies_done": "replicas_done",
+    "copies_ready": "replicas_ready",
+    "copies_wanted": "replicas_desired",
+    "failing_why": "failure_reason",
+    "last_told_at": "last_notified_at",
+    "wanted": "desired",
+}
+
+
 def require_kept(before: Any, now: Any, path: str) -> None:
     """Fails unless `now` holds everything in `before`."""
     if isinstance(before, dict) and isinstance(now, dict):
         for key in before.keys() - TEXT_FIELDS:
             if key == "reason" and isinstance(before[key], str):
                 continue  # A reason is either text or an object with a code.
-            require_kept(before[key], now.get(key), f"{path}/{key}")
+            require_kept(before[key], now.get(key if key in now else RENAMED.get(key)), f"{path}/{key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
         for index, (old, new) in enumerate(zip(before, now, strict=True)):
             require_kept(old, new, f"{path}/{index}")
@@ -174,6 +193,11 @@ def check(host: Host, fixture: Path) -> None:
     host.env |= shifted_clock(clock_shift)
     peers.start()
     check_snapshot(host)
+    # The upgrade is followed by a snapshot, from which the second start reads the state.
+    stored = raft_snapshots(host)
+    host.start("server")
+    until("the server has taken a snapshot", lambda: raft_snapshots(host) - stored)
+    host.stop("server")
     host.start("server")
     expect_answers(host)
     if wiki.is_in_fixture():

@@ -334,7 +334,7 @@ async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) 
 pub fn spec(register: u64, value: u64) -> Value {
     use optimus_common::spec::{ParseContext, parse_toml};
     let text = format!(
-        "project = \"{PROJECT}\"\n[service.{}]\nrun = \"true\"\ncopies = 0\nenv = {{ VALUE = \"{value}\" }}\n",
+        "project = \"{PROJECT}\"\n[service.{}]\nrun = \"true\"\nreplicas = 0\nenv = {{ VALUE = \"{value}\" }}\n",
         name(register)
     );
     let context = ParseContext {

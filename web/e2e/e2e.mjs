@@ -229,7 +229,7 @@ try {
   step("shows why a broken release went back");
   const bad = join(world.dir, "bad");
   mkdirSync(bad);
-  const spec = 'name = "web"\nproject = "python-web"\nrun = "python3 -c \'import sys; print(\\"no database\\"); sys.exit(3)\'"\ncopies = 3\ncpu = 0.25\nport = "auto"\n[update]\ndeadline = "20s"\n';
+  const spec = 'name = "web"\nproject = "python-web"\nrun = "python3 -c \'import sys; print(\\"no database\\"); sys.exit(3)\'"\nreplicas = 3\ncpu = 0.25\nport = "auto"\n[update]\ndeadline = "20s"\n';
   writeFileSync(join(bad, "optimus.toml"), spec);
   const deployed = world.cli("deploy", bad);
   assert.equal(deployed.status, 6, deployed.stderr);
@@ -356,7 +356,7 @@ try {
   }
   const far = join(world.dir, "far");
   mkdirSync(far);
-  writeFileSync(join(far, "optimus.toml"), 'name = "far"\nproject = "shop"\nrun = "serve"\npool = "far"\ncopies = 2\ncpu = 0.01\nmemory = "16M"\n');
+  writeFileSync(join(far, "optimus.toml"), 'name = "far"\nproject = "shop"\nrun = "serve"\npool = "far"\nreplicas = 2\ncpu = 0.01\nmemory = "16M"\n');
   assert.equal(world.cli("deploy", far).status, 0);
   await page.goto(`${world.origin}/nodes/north`);
   await tabTo(page, page.getByRole("button", { name: "Drain node" }));
@@ -478,7 +478,7 @@ try {
   const [deployment] = (await ask("GET", "/v1/deployments?project=hello&page_size=1")).body.items;
   const here = [
     ["node", `/nodes/${node}`],
-    ["job", "/jobs/python-web/dev/tidy"],
+    ["job", "/services/python-web/dev/tidy"],
     ["deployment", `/deployments/${deployment.id}`],
     ["backups of one", "/services/shop/dev/db?tab=backups"],
     ["promotion", "/environments?project=python-web&from=staging&to=prod"],

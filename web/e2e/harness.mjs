@@ -333,7 +333,7 @@ export const PLAYED = [
   ["build", "/builds/00000000-0000-4000-8000-000000000001"],
   ["database", "/services/shop/prod/db"],
   ["node", "/nodes/fra-1"],
-  ["job", "/jobs/shop/prod/invoices"],
+  ["job", "/services/shop/prod/invoices"],
   ["promotion", "/environments?project=shop&from=staging&to=prod"],
   ["promotion-refused", "/environments?project=search&from=staging&to=prod"],
   ["recommendation", "/council?id=1"],

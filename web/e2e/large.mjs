@@ -99,12 +99,12 @@ try {
   for (let n = 0; n < SERVICES / AT_ONCE; n++) {
     const dir = join(world.dir, `part-${n}`);
     mkdirSync(dir);
-    const services = Array.from({ length: Math.min(AT_ONCE, SERVICES - n * AT_ONCE) }, (_, i) => `[service.s${n}-${i}]\nrun = ["sleep", "100000"]\ncopies = ${COPIES}\ncpu = 0.01\nmemory = "1M"\nupdate = { deadline = "1h" }\n`);
+    const services = Array.from({ length: Math.min(AT_ONCE, SERVICES - n * AT_ONCE) }, (_, i) => `[service.s${n}-${i}]\nrun = ["sleep", "100000"]\nreplicas = ${COPIES}\ncpu = 0.01\nmemory = "1M"\nupdate = { deadline = "1h" }\n`);
     writeFileSync(join(dir, "optimus.toml"), `project = "p${n % 10}"\n${services.join("")}`);
     const { status: code, stderr } = world.cli("deploy", "--no-wait", dir);
     assert.equal(code, 0, stderr);
   }
-  await reaches("the copies to run", ({ copies_ready, deployments_running }) => copies_ready === SERVICES * COPIES && deployments_running === 0);
+  await reaches("the copies to run", ({ replicas_ready, deployments_running }) => replicas_ready === SERVICES * COPIES && deployments_running === 0);
   console.log(`${NODES} nodes, ${SERVICES} services, ${SERVICES * COPIES} copies, ready after ${((Date.now() - began) / 1000).toFixed(0)} s`);
 
   const { page, faults } = await open(world);

@@ -22,7 +22,7 @@ function demoPages(world) {
   return [
     ...PAGES.map(([name, path]) => [name, retarget(path)]),
     ["node", "/nodes/fra-1"],
-    ["job", "/jobs/shop/prod/invoices"],
+    ["job", "/services/shop/prod/invoices"],
     ["canary", `/deployments/${latestDeployment(world, "shop/prod/web").id}`],
     ["rolled-back", `/deployments/${latestDeployment(world, "shop/prod/api").id}`],
     ["database", "/services/shop/prod/db?tab=backups"],

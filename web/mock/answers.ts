@@ -49,7 +49,6 @@ const WORDS: Record<string, string[]> = {
   environment: ["prod", "staging"],
   workload: ["web", "orders", "mailer"],
   name: ["web", "orders", "mailer"],
-  copy: ["web-0", "web-1", "web-2"],
   replica: ["web-0", "web-1", "web-2"],
   level: ["info", "error", "warn"],
   method: ["GET", "POST"],
@@ -68,7 +67,7 @@ const WORDS: Record<string, string[]> = {
   trigger: ["deploy", "restart"],
   permissions: ["view", "nodes", "events", "audit", "cluster:view", "deploy", "scale", "restart", "stop", "remove", "exec", "logs", "secrets", "backup", "run", "approve", "nodes:admin", "cluster:admin", "access", "quotas:admin", "volumes", "environments:admin", "admin", "signal", "actions", "tokens", "webhooks"],
   kind: ["copy_exited", "deployment_ended", "node_joined"],
-  source: ['name = "web"\nrun = "./app"  # what is started\ncopies = 3\n'],
+  source: ['name = "web"\nrun = "./app"  # what is started\nreplicas = 3\n'],
   cron: ["0 3 * * *"],
   pool: ["default", "default", "gpu"],
   address: ["10.0.0.5:7601"],
@@ -100,14 +99,14 @@ const CALLED: Record<string, string[]> = {
   Volume: ["data", "uploads"],
   Webhook: ["chat", "pager"],
 };
-const NAMES = ["workload", "name", "copy", "node_name", "host"];
+const NAMES = ["workload", "name", "replica", "node_name", "host"];
 const PLACE = ["project", "environment", "workload"];
 /** Moments that are still to come. */
 const AHEAD = /^(next|next_at|next_attempt|not_after|ends_at|.*until|deadline(_at)?|.*expires_at)$/;
 const UNITS: Record<string, string> = { cpu: "millicores", memory_working: "bytes", net_receive: "bytes_per_second" };
 /** The unit and a typical value of the gauges whose names match. */
 const GAUGE_UNITS: [RegExp, string, number][] = [[/percent|pressure/, "percent", 20], [/cpu/, "millicores", 100], [/memory/, "bytes", 2 ** 25], [/rate/, "per_second", 40], [/latency/, "milliseconds", 30]];
-const NUMBERS: Record<string, number[]> = { release: [4, 3], copies_wanted: [3, 8], copies_ready: [2, 8], cpu: [4, 2], cpu_reserved: [1.5, 1], weight: [5, 25, 50] };
+const NUMBERS: Record<string, number[]> = { release: [4, 3], replicas_desired: [3, 8], replicas_ready: [2, 8], cpu: [4, 2], cpu_reserved: [1.5, 1], weight: [5, 25, 50] };
 
 const pick = <T,>(of: T[], n: number): T | undefined => of[n % of.length];
 const uuid = (n: number) => `00000000-0000-4000-8000-${String(n).padStart(12, "0")}`;

@@ -1,7 +1,6 @@
 /** The routes and their URL parameters. Pages are loaded lazily, except for the list of projects and the login page. */
 import { createRootRoute, createRoute, createRouter, lazyRouteComponent, Outlet, parseSearchWith, redirect } from "@tanstack/react-router";
 import { NotFoundPage, PageError } from "./app/error-pages";
-import { upgradeSearch } from "./app/legacy-urls";
 import type { Scope } from "./app/scope";
 import { Shell } from "./app/shell";
 import { hasUrlCredential } from "./features/auth/credentials";
@@ -14,10 +13,8 @@ const text = (value: unknown) => (typeof value === "string" && value !== "" ? va
 /** Declares a route's URL parameters. A URL is untrusted input, so values other than text are dropped. */
 const only =
   <const K extends string>(...names: K[]) =>
-  (raw: Record<string, unknown>) => {
-    const search = upgradeSearch(raw);
-    return Object.fromEntries(names.filter((name) => name in search).map((name) => [name, text(search[name])])) as { [name in K]?: string };
-  };
+  (search: Record<string, unknown>) =>
+    Object.fromEntries(names.filter((name) => name in search).map((name) => [name, text(search[name])])) as { [name in K]?: string };
 
 const root = createRootRoute({ component: Outlet });
 const login = createRoute({ getParentRoute: () => root, path: "/login", component: LoginPage });
@@ -47,19 +44,10 @@ const shell = createRoute({
 });
 const getParentRoute = () => shell;
 const list = only("project", "environment", "find", "order");
-const home = only("project", "environment", "find", "range");
+const home = only("project", "environment", "find");
 
 const pages = [
-  createRoute({
-    getParentRoute,
-    path: "/",
-    validateSearch: home,
-    // A link with a time range was made for the overview's charts, which used to be at this path.
-    beforeLoad: ({ search: { project, environment, range } }) => {
-      if (range) throw redirect({ to: "/overview", search: { project, environment, range }, replace: true });
-    },
-    component: HomePage,
-  }),
+  createRoute({ getParentRoute, path: "/", validateSearch: home, component: HomePage }),
   createRoute({ getParentRoute, path: "/overview", validateSearch: only("project", "environment", "range"), component: lazyRouteComponent(() => import("./features/overview/overview-page"), "OverviewPage") }),
   createRoute({
     getParentRoute,
@@ -91,13 +79,6 @@ const pages = [
   createRoute({ getParentRoute, path: "/new/progress", validateSearch: only("deployments", "repository", "after"), component: lazyRouteComponent(() => import("./features/new/progress-page"), "ProgressPage") }),
   createRoute({ getParentRoute, path: "/databases", validateSearch: list, component: lazyRouteComponent(() => import("./features/databases/databases-page"), "DatabasesPage") }),
   createRoute({ getParentRoute, path: "/jobs", validateSearch: list, component: lazyRouteComponent(() => import("./features/jobs/jobs-page"), "JobsPage") }),
-  createRoute({
-    getParentRoute,
-    path: "/jobs/$project/$environment/$workload",
-    beforeLoad: ({ params }) => {
-      throw redirect({ to: "/services/$project/$environment/$workload", params, replace: true });
-    },
-  }),
   createRoute({ getParentRoute, path: "/domains", validateSearch: only("tab", "find", "host"), component: lazyRouteComponent(() => import("./features/domains/domains-page"), "DomainsPage") }),
   createRoute({ getParentRoute, path: "/nodes", validateSearch: only("view", "state", "find", "order", "zoom"), component: lazyRouteComponent(() => import("./features/nodes/nodes-page"), "NodesPage") }),
   createRoute({ getParentRoute, path: "/nodes/$node", validateSearch: only("range"), component: lazyRouteComponent(() => import("./features/nodes/node-page"), "NodePage") }),

@@ -4,13 +4,10 @@
 //! whether it has expired. The local clock may be hours off, so it only provides a guess that the server's answer
 //! overrides.
 
-use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use optimus_common::Timestamp;
-use optimus_common::protocol::{
-    ClockPong, Message, Pong, RenewRequest, TrustBundle, VERSION_TRUST,
-};
+use optimus_common::protocol::{Message, RenewRequest, TrustBundle};
 use optimus_common::reason::code;
 use optimus_host::telemetry::ErrorChain;
 use tokio::sync::{Notify, mpsc};
@@ -27,8 +24,6 @@ const ROTATION_JITTER: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub struct Renewal {
     expiry_state: AtomicU8,
-    /// Protocol version of the session.
-    version: AtomicU16,
     /// Notified when a new CA starts signing.
     superseded: Notify,
 }
@@ -61,23 +56,9 @@ impl Renewal {
         }
     }
 
-    pub fn on_welcomed(&self, version: u16) {
+    pub fn on_welcomed(&self) {
         self.expiry_state
             .store(TRUST_LOCAL_CLOCK, Ordering::Relaxed);
-        self.version.store(version, Ordering::Relaxed);
-    }
-
-    fn supports_trust(&self) -> bool {
-        self.version.load(Ordering::Relaxed) >= VERSION_TRUST
-    }
-
-    /// Builds the response to ping `n`. `now` is the local wall clock time.
-    pub fn pong(&self, n: u64, now: Timestamp) -> Message {
-        if self.supports_trust() {
-            ClockPong { n, at: now }.into()
-        } else {
-            Pong { n }.into()
-        }
     }
 }
 
@@ -110,7 +91,7 @@ pub async fn apply_trust_bundle(
 /// Reports the trusted CAs and the certificate's signer to the server. Returns false if the session is ending.
 pub async fn send_trust_ack(link: &Link, out: &mpsc::Sender<Message>) -> bool {
     let ack = link.identity().trust_bundle_ack();
-    !link.renewal.supports_trust() || out.send(ack.into()).await.is_ok()
+    out.send(ack.into()).await.is_ok()
 }
 
 /// Requests a new certificate when one is due. Polls the wall clock at short intervals, because the host may suspend.

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use optimus_common::protocol::{Blob, Message, ProxyReportFrame, RoutingFrame, VERSION_ROUTING};
+use optimus_common::protocol::{Blob, Message, ProxyReportFrame, RoutingFrame};
 use optimus_common::routing::TableUpdate;
 use tokio::sync::mpsc;
 
@@ -43,15 +43,8 @@ impl UpdateParts {
     }
 }
 
-/// Sends the proxy's acknowledgements and request counts, if the server understands them.
-pub(super) async fn send_reports(
-    link: &Link,
-    version: u16,
-    out: &mpsc::Sender<Message>,
-) -> SessionEnd {
-    if version < VERSION_ROUTING {
-        return std::future::pending().await;
-    }
+/// Sends the proxy's acknowledgements and request counts.
+pub(super) async fn send_reports(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
     loop {
         let report = Blob::encode(&link.handlers.routing.next_proxy_report().await);
         if out.send(ProxyReportFrame { report }.into()).await.is_err() {

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use optimus_common::lease;
 use optimus_common::protocol::{
-    ALPN_AGENT, Blob, DesiredSetFrame, FingerprintUpdate, Hello, LeaseGrant, LeaseRequest, Message,
-    NodeFingerprint, PROTOCOL, PeerRejection, Pong, RenewRequest, Report, STATUS_MAX, Welcome,
+    ALPN_AGENT, Blob, ClockPong, DesiredSetFrame, FingerprintUpdate, Hello, LeaseGrant,
+    LeaseRequest, Message, NodeFingerprint, PROTOCOL, PeerRejection, Pong, RenewRequest, Report,
+    STATUS_MAX, Welcome,
 };
 use optimus_common::reason::code;
 use optimus_common::time::Span;
@@ -119,7 +120,6 @@ pub async fn run(
             connection,
             reader,
             writer,
-            version,
         }) => {
             tracing::info!(server = address, "connected to the control plane");
             link.status.send_replace(LinkStatus::Connected {
@@ -127,9 +127,8 @@ pub async fn run(
             });
             link.set_connection(Some(ServerLink {
                 connection: connection.clone(),
-                version,
             }));
-            let end = serve(link, &connection, reader, writer, version).await;
+            let end = serve(link, &connection, reader, writer).await;
             link.set_connection(None);
             connection.close(close::DONE.into(), b""); // no-op if already closed
             end
@@ -143,8 +142,6 @@ struct EstablishedSession {
     connection: Connection,
     reader: FrameReader,
     writer: FrameWriter,
-    /// Negotiated protocol version.
-    version: u16,
 }
 
 /// Dials and sends the hello, or a renewal request if the certificate has expired.
@@ -235,12 +232,11 @@ async fn connect(
                 )));
             }
             reader.set_limit(optimus_common::codec::FRAME_MAX);
-            link.renewal.on_welcomed(version);
+            link.renewal.on_welcomed();
             Ok(EstablishedSession {
                 connection,
                 reader,
                 writer,
-                version,
             })
         }
         Ok(Ok((_, _, Some(Message::RenewResponse(response))))) if expired => {
@@ -278,7 +274,6 @@ async fn serve(
     connection: &Connection,
     reader: FrameReader,
     writer: FrameWriter,
-    version: u16,
 ) -> SessionEnd {
     let (out, outgoing) = mpsc::channel(OUTGOING_QUEUE_MAX);
     let (desired_tx, desired) = watch::channel(None);
@@ -291,12 +286,12 @@ async fn serve(
         end = apply_desired_sets(link, desired, grants, &out) => end,
         end = renewal::run(link, &out) => end,
         end = serve_streams(link, connection) => end,
-        end = usage::send(link, connection, version, usage_interval) => end,
+        end = usage::send(link, connection, usage_interval) => end,
         end = detect_silence(link, connection, &last_message_at, &out) => end,
         end = request_leases(link, &out) => end,
         end = send_fact_changes(link, &out) => end,
         end = routing::report_server_contact(link, connection.remote_address()) => end,
-        end = routing::send_reports(link, version, &out) => end,
+        end = routing::send_reports(link, &out) => end,
     }
 }
 
@@ -352,7 +347,13 @@ async fn read_loop(
         match message {
             Message::Ping(ping) => {
                 if out
-                    .send(link.renewal.pong(ping.n, link.env.clock.now()))
+                    .send(
+                        ClockPong {
+                            n: ping.n,
+                            at: link.env.clock.now(),
+                        }
+                        .into(),
+                    )
                     .await
                     .is_err()
                 {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::protocol::VERSION_USAGE;
 use optimus_common::usage::{AllocUsage, UsageReport};
 use optimus_common::{AllocId, ResourceStats, Span, Timestamp};
 use optimus_host::transport::FrameWriter;
@@ -14,16 +13,12 @@ use super::session::SessionEnd;
 use crate::metrics::history::Subject;
 use crate::metrics::rates::Reading;
 
-/// Sends usage for the duration of the session. Sends nothing to a server that is too old to support it.
+/// Sends usage for the duration of the session.
 pub(super) async fn send(
     link: &Link,
     connection: &Connection,
-    version: u16,
     mut interval: watch::Receiver<Span>,
 ) -> SessionEnd {
-    if version < VERSION_USAGE {
-        return std::future::pending().await;
-    }
     let stream = match connection.open_uni().await {
         Ok(stream) => stream,
         Err(error) => return SessionEnd::from_connection_error(&error, SessionEnd::lost),

@@ -4,6 +4,4 @@
 #[derive(Debug, Clone)]
 pub struct ServerLink {
     pub connection: quinn::Connection,
-    /// Protocol version.
-    pub version: u16,
 }

@@ -157,7 +157,7 @@ async fn wait_until_rejoined(
         workload = newer;
         let problems = fetch_problems(session, &workload.key).await?.problems;
         let is_back = has_restarted
-            && workload.copies_ready >= workload.copies_wanted
+            && workload.replicas_ready >= workload.replicas_desired
             && !problems.iter().any(|problem| problem.fails_deploy(false));
         if is_back || Instant::now() >= deadline {
             return Ok(workload);
@@ -294,7 +294,7 @@ async fn check_problems(
         ));
     }
     if workload.spec.kind == Kind::Service
-        && workload.copies_wanted == 0
+        && workload.replicas_desired == 0
         && workload.autoscaling.is_none()
     {
         let text = format!(
@@ -314,7 +314,7 @@ async fn check_problems(
         );
     }
     let list = fetch_problems(session, key).await?;
-    let is_freshly_proven = !is_unchanged && workload.copies_ready >= workload.copies_wanted;
+    let is_freshly_proven = !is_unchanged && workload.replicas_ready >= workload.replicas_desired;
     let is_about_requests = |problem: &Problem| problem.code == "requests_failing";
     let fails_requests = list.problems.iter().any(is_about_requests)
         && has_failed_since_deployment(session, workload).await?;

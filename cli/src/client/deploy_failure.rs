@@ -509,7 +509,7 @@ async fn fetch_log_tail(
 ) -> Result<Vec<WorkloadText>, Failure> {
     // The replicas of other releases have the same name.
     let query = [
-        ("copy", replica.name.clone()),
+        ("replica", replica.name.clone()),
         ("release", replica.release.to_string()),
         ("tail", LAST_LINES_MAX.to_string()),
     ];
@@ -543,7 +543,6 @@ async fn fetch_release(client: &Client, key: &WorkloadKey, number: u64) -> Optio
     .await
 }
 
-/// An older server refuses the parameter. Its diagnosis might be about another release.
 async fn fetch_diagnosis(client: &Client, key: &WorkloadKey, release: u64) -> Option<Diagnosis> {
     let path = format!("{}:diagnose", target::path(key));
     fetch(client, &path, &[("release", release.to_string())]).await

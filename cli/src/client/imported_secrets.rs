@@ -159,17 +159,10 @@ async fn dry_run(
 ) -> Result<DeployResponse, Failure> {
     let spec = &request.spec;
     let headline = format!("cannot deploy {} to {}", spec.project, spec.environment);
-    let mut query = vec![("dry_run", "true".to_owned()), ("pull", "true".to_owned())];
+    let mut query = vec![("dry_run", "true".to_owned())];
+    query.extend(pulls.map(|_| ("pull", "true".to_owned())));
     query.extend((pulls == Some(Pull::Newest)).then(|| ("newest", "true".to_owned())));
-    if pulls.is_some() {
-        // An older server does not know the parameter.
-        let is_unknown = |cause: &String| cause.contains("unknown field `pull`");
-        match deploy_request::send(session, &query, request, &headline).await {
-            Err(failure) if failure.causes.iter().any(is_unknown) => {}
-            result => return Ok(result?.value),
-        }
-    }
-    let response = deploy_request::send(session, &query[..1], request, &headline).await?;
+    let response = deploy_request::send(session, &query, request, &headline).await?;
     Ok(response.value)
 }
 

@@ -139,8 +139,7 @@ async fn candidates(session: &Session, dir: &Path) -> Result<Vec<Candidate>, Fai
         .await;
     let stacks = match listed {
         Ok(page) => page.items,
-        // An older server remembers no files.
-        Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Denied) => Vec::new(),
+        Err(failure) if failure.exit == Exit::Denied => Vec::new(),
         Err(failure) => return Err(failure),
     };
     let locate = |stack: ComposeStack| {

@@ -29,7 +29,7 @@ pub struct LogResume {
     /// Lines before this time were not requested.
     floor: Timestamp,
     newest: Option<Timestamp>,
-    /// Positions by replica name and id. An older server sends no id.
+    /// Positions by replica name and id.
     replicas: BTreeMap<(String, Option<AllocId>), ReplicaPosition>,
 }
 
@@ -69,7 +69,7 @@ impl LogResume {
 
     /// Advances past a record. Returns `false` if an earlier stream has returned it.
     pub fn is_new(&mut self, record: &LogRecord) -> bool {
-        let key = (record.copy.clone(), record.allocation);
+        let key = (record.replica.clone(), record.allocation);
         if self.replicas.len() >= REPLICAS_MAX
             && !self.replicas.contains_key(&key)
             && let Some(oldest) = self
@@ -110,7 +110,7 @@ mod tests {
         let allocation = Some(AllocId(uuid::Uuid::from_u128(replica)));
         LogRecord {
             at: Timestamp(at),
-            copy: "web-0".into(),
+            replica: "web-0".into(),
             stream: "stdout".into(),
             text: text.into(),
             allocation,

@@ -84,7 +84,7 @@ async fn unmet(session: &Session, request: &DeployRequest) -> Result<Vec<NeedVie
     match response.await {
         Ok(response) => Ok(response.value.unmet),
         Err(failure) if failure.exit == Exit::Unreachable => Err(failure),
-        // An older server lacks the route, and the deploy itself reports any other error.
+        // The deploy itself reports any other error.
         Err(_) => Ok(vec![]),
     }
 }
@@ -105,8 +105,8 @@ fn merge(needs: Vec<NeedView>) -> Vec<(NeedView, Vec<String>)> {
     merged
 }
 
-/// Gives the databases that `optimus init` proposes the versions that the cluster can run. An older server has no
-/// offers, so the defaults stay.
+/// Gives the databases that `optimus init` proposes the versions that the cluster can run. Without offers, the
+/// defaults stay.
 pub async fn fit_proposals(session: &Session, detected: &mut Detected) {
     if detected.databases.is_empty() && detected.app.is_empty() {
         return;

@@ -1,7 +1,6 @@
 //! The servers of a context's cluster, and the one that responded last.
 //!
-//! Servers list each other in a response header. The list is stored beside the context instead of in it, because older
-//! clients reject a context with unknown fields.
+//! Servers list each other in a response header. The list is stored beside the context.
 
 use parking_lot::Mutex;
 use reqwest::Url;

@@ -314,10 +314,7 @@ async fn has_events(
         .await
     {
         Ok(page) => Ok(!page.value.items.is_empty()),
-        // Older servers reject these parameters.
-        Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Denied | Exit::Usage) => {
-            Ok(false)
-        }
+        Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Denied) => Ok(false),
         Err(failure) => Err(failure),
     }
 }

@@ -48,7 +48,7 @@ async fn query(
     };
     let path = format!("{}/unsaved-files", target::path(&key));
     let headline = "cannot check for unsaved files";
-    // A new workload is not found, an older server lacks the route, and the deploy itself reports any other error.
+    // A new workload is not found, and the deploy itself reports any other error.
     let response = session.client.get::<UnsavedFiles>(&path, &[], headline);
     let replicas = response.await.ok()?.value.replicas;
     let files = |replica: &&ReplicaFiles| replica.paths.iter().map(|path| path.files).sum::<u32>();

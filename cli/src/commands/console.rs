@@ -98,7 +98,7 @@ pub async fn public_url(session: &Session) -> String {
 }
 
 /// Returns the URL of the API domain, if an ingress node serves it and browsers accept it without a warning. Returns
-/// `None` on any error: a direct link also works with an older server, or without a leader.
+/// `None` on any error: a direct link also works without a leader.
 async fn api_domain_url(session: &Session) -> Option<String> {
     let deadline = Instant::now() + LOCAL_INGRESS_WAIT;
     loop {

@@ -306,23 +306,6 @@ pub async fn build_request(
     build_request_from_source(&ProjectFile::read(path)?, scope, cluster, terminal, |_| {}).await
 }
 
-/// Returns whether the server would reject a CPU range as an unknown field. The deploy reports a failure to connect.
-async fn predates_cpu_ranges(session: &Session) -> bool {
-    let response = session
-        .client
-        .get::<optimus_api_types::v1::Version>(
-            "/v1/version",
-            &[],
-            "cannot read the server's version",
-        )
-        .await;
-    response.is_ok_and(|response| {
-        ["0.1.", "0.2."]
-            .iter()
-            .any(|old| response.value.version.starts_with(old))
-    })
-}
-
 pub async fn build_request_from_source(
     source: &ProjectFile,
     scope: &ScopeArgs,
@@ -376,14 +359,6 @@ pub async fn build_request_from_source(
         None => None,
     };
     let source = renamed.as_ref().unwrap_or(source);
-    let downgraded = match (cluster, source.without_cpu_ranges()) {
-        (Some(session), Some(file)) if Box::pin(predates_cpu_ranges(session)).await => Some(file),
-        _ => None,
-    };
-    if let Some(file) = &downgraded {
-        parsed = read(file)?;
-    }
-    let source = downgraded.as_ref().unwrap_or(source);
     change(&mut parsed);
     let scope = format!("{}/{}", parsed.spec.project, parsed.spec.environment);
     let is_new = |text: &str| cluster.is_none_or(|session| session.is_new_warning(&scope, text));

@@ -10,7 +10,7 @@ use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
 use serde_json::Value;
 
-use crate::client::{Session, deploy_check, deploy_request, target};
+use crate::client::{Session, deploy_check, target};
 use crate::commands::prune;
 use crate::ui::change_report;
 use crate::ui::error::{Exit, Failure};
@@ -27,19 +27,16 @@ pub(super) async fn dry_run(
     let headline = "cannot preview the deploy";
     // The server runs the same checks as for a real deploy, on a copy of its state.
     let query = [("dry_run", "true".to_owned())];
-    let response =
-        deploy_request::post::<DeployResponse>(session, "/v1/deploy", &query, request, headline)
-            .await?
-            .value;
+    let response = session
+        .client
+        .post_query::<DeployResponse>("/v1/deploy", &query, request, headline)
+        .await?
+        .value;
     // The preview is useful without the plan, so a failed request is ignored.
-    let planned = deploy_request::post::<PlanResponse>(
-        session,
-        "/v1/plan",
-        &[],
-        request,
-        "cannot plan the deploy",
-    )
-    .await;
+    let planned = session
+        .client
+        .post_query::<PlanResponse>("/v1/plan", &[], request, "cannot plan the deploy")
+        .await;
     let (planned, reports, public) = planned
         .map(|plan| (plan.value.workloads, plan.value.reports, plan.value.public))
         .unwrap_or_else(|_| (vec![], response.reports.clone(), vec![]));
@@ -93,7 +90,7 @@ pub(super) async fn dry_run(
             let mut wanted = wanted.clone();
             let mut spec = (*deployed.spec).clone();
             // The workload may have been scaled since. A file without `copies` keeps the current count.
-            spec.replicas = Some(deployed.copies_wanted);
+            spec.replicas = Some(deployed.replicas_desired);
             wanted.replicas = wanted.replicas.or(spec.replicas);
             // A preview also declares generators for the secrets that a deploy would store.
             wanted.generated_secrets.clone_from(&spec.generated_secrets);

@@ -149,7 +149,7 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
                 if d.phase.is_final() {
                     "-".to_owned()
                 } else {
-                    format!("{}/{}", d.ready, d.wanted)
+                    format!("{}/{}", d.ready, d.desired)
                 },
                 d.trigger.clone(),
                 format_age(now.since(d.created_at)),
@@ -227,7 +227,7 @@ async fn show(session: &Session, id: &IdArg) -> Result<(), Failure> {
         ))?;
     }
     terminal.paragraph(&format!("strategy  {}", deployment.strategy))?;
-    if let Some(author) = &deployment.asked_by {
+    if let Some(author) = &deployment.triggered_by {
         terminal.paragraph(&format!("author    {}", escape_control(author)))?;
     }
     if let Some(commit) = &deployment.commit {

@@ -91,7 +91,7 @@ struct RulesArgs {
     #[arg(long, overrides_with = "open")]
     protected: bool,
     /// Stop requiring approval for deployments
-    #[arg(long = "unprotected", alias = "open")]
+    #[arg(long = "unprotected")]
     open: bool,
     /// Require login at the ingress for all services, whatever their project file says
     #[arg(long, overrides_with = "no_require_login")]
@@ -118,10 +118,10 @@ struct RulesArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     freeze_until: Option<Timestamp>,
     /// Reason for the freeze, shown with waiting deployments
-    #[arg(long = "reason", alias = "why", value_name = "TEXT")]
+    #[arg(long = "reason", value_name = "TEXT")]
     why: Option<String>,
     /// Remove all freezes
-    #[arg(long = "unfreeze", alias = "thaw", conflicts_with_all = ["freeze", "freeze_until", "why"])]
+    #[arg(long = "unfreeze", conflicts_with_all = ["freeze", "freeze_until", "why"])]
     thaw: bool,
     /// Default CPU cores per replica, if the project file sets none, such as 0.5 or 0.1..2
     #[arg(long, value_name = "CORES")]
@@ -136,7 +136,7 @@ struct RulesArgs {
     #[arg(long, value_name = "SIZE")]
     max_memory: Option<Bytes>,
     /// Maximum number of replicas per workload
-    #[arg(long = "max-replicas", alias = "max-copies", value_name = "N")]
+    #[arg(long = "max-replicas", value_name = "N")]
     max_copies: Option<u32>,
 }
 
@@ -392,9 +392,13 @@ async fn list(
         let ready: u32 = environment
             .workloads
             .iter()
-            .map(|w| w.copies_ready.min(w.copies_wanted))
+            .map(|w| w.replicas_ready.min(w.replicas_desired))
             .sum();
-        let wanted: u32 = environment.workloads.iter().map(|w| w.copies_wanted).sum();
+        let wanted: u32 = environment
+            .workloads
+            .iter()
+            .map(|w| w.replicas_desired)
+            .sum();
         vec![
             format!("{}/{}", environment.project, environment.name),
             format!("{ready}/{wanted}"),
@@ -577,8 +581,8 @@ fn format_workload(workload: &EnvironmentWorkload) -> String {
     let EnvironmentWorkload {
         name,
         release,
-        copies_wanted,
-        copies_ready,
+        replicas_desired: copies_wanted,
+        replicas_ready: copies_ready,
         stopped,
         promoted_from,
         held: waiting,

@@ -1,5 +1,6 @@
 //! `optimus explain`: diagnoses a replica or workload, or documents a project file field or error code.
 
+use optimus_api_types::aliases::REQUEST_ALIASES;
 use optimus_api_types::v1::{CheckResult, CheckResults, Explanation};
 use optimus_common::reason::{CODES, Code};
 use optimus_common::spec;
@@ -49,11 +50,20 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         return Ok(());
     }
+    let renamed = REQUEST_ALIASES.iter().find_map(|alias| {
+        let field = format!(
+            "{}{}",
+            subject.strip_suffix(alias.released)?,
+            alias.standard
+        );
+        spec::field(&field)
+    });
     let result = explain_replica_or_workload(args, subject, global, terminal).await;
     result.map_err(|failure| {
         // The argument may be a misspelled field name.
         let fields = spec::field_names();
-        let suggestion = closest_match(subject, fields.iter().map(AsRef::as_ref)).filter(|_| !subject.contains('/'));
+        let closest = || closest_match(subject, fields.iter().map(AsRef::as_ref));
+        let suggestion = renamed.map(|field| field.name).or_else(closest).filter(|_| !subject.contains('/'));
         match (suggestion, failure.exit) {
             (Some(suggestion), Exit::NotFound | Exit::Usage)
                 if failure.hint.as_ref().is_none_or(|hint| !hint.starts_with("did you mean")) =>
@@ -219,7 +229,7 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
     } else {
         lines.push(format!(
             "{}, release {}: {}/{} ready",
-            workload.key, workload.release, workload.copies_ready, workload.copies_wanted
+            workload.key, workload.release, workload.replicas_ready, workload.replicas_desired
         ));
     }
     let mut section = |title: &str, body: Vec<String>| {

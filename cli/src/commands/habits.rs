@@ -1,4 +1,4 @@
-//! Points from the commands of Heroku, Railway, Fly.io, Vercel and Dokku to their equivalents.
+//! Points from the commands of Heroku, Railway, Fly.io, Vercel and Dokku, and from removed names, to their equivalents.
 
 use std::ffi::OsString;
 
@@ -40,6 +40,20 @@ const HABITS: &[(&str, &str)] = &[
     ("logs:-a logs:--app", "logs --project NAME"),
     ("auth", "login"),
     ("dashboard", "console"),
+    ("backup:drill", "backup test-restore WORKLOAD"),
+    ("access:replace-signing-key", "access rotate-signing-key"),
+];
+
+/// Flags that do not exist, each with the flag to suggest if the command has it.
+pub(super) const FLAG_HABITS: [(&str, &str); 8] = [
+    ("beside", "to-new-volume"),
+    ("copies", "replicas"),
+    ("copies-in", "destination"),
+    ("max-copies", "max-replicas"),
+    ("on", "node"),
+    ("open", "unprotected"),
+    ("thaw", "unfreeze"),
+    ("why", "reason"),
 ];
 
 /// Replaces clap's guess if a command line that failed to parse is known from another product.
@@ -96,6 +110,34 @@ fn with_tip(error: &clap::Error, command: &str) -> clap::Error {
 mod tests {
     use super::*;
     use crate::commands::parse::parse;
+
+    #[test]
+    fn removed_name_is_refused_with_its_replacement() {
+        for (line, replacement) in [
+            ("scale web --copies 2", "--replicas"),
+            ("quota set shop --copies=2", "--replicas"),
+            ("deploy --image app --copies 2", "--replicas"),
+            ("env set shop/prod --max-copies 2", "--max-replicas"),
+            ("env set shop/prod --open", "--unprotected"),
+            ("env set shop/prod --thaw", "--unfreeze"),
+            ("env set shop/prod --why x", "--reason"),
+            ("backup restore db --beside", "--to-new-volume"),
+            ("backup restore db --on a", "--node"),
+            ("backup check db --copies-in a", "--destination"),
+            ("backup drill db", "backup test-restore"),
+            ("access replace-signing-key", "access rotate-signing-key"),
+        ] {
+            let error = parse(format!("optimus {line}").split(' '))
+                .err()
+                .unwrap()
+                .to_string();
+            let tip = error.lines().find(|line| line.contains("tip:"));
+            assert!(
+                tip.is_some_and(|tip| tip.contains(replacement)),
+                "{line}: {error}"
+            );
+        }
+    }
 
     #[test]
     fn every_suggested_command_is_valid() {

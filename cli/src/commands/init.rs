@@ -191,7 +191,6 @@ fn detect_project(args: &Args, containers: bool) -> Result<Option<Detected>, Fai
     let options = Options {
         language: args.language.clone(),
         containers,
-        ..Options::default()
     };
     match detect::detect(&Directory(args.dir.clone()), &options) {
         Ok(detected) => Ok(Some(detected)),

@@ -28,7 +28,6 @@ pub(super) fn generate(dir: &Path, language: Option<String>) -> Result<ImageFile
     let options = Options {
         language,
         containers: false,
-        ..Options::default()
     };
     let failed = |error: DetectError| detection_failure(dir, error);
     if !dir.join(FILE_NAME).exists() {

@@ -219,7 +219,7 @@ pub async fn show(session: &Session, node: &NodeArg) -> Result<(), Failure> {
         ("pool", row.pool.clone()),
         ("labels", labels.join(" ")),
         ("status", format_status(&row, terminal.stdout_paint())),
-        ("replicas", row.copies.to_string()),
+        ("replicas", row.replicas.to_string()),
         (
             "cpu",
             format!("{} of {} reserved", row.cpu_reserved, row.cpu),
@@ -306,8 +306,8 @@ pub async fn show(session: &Session, node: &NodeArg) -> Result<(), Failure> {
             terminal.paragraph(&format!(
                 "{:<8} {}: {}",
                 "",
-                escape_control(&remaining.copy),
-                escape_control(&remaining.why)
+                escape_control(&remaining.replica),
+                escape_control(&remaining.reason)
             ))?;
         }
     }
@@ -424,14 +424,14 @@ async fn wait_until_drained(
         }
         let status = match drain.left.as_slice() {
             [] => "finishing the drain".to_owned(),
-            [first, ..] if first.copy.starts_with("volume ") => {
-                format!("{}: {}", first.copy, first.why)
+            [first, ..] if first.replica.starts_with("volume ") => {
+                format!("{}: {}", first.replica, first.reason)
             }
             [first, ..] => format!(
                 "{} left; {}: {}",
                 pluralize(drain.left.len() as u64, "replica", "replicas"),
-                first.copy,
-                first.why
+                first.replica,
+                first.reason
             ),
         };
         if status != last_status {
@@ -477,9 +477,10 @@ async fn fetch_preview(
     args: &DrainArgs,
     headline: &str,
 ) -> Result<DrainPreview, Failure> {
-    let mut query = vec![("keep_daemons", args.keep_daemons.to_string())];
-    // Older servers reject the parameter.
-    query.extend(args.reboot.then(|| ("reboot", true.to_string())));
+    let query = [
+        ("keep_daemons", args.keep_daemons.to_string()),
+        ("reboot", args.reboot.to_string()),
+    ];
     let path = format!("/v1/nodes/{}:preview-drain", args.node);
     let response = session.client.get::<DrainPreview>(&path, &query, headline);
     Ok(response.await?.value)
@@ -496,14 +497,14 @@ async fn preview(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
     for warning in &preview.warnings {
         warn(&terminal, warning);
     }
-    if preview.copies.is_empty() {
+    if preview.replicas.is_empty() {
         terminal.note(&format!(
             "{node} has no replicas; it would drain immediately"
         ));
         return Ok(());
     }
     let outcome = |entry: &optimus_api_types::v1::DrainPreviewEntry| match (
-        entry.fate.as_str(),
+        entry.outcome.as_str(),
         &entry.to,
         &entry.reason,
     ) {
@@ -519,9 +520,9 @@ async fn preview(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
     terminal.table(
         &["REPLICA", "OUTCOME"],
         preview
-            .copies
+            .replicas
             .iter()
-            .map(|entry| vec![entry.copy.clone(), outcome(entry)])
+            .map(|entry| vec![entry.replica.clone(), outcome(entry)])
             .collect(),
     )?;
     if preview.waves == 0 {

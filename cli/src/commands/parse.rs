@@ -61,7 +61,9 @@ fn with_flag_suggestion(mut error: clap::Error, command: &Command) -> clap::Erro
         return error; // The flag is valid, but stands before its command.
     }
     error.remove(ContextKind::Suggested);
-    if let Some(flag) = closest_match(&typed, flags.iter().copied()) {
+    let habit = (habits::FLAG_HABITS.into_iter())
+        .find_map(|(habit, flag)| (habit == typed && flags.contains(&flag)).then_some(flag));
+    if let Some(flag) = habit.or_else(|| closest_match(&typed, flags.iter().copied())) {
         error.insert(
             ContextKind::SuggestedArg,
             ContextValue::String(format!("--{flag}")),
@@ -201,7 +203,7 @@ mod tests {
             ("nodes --output json ls", "nodes ls --json"),
             ("secret ls -o wide", "secret ls --wide"),
             (
-                "deploy --image nginx --copies 2",
+                "deploy --image nginx --replicas 2",
                 "deploy --image nginx --replicas 2",
             ),
         ] {

@@ -7,7 +7,7 @@ use optimus_api_types::v1::{ChangeReport, PlanResponse, PlannedWorkload, PublicA
 use serde::{Deserialize, Serialize};
 
 use crate::client::{
-    Session, deploy_request, existing_stack, imported_secrets, last_deploy, unsaved_files, upload,
+    Session, existing_stack, imported_secrets, last_deploy, unsaved_files, upload,
 };
 use crate::commands::{deploy, env, prune};
 use crate::flags::{GlobalArgs, ScopeArgs};
@@ -77,15 +77,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     existing_stack::confirm(&session, &request, existing_stack::Step::Preview).await?;
     Box::pin(unsaved_files::warn(&session, &request.spec)).await;
-    let mut plan = deploy_request::post::<PlanResponse>(
-        &session,
-        "/v1/plan",
-        &[],
-        &request,
-        "cannot plan the deploy",
-    )
-    .await?
-    .value;
+    let mut plan = session
+        .client
+        .post_query::<PlanResponse>("/v1/plan", &[], &request, "cannot plan the deploy")
+        .await?
+        .value;
     // Applying the output of --json must not generate the assumed secrets.
     for (name, workload) in &mut plan.spec.workloads {
         let is_declared = |secret: &String| {
@@ -123,7 +119,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     print_workloads(&plan, &terminal)?;
     prune::warn(&terminal, &plan.dropped);
-    if plan.cut_short {
+    if plan.truncated {
         terminal.note("the plan is truncated; the deploy will make more changes than shown");
     }
     match &args.out {
@@ -219,7 +215,6 @@ fn print_workload_plan(
     ))?;
     match report {
         Some(report) => change_report::print(terminal, report)?,
-        // An older server sends no report.
         None => env::print_changes(terminal, changes)?,
     }
     if let Some(need) = unmet_need {
@@ -247,7 +242,7 @@ fn print_workload_plan(
         terminal.line(&format!(
             "  {} {} (release {}) on {node}{reason}",
             step.action.replace('_', " "),
-            step.copy,
+            step.replica,
             step.release
         ))?;
     }

@@ -132,7 +132,7 @@ fn show(session: &Session, pool: &Pool) -> Result<(), Failure> {
             "nodes",
             format!("{}, {} up: {}", pool.nodes, pool.nodes_up, names.join(", ")),
         ),
-        ("replicas", pool.copies.to_string()),
+        ("replicas", pool.replicas.to_string()),
         (
             "cpu",
             format!("{} of {} reserved", pool.cpu_reserved, pool.cpu),
@@ -173,7 +173,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             layout_label(pool.layout).to_owned(),
             pluralize(pool.nodes.into(), "node", "nodes"),
             pool.nodes_up.to_string(),
-            pool.copies.to_string(),
+            pool.replicas.to_string(),
             format!("{}/{}", pool.cpu_reserved, pool.cpu),
             format!("{}/{}", pool.memory_reserved.human(), pool.memory.human()),
         ]

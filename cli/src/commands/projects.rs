@@ -61,7 +61,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             escape_control(project.name.as_str()),
             environments.join(", "),
             project.workloads.to_string(),
-            format!("{}/{}", project.copies_ready, project.copies_wanted),
+            format!("{}/{}", project.replicas_ready, project.replicas_desired),
             format_age(now().since(project.created_at)),
         ]
     };

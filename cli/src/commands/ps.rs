@@ -223,7 +223,7 @@ async fn unschedulable_services(
     }
 }
 
-/// Lists the autoscaled services in `scope`. They only add notes, so a denied request or an older server yields none.
+/// Lists the autoscaled services in `scope`. They only add notes, so a denied request yields none.
 async fn autoscaled_services(session: &Session, scope: &Scope) -> Vec<Workload> {
     let mut query = scope.query();
     query.push(("filter", "autoscaling:*".to_owned()));
@@ -273,7 +273,7 @@ fn pending_rows(service: &Workload, allocations: &[Allocation], paint: Paint) ->
             .chain([reason.clone()])
             .collect()
     };
-    (0..service.copies_wanted)
+    (0..service.replicas_desired)
         .filter(|index| !placed.contains(index))
         .map(row)
         .collect()

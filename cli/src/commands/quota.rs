@@ -68,7 +68,7 @@ struct SetArgs {
     #[arg(long, value_name = "SIZE")]
     disk: Option<Bytes>,
     /// Total number of replicas
-    #[arg(long = "replicas", alias = "copies", value_name = "N")]
+    #[arg(long = "replicas", value_name = "N")]
     copies: Option<u32>,
     /// Total number of devices
     #[arg(long, value_name = "N")]
@@ -176,7 +176,7 @@ fn usage_by_resource(quota: &Quota) -> [(&'static str, Option<ResourceUsage>); 5
         cpu: cpu_used,
         memory: memory_used,
         disk: disk_used,
-        copies: replicas_used,
+        replicas: replicas_used,
         devices: devices_used,
     } = quota.used;
     let size = |limit: Option<Bytes>, used: Bytes| {

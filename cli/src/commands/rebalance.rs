@@ -92,10 +92,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         .iter()
         .map(|m| {
             vec![
-                m.copy.clone(),
+                m.replica.clone(),
                 escape_control(&m.from),
                 escape_control(&m.to),
-                m.why.clone(),
+                m.reason.clone(),
             ]
         })
         .collect();

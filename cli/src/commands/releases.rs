@@ -108,7 +108,7 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
             (release.verdict.as_ref())
                 .map_or("-", |verdict| verdict_label(verdict, release.current))
                 .to_owned(),
-            release.copies.to_string(),
+            release.replicas.to_string(),
             resources.cpu_range().to_string(),
             resources.memory_limit.human(),
             format_age(now.since(release.created_at)),

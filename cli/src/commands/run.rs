@@ -168,7 +168,7 @@ async fn wait_for_run(
         let detail = reason.unwrap_or_else(|| {
             format!(
                 "{}/{} replicas finished",
-                run.copies_done, run.copies_wanted
+                run.replicas_done, run.replicas_desired
             )
         });
         let waiting = format!(

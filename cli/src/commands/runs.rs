@@ -99,7 +99,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 run.scheduled_for.map_or_else(|| "-".to_owned(), local_time),
                 format_age(now.since(run.created_at)),
                 duration,
-                format!("{}/{}", run.copies_done, run.copies_wanted),
+                format!("{}/{}", run.replicas_done, run.replicas_desired),
                 run.failures.to_string(),
                 run.exit
                     .map_or_else(|| "-".to_owned(), |code| code.to_string()),

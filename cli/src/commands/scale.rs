@@ -21,7 +21,7 @@ pub struct Args {
     #[arg(value_name = "REPLICAS", required_unless_present_any = ["replicas", "cpu", "memory"])]
     count: Option<u32>,
     /// Number of replicas, as an alternative to the argument
-    #[arg(long, alias = "copies", value_name = "N", conflicts_with = "count")]
+    #[arg(long, value_name = "N", conflicts_with = "count")]
     replicas: Option<u32>,
     /// CPU cores per replica: a request and a limit such as `0.1..2`, or one number for both
     #[arg(long, value_name = "CORES")]

@@ -66,7 +66,8 @@ impl Restore {
         let at = at.filter(|_| self.backup.continuous);
         RestoreRequest {
             paths: self.step.paths.clone(),
-            backup: (at.is_none() || self.backup.copy_of.is_some()).then(|| self.backup.id.clone()),
+            backup: (at.is_none() || self.backup.original_id.is_some())
+                .then(|| self.backup.id.clone()),
             at,
             ..RestoreRequest::default()
         }

@@ -116,10 +116,10 @@ async fn list(session: &Session) -> Result<(), Failure> {
         return Ok(());
     }
     let row = |hook: &Webhook| {
-        let error = format_errors(hook.failing_why.as_deref(), hook.dropped.as_ref());
+        let error = format_errors(hook.failure_reason.as_deref(), hook.dropped.as_ref());
         vec![
             hook.name.to_string(),
-            format_delivery_status(hook.failing_since, hook.last_told_at, terminal),
+            format_delivery_status(hook.failing_since, hook.last_notified_at, terminal),
             hook.host.clone(),
             hook.filter.clone(),
             error,
@@ -204,13 +204,13 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
         ("filter", hook.filter.clone()),
         (
             "status",
-            format_delivery_status(hook.failing_since, hook.last_told_at, terminal),
+            format_delivery_status(hook.failing_since, hook.last_notified_at, terminal),
         ),
         ("updated", local_time(hook.changed_at)),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
-    let errors = format_errors(hook.failing_why.as_deref(), hook.dropped.as_ref());
+    let errors = format_errors(hook.failure_reason.as_deref(), hook.dropped.as_ref());
     if !errors.is_empty() {
         terminal.line(&format!("{:<8} {errors}", "error"))?;
     }
@@ -270,7 +270,7 @@ async fn test(session: &Session, name: &Name) -> Result<(), Failure> {
     if session.terminal.json {
         session.terminal.json_document(&tested)?;
     }
-    match tested.why {
+    match tested.reason {
         None => {
             session
                 .terminal

@@ -240,26 +240,6 @@ impl ProjectFile {
         Ok(file)
     }
 
-    /// Returns the file for a server that has no CPU ranges, or `None` if Optimus chose no range in it.
-    pub fn without_cpu_ranges(&self) -> Option<Self> {
-        let rewrite = |line: &str| {
-            let value = line
-                .strip_prefix("cpu = \"")
-                .and_then(|rest| rest.split('"').next())
-                .unwrap_or_default();
-            if value == "auto" {
-                String::new()
-            } else {
-                line.to_owned()
-            }
-        };
-        let text: String = self.text.split_inclusive('\n').map(rewrite).collect();
-        (text != self.text).then(|| ProjectFile {
-            text,
-            ..self.clone()
-        })
-    }
-
     /// Returns whether an image would be built only because a Dockerfile was detected.
     pub fn uses_detected_dockerfile(&self, parsed: &ParsedProject) -> bool {
         let is_image = |name: &Name| {

@@ -44,7 +44,7 @@ pub struct RemoteSourceArgs {
     #[arg(long, value_name = "PORT", requires = "image")]
     port: Option<u16>,
     /// Number of replicas
-    #[arg(long, alias = "copies", value_name = "N", requires = "image")]
+    #[arg(long, value_name = "N", requires = "image")]
     replicas: Option<u32>,
 }
 

@@ -13,7 +13,6 @@ use super::v1::{ChangeReport, Deployment, PlanResponse, ReasonView, ReleaseOrigi
 /// A project: the unit of ownership for environments and their workloads, secrets and volumes. It is created with its
 /// first environment and removed with its last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Project {
     pub name: Name,
     /// The environments visible to the caller, sorted by name. The counts cover only these.
@@ -21,8 +20,8 @@ pub struct Project {
     /// When the oldest of these environments was created.
     pub created_at: Timestamp,
     pub workloads: u32,
-    pub copies_wanted: u32,
-    pub copies_ready: u32,
+    pub replicas_desired: u32,
+    pub replicas_ready: u32,
 }
 
 /// An environment of a project.
@@ -45,12 +44,11 @@ pub struct Environment {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct EnvironmentWorkload {
     pub name: Name,
     pub release: u64,
-    pub copies_wanted: u32,
-    pub copies_ready: u32,
+    pub replicas_desired: u32,
+    pub replicas_ready: u32,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
     /// The release in another environment that this one was promoted from.

@@ -14,7 +14,6 @@ pub use super::v1::{ReleaseVerdict, VerdictStatus};
 
 /// An immutable, numbered version of a workload. The newest 20 releases are retained, plus any that are in use.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Release {
     #[serde(flatten)]
     pub key: WorkloadKey,
@@ -23,7 +22,7 @@ pub struct Release {
     /// Whether this is the workload's desired release.
     pub current: bool,
     /// The number of this release's replicas that have not terminated.
-    pub copies: u32,
+    pub replicas: u32,
     pub spec: WorkloadSpec,
     /// Whether the release has been seen to work. Unset for a job, and before cluster version 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]

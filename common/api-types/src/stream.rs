@@ -190,13 +190,12 @@ pub struct StreamLimits {
 
 /// A workload's summary in the `services` channel. The `service/…` channels have the full details.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct WorkloadRow {
     #[serde(flatten)]
     pub key: WorkloadKey,
     pub phase: WorkloadPhase,
-    pub copies_wanted: u32,
-    pub copies_ready: u32,
+    pub replicas_desired: u32,
+    pub replicas_ready: u32,
     pub release: u64,
     pub revision: u64,
     pub updated_at: Timestamp,

@@ -17,7 +17,6 @@ pub const DEFAULT_WEBHOOK_FILTER: &str = "kind = deployment_ended OR kind = depl
 
 /// A webhook that receives cluster events.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Webhook {
     pub name: Name,
     /// The host of the webhook URL. The full URL is secret and is never returned.
@@ -29,13 +28,13 @@ pub struct Webhook {
     pub include_logs: bool,
     pub changed_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_told_at: Option<Timestamp>,
+    pub last_notified_at: Option<Timestamp>,
     /// When deliveries started failing. Delivery is retried indefinitely, and missed events are sent if they are still
     /// retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failing_why: Option<String>,
+    pub failure_reason: Option<String>,
     /// The events that the endpoint rejected. They are not sent again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped: Option<DroppedMessages>,
@@ -83,10 +82,9 @@ pub struct WebhookBody {
 /// The result of a test delivery.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = WebhookTested)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct WebhookTestResult {
-    pub taken: bool,
+    pub delivered: bool,
     /// The reason why the delivery failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub why: Option<String>,
+    pub reason: Option<String>,
 }

@@ -1,18 +1,15 @@
 //! Merges a detection result with the build settings of a project file.
 
-use std::collections::BTreeSet;
-
 use optimus_common::Name;
 use optimus_common::spec::build::toolchains::PHP_EXTENSIONS_VARIABLE;
 use optimus_common::spec::build::{
     AtRun, BuildNetwork, BuildPlan, Cache, PLACEHOLDER_IMAGE, Step, Tool,
 };
-use optimus_common::spec::processes::WEB_PROCESS;
 use optimus_common::spec::{BuildSource, Container, Driver, ParsedProject, WorkloadSpec};
 
 use super::{
-    DeployedWorkloads, DetectError, Detected, Listing, Options, existing, fetch, heroku, mentions,
-    python, quoting, runtimes, volumes,
+    DeployedWorkloads, DetectError, Detected, Listing, Options, existing, fetch, mentions, python,
+    quoting, runtimes, volumes,
 };
 
 /// Build tools that only the detected steps need, so that a user's own steps may do without them.
@@ -30,7 +27,7 @@ pub fn depends_on_deployed(project: &ParsedProject) -> bool {
         .workloads
         .values()
         .filter(|spec| spec.build.is_some());
-    built.any(|spec| heroku::is_enabled(spec) || volumes::mounts_sqlite_dir(spec))
+    built.any(volumes::mounts_sqlite_dir)
 }
 
 /// Completes each workload whose build the project file leaves to detection. `open` returns a source's directory.
@@ -43,7 +40,6 @@ pub fn complete_builds<L: Listing>(
     deployed: &DeployedWorkloads,
     open: impl Fn(&BuildSource) -> L,
 ) -> Result<(), (Name, DetectError)> {
-    let mut reported = BTreeSet::new();
     for (name, source) in project.sources.iter().filter(|(_, source)| source.detect) {
         // The workloads of one directory share a build, so they decide together.
         let siblings = project.sources.iter();
@@ -52,20 +48,12 @@ pub fn complete_builds<L: Listing>(
             .collect();
         let names: Vec<&str> = siblings.iter().map(|name| name.as_str()).collect();
         let services = existing::namesakes(deployed, &project.spec.environment, &names);
-        let declared = (siblings.iter()).filter_map(|name| project.spec.workloads.get(*name));
-        let is_heroku = services.is_empty()
-            || services
-                .iter()
-                .copied()
-                .chain(declared)
-                .any(heroku::is_enabled);
         let Some(spec) = project.spec.workloads.get_mut(name) else {
             continue;
         };
         let options = Options {
             language: spec.build.as_ref().and_then(|plan| plan.language.clone()),
             containers,
-            heroku: is_heroku,
         };
         let listing = open(source);
         let found = match super::detect_build(&listing, &options, source) {
@@ -77,19 +65,6 @@ pub fn complete_builds<L: Listing>(
                 _ => continue,
             },
         };
-        let skips_hooks = !is_heroku && !found.hooks.is_empty() && !source.has_explicit_steps();
-        if skips_hooks && reported.insert(&source.dir) {
-            let process = if spec.ports.is_empty() {
-                name.as_str()
-            } else {
-                WEB_PROCESS
-            };
-            project.warnings.push(format!(
-                "the build skips {}, because {name} was first deployed without Heroku's hooks; to run them, {}",
-                found.hooks.join(" and "),
-                heroku::opt_in(name.as_str(), process)
-            ));
-        }
         complete(spec, source, found);
         volumes::keep_link(spec, &services);
     }

@@ -1,10 +1,9 @@
-//! Withholds from a deployed application the defaults that would change how it runs.
+//! Keeps the names and the data of an application that is already deployed.
 
 use optimus_common::Name;
 use optimus_common::spec::WorkloadSpec;
 
-use super::node::ORIGIN_VARIABLES;
-use super::{DeployedWorkloads, Detected, heroku};
+use super::{DeployedWorkloads, Detected};
 
 /// Returns the deployed workloads with these `names`. An environment that has none follows the others, because they
 /// share builds and promotions.
@@ -25,8 +24,8 @@ pub(super) fn namesakes<'d>(
 }
 
 impl Detected {
-    /// Adapts the result to the project's workloads. Its services keep their names, and gain no volume or variable that
-    /// they were deployed without.
+    /// Adapts the result to the project's workloads. Its services keep their names, and gain no volume that could
+    /// hide their files.
     pub fn keep_deployed(
         &mut self,
         application: &Name,
@@ -38,7 +37,6 @@ impl Detected {
             .map(|process| process.name.as_deref().unwrap_or(application.as_str()))
             .collect();
         let services = namesakes(deployed, environment, &names);
-        let main = names[0].to_owned();
         for volume in &mut self.volumes {
             let is_mounted = services.iter().any(|spec| volume.is_mounted_by(spec));
             let is_taken = deployed.iter().any(|(key, spec)| {
@@ -51,21 +49,5 @@ impl Detected {
             return;
         }
         self.keep_volumes(&services);
-        if self.heroku.is_some() && !services.iter().any(|spec| heroku::is_enabled(spec)) {
-            self.heroku = None;
-            let opt_in = heroku::opt_in(&main, self.processes[0].role());
-            self.notes.push(format!(
-                "{main} was first deployed without Heroku's variables, such as DYNO; to get them, {opt_in}"
-            ));
-        }
-        let (name, value) = ORIGIN_VARIABLES[0];
-        if self.env.contains_key(name) && !services.iter().any(|spec| spec.env.contains_key(name)) {
-            for (name, _) in ORIGIN_VARIABLES {
-                self.env.remove(name);
-            }
-            self.notes.push(format!(
-                "if SvelteKit refuses forms as cross-site, run `optimus set {main} {name}={value}`"
-            ));
-        }
     }
 }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::spec::WorkloadSpec;
-use optimus_common::spec::processes::{DYNO, SOURCE_VERSION};
+use optimus_common::spec::processes::DYNO;
 
 use super::tree::SourceTree;
 use super::{Detected, Process, mentions};
@@ -35,17 +34,6 @@ const BUILDPACK_PROGRAMS: [&str; 5] = [
 ];
 /// Python packages that reject the scheme `postgres://`.
 const REJECT_SHORT_SCHEME: [&str; 3] = ["sqlalchemy", "sqlmodel", "alembic"];
-
-/// Returns whether a workload has opted in to Heroku's hooks and variables, or had them from its first deploy.
-pub(super) fn is_enabled(spec: &WorkloadSpec) -> bool {
-    let mut plan = spec.build.iter();
-    spec.env.contains_key(DYNO) || plan.any(|plan| plan.env.contains_key(SOURCE_VERSION))
-}
-
-/// Returns the command with which an existing service opts in.
-pub(super) fn opt_in(service: &str, process: &str) -> String {
-    format!("run `optimus set {service} {DYNO}={process}.1` and deploy again")
-}
 
 /// How an application from Heroku is set up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

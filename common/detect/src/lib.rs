@@ -81,8 +81,6 @@ pub struct Options {
     pub language: Option<String>,
     /// Whether any node runs containers. If none does, a Dockerfile is ignored.
     pub containers: bool,
-    /// Whether the build runs Heroku's hooks and gets its variables.
-    pub heroku: bool,
 }
 
 impl Default for Options {
@@ -90,7 +88,6 @@ impl Default for Options {
         Options {
             language: None,
             containers: true,
-            heroku: true,
         }
     }
 }
@@ -122,7 +119,7 @@ pub struct Detected {
     /// The volumes for what the application writes into its own directory.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeProposal>,
-    /// Heroku's build hooks that the source has, even if [`Options::heroku`] is off.
+    /// Heroku's build hooks that the source has.
     #[serde(skip)]
     pub hooks: Vec<&'static str>,
     /// Set if the processes get Heroku's variables.
@@ -308,7 +305,6 @@ struct Draft {
     memory: Option<&'static str>,
     decisions: Vec<Decision>,
     notes: Vec<String>,
-    runs_hooks: bool,
     hooks: Vec<&'static str>,
 }
 
@@ -535,7 +531,7 @@ fn detect_checked(
             found.notes.extend(notes);
             volumes::propose(&tree, &mut found);
             found.heroku = Heroku::detect(&tree, &mut found);
-            if options.heroku && found.heroku.is_some() && found.build.dockerfile.is_none() {
+            if found.heroku.is_some() && found.build.dockerfile.is_none() {
                 found.build.env.insert(SOURCE_VERSION.into(), String::new());
             }
             found
@@ -616,7 +612,6 @@ fn detect_in(
     }
     let mut draft = Draft {
         procfile,
-        runs_hooks: options.heroku,
         ..Draft::default()
     };
     match &chosen {
@@ -789,7 +784,6 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         memory,
         mut decisions,
         notes,
-        runs_hooks: _,
         hooks,
     } = draft;
     if let Some((line, because)) = &release {

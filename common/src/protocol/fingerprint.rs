@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
-use crate::spec::build::toolchains;
 use crate::units::{Bytes, Millicores};
 
 /// Reports that the node's fingerprint has changed since [`Hello`](super::Hello).
@@ -122,40 +121,6 @@ fn is_zero(bytes: &Bytes) -> bool {
 
 fn is_idle(load: &u16) -> bool {
     *load == 0
-}
-
-impl NodeFingerprint {
-    /// Removes the fields that are newer than cluster version `version`, because all servers must store identical rows.
-    pub fn at_version(mut self, version: u32) -> NodeFingerprint {
-        if version < 3 {
-            self.attributes.clear();
-            self.pool = None;
-            self.disk = Bytes(0);
-            self.disk_free = Bytes(0);
-            self.reserved = HostReserve::default();
-            self.devices.clear();
-            self.load = 0;
-        }
-        if version < 4 {
-            self.conditions.clear();
-        }
-        if version < 5 {
-            self.proxy = None;
-        }
-        if let Some(proxy) = self.proxy.as_mut().filter(|_| version < 7) {
-            proxy.unreachable_nodes.clear();
-            proxy.configured_ports.clear();
-            proxy.site_settings = false;
-        }
-        if let Some(proxy) = self.proxy.as_mut().filter(|_| version < 8) {
-            proxy.site_revocation = false;
-        }
-        if version < toolchains::SINCE_VERSION {
-            self.attributes
-                .retain(|name, _| !toolchains::is_extended_attribute(name));
-        }
-        self
-    }
 }
 
 /// The resources that a node reserves for the host itself.

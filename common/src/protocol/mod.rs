@@ -64,37 +64,10 @@ pub const ALPN_RAFT: &[u8] = b"optimus-raft/1";
 /// The ALPN for relaying requests to agents that are connected to another server.
 pub const ALPN_RELAY: &[u8] = b"optimus-relay/1";
 
-/// The oldest and newest agent protocol versions that this build supports.
-///
-/// - 2: the server sends the addresses of all servers ([`ServerList`]).
-/// - 3: the server sends the CAs to trust ([`TrustBundle`]), and pongs carry the agent's clock ([`ClockPong`]).
-/// - 4: agents report resource usage ([`UsageReport`]) and serve its history ([`HistoryRequest`]).
-/// - 5: agents support attaching to replicas ([`Attach`]), fetching artifacts ([`ArtifactRequest`]), backup and restore
-///   ([`BackupRequestFrame`]), builds ([`BuildRequestFrame`]) and leases ([`LeaseRequest`]). The server sends the
-///   addresses of services that config files refer to ([`ServiceList`]).
-/// - 6: the server sends desired sets as deltas ([`DesiredSetDelta`]).
-/// - 7: the server sends routing tables ([`RoutingFrame`]), and agents report on their proxies ([`ProxyReportFrame`]).
-/// - 8: agents support UDP ports, capabilities, ulimits, mounts of project files and Dockerfile targets. They scrape
-///   application metrics and serve them ([`ScrapeRequest`]).
-///   They also export logs and metrics ([`OtlpSettingsFrame`]).
-/// - 9: artifacts are transferred as layers ([`LayeredRequest`], [`LayeredOffer`]).
-pub const PROTOCOL: (u16, u16) = (1, 9);
-/// The node attribute that holds the agent's newest protocol version. Agents older than version 8 do not set it.
+/// The oldest and newest agent protocol versions that this build supports. The oldest is that of the previous release.
+pub const PROTOCOL: (u16, u16) = (9, 9);
+/// The node attribute that holds the agent's newest protocol version.
 pub const PROTOCOL_ATTRIBUTE: &str = "agent.protocol";
-/// First version with [`ServerList`].
-pub const VERSION_SERVERS: u16 = 2;
-/// First version with [`TrustBundle`], [`TrustBundleAck`] and [`ClockPong`].
-pub const VERSION_TRUST: u16 = 3;
-/// First version with [`UsageReport`] and [`HistoryRequest`].
-pub const VERSION_USAGE: u16 = 4;
-/// First version with [`ArtifactRequest`] and [`ServiceList`].
-pub const VERSION_ARTIFACTS: u16 = 5;
-/// First version with [`DesiredSetDelta`].
-pub const VERSION_DELTAS: u16 = 6;
-/// First version with [`RoutingFrame`] and [`ProxyReportFrame`].
-pub const VERSION_ROUTING: u16 = 7;
-/// First version with [`LayeredRequest`] and [`LayeredOffer`].
-pub const VERSION_LAYERS: u16 = 9;
 
 /// A MessagePack-encoded value, for types that may gain fields in later releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

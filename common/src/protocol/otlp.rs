@@ -8,9 +8,6 @@ use super::Blob;
 use crate::otlp::OtlpExport;
 use crate::secret::SecretValue;
 
-/// First version with [`OtlpSettingsFrame`] and [`OtlpStatusRequest`].
-pub const VERSION_OTLP: u16 = 8;
-
 /// Everything that an agent needs in order to export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtlpSettings {

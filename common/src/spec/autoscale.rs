@@ -117,7 +117,7 @@ impl ScaleSchedule {
 impl SpecReader<'_> {
     /// Reads `replicas` and `autoscale`. Returns either a fixed count or a policy.
     pub(super) fn replicas(&mut self, f: &Fields<'_>) -> (Option<u32>, Option<Box<Autoscale>>) {
-        let replicas = f.aliased("", "replicas");
+        let replicas = f.entry("replicas");
         if let Some(entry) = replicas
             && let Value::Text(text) = &entry.node.value
             && let Some((min, max)) = text.split_once("..")

@@ -114,7 +114,7 @@ fn to_field_error(
     message: String,
 ) -> FieldError {
     let mut pointer = format!("/workloads/{workload}");
-    for key in json_path(spec, &super::aliases::released_path(field)) {
+    for key in json_path(spec, &super::stored_names::stored_path(field)) {
         pointer.push('/');
         pointer.push_str(&key.replace('~', "~0").replace('/', "~1"));
     }

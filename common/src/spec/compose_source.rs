@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The label of a service that keeps a public route, although its Compose file protects that route.
-pub const UNPROTECTED_LABEL: &str = "optimus-unprotected";
-
 /// The Compose files and env files of a deploy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]

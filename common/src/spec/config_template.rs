@@ -112,8 +112,7 @@ pub struct TemplateReferences {
     pub services: BTreeSet<Name>,
 }
 
-const KNOWN_VARIABLES: [&str; 11] = [
-    "copy",
+const KNOWN_VARIABLES: [&str; 10] = [
     "env",
     "environment",
     "node",
@@ -155,6 +154,8 @@ pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
                     "`{root}` must be followed by a dot and a name, so that the template's dependencies are known in advance"
                 ));
             }
+            // Stored templates can have this name for `replica`.
+            ("copy", _) => {}
             (root, _) if KNOWN_VARIABLES.contains(&root) || FUNCTIONS.contains(&root) => {}
             (other, _) => {
                 return Err(format!(
@@ -415,7 +416,7 @@ mod tests {
             ),
             (
                 "{{ secrets.KEY }}",
-                "unknown variable `secrets`; available variables: copy, env",
+                "unknown variable `secrets`; available variables: env",
             ),
             ("a\n{% if %}", "line 2: "),
             ("{% include 'other' %}", "line 1: "),

@@ -4,7 +4,7 @@
 //! workload has no files, which produces a warning.
 
 use super::promote::{PLACEHOLDER_BASE_DIR, merge_directory};
-use super::{ParseContext, ParsedProject, SpecErrors, WorkloadSpec, parse_toml};
+use super::{ParseContext, ParsedProject, SpecErrors, WorkloadSpec, parse_stored_toml, parse_toml};
 use crate::ids::{Name, WorkloadKey};
 
 /// A workload's current spec, and the text of the project file that it came from.
@@ -20,20 +20,12 @@ pub fn parse_edited<'r>(
     environment: &Name,
     current_release: impl Fn(&WorkloadKey) -> Option<CurrentRelease<'r>>,
 ) -> Result<ParsedProject, SpecErrors> {
-    let read = |text: &str| {
-        let default_project = Some(project.clone());
-        let environment = Some(environment.clone());
-        parse_toml(
-            "optimus.toml",
-            text,
-            &ParseContext {
-                default_project,
-                base_dir: PLACEHOLDER_BASE_DIR.into(),
-                environment,
-            },
-        )
+    let context = ParseContext {
+        default_project: Some(project.clone()),
+        base_dir: PLACEHOLDER_BASE_DIR.into(),
+        environment: Some(environment.clone()),
     };
-    let mut parsed = read(text)?;
+    let mut parsed = parse_toml("optimus.toml", text, &context)?;
     let project = &parsed.spec.project;
     let environment = &parsed.spec.environment;
     for (workload, spec) in &mut parsed.spec.workloads {
@@ -44,8 +36,14 @@ pub fn parse_edited<'r>(
         };
         if let Some((release, source)) = current_release(&key) {
             // The `dir` from the project file that the release was deployed from.
-            let old =
-                source.and_then(|source| read(source).ok()?.spec.workloads.remove(workload)?.dir);
+            let old = source.and_then(|source| {
+                parse_stored_toml(source, &context)
+                    .ok()?
+                    .spec
+                    .workloads
+                    .remove(workload)?
+                    .dir
+            });
             (spec.dir, spec.artifact) = merge_directory(release, old.as_deref(), spec.dir.take());
             spec.build = release.build.clone();
             spec.keep_uploads_of(release);

@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 
-use super::aliases::{released_key, standard_path};
 use super::types::Kind;
 
 /// The documentation of one field. `name` is its path within a workload, such as `health.interval`.
@@ -596,12 +595,6 @@ fields! {
 const ALL_KINDS: &[Kind] = &[Kind::Service, Kind::Job, Kind::Daemon];
 
 impl Field {
-    /// Returns the older name of the field's key, if it has one.
-    pub fn alias(&self) -> Option<&'static str> {
-        let (table, key) = self.name.rsplit_once('.').unwrap_or(("", self.name));
-        Some(released_key(table, key)).filter(|released| *released != key)
-    }
-
     /// Returns the workload kinds that accept this field. Empty for a field outside any workload.
     pub fn kinds(&self) -> &'static [Kind] {
         if self.name == "update.percent" {
@@ -619,12 +612,12 @@ impl Field {
     }
 }
 
-/// Looks up a field by its path. `liveness.*` resolves to `health.*`, and a released name to the standard one.
+/// Looks up a field by its path. `liveness.*` resolves to `health.*`.
 pub fn field(name: &str) -> Option<&'static Field> {
     let health = name
         .strip_prefix("liveness.")
         .map(|rest| format!("health.{rest}"));
-    let path = standard_path(health.as_deref().unwrap_or(name));
+    let path = health.as_deref().unwrap_or(name);
     FIELDS.iter().find(|f| f.name == path)
 }
 
@@ -647,14 +640,10 @@ pub(super) fn child_keys(prefix: &str) -> Vec<&'static str> {
 /// Formats a field's documentation for display. `liveness.*` resolves to `health.*`.
 pub fn explain_field(name: &str) -> Option<String> {
     let field = field(name)?;
-    let name = standard_path(name);
     let mut text = format!(
         "{name}: {}\n\n{}\n\ntakes    {}\ndefault  {}\n",
         field.takes, field.about, field.takes, field.default
     );
-    if let Some(released) = field.alias() {
-        let _ = writeln!(text, "alias    {released}");
-    }
     let kinds: Vec<&str> = field.kinds().iter().map(|k| k.as_str()).collect();
     if !kinds.is_empty() && kinds.len() < ALL_KINDS.len() {
         let _ = writeln!(text, "only for {}", kinds.join(", "));

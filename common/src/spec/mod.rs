@@ -6,7 +6,6 @@
 //! again on what clients send. [`fields`] documents every field once, for the parser, `optimus explain` and the
 //! template.
 
-mod aliases;
 mod app_volumes;
 pub mod autoscale;
 pub mod backup;
@@ -49,6 +48,7 @@ mod resolved_image;
 mod resource_warnings;
 mod runtime;
 mod storage;
+mod stored_names;
 mod subpaths;
 mod suggest;
 mod template;
@@ -65,7 +65,7 @@ pub use backup::{BackupPolicy, Consistency, ContinuousDatabase, DrillPolicy, Ret
 pub use check::{check, secret_name_error};
 pub(crate) use check::{is_variable_name, variable_name_error};
 pub use command::parse_line;
-pub use compose_source::{ComposeSource, OpenRoutes, UNPROTECTED_LABEL};
+pub use compose_source::{ComposeSource, OpenRoutes};
 pub use container::{Container, ContainerNetwork, PullPolicy};
 pub use container_options::{BIND_NODE, PortProtocol, Ulimit};
 pub use cron::{CronError, CronOccurrence, CronSchedule};
@@ -152,6 +152,18 @@ pub fn parse_toml(
 ) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new(file_name, text, errors);
     read::project(&toml_tree(text).map_err(failed)?, context).map_err(failed)
+}
+
+/// Parses the project file that a release has stored. It can have the keys of earlier releases.
+pub fn parse_stored_toml(text: &str, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
+    let failed = |errors| SpecErrors::new("optimus.toml", text, errors);
+    let mut root = toml_tree(text).map_err(failed)?;
+    loop {
+        match read::project(&root, context) {
+            Err(errors) if stored_names::rename_rejected(&mut root, &errors) => {}
+            result => return result.map_err(failed),
+        }
+    }
 }
 
 /// Parses only the `[pipeline]` table of an `optimus.toml`. A file without one has the default pipeline.

@@ -1,7 +1,6 @@
 //! A workload's own metrics endpoint and alert rules.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -244,18 +243,6 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     }
 }
 
-impl WorkloadSpec {
-    /// Removes the alert rules that an older agent cannot decode. Only the control plane evaluates rules.
-    pub fn for_agent(mut self: Arc<Self>) -> Arc<Self> {
-        let rules = &self.monitoring.alerts;
-        if rules.values().any(AlertRuleSpec::needs_version_8) {
-            let rules = &mut Arc::make_mut(&mut self).monitoring.alerts;
-            rules.retain(|_, rule| !rule.needs_version_8());
-        }
-        self
-    }
-}
-
 /// Warns about a disabled rule whose name looks like a misspelled default rule. Any other name may belong to a rule that
 /// was set through the API, which the project file cannot know.
 pub(super) fn warnings(workload: &Name, spec: &WorkloadSpec) -> Vec<String> {
@@ -303,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn search_rule_is_read_and_kept_from_agents() {
+    fn search_rule_is_read() {
         let spec =
             read("alerts.a = { search = '@level:error', above = 5, window = '10m' }").unwrap();
         let rule = spec.monitoring.alerts.values().next().unwrap();
@@ -312,7 +299,6 @@ mod tests {
             rule.describe_search(),
             "more than 5 matching log lines in 10m"
         );
-        assert!(Arc::new(spec).for_agent().monitoring.alerts.is_empty());
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::build::{BuildPlan, PLACEHOLDER_IMAGE, changed_variables};
 use super::network::{NetworkSpec, Route};
 use super::{
     Driver, InheritedFields, ParseContext, ParsedProject, RuntimeSpec, SpecError, SpecErrors,
-    WorkloadSpec, parse_toml,
+    WorkloadSpec, parse_stored_toml,
 };
 use crate::artifact::Digest;
 use crate::ids::{Name, WorkloadKey};
@@ -121,8 +121,7 @@ fn apply_overlay(
     let read = |environment: &Name| {
         let default_project = Some(key.project.clone());
         let environment = Some(environment.clone());
-        parse_toml(
-            "optimus.toml",
+        parse_stored_toml(
             source,
             &ParseContext {
                 default_project,
@@ -386,7 +385,7 @@ mod tests {
     use crate::units::{Bytes, Millicores};
 
     const SOURCE: &str = "name = \"web\"\nrun = \"./app\"\ndir = \"api\"\nport = \"auto\"\nsecrets = [\"URL\"]\nmemory = \"64M\"\n\
-        [env]\nLEVEL = \"debug\"\n[env.prod]\ncopies = 5\nmemory = \"1G\"\nenv = { LEVEL = \"warn\" }\n";
+        [env]\nLEVEL = \"debug\"\n[env.prod]\nreplicas = 5\nmemory = \"1G\"\nenv = { LEVEL = \"warn\" }\n";
 
     fn name(text: &str) -> Name {
         Name::new(text).unwrap()
@@ -406,7 +405,7 @@ mod tests {
             base_dir: "/home/ana/shop".into(),
             environment: Some(name("staging")),
         };
-        parse_toml("optimus.toml", source, &context)
+        crate::spec::parse_toml("optimus.toml", source, &context)
             .unwrap()
             .spec
             .workloads
@@ -474,7 +473,7 @@ mod tests {
             (spec.secrets, inherited_fields.secrets),
             (vec!["URL".to_owned()], true)
         );
-        let named = promoted(&source.replace("copies = 5", "copies = 5\nsecrets = [\"KEY\"]"));
+        let named = promoted(&source.replace("replicas = 5", "replicas = 5\nsecrets = [\"KEY\"]"));
         assert_eq!(
             (named.spec.secrets, named.inherited.secrets),
             (vec!["KEY".to_owned()], false)
@@ -486,9 +485,9 @@ mod tests {
         for (overlay, expected) in [
             ("dir = \"web\"", "/home/ana/shop/web"),
             ("dir = \".\"", "/home/ana/shop"),
-            ("copies = 1", "/home/ana/shop/api"),
+            ("replicas = 1", "/home/ana/shop/api"),
         ] {
-            let source = SOURCE.replace("copies = 5", overlay);
+            let source = SOURCE.replace("replicas = 5", overlay);
             let promoted =
                 promote_spec(&deployed(&source), &key(), Some(&source), &name("prod")).unwrap();
             assert_eq!(promoted.spec.dir.as_deref(), Some(expected), "{overlay}");

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::InheritedFields;
-use super::aliases::{released_key, standard_key, standard_path, written_path};
 use super::app_volumes;
 use super::check::{Violation, check_workload, dependency_cycle_error, warnings};
 use super::container_options::PortProtocol;
@@ -114,11 +113,9 @@ impl<'n> Fields<'n> {
         self.entries.iter().find(|e| e.key == key).map(|e| &e.node)
     }
 
-    /// Looks up a key of `table` by its standard or its released name.
-    pub fn aliased(&self, table: &str, standard: &str) -> Option<&'n Entry> {
-        self.entries
-            .iter()
-            .find(|e| standard_key(table, &e.key) == standard)
+    /// Looks up a key, for a reader that needs its position.
+    pub fn entry(&self, key: &str) -> Option<&'n Entry> {
+        self.entries.iter().find(|e| e.key == key)
     }
 }
 
@@ -153,7 +150,7 @@ impl SpecReader<'_> {
             .skip(self.base)
             .map(String::as_str)
             .chain([key]);
-        standard_path(&keys.map(printable).collect::<Vec<_>>().join("."))
+        keys.map(printable).collect::<Vec<_>>().join(".")
     }
 
     /// Runs `read` with `key` pushed onto the path.
@@ -469,9 +466,10 @@ impl SpecReader<'_> {
             "service", "job", "daemon", "database", "secret", "project", "env", "pipeline",
         ];
         let fields = fields::child_keys("");
-        let (stray, rest): (Vec<Entry>, Vec<Entry>) = entries.iter().cloned().partition(|e| {
-            fields.contains(&standard_key("", &e.key)) && !known.contains(&e.key.as_str())
-        });
+        let (stray, rest): (Vec<Entry>, Vec<Entry>) = entries
+            .iter()
+            .cloned()
+            .partition(|e| fields.contains(&e.key.as_str()) && !known.contains(&e.key.as_str()));
         self.reject_unknown_keys(&rest, &known, "");
         for entry in stray {
             let hint = match entry.key.as_str() {
@@ -642,22 +640,9 @@ impl SpecReader<'_> {
         found
     }
 
-    /// Reports each unknown key, with a suggestion, and each key that is set under both of its names.
+    /// Reports each unknown key, with a suggestion.
     pub fn reject_unknown_keys(&mut self, entries: &[Entry], known: &[&str], table_path: &str) {
         for entry in entries.iter().filter(|e| !known.contains(&e.key.as_str())) {
-            let standard = standard_key(table_path, &entry.key);
-            if known.contains(&standard) {
-                if entries.iter().any(|e| e.key == standard) {
-                    let message = format!(
-                        "`{}` is set twice: `{}` is its older name",
-                        self.label(standard),
-                        entry.key
-                    );
-                    self.error(&entry.key_span, Some(&entry.key), message).hint =
-                        Some(format!("remove `{}`", entry.key));
-                }
-                continue;
-            }
             let suggestion = suggest_key(entry, known).map(|k| format!("did you mean `{k}`?"));
             let hint = suggestion.or_else(|| misplaced_key_hint(&entry.key, table_path));
             let location = if table_path.is_empty() {
@@ -843,7 +828,7 @@ impl SpecReader<'_> {
             .collect();
         let has_error = |key: &str| invalid_keys.iter().any(|r| r == key);
         for violation in violations {
-            let field = written_path(entries, &violation.field);
+            let field = violation.field.clone();
             let top = field[0].as_str();
             let needs_ports = matches!(
                 top,
@@ -944,12 +929,6 @@ fn merge(base: &[Entry], overlay_entries: &[Entry], env: Option<&Name>) -> Vec<E
             out.retain(|e| !is_either_form(e));
         }
     }
-    // The same goes for the two names of a key.
-    out.retain(|e| {
-        !overlay_entries
-            .iter()
-            .any(|o| o.key != e.key && released_key("", &o.key) == released_key("", &e.key))
-    });
     for entry in overlay_entries {
         let entry = &Entry {
             overlay: env.clone(),

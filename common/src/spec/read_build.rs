@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use super::aliases::standard_key;
 use super::build::toolchains::is_program;
 use super::build::{AtRun, BuildNetwork, BuildPlan, Step, Tool};
 use super::error::{nearest, printable};
@@ -55,10 +54,7 @@ impl SpecReader<'_> {
                 source.explicit_fields.push("steps".into());
             }
             Value::Table(entries) => {
-                source.explicit_fields = entries
-                    .iter()
-                    .map(|entry| standard_key("build", &entry.key).to_owned())
-                    .collect();
+                source.explicit_fields = entries.iter().map(|entry| entry.key.clone()).collect();
                 let table = self.nested("build", Some(node))?;
                 self.within("build", |r| r.build_fields(&table, &mut plan));
                 source.detect = plan.dockerfile.is_none();
@@ -122,8 +118,8 @@ impl SpecReader<'_> {
             .hint = Some("remove it to keep caching enabled".into());
         }
         plan.exclude = f
-            .aliased("build", "exclude")
-            .map(|e| self.list(&e.key, &e.node))
+            .get("exclude")
+            .map(|n| self.list("exclude", n))
             .unwrap_or_default();
         plan.network = f
             .get("network")

@@ -1,9 +1,9 @@
 //! Suggestions for unknown keys in a project file.
 
-use super::aliases::ALIASES;
 use super::error::nearest;
 use super::fields;
 use super::node::{Entry, Value};
+use super::stored_names::STORED_NAMES;
 
 /// Keys used by other tools, and their equivalents in a project file.
 const FOREIGN_KEYS: &[(&str, &str)] = &[
@@ -57,9 +57,9 @@ pub(super) fn suggest_key<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k st
     let key = entry.key.as_str();
     let if_known = |field: &str| known.iter().copied().find(|k| *k == field);
     let synonyms = || {
-        ALIASES
+        STORED_NAMES
             .into_iter()
-            .map(|(_, released, standard)| (released, standard))
+            .map(|(_, stored, name)| (stored, name))
             .chain(FOREIGN_KEYS.iter().copied())
     };
     let synonym_keys: Vec<&str> = synonyms().map(|(word, _)| word).collect();
@@ -104,7 +104,7 @@ pub(super) fn misplaced_key_hint(key: &str, table_path: &str) -> Option<String> 
     if !table_path.is_empty() || plain.is_empty() {
         return None;
     }
-    let released = ALIASES
+    let released = STORED_NAMES
         .into_iter()
         .map(|(table, released, _)| (table, released))
         .filter(|(table, _)| !table.is_empty());

@@ -31,7 +31,7 @@ fn first_workload(parsed: &ParsedProject) -> &WorkloadSpec {
 #[test]
 fn nine_lines_are_enough_for_a_web_service() {
     let parsed = parse_ok(
-        "name = \"web\"\nrun = \"python3 app.py\"\ncopies = 3\nport = \"auto\"\nhealth = \"/healthz\"\ncpu = 0.5\nmemory = \"128M..256M\"\nupdate = \"canary\"\nsecrets = [\"DATABASE_URL\"]\n",
+        "name = \"web\"\nrun = \"python3 app.py\"\nreplicas = 3\nport = \"auto\"\nhealth = \"/healthz\"\ncpu = 0.5\nmemory = \"128M..256M\"\nupdate = \"canary\"\nsecrets = [\"DATABASE_URL\"]\n",
     );
     let spec = first_workload(&parsed);
     assert_eq!(parsed.spec.project.as_str(), "shop");
@@ -68,7 +68,7 @@ fn unknown_key_error_has_location_and_suggestion() {
 
 #[test]
 fn an_overlay_replaces_fields_and_merges_tables() {
-    let text = "[service.web]\nrun = \"x\"\ncopies = 1\nenv = { A = \"1\", B = 2 }\n[env.prod.service.web]\ncopies = 5\nenv = { B = \"3\", C = true }\n";
+    let text = "[service.web]\nrun = \"x\"\nreplicas = 1\nenv = { A = \"1\", B = 2 }\n[env.prod.service.web]\nreplicas = 5\nenv = { B = \"3\", C = true }\n";
     let mut context = context();
     assert_eq!(
         first_workload(&parse_toml("f", text, &context).unwrap()).replicas,
@@ -85,7 +85,7 @@ fn an_overlay_replaces_fields_and_merges_tables() {
     assert_eq!(env, ["A=1", "B=3", "C=true"]);
     assert_eq!(prod.environments, [Name::new("prod").unwrap()]);
     // In a flat file, variables and overlays are both under `env`.
-    let flat = "name = \"web\"\nrun = \"x\"\n[env]\nA = \"1\"\n[env.prod]\ncopies = 4\n[env.prod.env]\nA = \"2\"\n";
+    let flat = "name = \"web\"\nrun = \"x\"\n[env]\nA = \"1\"\n[env.prod]\nreplicas = 4\n[env.prod.env]\nA = \"2\"\n";
     let prod = parse_toml("f", flat, &context).unwrap();
     assert_eq!(
         (
@@ -566,7 +566,7 @@ mod properties {
 
         #[test]
         fn property_parsed_spec_passes_validation(copies in 0u32..20_000, cpu in -1.0f64..5000.0, memory in 0u64..1 << 40, grace in 0u64..5_000_000) {
-            let text = format!("name = \"w\"\nrun = \"x\"\ncopies = {copies}\ncpu = {cpu}\nmemory = {memory}\nstop = {{ grace = \"{grace}ms\" }}\n");
+            let text = format!("name = \"w\"\nrun = \"x\"\nreplicas = {copies}\ncpu = {cpu}\nmemory = {memory}\nstop = {{ grace = \"{grace}ms\" }}\n");
             if let Ok(parsed) = parse_toml("f", &text, &context()) {
                 prop_assert!(check(&parsed.spec).is_empty());
             }
@@ -610,7 +610,9 @@ fn large_tables_are_rejected_before_merging() {
     );
     let list = format!("name=\"w\"\nrun=[{}]\n", "\"\",".repeat(60_000));
     assert!(parse_error(&list).contains("more than 50000 values"));
-    let many: String = (0..40).map(|i| format!("[env.e{i}]\ncopies=1\n")).collect();
+    let many: String = (0..40)
+        .map(|i| format!("[env.e{i}]\nreplicas=1\n"))
+        .collect();
     assert!(
         parse_error(&format!("name=\"w\"\nrun=\"x\"\n{many}"))
             .contains("overlays for more than 32 environments")
@@ -637,7 +639,7 @@ fn all_overlays_are_validated_for_any_environment() {
     context.environment = Name::new("prdo").ok();
     let parsed = parse_toml(
         "f",
-        "name = \"w\"\nrun = \"x\"\n[env.prod]\ncopies = 1\n",
+        "name = \"w\"\nrun = \"x\"\n[env.prod]\nreplicas = 1\n",
         &context,
     )
     .unwrap();

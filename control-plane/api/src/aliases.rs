@@ -1,27 +1,21 @@
 //! Applies the standard field names of [`optimus_api_types::aliases`] to schemas and request bodies.
 
-use optimus_api_types::aliases::{FieldAlias, REQUEST_ALIASES, RESPONSE_ALIASES};
+use optimus_api_types::aliases::{FieldAlias, REQUEST_ALIASES};
 use serde_json::Value;
 
 use crate::problem::ApiError;
 
-/// Adds the standard names to the schema called `name`. They are optional, because older servers do not send them.
+/// Adds the standard names to the schema called `name`.
 pub(crate) fn add_to_schema(name: &str, schema: &mut Value) {
-    // A page has its item's schema inline.
-    if let Some(item) = name.strip_prefix("Page_") {
-        if let Some(schema) = schema.pointer_mut("/properties/items/items") {
-            add_to_schema(item, schema);
-        }
-        return;
-    }
-    for (aliases, write_only) in [(RESPONSE_ALIASES, false), (REQUEST_ALIASES, true)] {
-        for alias in aliases.iter().filter(|alias| (alias.schema)() == name) {
-            add_property(schema, alias, write_only);
-        }
+    for alias in REQUEST_ALIASES
+        .iter()
+        .filter(|alias| (alias.schema)() == name)
+    {
+        add_property(schema, alias);
     }
 }
 
-fn add_property(schema: &mut Value, alias: &FieldAlias, write_only: bool) {
+fn add_property(schema: &mut Value, alias: &FieldAlias) {
     let FieldAlias {
         released, standard, ..
     } = *alias;
@@ -31,7 +25,7 @@ fn add_property(schema: &mut Value, alias: &FieldAlias, write_only: bool) {
         .into_iter()
         .flatten()
     {
-        add_property(part, alias, write_only);
+        add_property(part, alias);
     }
     let Some(Value::Object(properties)) = schema.get_mut("properties") else {
         return;
@@ -43,13 +37,10 @@ fn add_property(schema: &mut Value, alias: &FieldAlias, write_only: bool) {
         .as_str()
         .map(|text| format!("{text} "))
         .unwrap_or_default();
-    about.push_str(&format!("The standard name of `{released}`."));
-    if write_only {
-        about.push_str(&format!(
-            " Set only one of the two. Responses use `{released}`."
-        ));
-        property["writeOnly"] = true.into();
-    }
+    about.push_str(&format!(
+        "The standard name of `{released}`. Set only one of the two. Responses use `{released}`."
+    ));
+    property["writeOnly"] = true.into();
     property["description"] = about.into();
     properties.insert(standard.to_owned(), property);
 }

@@ -22,7 +22,7 @@ pub(crate) fn pass_to_build(
     mut spec: Arc<WorkloadSpec>,
 ) -> Result<Arc<WorkloadSpec>, CommandError> {
     // A pipeline gives its jobs the values of the environment that it deploys to.
-    if !state.supports(Feature::BuildVariables) || is_pipeline_job(&spec) {
+    if !state.had(Feature::BuildVariables) || is_pipeline_job(&spec) {
         return Ok(spec);
     }
     let values = values_for(state, key, &spec);
@@ -49,26 +49,18 @@ pub(crate) fn pass_to_build(
 fn values_for(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> BTreeMap<String, String> {
     let mut values = spec.framework_settings();
     values.retain(|name, value| {
-        state.supports(Feature::FrameworkSettings)
-            && (spec.compiled_values().get(name) == Some(&*value)
-                || !was_always_built_without(state, key, name, value))
+        state.had(Feature::FrameworkSettings)
+            && (state.supports(Feature::UniformDefaults)
+                || spec.compiled_values().get(name) == Some(&*value)
+                || !crate::apply::replay::builds::was_always_built_without(state, key, name, value))
     });
     values.append(&mut spec.build_values());
     values
 }
 
-/// Returns whether a workload has had this value of a framework setting, but none of its builds has. Other settings
-/// could fail a build that works, so it gets the setting only when the value changes or the variable is marked.
-fn was_always_built_without(state: &State, key: &WorkloadKey, name: &str, value: &str) -> bool {
-    let has = |values: &BTreeMap<String, String>| values.get(name).is_some_and(|v| v == value);
-    let specs = || state.releases_of(key).map(|release| &release.spec);
-    specs().any(|spec| !is_unbuilt(spec) && has(&spec.framework_settings()))
-        && !specs().any(|spec| has(spec.compiled_values()))
-}
-
 /// Returns the variables for which the build of `spec` has another value, by the rules of the cluster's version.
 pub(crate) fn stale(state: &State, spec: &WorkloadSpec) -> Vec<String> {
-    match state.supports(Feature::FrameworkSettings) {
+    match state.had(Feature::FrameworkSettings) {
         true => spec.stale_build_variables(),
         false => changed_variables(spec.compiled_values(), &spec.build_values()),
     }

@@ -13,10 +13,9 @@ use std::sync::Arc;
 
 use optimus_common::model::builds::BuildPhase;
 use optimus_common::model::deployments::DeploymentPhase;
-use optimus_common::protocol::{BuildFailure, BuildProduct, PROTOCOL_ATTRIBUTE};
+use optimus_common::protocol::{BuildFailure, BuildProduct};
 use optimus_common::reason::{BuildCause, InfeasibleNode, InfeasibleReason, UnmetNeed};
 use optimus_common::spec::build::toolchains::{Availability, PHP_EXTENSIONS_ATTRIBUTE};
-use optimus_common::spec::build::{INLINE_ATTRIBUTE, SECRETS_ATTRIBUTE};
 use optimus_common::spec::placement::architecture;
 use optimus_common::{BuildId, NodeId, Reason, Span, Timestamp};
 
@@ -224,7 +223,7 @@ fn queued_since(state: &State, build: &Build) -> Option<Timestamp> {
 }
 
 /// Returns the step that records the result of a successful build.
-pub fn success_step(state: &State, node: NodeId, product: BuildProduct) -> BuildStep {
+pub fn success_step(node: NodeId, product: BuildProduct) -> BuildStep {
     let BuildProduct {
         artifact,
         image,
@@ -232,32 +231,25 @@ pub fn success_step(state: &State, node: NodeId, product: BuildProduct) -> Build
         mut sources,
         declared,
     } = product;
-    let is_recorded = state.supports(Feature::Toolchains);
-    tools.retain(|_, version| is_recorded && version.len() <= VERSION_LENGTH_MAX);
-    let is_recorded = state.supports(Feature::Runtimes);
-    sources.retain(|tool, source| {
-        is_recorded && tools.contains_key(tool) && source.len() <= SOURCE_LENGTH_MAX
-    });
+    tools.retain(|_, version| version.len() <= VERSION_LENGTH_MAX);
+    sources.retain(|tool, source| tools.contains_key(tool) && source.len() <= SOURCE_LENGTH_MAX);
     BuildStep::Succeed {
         node,
         artifact,
         image,
         tools,
         sources,
-        declared: declared.filter(|_| state.supports(Feature::Compose)),
+        declared,
     }
 }
 
-/// Returns the step that records a failed build. Until every server can store the cause, it is part of the message.
+/// Returns the step that records a failed build.
 pub fn failure_step(state: &State, failure: BuildFailure) -> BuildStep {
     let BuildFailure {
-        mut why,
+        why,
         last_lines,
         mut cause,
     } = failure;
-    if let Some(cause) = cause.take_if(|_| !state.supports(Feature::BuildCauses)) {
-        why = format!("{why}; {cause}");
-    }
     if let Some(BuildCause::OutOfMemory { shortage, .. }) = cause.as_deref_mut() {
         shortage.take_if(|_| !state.supports(Feature::KillCauses));
     }
@@ -298,9 +290,7 @@ fn select_node(
     let mut infeasible = Vec::new();
     let mut eligible = Vec::new();
     for node in state.nodes.values() {
-        match check_eligible(state, node, build)
-            .and_then(|()| crate::scheduler::check_disk(state, node))
-        {
+        match check_eligible(node, build).and_then(|()| crate::scheduler::check_disk(state, node)) {
             Ok(()) => eligible.push(node),
             Err(reason) => infeasible.push(InfeasibleNode {
                 node: node.facts.name.clone(),
@@ -313,9 +303,7 @@ fn select_node(
         return Err(PlacementFailure::NoEligibleNode(Reason::NoNodeFits {
             nodes: infeasible,
             counts: vec![],
-            need: unmet_need(state, build)
-                .filter(|_| state.supports(Feature::Runtimes))
-                .map(Box::new),
+            need: unmet_need(state, build).map(Box::new),
         }));
     }
     let running_builds = |node: &Node| busy.get(&node.id).copied().unwrap_or(0);
@@ -382,7 +370,7 @@ fn check_scope(node: &Node, build: &Build) -> Result<(), InfeasibleReason> {
 }
 
 /// Checks whether a node is eligible for a build, regardless of its load.
-fn check_eligible(state: &State, node: &Node, build: &Build) -> Result<(), InfeasibleReason> {
+fn check_eligible(node: &Node, build: &Build) -> Result<(), InfeasibleReason> {
     if !node.up {
         return Err(InfeasibleReason::NodeDown);
     }
@@ -391,7 +379,7 @@ fn check_eligible(state: &State, node: &Node, build: &Build) -> Result<(), Infea
     }
     check_scope(node, build)?;
     match Needs::of_build(&build.plan).gaps(node).first() {
-        None => check_agent(state, node, build),
+        None => Ok(()),
         Some(Gap::Engine) => Err(InfeasibleReason::DriverMissing {
             driver: "container".into(),
         }),
@@ -407,32 +395,4 @@ fn check_eligible(state: &State, node: &Node, build: &Build) -> Result<(), Infea
             found: node.facts.attributes.get(PHP_EXTENSIONS_ATTRIBUTE).cloned(),
         }),
     }
-}
-
-/// Checks that a node's agent supports the build's options.
-fn check_agent(state: &State, node: &Node, build: &Build) -> Result<(), InfeasibleReason> {
-    // An older agent would ignore these options and build the wrong image.
-    let has_options = build.plan.dockerfile.is_some()
-        && (build.plan.target.is_some()
-            || !build.plan.env.is_empty()
-            || !build.plan.variables.is_empty());
-    if has_options
-        && state.supports(Feature::DockerfileOptions)
-        && !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE)
-    {
-        let rule =
-            format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by `build.target` and `build.args`)");
-        return Err(InfeasibleReason::Constraint { rule, found: None });
-    }
-    if !build.plan.secrets.is_empty() && !node.facts.attributes.contains_key(SECRETS_ATTRIBUTE) {
-        let rule = format!("{SECRETS_ATTRIBUTE} (`build.secrets` requires a newer agent)");
-        return Err(InfeasibleReason::Constraint { rule, found: None });
-    }
-    if build.plan.dockerfile_inline.is_some()
-        && !node.facts.attributes.contains_key(INLINE_ATTRIBUTE)
-    {
-        let rule = format!("{INLINE_ATTRIBUTE} (`build.dockerfile_inline` requires a newer agent)");
-        return Err(InfeasibleReason::Constraint { rule, found: None });
-    }
-    Ok(())
 }

@@ -12,7 +12,7 @@ use optimus_common::spec::{
 };
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 
-use crate::state::{DeployItem, Feature, State, Workload};
+use crate::state::{DeployItem, State, Workload};
 
 /// Returns a new follower of `base`: a cron job if it has a schedule, and otherwise a worker.
 pub fn create(
@@ -156,7 +156,7 @@ fn derive(
 ) -> Vec<DeployItem> {
     state
         .workloads_in(&within.project, &within.environment)
-        .filter(|row| !row.removing && state.supports(Feature::ConsoleProjects))
+        .filter(|row| !row.removing)
         .filter_map(|row| {
             let own = state.configured_release(&row.key)?.file_spec();
             let base = WorkloadKey {
@@ -170,6 +170,7 @@ fn derive(
                 source: None,
                 file: None,
                 deployment: new_id(),
+                provenance: Default::default(),
             })
         })
         .collect()

@@ -28,7 +28,7 @@ impl State {
         key: &WorkloadKey,
         mut spec: Arc<WorkloadSpec>,
     ) -> Arc<WorkloadSpec> {
-        if spec.container().is_none() || !self.supports(Feature::RecordedImages) {
+        if spec.container().is_none() || !self.had(Feature::RecordedImages) {
             return spec;
         }
         let inspected = spec.recorded_image().cloned();

@@ -50,11 +50,7 @@ pub fn commands(
         Some(match action {
             StackAction::Remove => Command::RemoveWorkload { key },
             StackAction::Suspend if !row.is_meant_to_run() => return None,
-            StackAction::Suspend
-                if state.supports(Feature::Suspensions) && !stays_stopped(state, &key) =>
-            {
-                Command::SuspendWorkload { key }
-            }
+            StackAction::Suspend if !stays_stopped(state, &key) => Command::SuspendWorkload { key },
             StackAction::Stop if row.stopped && !will_start => return None,
             StackAction::Stop | StackAction::Suspend => Command::StopWorkload { key },
             // Its first deployment waits for a build or an approval, and will start it.
@@ -80,7 +76,7 @@ pub fn commands(
 /// a Compose service that seeds the volume, would repeat its work on the data.
 pub(crate) fn stays_stopped(state: &State, key: &WorkloadKey) -> bool {
     let mut replicas = state.allocs_of(key).filter(|alloc| alloc.run).peekable();
-    state.supports(Feature::StackBackups)
+    state.had(Feature::StackBackups)
         && replicas.peek().is_some()
         && replicas.all(|alloc| alloc.is_completed())
 }

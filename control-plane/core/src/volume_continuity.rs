@@ -10,7 +10,7 @@ use optimus_common::spec::{
     Driver, Mount, MountSource, MountedVolume, ProjectSpec, VolumeSource, WorkloadSpec,
 };
 
-use crate::state::{EnvironmentKey, State, VolumeKey, is_generated_from_compose, is_project_file};
+use crate::state::{EnvironmentKey, State, VolumeKey, is_project_file};
 
 /// A deploy would put other data, or none, behind a mount.
 #[derive(Debug, thiserror::Error)]
@@ -42,15 +42,15 @@ impl VolumeConflict {
             Self::EngineSubpath { .. } => "mount the whole volume, or use a volume of another name".into(),
             Self::Record { .. } => "deploy the Compose file to this environment with `optimus deploy`, which keeps its volumes".into(),
             Self::Conversion { current, .. } => format!(
-                "in an imported project file, name volume {} for that path; for a Compose file, upgrade the CLI",
+                "in the project file, name volume {} for that path",
                 current.volume
             ),
         }
     }
 }
 
-/// Checks that a converted Compose project leaves each mount its data. `sources` is unset if the conversion did not know
-/// the environment, as with `optimus import` or an older CLI.
+/// Checks that each mount of a Compose project keeps its data. `sources` is unset for a project file, such as one from
+/// `optimus import`.
 ///
 /// # Errors
 /// Fails if a mount would get another volume.
@@ -58,7 +58,6 @@ pub fn check_mounts(
     state: &State,
     project: &ProjectSpec,
     sources: Option<&[VolumeSource]>,
-    text: Option<&str>,
     file: Option<&str>,
 ) -> Result<(), Box<VolumeConflict>> {
     let environment = EnvironmentKey {
@@ -77,9 +76,7 @@ pub fn check_mounts(
             }));
         }
     }
-    let Some(file) =
-        file.filter(|_| sources.is_none() && text.is_some_and(is_generated_from_compose))
-    else {
+    let Some(file) = file.filter(|_| sources.is_none()) else {
         return Ok(());
     };
     for row in state.workloads_in(&project.project, &project.environment) {

@@ -9,7 +9,7 @@ use optimus_common::gauge::{Finite, Gauge};
 use optimus_common::model::alerts::AlertScope;
 use optimus_common::{Name, Span, WorkloadKey};
 use optimus_core::observation::LogSearch;
-use optimus_core::state::{AlertSubject, Feature, State};
+use optimus_core::state::{AlertSubject, State};
 
 /// The rules that apply to a subject, by name. Disabled rules are included.
 pub(crate) type RuleSet<'a> = BTreeMap<&'a Name, &'a AlertRuleSpec>;
@@ -264,16 +264,6 @@ static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
     rules.into_iter().map(rule).collect()
 });
 
-/// Returns the default rules that every server knows. An older leader would resolve the alerts of any other.
-fn default_rules(state: &State) -> impl Iterator<Item = &AlertRule> {
-    let has_version_8 = state.supports(Feature::DeploymentAlerts);
-    let has_version_9 = state.supports(Feature::ClusterBucket);
-    DEFAULT_RULES
-        .iter()
-        .filter(move |rule| has_version_8 || !rule.spec.needs_version_8())
-        .filter(move |rule| has_version_9 || !rule.spec.needs_version_9())
-}
-
 pub(crate) fn has_default(name: &Name) -> bool {
     DEFAULT_RULES.iter().any(|rule| rule.name == *name)
 }
@@ -305,7 +295,8 @@ pub fn all_rules(state: &State) -> impl Iterator<Item = AlertRule> + '_ {
             spec: AlertRuleSpec::clone(spec),
         })
     });
-    default_rules(state)
+    DEFAULT_RULES
+        .iter()
         .cloned()
         .chain(from_files)
         .chain(from_api)
@@ -344,7 +335,7 @@ pub fn rule_error(scope: &AlertScope, spec: &AlertRuleSpec) -> Option<String> {
 
 /// Returns the rules of all nodes, or those of all workloads.
 pub(crate) fn cluster_rules<'a>(state: &'a State, scope: &AlertScope) -> RuleSet<'a> {
-    let defaults = default_rules(state).filter(|rule| rule.scope == *scope);
+    let defaults = DEFAULT_RULES.iter().filter(|rule| rule.scope == *scope);
     let mut rules: RuleSet<'a> = defaults.map(|rule| (&rule.name, &rule.spec)).collect();
     add_stored(state, scope, &mut rules);
     rules

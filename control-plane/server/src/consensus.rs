@@ -29,6 +29,8 @@ const BOOTSTRAP_SERVER_ID: u64 = 1;
 pub(crate) struct RunningConsensus {
     pub raft: RaftNode<CoreMachine>,
     pub store: Store,
+    /// The consensus behind `store`.
+    pub replicated: Arc<RaftConsensus>,
     pub disk_guard: DiskGuard,
     /// This server's identity record, or `None` if it is about to create the cluster.
     pub record: Option<IdentityRecord>,
@@ -70,10 +72,12 @@ impl RunningConsensus {
             .await
             .map_err(step("start consensus"))?;
         raft.set_admission(Arc::new(disk_guard.clone()));
-        let store = Store::new(Arc::new(consensus(raft.clone())), env.clone());
+        let replicated = Arc::new(consensus(raft.clone()));
+        let store = Store::new(replicated.clone(), env.clone());
         Ok(RunningConsensus {
             raft,
             store,
+            replicated,
             disk_guard,
             record,
             peers,

@@ -86,6 +86,14 @@ impl Server {
         tasks.spawn_supervised("disk", deps, |(guard, raft, clock), end| {
             guard.run(raft, clock, end)
         });
+        tasks.spawn_supervised(
+            "upgrade snapshots",
+            consensus.replicated.clone(),
+            |replicated, end| async move {
+                end.run_until_cancelled(replicated.snapshot_upgrades())
+                    .await;
+            },
+        );
         if config.http.local_ingress {
             local_ingress::configure(&consensus.store).await;
         }

@@ -1,20 +1,13 @@
 //! Gives a development cluster the base domain and the API domain `localhost`.
 
-use std::time::Duration;
-
 use optimus_control_plane::store::Store;
 use optimus_core::state::{ApplyResult, Command, IngressChange, State};
 
 const LOCAL_DOMAIN: &str = "localhost";
-/// Maximum delay of startup. A single server raises the cluster version as soon as it has registered.
-const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Sets the domains that are unset. Nothing else depends on them, so a failure is only logged.
 pub(crate) async fn configure(store: &Store) {
-    let result = tokio::time::timeout(WAIT_MAX, set_domains(store)).await;
-    if let Err(error) = result.unwrap_or_else(|_| {
-        Err("timed out waiting for the cluster version to be raised".to_owned())
-    }) {
+    if let Err(error) = set_domains(store).await {
         tracing::warn!(
             error,
             "failed to set the localhost domains; run `optimus domains set --base-domain localhost --api-domain localhost`"
@@ -23,26 +16,17 @@ pub(crate) async fn configure(store: &Store) {
 }
 
 async fn set_domains(store: &Store) -> Result<(), String> {
-    let mut applied = store.applied();
-    loop {
-        let state = store.read().await.map_err(|error| error.to_string())?;
-        let Some(command) = missing_domains(&state) else {
-            return Ok(());
-        };
-        if state.supports_command(&command) {
-            return match store
-                .propose(command)
-                .await
-                .map_err(|error| error.to_string())?
-            {
-                ApplyResult::Refused(refusal) => Err(refusal.to_string()),
-                _ => Ok(()),
-            };
-        }
-        applied
-            .changed()
-            .await
-            .map_err(|_| "the server is stopping".to_owned())?;
+    let state = store.read().await.map_err(|error| error.to_string())?;
+    let Some(command) = missing_domains(&state) else {
+        return Ok(());
+    };
+    match store
+        .propose(command)
+        .await
+        .map_err(|error| error.to_string())?
+    {
+        ApplyResult::Refused(refusal) => Err(refusal.to_string()),
+        _ => Ok(()),
     }
 }
 

@@ -26,8 +26,7 @@ use optimus_common::artifact::Digest;
 use optimus_common::model::builds::BuildPhase;
 use optimus_common::{Bytes, WorkloadKey};
 use optimus_core::state::{
-    ApplyResult, Artifact, ArtifactChange, ArtifactProvenance, Build, Command, CommandError,
-    Feature, State,
+    ApplyResult, Artifact, ArtifactChange, ArtifactProvenance, Build, Command, CommandError, State,
 };
 use optimus_host::failpoint;
 use optimus_raft::{PeerError, PeerRpc, RaftNode};
@@ -42,10 +41,6 @@ pub use pull::serve_chunk;
 
 /// The artifact directory within a server's data directory.
 pub const DIR: &str = "artifacts";
-/// How long to wait for a new cluster to reach a version that supports artifacts.
-const VERSION_WAIT: Duration = Duration::from_secs(5);
-/// Pause between retries during [`VERSION_WAIT`].
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// A file that is not in the state is kept this long, because it may be about to be registered.
 const UNREGISTERED_TTL: Duration = Duration::from_secs(3600);
 const UNREGISTERED_TTL_WHEN_FULL: Duration = Duration::from_secs(60);
@@ -148,9 +143,6 @@ impl Artifacts {
             return started;
         };
         let before = self.store.state();
-        if !before.supports(Feature::Layers) {
-            return started;
-        }
         let bytes =
             Bytes((wanted.0 + files::RESERVED_SPACE + EVICTION_MARGIN).saturating_sub(free.0));
         let eviction = Command::Artifact(ArtifactChange::Evict { bytes });
@@ -204,24 +196,15 @@ impl Artifacts {
         size: Bytes,
         provenance: Option<ArtifactProvenance>,
     ) -> Result<(), RegisterError> {
-        let clock = &self.store.env.clock;
-        let until = clock.monotonic() + VERSION_WAIT;
-        loop {
-            let change = ArtifactChange::Stored {
-                digest,
-                size,
-                server: self.server_id(),
-                provenance: provenance.clone(),
-            };
-            match self.store.propose(Command::Artifact(change)).await? {
-                ApplyResult::Refused(CommandError::ClusterVersionTooLow { .. })
-                    if clock.monotonic() < until =>
-                {
-                    clock.sleep(RETRY_INTERVAL).await
-                }
-                ApplyResult::Refused(refusal) => return Err(refusal.into()),
-                _ => return Ok(()),
-            }
+        let change = ArtifactChange::Stored {
+            digest,
+            size,
+            server: self.server_id(),
+            provenance,
+        };
+        match self.store.propose(Command::Artifact(change)).await? {
+            ApplyResult::Refused(refusal) => Err(refusal.into()),
+            _ => Ok(()),
         }
     }
 

@@ -285,7 +285,7 @@ impl<M: Machine> RaftAdmin<M> {
         }
     }
 
-    /// Sends this server's address to `server`. Returns whether it was accepted; older servers reject the request.
+    /// Sends this server's address to `server`. Returns whether it was accepted.
     pub async fn announce_address(&self, server: u64, address: &str, timeout: Duration) -> bool {
         let body = Bytes::from(codec::to_msgpack(&Request::Address(address.to_owned())));
         self.0

@@ -80,7 +80,7 @@ async fn measure<M: Machine>(
         member: ClusterMember::Server(me),
         skew_ms,
     };
-    if !state.supports_command(&command) {
+    if state.awaits_upgrade() {
         return;
     }
     match skew_ms {

@@ -9,7 +9,6 @@ use optimus_common::NodeId;
 use optimus_common::artifact::{ArtifactHead, ArtifactRequest, Digest, LayerList, LayeredRequest};
 use optimus_common::protocol::{
     ArtifactAccept, ArtifactAck, ArtifactOffer, LayeredOffer, Message, PeerRejection,
-    VERSION_ARTIFACTS,
 };
 use optimus_common::reason::code;
 use optimus_core::state::ArtifactProvenance;
@@ -33,17 +32,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Serves one agent's streams until its session ends.
-pub(super) async fn serve(
-    shared: &Arc<Shared>,
-    connection: &Connection,
-    node: NodeId,
-    version: u16,
-) {
-    let Some(artifacts) = shared
-        .artifacts
-        .get()
-        .filter(|_| version >= VERSION_ARTIFACTS)
-    else {
+pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: NodeId) {
+    let Some(artifacts) = shared.artifacts.get() else {
         return std::future::pending().await;
     };
     let mut stream_tasks = JoinSet::new(); // dropped with the session, which aborts the tasks; the transport bounds their number
@@ -70,9 +60,6 @@ async fn serve_stream(
     let mut writer = FrameWriter::new(send);
     let mut reader = FrameReader::new(receive, REQUEST_MAX);
     let download = match tokio::time::timeout(HANDSHAKE_TIMEOUT, reader.next()).await {
-        Ok(Ok(Some(Message::ArtifactRequest(request)))) => {
-            start_download(&shared, &artifacts, node, request, false, &mut writer).await
-        }
         Ok(Ok(Some(Message::LayeredRequest(LayeredRequest {
             request,
             was_damaged,
@@ -80,7 +67,7 @@ async fn serve_stream(
             if was_damaged && Artifacts::is_needed_by(&shared.store.state(), node, request.digest) {
                 artifacts.verify(request.digest).await;
             }
-            start_download(&shared, &artifacts, node, request, true, &mut writer).await
+            start_download(&shared, &artifacts, node, request, &mut writer).await
         }
         Ok(Ok(Some(Message::RepositoryOpen(request)))) => {
             return repositories::open(&shared, node, request, reader, writer).await;
@@ -117,8 +104,9 @@ async fn serve_stream(
         )),
         _ => return, // the agent disconnected
     };
-    let (files, offset) = match download {
-        Ok(download) => download,
+    let (file, offset) = match download {
+        Ok(Some(download)) => download,
+        Ok(None) => return drop(writer.finish()), // the agent may have disconnected
         Err((code, message)) => {
             let refused = PeerRejection {
                 code: code.code.into(),
@@ -128,7 +116,7 @@ async fn serve_stream(
             return;
         }
     };
-    if let Err(error) = send_files(files, offset, writer.into_stream()).await {
+    if let Err(error) = send_file(file, offset, writer.into_stream()).await {
         tracing::debug!(%node, %error, "artifact download was interrupted");
     }
 }
@@ -146,16 +134,15 @@ async fn answer_offer(received: Result<(), Rejection>, mut writer: FrameWriter) 
     let _ = sent.and_then(|()| writer.finish()); // if the agent has disconnected, it repeats the offer
 }
 
-/// Sends the header of a requested artifact and returns its files, in order, and the offset in them. An agent may download only the artifacts
-/// that its node needs.
+/// Sends the header of a requested artifact, and returns its file and the offset. For an artifact of several layers, sends their
+/// list instead. An agent may download only the artifacts that its node needs.
 async fn start_download(
     shared: &Shared,
     artifacts: &Artifacts,
     node: NodeId,
     request: ArtifactRequest,
-    accepts_layers: bool,
     writer: &mut FrameWriter,
-) -> Result<(Vec<File>, u64), Rejection> {
+) -> Result<Option<(File, u64)>, Rejection> {
     let ArtifactRequest { digest, offset } = request;
     let state = shared.store.state();
     if !Artifacts::is_needed_by(&state, node, digest) {
@@ -168,19 +155,12 @@ async fn start_download(
     let row =
         (state.artifacts.get(&digest)).ok_or_else(|| unavailable(ObtainError::Unknown(digest)))?;
     let unsent = |error| (&code::INTERNAL, ErrorChain(&error).to_string());
-    let sent = match row.layers() {
-        [] => vec![digest],
-        layers if accepts_layers => {
-            let layers = layers.to_vec();
-            writer.send(LayerList { layers }).await.map_err(unsent)?;
-            return Ok((vec![], 0));
-        }
-        layers => layers.to_vec(),
-    };
-    let mut files = Vec::new();
-    for digest in sent {
-        files.push(artifacts.obtain(digest).await.map_err(unavailable)?.0);
+    if let layers @ [_, ..] = row.layers() {
+        let layers = layers.to_vec();
+        writer.send(LayerList { layers }).await.map_err(unsent)?;
+        return Ok(None);
     }
+    let file = artifacts.obtain(digest).await.map_err(unavailable)?.0;
     if offset > row.size.0 {
         return Err((
             &code::BAD_REQUEST,
@@ -195,24 +175,16 @@ async fn start_download(
         built: row.provenance.is_some(),
     };
     writer.send(head).await.map_err(unsent)?;
-    Ok((files, offset))
+    Ok(Some((file, offset)))
 }
 
-/// Sends the concatenation of `files`, from `offset` on.
-async fn send_files(
-    files: Vec<File>,
-    mut offset: u64,
-    mut stream: SendStream,
-) -> std::io::Result<()> {
+/// Sends a file from `offset` on.
+async fn send_file(file: File, offset: u64, mut stream: SendStream) -> std::io::Result<()> {
     let mut buffer = vec![0; CHUNK_SIZE];
-    for file in files {
-        let mut file = tokio::fs::File::from_std(file);
-        let skipped = offset.min(file.metadata().await?.len());
-        offset -= skipped;
-        file.seek(std::io::SeekFrom::Start(skipped)).await?;
-        while let n @ 1.. = file.read(&mut buffer).await? {
-            tokio::time::timeout(STALL_TIMEOUT, stream.write_all(&buffer[..n])).await??;
-        }
+    let mut file = tokio::fs::File::from_std(file);
+    file.seek(std::io::SeekFrom::Start(offset)).await?;
+    while let n @ 1.. = file.read(&mut buffer).await? {
+        tokio::time::timeout(STALL_TIMEOUT, stream.write_all(&buffer[..n])).await??;
     }
     Ok(stream.finish()?)
 }

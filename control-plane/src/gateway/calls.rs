@@ -354,7 +354,7 @@ impl AgentCalls for Gateway {
             let sent = async {
                 to_agent
                     .send(PrefetchRequestFrame {
-                        spec: Blob::encode(&*spec.for_agent()),
+                        spec: Blob::encode(&*spec),
                     })
                     .await?;
                 to_agent.finish()
@@ -367,15 +367,13 @@ impl AgentCalls for Gateway {
                 Ok(Some(Message::PrefetchResponseFrame(PrefetchResponseFrame {
                     error: Some(why),
                 }))) => Err(AgentCallError::Refused(why)),
-                // An older agent does not support the request; its replicas fetch when they start.
-                Ok(Some(Message::PeerRejection(_))) => Ok(()),
                 _ => Err(AgentCallError::NotConnected),
             }
         })
     }
 
     fn inspect_image(&self, node: NodeId, spec: &WorkloadSpec) -> ImageCall<'_> {
-        let spec = Blob::encode(&*Arc::new(spec.clone()).for_agent());
+        let spec = Blob::encode(spec);
         Box::pin(async move {
             let (send, receive) = open(&self.shared, node).await?;
             let mut to_agent = FrameWriter::new(send);

@@ -26,8 +26,7 @@ use crate::store::ProposeError;
 
 /// How long the handshake waits for this server to catch up with the agent's generation.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum interval between events about a duplicate node identity. Older agents retry forever and would push out all
-/// other events.
+/// Minimum interval between events about a duplicate node identity, so that they cannot push out all other events.
 const DUPLICATE_EVENT_INTERVAL: Span = Span::secs(3600);
 /// Maximum string length in a node's facts, and maximum number of entries in each list.
 const FACT_TEXT_MAX: usize = 512;
@@ -63,8 +62,16 @@ pub fn negotiate(ours: (u16, u16), theirs: (u16, u16)) -> Option<u16> {
 
 pub fn version_mismatch_message(theirs: (u16, u16)) -> String {
     format!(
-        "the agent supports protocol versions {} to {}, but this server supports {} to {}",
-        theirs.0, theirs.1, PROTOCOL.0, PROTOCOL.1
+        "the agent supports protocol versions {} to {}, but this server supports {} to {}; upgrade the {}",
+        theirs.0,
+        theirs.1,
+        PROTOCOL.0,
+        PROTOCOL.1,
+        if theirs.1 < PROTOCOL.0 {
+            "agent"
+        } else {
+            "servers"
+        }
     )
 }
 
@@ -170,17 +177,12 @@ fn unavailable(error: ProposeError) -> Rejection {
     Rejection::new(&code::NO_LEADER, error.to_string())
 }
 
-/// The facts that an agent reported, and the cluster version at which they were recorded.
+/// The facts that an agent reported in its handshake.
 pub(super) struct ReportedFacts {
     pub reported: NodeFingerprint,
-    pub recorded_version: u32,
     /// The node is up under a different boot id: it rebooted before it was declared down, or two hosts share one
     /// identity.
     pub is_another_boot: bool,
-}
-
-pub(super) fn cluster_version(state: &State) -> u32 {
-    state.cluster.as_ref().map_or(1, |c| c.version)
 }
 
 /// Validates the agent's `Hello` and marks the node up. Returns the welcome, the agent's generation and its facts.
@@ -213,15 +215,14 @@ pub(super) async fn welcome(
     let state = ensure_registered(shared, peer).await?;
     let row = registered_node(&state, peer)?;
     add_recent_uses(&state, &facts, &mut said);
-    let told_at = cluster_version(&state);
     if row.up
         && !is_same_host(&row.facts, &said)
         && Box::pin(calls::is_responsive(shared, node)).await
     {
-        return Err(reject_duplicate(shared, row, told_at, said).await);
+        return Err(reject_duplicate(shared, row, said).await);
     }
     let is_another_boot = row.up && row.facts.boot_id != said.boot_id;
-    let facts = said.clone().at_version(told_at);
+    let facts = said.clone();
     if (!row.up || row.facts != facts)
         && let ApplyResult::Refused(refusal) = shared
             .store
@@ -233,7 +234,6 @@ pub(super) async fn welcome(
     }
     let facts = ReportedFacts {
         reported: said,
-        recorded_version: told_at,
         is_another_boot,
     };
     Ok((
@@ -255,12 +255,7 @@ fn is_same_host(recorded: &NodeFingerprint, reported: &NodeFingerprint) -> bool 
 }
 
 /// Refuses a host that claims another live host's node identity, and records an event.
-async fn reject_duplicate(
-    shared: &Shared,
-    row: &Node,
-    version: u32,
-    reported: NodeFingerprint,
-) -> Rejection {
+async fn reject_duplicate(shared: &Shared, row: &Node, reported: NodeFingerprint) -> Rejection {
     let Node {
         id, facts: first, ..
     } = row;
@@ -278,10 +273,7 @@ async fn reject_duplicate(
         name: reported.name,
         address: reported.address,
     };
-    if !is_recorded
-        && command.level() <= version
-        && let Err(error) = shared.store.propose(command).await
-    {
+    if !is_recorded && let Err(error) = shared.store.propose(command).await {
         tracing::debug!(node = %id, %error, "failed to record the duplicate node event");
     }
     Rejection::new(
@@ -294,7 +286,14 @@ async fn reject_duplicate(
 }
 
 /// Refuses sessions while this server has no contact with a leader, because its agents' reports could not be delivered.
+/// Also refuses them until the state has been upgraded.
 pub(super) fn ensure_serving(shared: &Shared) -> Result<(), Rejection> {
+    if shared.store.state().awaits_upgrade() {
+        return Err(Rejection::new(
+            &code::NO_LEADER,
+            "the cluster is waiting for the upgrade of all its servers",
+        ));
+    }
     let now = shared.store.env.clock.monotonic();
     match shared.leases.serving_since(now, &shared.store.status()) {
         Some(_) => Ok(()),

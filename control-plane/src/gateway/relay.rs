@@ -151,7 +151,7 @@ pub async fn usages_by_server(
     query_all(shared, endpoint, USAGES, usage::decode_usages).await
 }
 
-/// Returns the ingress request counters of each other server that responds in time. Older servers reply ELSEWHERE.
+/// Returns the ingress request counters of each other server that responds in time.
 pub async fn request_counters(shared: &Shared, endpoint: &Endpoint) -> Vec<RequestCounters> {
     query_all(shared, endpoint, REQUESTS, |bytes, _| {
         codec::from_msgpack::<RequestCounters>(bytes)

@@ -80,18 +80,10 @@ impl ReportQueue {
                 malformed += 1;
                 continue;
             };
-            if !state.supports(Feature::EventRepeats) {
-                status.child_oom_kills = None; // an older server does not know this field
-            }
             if !state.supports(Feature::KillCauses) {
                 status.downgrade_to_version_9();
             }
-            status
-                .uncovered_volumes
-                .retain(|_| state.supports(Feature::Compose));
-            status
-                .image
-                .take_if(|image| !state.supports(Feature::RecordedImages) || !image.is_valid());
+            status.image.take_if(|image| !image.is_valid());
             match state.allocs.get(&status.id) {
                 Some(alloc) if alloc.node != node => foreign += 1,
                 Some(alloc) if alloc.status.as_ref().is_some_and(|s| s.seq >= status.seq) => {}

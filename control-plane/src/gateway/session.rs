@@ -12,7 +12,6 @@ use optimus_common::lease::FENCED_AFTER;
 use optimus_common::protocol::{
     ALLOCS_PER_NODE_MAX, DesiredSetDelta, DesiredSetFrame, FingerprintUpdate, LeaseGrant,
     LeaseRequest, Message, NodeFingerprint, Ping, RenewRequest, RenewResponse, ServerList,
-    VERSION_ARTIFACTS, VERSION_DELTAS, VERSION_OTLP, VERSION_SERVERS, VERSION_TRUST, VERSION_USAGE,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{USAGE_INTERVAL, UsageInterval};
@@ -29,8 +28,8 @@ use tokio::sync::{mpsc, watch};
 use super::admission::AdmissionPermit;
 use super::desired::SentSet;
 use super::handshake::{
-    AgentPeer, Rejection, ReportedFacts, cluster_version, decode_facts, ensure_serving, identify,
-    registered_node, renew, welcome,
+    AgentPeer, Rejection, ReportedFacts, decode_facts, ensure_serving, identify, registered_node,
+    renew, welcome,
 };
 use super::otlp::SentOtlp;
 use super::proxies::session::{ProxySession, TableSender};
@@ -47,8 +46,7 @@ use crate::recovery::volumes::add_recent_uses;
 const REPORT_MAX: usize = 2 << 20;
 /// Number of heartbeats between periodic checks of the desired set.
 const RESYNC_HEARTBEATS: u64 = 30;
-/// Rate limit for desired sets to one node after the first, in bytes per second. Older agents receive the whole set
-/// each time, so while thousands of replicas are placed, a node with a hundred would receive its set a hundred times.
+/// Rate limit for desired sets to one node after the first, in bytes per second.
 const PUSH_RATE: f64 = 1e6;
 
 /// Serves one agent connection.
@@ -130,10 +128,9 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
         shared,
         peer: &peer,
         session: &session,
-        version: welcome.version,
         expires_at: AtomicU64::new(peer.not_after.0),
         trust: TrustTracker::default(),
-        proxy: ProxySession::new(shared, node, welcome.version, &facts.reported),
+        proxy: ProxySession::new(shared, node, &facts.reported),
         leases_from: if facts.is_another_boot {
             now + LEASE + FENCED_AFTER
         } else {
@@ -156,8 +153,6 @@ struct ActiveSession<'a> {
     shared: &'a Arc<Shared>,
     peer: &'a AgentPeer,
     session: &'a Session,
-    /// The negotiated protocol version.
-    version: u16,
     /// Expiry of the newest certificate issued in this session, in milliseconds.
     expires_at: AtomicU64,
     trust: TrustTracker,
@@ -208,8 +203,8 @@ impl ActiveSession<'_> {
             }
             () = self.serve_renewals(renew_rx, renewed_tx) => {}
             () = self.sync_facts(facts, facts_rx) => {}
-            () = artifacts::serve(self.shared, &self.session.connection, self.peer.node, self.version) => {}
-            end = usage::read(self.shared, &self.session.connection, self.peer.node, self.version) => if let Err(error) = end {
+            () = artifacts::serve(self.shared, &self.session.connection, self.peer.node) => {}
+            end = usage::read(self.shared, &self.session.connection, self.peer.node) => if let Err(error) = end {
                 if error.is_violation() {
                     self.session.connection.close(VarInt::from_u32(close::PROTOCOL), ErrorChain(&error).to_string().as_bytes());
                 }
@@ -296,35 +291,22 @@ impl ActiveSession<'_> {
         Ok(())
     }
 
-    /// Commits the node's facts when they change. Fields that the cluster version did not allow are committed once
-    /// every server supports them: a new cluster starts at the lowest version, and its agents connect quickly. Runs
-    /// until the session ends.
+    /// Commits the node's facts when they change. Runs until the session ends.
     async fn sync_facts(
         &self,
         facts: ReportedFacts,
         mut newest: watch::Receiver<Option<NodeFingerprint>>,
     ) {
-        let ReportedFacts {
-            reported: mut current,
-            recorded_version: version,
-            is_another_boot: _,
-        } = facts;
-        let mut last_sent = current.clone().at_version(version);
+        let mut last_sent = facts.reported;
         let store = &self.shared.store;
-        let mut applied = store.applied();
         loop {
-            if let Some(newer) = newest.borrow_and_update().clone() {
-                current = newer;
-            }
-            let facts = current.clone().at_version(cluster_version(&store.state()));
-            if facts == last_sent {
-                let is_complete = last_sent == current;
-                tokio::select! {
-                    changed = newest.changed() => if changed.is_err() { break },
-                    changed = applied.changed(), if !is_complete => if changed.is_err() { break },
+            let newer = newest.borrow_and_update().clone();
+            let Some(facts) = newer.filter(|facts| *facts != last_sent) else {
+                if newest.changed().await.is_err() {
+                    break;
                 }
                 continue;
-            }
+            };
             match store
                 .propose(Command::NodeUp {
                     node: self.peer.node,
@@ -442,9 +424,6 @@ impl ActiveSession<'_> {
         writer: &mut FrameWriter,
         sent: &mut Vec<String>,
     ) -> Result<(), WriteError> {
-        if self.version < VERSION_SERVERS {
-            return Ok(());
-        }
         let addresses = servers::addresses(self.shared);
         if *sent != addresses {
             writer
@@ -467,7 +446,7 @@ impl ActiveSession<'_> {
             .shared
             .usages
             .report_interval(self.shared.store.env.clock.monotonic());
-        if self.version >= VERSION_USAGE && every != *last_sent {
+        if every != *last_sent {
             writer.send(UsageInterval { every }).await?;
             *last_sent = every;
         }
@@ -480,9 +459,7 @@ impl ActiveSession<'_> {
         writer: &mut FrameWriter,
         sent: &mut Vec<Vec<u8>>,
     ) -> Result<(), WriteError> {
-        if self.version >= VERSION_TRUST
-            && let Some(trust) = trust::pending_bundle(self.shared, sent)
-        {
+        if let Some(trust) = trust::pending_bundle(self.shared, sent) {
             *sent = trust.roots.clone();
             writer.send(trust).await?;
         }
@@ -495,9 +472,6 @@ impl ActiveSession<'_> {
         writer: &mut FrameWriter,
         sent: &mut PushState,
     ) -> Result<(), WriteError> {
-        if self.version < VERSION_ARTIFACTS {
-            return Ok(());
-        }
         let due = sent.services.pending_update(&self.shared.store.state());
         match due {
             Some(services) => Ok(writer.send(services).await?),
@@ -511,9 +485,6 @@ impl ActiveSession<'_> {
         writer: &mut FrameWriter,
         sent: &mut SentOtlp,
     ) -> Result<(), WriteError> {
-        if self.version < VERSION_OTLP {
-            return Ok(());
-        }
         let due = sent.pending_update(&self.shared.store.state(), &*self.shared.identity);
         match due {
             Some(settings) => Ok(writer.send(settings).await?),
@@ -546,9 +517,7 @@ impl ActiveSession<'_> {
             if sent.set.as_ref() == Some(&set) && sent.token_mark == token_mark {
                 return Ok(());
             }
-            let can_send_delta = self.version >= VERSION_DELTAS
-                && sent.is_delivered
-                && sent.token_mark == token_mark;
+            let can_send_delta = sent.is_delivered && sent.token_mark == token_mark;
             let before = sent.set.as_ref().filter(|_| can_send_delta);
             let updates = desired_allocs(&state, self.peer.node)
                 .filter(|alloc| before.is_none_or(|before| !before.is_current(alloc)));

@@ -59,9 +59,6 @@ impl TrustTracker {
             return;
         };
         for command in self.commands(cluster, row) {
-            if command.level() > cluster.version {
-                continue;
-            }
             if let Command::MemberClock { skew_ms, .. } = &command {
                 match skew_ms {
                     Some(ms) => tracing::warn!(

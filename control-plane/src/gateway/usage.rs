@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use optimus_common::codec::{self, DecodeError};
-use optimus_common::protocol::{ALLOCS_PER_NODE_MAX, Message, VERSION_USAGE};
+use optimus_common::protocol::{ALLOCS_PER_NODE_MAX, Message};
 use optimus_common::stats::StatChange;
 use optimus_common::usage::{USAGE_INTERVAL, USAGE_INTERVAL_WATCHED};
 use optimus_common::{AllocId, Millicores, NodeId, ResourceStats, Span, Timestamp};
@@ -168,16 +168,12 @@ impl UsageCache {
     }
 }
 
-/// Reads an agent's usage reports until its session ends. Older agents send none.
+/// Reads an agent's usage reports until its session ends.
 pub(super) async fn read(
     shared: &Shared,
     connection: &Connection,
     node: NodeId,
-    version: u16,
 ) -> Result<(), FrameError> {
-    if version < VERSION_USAGE {
-        return std::future::pending().await;
-    }
     loop {
         let stream = connection
             .accept_uni()

@@ -202,8 +202,7 @@ impl Identity {
             trusted,
             signer,
         };
-        if (row.ca_trusted, row.ca_signer) == (trusted, signer) || !state.supports_command(&command)
-        {
+        if (row.ca_trusted, row.ca_signer) == (trusted, signer) || state.awaits_upgrade() {
             return true;
         }
         let proposed = tokio::select! {

@@ -144,7 +144,7 @@ async fn request_until_done(
 ) {
     loop {
         let step = match stream_updates(store, agents, secrets, node, build).await {
-            Ok(BuildUpdate::Done(product)) => builds::success_step(&store.state(), node, *product),
+            Ok(BuildUpdate::Done(product)) => builds::success_step(node, *product),
             Ok(BuildUpdate::Failed(failure)) => builds::failure_step(&store.state(), failure),
             Ok(BuildUpdate::NodeFailed(why)) | Err(AgentCallError::Refused(why)) => {
                 BuildStep::Requeue { node, why }
@@ -286,7 +286,7 @@ async fn stream_updates(
         servers,
         base_images,
         kept_tools: store.state().kept_tools(build),
-        stores_layers: store.state().supports(optimus_core::state::Feature::Layers),
+        stores_layers: true,
         withheld: withheld_variables(&store.state(), secrets, build),
         secrets: secret_values(&store.state(), secrets, build).map_err(AgentCallError::Refused)?,
     };

@@ -9,7 +9,7 @@ use optimus_common::model::council::{CouncilSubject, RecommendationStatus};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::healing;
 use optimus_core::state::{
-    Actor, Applicant, ApplyResult, COUNCIL_NAME, Command, CouncilChange, Feature, Proposal, State,
+    Actor, Applicant, ApplyResult, COUNCIL_NAME, Command, CouncilChange, Proposal, State,
 };
 use optimus_host::speedup::shorten;
 use optimus_insight::council::{self, Sources};
@@ -45,9 +45,7 @@ impl LeaderTask for CouncilTask {
     type Job = ();
 
     fn is_active(&self, store: &Store) -> bool {
-        let state = store.state();
-        let is_supported = state.supports(Feature::Council);
-        store.status().is_leader && is_supported && !state.is_in_recovery_hold()
+        store.status().is_leader && !store.state().is_in_recovery_hold()
     }
 
     async fn pass(&mut self, store: &Store) -> NextPass {

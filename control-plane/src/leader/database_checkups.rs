@@ -9,7 +9,7 @@ use optimus_common::WorkloadKey;
 use optimus_common::attach::AttachRequest;
 use optimus_common::spec::database::command;
 use optimus_core::databases::{self, checkup};
-use optimus_core::state::{Command, DatabaseChange, DatabaseFault, Feature};
+use optimus_core::state::{Command, DatabaseChange, DatabaseFault};
 use optimus_host::speedup::shorten;
 
 use super::driver::{LeaderTask, NextPass, Wake};
@@ -74,21 +74,19 @@ impl LeaderTask for CheckupTask {
 
     async fn pass(&mut self, store: &Store) -> NextPass {
         let state = store.state();
-        if state.supports(Feature::DatabaseCare) {
-            // Every database has a volume, and most workloads have none.
-            let keys: Vec<WorkloadKey> = state
-                .volumes
-                .keys()
-                .filter_map(databases::owner_of)
-                .filter(|key| databases::release(&state, key).is_some())
-                .collect();
-            let results: Vec<_> = stream::iter(keys)
-                .map(|key| self.check(store, key))
-                .buffer_unordered(CONCURRENT_MAX)
-                .collect()
-                .await;
-            self.previous = results.into_iter().flatten().collect();
-        }
+        // Every database has a volume, and most workloads have none.
+        let keys: Vec<WorkloadKey> = state
+            .volumes
+            .keys()
+            .filter_map(databases::owner_of)
+            .filter(|key| databases::release(&state, key).is_some())
+            .collect();
+        let results: Vec<_> = stream::iter(keys)
+            .map(|key| self.check(store, key))
+            .buffer_unordered(CONCURRENT_MAX)
+            .collect()
+            .await;
+        self.previous = results.into_iter().flatten().collect();
         NextPass::after(shorten(Self::PERIOD))
     }
 

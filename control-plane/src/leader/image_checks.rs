@@ -11,7 +11,7 @@ use optimus_common::spec::{REGISTRY_CHECKS_ATTRIBUTE, ResolvedImage, WorkloadSpe
 use optimus_common::{Span, WorkloadKey};
 use optimus_core::image_declarations::inspecting_nodes;
 use optimus_core::stack_updates::{CHECK_INTERVAL, CHECKS_PER_REGISTRY_MAX, due_checks};
-use optimus_core::state::{Command, EnvironmentKey, Feature, StackChange, State};
+use optimus_core::state::{Command, EnvironmentKey, StackChange, State};
 use optimus_host::speedup::image_check_interval;
 
 use super::driver::{LeaderTask, NextPass, Wake};
@@ -106,15 +106,13 @@ impl LeaderTask for ImageCheckTask {
     async fn pass(&mut self, store: &Store) -> NextPass {
         let interval = image_check_interval().unwrap_or(CHECK_INTERVAL.as_duration());
         let state = store.state();
-        if state.supports(Feature::StackUpdates) {
-            let due = due_checks(
-                &state,
-                store.env.clock.now(),
-                Span::secs(interval.as_secs()),
-            );
-            let checks = stream::iter(due).map(|key| self.check(store, &state, key));
-            checks.buffer_unordered(CONCURRENT_MAX).count().await;
-        }
+        let due = due_checks(
+            &state,
+            store.env.clock.now(),
+            Span::secs(interval.as_secs()),
+        );
+        let checks = stream::iter(due).map(|key| self.check(store, &state, key));
+        checks.buffer_unordered(CONCURRENT_MAX).count().await;
         NextPass::after(interval / CHECKS_PER_REGISTRY_MAX)
     }
 

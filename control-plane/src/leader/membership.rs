@@ -35,6 +35,7 @@ impl<M: Machine> LeaderTask for MembershipTask<M> {
     // A membership change can wait for unreachable servers.
     const CANCEL_PASS_ON_SHUTDOWN: bool = true;
     const RUNS_DURING_RESTORE: bool = true;
+    const RUNS_BEFORE_UPGRADE: bool = true;
     type Job = ();
 
     /// Stricter than the default: a leader that has lost contact with its quorum is inactive.

@@ -15,7 +15,7 @@ use optimus_common::protocol::{Attach, Blob, Message, StreamChunk};
 use optimus_common::spec::database::command;
 use optimus_common::{AllocId, WorkloadKey};
 use optimus_core::standby::{self, Action, Instruction, Monitor, Report, Role};
-use optimus_core::state::{Alloc, Command, DatabaseChange, Feature, Pair, PairChange, State};
+use optimus_core::state::{Alloc, Command, DatabaseChange, Pair, PairChange, State};
 use prometheus::IntGaugeVec;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -182,9 +182,7 @@ impl Watcher {
             }
             self.publish_lag(monitor.lag(now));
             let transition = monitor.decide(pair, conditions, now);
-            let mut health = monitor.health(pair, conditions, now);
-            health.has_unsynced_slots &= state.supports(Feature::DatabaseCare);
-            health.primary_unreachable &= state.supports(Feature::UnreachablePrimary);
+            let health = monitor.health(pair, conditions, now);
             // The health comes first, because a deployment must see an error before it sees the pair in sync.
             if health != pair.health && (now >= next_health || transition.is_some()) {
                 next_health = now + HEALTH_INTERVAL;

@@ -29,7 +29,7 @@ pub(super) fn has_public_site(state: &State) -> bool {
     state.workloads.keys().any(|key| is_public(state, key))
 }
 
-/// Adds the node's report to `facts`, which were decoded from `encoded`. An older agent sends none.
+/// Adds the node's report to `facts`, which were decoded from `encoded`.
 pub(super) fn add_report(state: &State, encoded: &Blob, facts: &mut NodeFingerprint) {
     let reported = encoded.decode::<Reported>().into_iter();
     let sites: Vec<String> = reported

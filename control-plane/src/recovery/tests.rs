@@ -62,6 +62,22 @@ async fn server(tuning: Tuning, data_dir: &Path) -> Server {
     )
     .await
     .unwrap();
+    let server = optimus_core::state::ServerFacts {
+        name: "s1".into(),
+        address: "a:1".into(),
+        api: "a:2".into(),
+        version: "1".into(),
+        level: optimus_core::state::LEVEL,
+    };
+    let raise = Command::RaiseVersion { to: server.level };
+    let admit = Command::AdmitServer {
+        token: None,
+        server,
+        key_fingerprint: vec![1; 32],
+    };
+    for command in [admit, raise] {
+        store.propose(command).await.unwrap();
+    }
     Server { raft, store }
 }
 

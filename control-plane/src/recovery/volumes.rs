@@ -15,8 +15,7 @@ use optimus_common::protocol::{Blob, NodeFingerprint, RELEASE_SLOT};
 use optimus_common::spec::Kind;
 use optimus_common::{Name, NodeId, Reason, RunId, Timestamp};
 use optimus_core::state::{
-    Command, Feature, Node, Plan, RecoveryHold, State, Volume, VolumeKey, VolumeMove,
-    VolumeMoveStep,
+    Command, Node, Plan, RecoveryHold, State, Volume, VolumeKey, VolumeMove, VolumeMoveStep,
 };
 use optimus_core::volume_moves::DEFAULT_DEADLINE;
 use serde::Deserialize;
@@ -29,8 +28,6 @@ const VOLUME_PREFIX: &str = "restore.volume.";
 const IN_USE: &str = "restore.volumes_in_use";
 /// Time for which a recovered cluster waits for its nodes, some of which may have been lost with the servers.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The first cluster version whose servers store [`RecoveryHold::ends_automatically`].
-const AUTOMATIC_HOLD_VERSION: u32 = 8;
 /// Maximum number of volumes stored for a node. Agents send no more, newest first.
 const USES_MAX: usize = 512;
 /// Maximum number of volumes or nodes named in the warnings.
@@ -44,10 +41,8 @@ struct ReportedUses {
     volumes_in_use: Option<Vec<String>>,
 }
 
-/// Returns the start of the recovery hold, unless the cluster is too old to move volumes.
 fn hold_start(state: &State) -> Option<Timestamp> {
-    let hold = state.cluster.as_ref()?.recovery_hold.as_ref()?;
-    state.supports(Feature::VolumeMoves).then_some(hold.since)
+    Some(state.cluster.as_ref()?.recovery_hold.as_ref()?.since)
 }
 
 fn parse_key(text: &str) -> Option<VolumeKey> {
@@ -200,7 +195,6 @@ fn vacated(state: &State, found: &[Volume], since: Timestamp) -> Vec<String> {
 pub fn hold_for_reports(state: &mut State, now: Timestamp) {
     if (!state.volumes.is_empty() || super::sites::has_public_site(state))
         && let Some(cluster) = &mut state.cluster
-        && cluster.version >= AUTOMATIC_HOLD_VERSION
         && cluster.recovery_hold.is_none()
     {
         cluster.recovery_hold = Some(RecoveryHold {

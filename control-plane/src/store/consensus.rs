@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use optimus_common::codec::MsgpackReadError;
 use optimus_common::{Bytes, Span};
-use optimus_core::state::{ApplyResult, Command, Proposal, State};
+use optimus_core::state::{ApplyResult, Command, Feature, Proposal, State};
 use optimus_raft::{Machine, RaftNode};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -23,6 +23,9 @@ const READ_DEADLINE: Duration = Duration::from_secs(5);
 /// Retry delay suggested to callers when there is no leader. An election takes one to two seconds.
 const RETRY_AFTER: Span = Span::secs(1);
 
+/// Time for the snapshot after an upgrade to finish, before it is requested again.
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(5);
+
 /// Number of recent states to keep, one per log entry. They share all unchanged data.
 const HISTORY_LEN: usize = 128;
 
@@ -32,6 +35,8 @@ struct PublishedState {
     /// The state after each recent log entry, including the newest.
     history: Mutex<VecDeque<Arc<State>>>,
     index: watch::Sender<u64>,
+    /// The index of the last entry that upgraded the cluster, among those that this process has applied.
+    upgraded_at: watch::Sender<u64>,
 }
 
 /// Observes every change to one server's state. Used by the simulator.
@@ -71,11 +76,16 @@ impl Machine for CoreMachine {
             push_bounded(&mut self.batch_states, Arc::new(self.state.clone()));
         }
         self.unpublished = true;
-        let Some(observer) = &self.observer else {
-            return self.state.apply(index, proposal);
-        };
-        let result = self.state.apply(index, proposal.clone());
-        observer.applied(index, &proposal, &result, &self.state);
+        let version = self.state.cluster_version();
+        let observed = (self.observer.as_ref()).map(|observer| (observer, proposal.clone()));
+        let result = self.state.apply(index, proposal);
+        if let Some((observer, proposal)) = observed {
+            observer.applied(index, &proposal, &result, &self.state);
+        }
+        // A new cluster rises from the base version, and has no old entries.
+        if version > Feature::Base.level() && self.state.cluster_version() > version {
+            self.published.upgraded_at.send_replace(index);
+        }
         result
     }
 
@@ -162,6 +172,7 @@ impl RaftConsensus {
             state: RwLock::default(),
             history: Mutex::default(),
             index: watch::Sender::new(0),
+            upgraded_at: watch::Sender::new(0),
         });
         let machine = CoreMachine {
             state: State::default(),
@@ -175,6 +186,24 @@ impl RaftConsensus {
 
     pub fn node(&self) -> &RaftNode<CoreMachine> {
         &self.node
+    }
+
+    /// Takes a snapshot after each rise of the cluster version, so that this server replays the older entries only once.
+    /// Runs until it is dropped.
+    pub async fn snapshot_upgrades(&self) {
+        let mut upgraded_at = self.published.upgraded_at.subscribe();
+        let is_covered = |index: &u64| self.node.status().snapshot.unwrap_or(0) >= *index;
+        while upgraded_at
+            .wait_for(|index| !is_covered(index))
+            .await
+            .is_ok()
+        {
+            // Raft ignores the request while it builds an earlier snapshot, so it is repeated.
+            if let Err(error) = self.node.trigger_snapshot().await {
+                tracing::debug!(%error, "failed to start a snapshot");
+            }
+            tokio::time::sleep(SNAPSHOT_RETRY).await;
+        }
     }
 }
 

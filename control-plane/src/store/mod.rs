@@ -4,6 +4,8 @@
 
 pub mod consensus;
 pub mod disk_guard;
+#[cfg(test)]
+mod tests;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,10 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use optimus_common::env::Env;
 use optimus_common::ids::RequestId;
 use optimus_common::{Bytes, Span};
-use optimus_core::state::{Actor, ApplyResult, Command, Feature, Proposal, State};
+use optimus_core::state::command::DeployItem;
+use optimus_core::state::{Actor, ApplyResult, Command, Proposal, State};
 use tokio::sync::watch;
 
 pub use optimus_raft::Traffic;
@@ -166,24 +170,13 @@ impl Store {
 
     /// Commits a command that has no idempotency key.
     pub async fn propose(&self, command: Command) -> Result<ApplyResult, ProposeError> {
-        let command = self.with_actor(self.compacted(command));
-        self.consensus
-            .propose(Proposal {
-                at: self.env.clock.now(),
-                request: None,
-                command,
-            })
-            .await
+        let command = with_actor(compacted(command));
+        self.submit(command, None, Consensus::propose).await
     }
 
     /// Commits a leader's decision, unless this server is no longer the leader.
     pub async fn propose_as_leader(&self, command: Command) -> Result<ApplyResult, ProposeError> {
-        self.consensus
-            .propose_as_leader(Proposal {
-                at: self.env.clock.now(),
-                request: None,
-                command,
-            })
+        self.submit(command, None, Consensus::propose_as_leader)
             .await
     }
 
@@ -194,42 +187,38 @@ impl Store {
         digest: Vec<u8>,
         command: Command,
     ) -> Result<ApplyResult, ProposeError> {
-        let command = self.with_actor(self.compacted(command));
-        self.consensus
-            .propose(Proposal {
-                at: self.env.clock.now(),
-                request: Some((request, digest)),
-                command,
-            })
+        let command = with_actor(compacted(command));
+        self.submit(command, Some((request, digest)), Consensus::propose)
             .await
     }
 
-    /// Keeps one copy of a deploy's project file, once every server supports that.
-    fn compacted(&self, mut command: Command) -> Command {
-        if let Command::Deploy { items }
-        | Command::DeployIf { items, .. }
-        | Command::Promote { items, .. } = &mut command
-            && self.state().supports(Feature::Compose)
+    /// The only way into the log. A command that some server may not understand is refused before it gets there.
+    async fn submit(
+        &self,
+        command: Command,
+        request: Option<(RequestId, Vec<u8>)>,
+        propose: for<'a> fn(
+            &'a (dyn Consensus + 'static),
+            Proposal,
+        ) -> BoxFuture<'a, Result<ApplyResult, ProposeError>>,
+    ) -> Result<ApplyResult, ProposeError> {
+        // The version only rises, so a stale state can cause only a wrong refusal.
+        if self.state().check_level(&command).is_err()
+            && let Err(refusal) = self.read().await?.check_level(&command)
         {
-            optimus_core::state::command::DeployItem::compact_sources(items);
+            return Ok(ApplyResult::Refused(refusal));
         }
-        command
-    }
-
-    /// Wraps the command with its actor for the audit log, once every server supports that.
-    fn with_actor(&self, command: Command) -> Command {
-        let Ok(context) = AUDIT_CONTEXT.try_with(Arc::clone) else {
-            return command;
-        };
-        let acted = |by| Command::Audited {
-            actor: Box::new(by),
-            command: Box::new(command.clone()),
-        };
-        if !command.is_auditable() || !self.state().supports(Feature::Audit) {
-            return command;
+        if let (Command::Audited { .. }, Ok(context)) =
+            (&command, AUDIT_CONTEXT.try_with(Arc::clone))
+        {
+            context.proposed.store(true, Ordering::Relaxed);
         }
-        context.proposed.store(true, Ordering::Relaxed);
-        acted(context.actor.clone())
+        let proposal = Proposal {
+            at: self.env.clock.now(),
+            request,
+            command,
+        };
+        propose(&*self.consensus, proposal).await
     }
 
     pub fn state(&self) -> Arc<State> {
@@ -266,5 +255,27 @@ impl Store {
     /// See [`Consensus::leader`].
     pub fn leader(&self) -> Option<u64> {
         self.consensus.leader()
+    }
+}
+
+/// Keeps one copy of a deploy's project file.
+fn compacted(mut command: Command) -> Command {
+    if let Command::Deploy { items }
+    | Command::DeployIf { items, .. }
+    | Command::Promote { items, .. } = &mut command
+    {
+        DeployItem::compact_sources(items);
+    }
+    command
+}
+
+/// Wraps the command with the current task's actor, for the audit log.
+fn with_actor(command: Command) -> Command {
+    match AUDIT_CONTEXT.try_with(|context| context.actor.clone()) {
+        Ok(actor) if command.is_auditable() => Command::Audited {
+            actor: Box::new(actor),
+            command: Box::new(command),
+        },
+        _ => command,
     }
 }

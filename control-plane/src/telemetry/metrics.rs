@@ -38,40 +38,24 @@ pub struct Metrics {
     panics: IntCounter,
 }
 
-/// A duration that is exported in seconds, and under a deprecated name in milliseconds.
-struct DurationGauge {
-    seconds: GaugeVec,
-    milliseconds: IntGaugeVec,
-}
+/// A duration that is exported in seconds.
+struct DurationGauge(GaugeVec);
 
 impl DurationGauge {
-    /// Registers both metrics. `name` has no unit.
+    /// Registers the metric. `name` has no unit.
     fn new(registry: &Registry, name: &str, help: &str, label: &str) -> Self {
-        let deprecated = format!("Deprecated: use `{name}_seconds`.");
-        DurationGauge {
-            seconds: register(
-                registry,
-                GaugeVec::new(Opts::new(format!("{name}_seconds"), help), &[label]),
-            ),
-            milliseconds: register(
-                registry,
-                gauges(&format!("{name}_milliseconds"), &deprecated, label),
-            ),
-        }
+        let options = Opts::new(format!("{name}_seconds"), help);
+        DurationGauge(register(registry, GaugeVec::new(options, &[label])))
     }
 
     fn set(&self, label: &str, milliseconds: i64) {
-        self.seconds
+        self.0
             .with_label_values(&[label])
             .set(milliseconds as f64 / 1e3);
-        self.milliseconds
-            .with_label_values(&[label])
-            .set(milliseconds);
     }
 
     fn reset(&self) {
-        self.seconds.reset();
-        self.milliseconds.reset();
+        self.0.reset();
     }
 }
 
@@ -704,17 +688,13 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_exported_in_seconds_and_milliseconds() {
+    fn durations_are_exported_in_seconds() {
         let registry = Registry::new();
         DurationGauge::new(&registry, "skew", "Skew.", "server").set("1", -1500);
         let text = TextEncoder::new()
             .encode_to_string(&registry.gather())
             .unwrap();
-        assert!(
-            text.contains("skew_seconds{server=\"1\"} -1.5\n")
-                && text.contains("skew_milliseconds{server=\"1\"} -1500\n"),
-            "{text}"
-        );
+        assert!(text.contains("skew_seconds{server=\"1\"} -1.5\n"), "{text}");
     }
 
     #[test]

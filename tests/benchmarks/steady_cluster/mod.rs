@@ -97,7 +97,7 @@ pub fn build(node_count: u128, workloads: u32, replicas: u32) -> (State, Timesta
         base_dir: "/srv".into(),
         environment: None,
     };
-    let text = format!("name = \"web\"\nrun = \"x\"\nport = \"auto\"\ncopies = {replicas}\n");
+    let text = format!("name = \"web\"\nrun = \"x\"\nport = \"auto\"\nreplicas = {replicas}\n");
     let spec = Arc::new(
         parse_toml("optimus.toml", &text, &context)
             .unwrap()
@@ -125,6 +125,7 @@ pub fn build(node_count: u128, workloads: u32, replicas: u32) -> (State, Timesta
                     source: None,
                     file: None,
                     deployment,
+                    provenance: Default::default(),
                 }],
             },
         );

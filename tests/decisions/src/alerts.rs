@@ -441,12 +441,8 @@ fn rules_and_commands_are_bounded() {
 
 #[test]
 fn alerts_need_cluster_version_6() {
-    let (mut world, mut monitor) = running(1);
+    let (mut world, _) = running(1);
     world.state.cluster.as_mut().unwrap().version = 5;
-    world.apply(Command::NodeDown {
-        node: NodeId(id(100)),
-    });
-    monitor.assert_quiet(&mut world, 300);
     let refused = set_rule(&mut world, AlertScope::NODES, "busy", cpu_above(80.0));
     assert_eq!(
         refused,

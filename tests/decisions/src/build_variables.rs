@@ -91,7 +91,7 @@ fn framework_setting_reaches_the_build_and_its_change_rebuilds() {
 }
 
 #[test]
-fn older_workload_gets_a_framework_setting_only_when_it_changes() {
+fn older_workload_gets_its_framework_settings_after_the_upgrade() {
     let mut world = world(2);
     let deploy = |world: &mut World, source, level| {
         world.state.cluster.as_mut().unwrap().version = level;
@@ -105,9 +105,14 @@ fn older_workload_gets_a_framework_setting_only_when_it_changes() {
     deploy(&mut world, SOURCE, level - 1);
     deploy(&mut world, NEW_SOURCE, level);
     assert!(build_warnings(None, &current(&world.state).spec).is_empty());
-    set(&mut world, "APP_ENV", "staging");
+    world.apply(Command::RaiseVersion {
+        to: optimus_core::state::LEVEL,
+    });
+    let mut spec = unbuilt_spec(SOURCE);
+    spec.set_variable("APP_ENV", "production");
+    world.deploy("web", spec);
     finish_builds(&mut world);
-    assert_runs(&world, NEW_SOURCE, &["staging"]);
+    assert_runs(&world, SOURCE, &["production"]);
 }
 
 #[test]

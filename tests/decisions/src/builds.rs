@@ -3,9 +3,9 @@
 use optimus_common::artifact::Digest;
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::model::builds::BuildPhase;
-use optimus_common::protocol::{BuildProduct, PROTOCOL_ATTRIBUTE};
+use optimus_common::protocol::BuildProduct;
 use optimus_common::spec::build::toolchains::FETCHES_ATTRIBUTE;
-use optimus_common::spec::build::{AtRun, BuildPlan, SECRETS_ATTRIBUTE, Tool};
+use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 use optimus_core::builds::{NO_ELIGIBLE_NODE_TIMEOUT, TRIES_MAX, decide, success_step};
 use optimus_core::state::{ArtifactChange, Build, BuildStep};
 
@@ -187,6 +187,7 @@ fn deployment_waits_for_build_and_reuses_its_output() {
         source: None,
         file: None,
         deployment,
+        provenance: Default::default(),
     }];
     world.apply(Command::Deploy { items });
     assert_eq!(world.state.builds.len(), 1);
@@ -472,7 +473,6 @@ fn node_with_a_side_by_side_version_is_preferred_and_the_version_is_recorded() {
 
     let tools = BTreeMap::from([("node".to_owned(), "22.3.0".to_owned())]);
     let step = success_step(
-        &world.state,
         node,
         BuildProduct {
             sources: Default::default(),
@@ -509,62 +509,7 @@ fn only_uploaded_sources_are_placed_on_nodes_that_must_download_their_runtime() 
 }
 
 #[test]
-fn extended_toolchain_attributes_need_cluster_version_6() {
-    let facts = facts_with(
-        0,
-        &[
-            ("toolchain.node", "18.0.0"),
-            ("toolchain.node.versions", "22.3.0"),
-            (FETCHES_ATTRIBUTE, "node"),
-        ],
-    );
-    assert_eq!(
-        facts
-            .clone()
-            .at_version(5)
-            .attributes
-            .into_keys()
-            .collect::<Vec<_>>(),
-        ["toolchain.node"]
-    );
-    assert_eq!(facts.at_version(6).attributes.len(), 3);
-}
-
-#[test]
-fn image_build_with_arguments_skips_older_agents() {
-    let mut world = world(2);
-    set_attributes(&mut world, 0, &[("toolchain.dockerd", "26.1.0")]);
-    let env = BTreeMap::from([("VERSION".to_owned(), "1".to_owned())]);
-    let plan = BuildPlan {
-        dockerfile: Some("Dockerfile".into()),
-        env,
-        ..BuildPlan::default()
-    };
-    world.deploy(
-        "web",
-        WorkloadSpec {
-            artifact: Some(SOURCE),
-            build: Some(plan),
-            ..spec()
-        },
-    );
-    assert!(world.schedule_builds().is_empty());
-    let why = world.newest_build().reason.unwrap().to_string();
-    assert!(
-        why.contains("required by `build.target` and `build.args`"),
-        "{why}"
-    );
-
-    set_attributes(
-        &mut world,
-        1,
-        &[("toolchain.dockerd", "26.1.0"), (PROTOCOL_ATTRIBUTE, "8")],
-    );
-    assert_eq!(world.schedule_builds()[0].0, NodeId(id(101)));
-}
-
-#[test]
-fn build_with_secrets_needs_its_own_environment_an_approval_and_a_recent_agent() {
+fn build_with_secrets_needs_its_own_environment_and_an_approval() {
     let mut world = world(1);
     let mut private = unbuilt_spec(SOURCE);
     private.build = Some(BuildPlan {
@@ -606,18 +551,11 @@ fn build_with_secrets_needs_its_own_environment_an_approval_and_a_recent_agent()
     // The wait for the approval does not count towards the build's timeouts.
     world.now = world.now + NO_ELIGIBLE_NODE_TIMEOUT;
     world.deployment_action("web", DeploymentAction::Approve { by: "bo".into() });
-    assert_blocked(&mut world, "newer agent");
-    world.apply(Command::NodeUp {
-        node: NodeId(id(100)),
-        facts: NodeFingerprint {
-            attributes: [(SECRETS_ATTRIBUTE.to_owned(), "1".to_owned())].into(),
-            ..facts("host-0")
-        },
-    });
     assert_eq!(world.schedule_builds().len(), 1);
 
     let elsewhere = Command::Deploy {
         items: vec![DeployItem {
+            provenance: Default::default(),
             key: WorkloadKey {
                 environment: Name::new("staging").unwrap(),
                 ..key("web")
@@ -650,6 +588,7 @@ fn failed_build_rolls_back_the_rest_of_its_deploy() {
         source: None,
         file: None,
         deployment: DeploymentId(world.next_id()),
+        provenance: Default::default(),
     });
     world.apply(Command::Deploy {
         items: items.into(),
@@ -753,7 +692,7 @@ fn build_prefers_the_node_that_has_its_caches() {
                 sources: BTreeMap::new(),
                 declared: None,
             };
-            let step = success_step(&world.state, *node, product);
+            let step = success_step(*node, product);
             world.apply(Command::Build { id: build.id, step });
         }
         assert_eq!(build.source, source);

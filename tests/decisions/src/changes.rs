@@ -40,10 +40,10 @@ fn restart(world: &mut World, name: &str) {
 /// Returns the history, oldest first.
 fn history(world: &World) -> Vec<Change> {
     let environment = EnvironmentKey::for_workload(&key("web"));
-    let state = world.state.with_changes(|_| true);
+    let state = &world.state;
     let numbers = state.changes_in(&environment).map(|(number, _)| number);
     numbers
-        .filter_map(|number| view::change(&state, &environment, number, |_| true))
+        .filter_map(|number| view::change(state, &environment, number, |_| true))
         .collect()
 }
 
@@ -125,9 +125,8 @@ fn upgraded_cluster_rolls_back_a_deploy_from_before_the_upgrade() {
         restart(&mut world, "worker");
     }
     assert!(world.state.changes.is_empty());
-    let derived = statuses(&world);
     world.apply(Command::RaiseVersion { to: LEVEL });
-    assert_eq!((statuses(&world), derived.len()), (derived, 6));
+    assert_eq!(statuses(&world).len(), 6);
     deploy_pair(&mut world, 4);
     for upload in [3, 2, 1] {
         world.deployment_action("web", ALL);
@@ -150,6 +149,7 @@ fn deploy_images(world: &mut World, images: [(&str, &str); 4]) {
             source: None,
             file: None,
             deployment: DeploymentId(world.next_id()),
+            provenance: Default::default(),
         }
     });
     world.apply(Command::Deploy {

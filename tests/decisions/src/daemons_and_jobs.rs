@@ -16,7 +16,7 @@ fn daemon_runs_once_on_every_node_including_new_ones() {
         fleet.state.deployments_of(&key("logger")).last().unwrap(),
     );
     assert_eq!(
-        (shown.phase, shown.ready, shown.wanted),
+        (shown.phase, shown.ready, shown.desired),
         (DeploymentPhase::Succeeded, 10, 10)
     );
     let before = fleet.state.allocs.len();
@@ -182,7 +182,7 @@ fn completed_job_reruns_only_for_new_release_or_request() {
         fleet.state.deployments_of(&key("batch")).last().unwrap(),
     );
     assert_eq!(
-        (shown.phase, shown.ready, shown.wanted),
+        (shown.phase, shown.ready, shown.desired),
         (DeploymentPhase::Succeeded, 0, 0),
         "a job's deployment must not count the replicas of its runs"
     );

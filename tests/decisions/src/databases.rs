@@ -73,6 +73,7 @@ pub(super) fn submit(world: &mut World, text: &str) -> Result<(), String> {
             source: None,
             file: None,
             deployment,
+            provenance: Default::default(),
         });
     }
     let command = Command::Deploy { items };

@@ -1,6 +1,5 @@
 //! Failures that come after a command has ended reach a user.
 
-use optimus_common::alert::{AlertRuleSpec, Condition};
 use optimus_common::model::notifications::{ReceiverKind, ReceiverSettings};
 
 use super::alert_recovery::{answer, codes, entries};
@@ -196,32 +195,6 @@ fn rollback_on_request_raises_no_alert() {
     world.run(20);
     assert_eq!(world.deployment("web").phase, DeploymentPhase::RolledBack);
     monitor.assert_quiet(&mut world, 600);
-}
-
-#[test]
-fn new_default_rules_start_with_cluster_version_8() {
-    let (mut world, mut monitor) = running_site();
-    world.state.cluster.as_mut().unwrap().version = 7;
-    fail_rollout(&mut world, 2);
-    monitor.assert_quiet(&mut world, 60);
-    world.apply(Command::RaiseVersion { to: 8 });
-    assert_eq!(monitor.watch(&mut world, 10), FIRING);
-}
-
-#[test]
-fn agents_get_no_rule_that_an_older_one_cannot_decode() {
-    let mut world = World::new(1);
-    let mut spec = site(1);
-    let rule = AlertRuleSpec {
-        condition: Some(Condition::DeploymentFailed),
-        ..AlertRuleSpec::default()
-    };
-    spec.monitoring.alerts.insert(key("mine").workload, rule);
-    world.deploy("web", spec);
-    world.run(5);
-    let allocs = world.state.allocs.values();
-    let desired = reconciler::encode_desired(&world.state, allocs, &|_, _| None).unwrap();
-    assert!(desired[0].spec().unwrap().monitoring.alerts.is_empty());
 }
 
 #[test]

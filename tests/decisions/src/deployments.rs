@@ -872,28 +872,6 @@ fn canary_steps_and_node_flaps_are_not_relapses() {
 }
 
 #[test]
-fn downgraded_plan_keeps_step_without_excused_flag() {
-    let from = DeploymentPhase::Baking;
-    let to = DeploymentPhase::Health;
-    let step_back = |excused| DeploymentStep::EnterPhase {
-        id: DeploymentId(id(1)),
-        from,
-        to,
-        step: 0,
-        weight: Some(10),
-        excused,
-    };
-    let mut plan = Plan {
-        deployments: vec![step_back(true)],
-        ..Plan::default()
-    };
-    plan.downgrade_to(4);
-    assert_eq!(plan.deployments, [step_back(true)]);
-    plan.downgrade_to(3);
-    assert_eq!(plan.deployments, [step_back(false)]);
-}
-
-#[test]
 fn a_canary_on_a_lost_node_is_not_promoted() {
     let mut world = updated(4, &canary());
     world.run(12);
@@ -962,27 +940,6 @@ fn rollback_restores_replica_count() {
             world.ready_of("web", 1)
         ),
         (DeploymentPhase::RolledBack, 3, 3)
-    );
-}
-
-#[test]
-fn older_cluster_version_gets_no_phase_steps() {
-    let mut world = World::new(1);
-    world.state.cluster.as_mut().unwrap().version = 2;
-    world.deploy("web", versioned_spec(1, 2, rolling(1)));
-    world.run(3);
-    world.deploy("web", versioned_spec(2, 2, rolling(1)));
-    world.run(5);
-    assert_eq!(
-        (world.phase("web"), world.ready_of("web", 2)),
-        (DeploymentPhase::Succeeded, 2)
-    );
-    assert!(
-        world
-            .log
-            .iter()
-            .all(|(_, p)| p.command.level() <= 2
-                || matches!(p.command, Command::RaiseVersion { .. }))
     );
 }
 

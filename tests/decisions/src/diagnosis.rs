@@ -621,6 +621,7 @@ fn neighbor_is_blamed_for_a_starved_replica_and_named_only_if_visible() {
             source: None,
             file: None,
             deployment,
+            provenance: Default::default(),
         }],
     });
     (0..5).for_each(|_| _ = world.reconcile());

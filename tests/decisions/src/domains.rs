@@ -53,6 +53,7 @@ pub(super) fn deploy_all(
         source: None,
         file: None,
         deployment: DeploymentId(world.next_id()),
+        provenance: Default::default(),
     };
     let items = specs.into_iter().map(item).collect();
     let result = refusal(world.apply(Command::Deploy { items }));
@@ -125,6 +126,7 @@ fn network_features_need_cluster_version_5() {
         source: None,
         file: None,
         deployment: DeploymentId(id(9)),
+        provenance: Default::default(),
     };
     assert_eq!(
         world.apply(Command::Promote {
@@ -548,15 +550,6 @@ fn blocked_tunnel_is_listed_only_while_both_nodes_are_up() {
                 proxy,
                 ..facts(name)
             };
-            assert!(
-                facts
-                    .clone()
-                    .at_version(6)
-                    .proxy
-                    .unwrap()
-                    .unreachable_nodes
-                    .is_empty()
-            );
             world.apply(Command::NodeUp { node, facts });
         }
         let firing = super::alerts::Monitor::new().watch(&mut world, 70);

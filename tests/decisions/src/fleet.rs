@@ -133,6 +133,7 @@ impl Fleet {
                 source: None,
                 file: None,
                 deployment,
+                provenance: Default::default(),
             }],
         })
     }

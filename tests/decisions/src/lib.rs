@@ -288,6 +288,7 @@ impl World {
                 source: None,
                 file: None,
                 deployment,
+                provenance: Default::default(),
             }],
         })
     }
@@ -1233,6 +1234,7 @@ fn events_of_one_index_are_numbered() {
             source: None,
             file: None,
             deployment,
+            provenance: Default::default(),
         }];
         world.state.apply(
             99,

@@ -287,8 +287,8 @@ fn reboot_preview_shows_the_pause_of_a_replica_that_stops_before_it_moves() {
         let host = world.replicas("worker")[0].node;
         let preview =
             optimus_insight::view::drain_preview(&world.state, None, host, true, true, world.now);
-        let entry = &preview.copies[0];
-        assert_eq!(entry.fate, if exclusive { "pauses" } else { "moves" });
+        let entry = &preview.replicas[0];
+        assert_eq!(entry.outcome, if exclusive { "pauses" } else { "moves" });
         assert!(entry.to.is_some());
     }
 }

@@ -130,8 +130,4 @@ fn outdated_files_are_not_adopted_while_they_cannot_get_a_new_history() {
     world.apply(Command::NodeDown { node: host(2) });
     let refused = plan(&mut world, 0, VolumeSource::Target).unwrap_err();
     assert!(refused.contains("whose node is down"), "{refused}");
-
-    world.state.cluster.as_mut().unwrap().version = 7;
-    let refused = plan(&mut world, 0, VolumeSource::Target).unwrap_err();
-    assert!(refused.contains("would corrupt"), "{refused}");
 }

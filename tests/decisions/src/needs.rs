@@ -90,16 +90,11 @@ fn build(tool: &str, extensions: &str) -> String {
 #[test]
 fn missing_tool_is_reported_with_the_reason_why_it_is_not_downloaded() {
     let node_22 = build("node >= 22, < 23", "");
-    let mut world = world(&[("toolchain.node", "18.19.0")]);
+    let world = world(&[("toolchain.node", "18.19.0")]);
     assert_eq!(
         need(&world, &node_22),
         "web needs Node.js 22, but host-0 has only 18.19.0 and its downloads are turned off; \
          set `toolchains.fetch = true` in node.toml on host-0, and restart its agent"
-    );
-    set_node(&mut world, 0, &[], |facts| facts.version = "0.3.0".into());
-    assert_eq!(
-        need(&world, &build("ffmpeg", "")),
-        "web needs ffmpeg, but host-0 does not have it and its agent is too old to download it; upgrade Optimus on host-0"
     );
     let world = downloading(&[]);
     assert_eq!(need(&world, &node_22), "");

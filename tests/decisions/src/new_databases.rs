@@ -1,11 +1,9 @@
 //! Restores that create a database: it never starts without its data, and success means that it runs.
 
 use optimus_common::RunId;
-use optimus_common::spec::database::RESTORE_AS_ATTRIBUTE;
 use optimus_common::spec::{ParseContext, parse_toml};
 use optimus_core::backups::{self, new_database};
 
-use super::backup_destinations::host;
 use super::databases::{deploy, support_databases};
 use super::overrides::{as_user, protect};
 use super::*;
@@ -154,22 +152,6 @@ fn protected_environment_holds_the_database_for_another_approver() {
         world.run(30);
         assert_eq!(world.ready("old"), replicas, "{user}");
     }
-}
-
-#[test]
-fn older_agent_never_gets_the_request() {
-    let (mut world, run) = restoring();
-    assert!(new_database::volume_for_agent(&world.state, &run, host(0)).is_err());
-    let mut facts = world.state.nodes[&host(0)].facts.clone();
-    facts
-        .attributes
-        .insert(RESTORE_AS_ATTRIBUTE.into(), "1".into());
-    world.apply(Command::NodeUp {
-        node: host(0),
-        facts,
-    });
-    let volume = new_database::volume_for_agent(&world.state, &run, host(0));
-    assert_eq!(volume, Ok(Name::new("old-data").ok()));
 }
 
 #[test]

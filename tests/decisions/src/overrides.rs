@@ -267,6 +267,7 @@ fn patch_is_temporary_and_keeps_overrides() {
         source: None,
         file: None,
         deployment: DeploymentId(world.next_id()),
+        provenance: Default::default(),
     };
     world.apply(Command::Patch { item });
     assert_eq!(

@@ -75,7 +75,7 @@ fn surfaces(world: &World, monitor: &Monitor) -> [(&'static str, bool); 6] {
         (
             "fleet",
             !view::fleet(&health, &summaries, |_| true)
-                .troubled
+                .unhealthy
                 .is_empty(),
         ),
         (

@@ -23,6 +23,7 @@ fn promote(world: &mut World) {
         source: None,
         file: None,
         deployment: DeploymentId(world.next_id()),
+        provenance: Default::default(),
     });
     let origin = ReleaseOriginRecord {
         environment: key("web").environment,

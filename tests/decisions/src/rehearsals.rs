@@ -1,6 +1,5 @@
 //! A rehearsed deploy changes nothing until its report allows it, and the rollback planner remembers a broken schema.
 
-use optimus_common::backup::REHEARSAL_ATTRIBUTE;
 use optimus_common::model::rehearsal::{
     Compatibility, RehearsalFault, RehearsalMode, RehearsalReport,
 };
@@ -286,16 +285,5 @@ fn previews_are_never_rehearsed_and_a_missing_backup_is_refused() {
         Some(RehearsalRefusal::NoBackup(_))
     ));
     world.settle_backups(|_| false);
-    assert!(
-        matches!(refusal(&world), Some(RehearsalRefusal::OldAgent(_))),
-        "{:?}",
-        refusal(&world)
-    );
-    let node = NodeId(id(100));
-    let mut facts = world.state.nodes[&node].facts.clone();
-    facts
-        .attributes
-        .insert(REHEARSAL_ATTRIBUTE.into(), "1".into());
-    world.apply(Command::NodeUp { node, facts });
     assert!(refusal(&world).is_none(), "{:?}", refusal(&world));
 }

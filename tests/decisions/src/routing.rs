@@ -362,6 +362,7 @@ fn dry_run_matches_real_deploy() {
             source: None,
             file: None,
             deployment: DeploymentId(id(5)),
+            provenance: Default::default(),
         };
         let before = world.state.clone();
         let plan = plan_deploy(
@@ -401,6 +402,7 @@ fn dry_run_matches_real_deploy() {
             source: None,
             file: None,
             deployment: DeploymentId(id(6)),
+            provenance: Default::default(),
         };
         world.deployment_action("web", DeploymentAction::Promote);
         world.run(30);
@@ -437,6 +439,7 @@ fn dry_run_does_not_wait_for_routers() {
         source: None,
         file: None,
         deployment: DeploymentId(id(5)),
+        provenance: Default::default(),
     };
     let plan = plan_deploy(&world.state, vec![item], world.now).unwrap();
     let moves = &plan.workloads[0].moves;
@@ -457,6 +460,7 @@ fn conditional_deploy_rejects_stale_revision() {
             source: None,
             file: None,
             deployment,
+            provenance: Default::default(),
         }];
         world.apply(Command::DeployIf {
             items,

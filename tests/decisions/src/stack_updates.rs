@@ -49,6 +49,9 @@ fn deploy(world: &mut World, file: &str, specs: Vec<(&str, WorkloadSpec)>) {
         source: Some("# Generated from compose.yaml by `optimus import`.\n".into()),
         file: Some(format!("/srv/shop/{file}").into()),
         deployment: DeploymentId(world.next_id()),
+        provenance: optimus_core::state::command::Provenance {
+            is_from_compose: !file.ends_with(".toml"),
+        },
     });
     let items = items.collect();
     let result = world.apply(Command::Deploy { items });

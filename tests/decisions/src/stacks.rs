@@ -143,6 +143,12 @@ fn deploy_converted(fleet: &mut Fleet, spec: WorkloadSpec, file: &str) {
         source: Some(CONVERTED.into()),
         file: Some(file.into()),
         deployment: DeploymentId(id(u128::from(fleet.state.index) << 32)),
+        provenance: optimus_core::state::command::Provenance {
+            is_from_compose: !file.ends_with(".toml")
+                && fleet
+                    .state
+                    .supports(optimus_core::state::Feature::ComposeOrigins),
+        },
     };
     fleet.apply(Command::Deploy { items: vec![item] });
 }
@@ -184,7 +190,13 @@ fn compose_release_from_before_the_upgrade_stops_first() {
     };
     for (file, most) in [("/srv/shop/compose.yaml", 1), ("/srv/shop/optimus.toml", 2)] {
         let mut fleet = Fleet::new(1);
+        fleet.state.cluster.as_mut().unwrap().version = optimus_core::state::LEVEL_MIN;
         deploy_converted(&mut fleet, worker.clone(), file);
+        assert_eq!(most_replicas_during_restart(&mut fleet), most, "{file}");
+        // The upgrade turns the file's first line into a field.
+        fleet.apply(Command::RaiseVersion {
+            to: optimus_core::state::LEVEL,
+        });
         assert_eq!(most_replicas_during_restart(&mut fleet), most, "{file}");
         // The setting that a new conversion adds replaces no replica.
         let running = |fleet: &Fleet| {
@@ -241,7 +253,6 @@ fn conversion_that_swaps_a_recorded_volume_is_refused() {
             &fleet.state,
             &project,
             sources,
-            Some(CONVERTED),
             Some("compose.yaml"),
         )
         .is_ok()
@@ -462,6 +473,7 @@ fn renamed_writer_waits_for_the_replicas_of_the_old_one() {
             source: None,
             file: Some("optimus.toml".into()),
             deployment: DeploymentId(id(number << 32)),
+            provenance: Default::default(),
         }],
     };
     let rename = |fleet: &Fleet| {

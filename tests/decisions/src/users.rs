@@ -29,6 +29,7 @@ pub(super) fn deploy(world: &mut World, who: &str, spec: WorkloadSpec) -> ApplyR
         source: None,
         file: None,
         deployment,
+        provenance: Default::default(),
     };
     apply_as(world, who, Command::Deploy { items: vec![item] })
 }
@@ -90,7 +91,7 @@ fn users_cannot_approve_own_deployment() {
     );
     let shown = view::deployment(&world.state, &world.deployment("web"));
     assert_eq!(
-        (shown.asked_by.as_deref(), shown.approved_by.as_deref()),
+        (shown.triggered_by.as_deref(), shown.approved_by.as_deref()),
         (Some("user ana"), Some("user:ben"))
     );
     // The admin token may approve its own deployments, because there may be nobody else.

@@ -523,6 +523,7 @@ pub(super) fn deploy_upload(world: &mut World, upload: u8, specs: Vec<(&str, Wor
         provenance: None,
     }));
     let items = specs.into_iter().map(|(name, spec)| DeployItem {
+        provenance: Default::default(),
         key: key(name),
         spec: Arc::new(WorkloadSpec {
             artifact: Some(digest),
@@ -855,6 +856,7 @@ fn rollback_of_a_deploy_without_a_source_names_what_stays() {
             source: None,
             file: None,
             deployment: DeploymentId(world.next_id()),
+            provenance: Default::default(),
         });
         world.apply(Command::Deploy {
             items: items.into(),

@@ -19,7 +19,6 @@ const SEARCH_SEEDS_MAX: u64 = 100;
 const FAULTY_VERSION: u32 = 7;
 /// The last cluster version without stored changes.
 const FROZEN_VERSION: u32 = 8;
-const FAULTY_KINDS_MIN: usize = 6;
 
 /// Planted bugs, and the kind of violation that each must cause. J5 needs the API, so its bug is with the real driver.
 const PLANTED: [(&[Bug], &str); 7] = [
@@ -518,20 +517,6 @@ fn checks_find_each_planted_bug() {
         .filter(|&(bugs, kind)| !is_found(bugs, kind))
         .collect();
     assert!(missed.is_empty(), "no journey found {missed:?}");
-}
-
-#[test]
-fn checks_find_the_faults_of_an_older_cluster_version() {
-    let mut kinds = BTreeSet::new();
-    for seed in 1..=SEARCH_SEEDS_MAX {
-        let mut driver = FastDriver::at_version(FAULTY_VERSION);
-        let record = journey::run(&mut driver, &script(seed), |_| false);
-        kinds.extend(record.violations.iter().map(|violation| violation.kind));
-        if kinds.len() >= FAULTY_KINDS_MIN {
-            return;
-        }
-    }
-    panic!("expected at least {FAULTY_KINDS_MIN} kinds of violation, but found only {kinds:?}");
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub fn table(world: &World) -> String {
             shown.cpu,
             shown.memory_reserved.human(),
             shown.memory.human(),
-            shown.copies
+            shown.replicas
         );
     }
     for workload in state.workloads.values() {
@@ -47,7 +47,7 @@ pub fn table(world: &World) -> String {
         let _ = writeln!(
             text,
             "    workload {}: release {}, {} of {} ready, {phase}{reason_text}",
-            workload.key.workload, workload.release, shown.copies_ready, shown.copies_wanted
+            workload.key.workload, workload.release, shown.replicas_ready, shown.replicas_desired
         );
         let deployment = state.newest_deployment(workload);
         if let Some(deployment) = deployment.filter(|d| d.phase != DeploymentPhase::Succeeded) {

@@ -52,7 +52,7 @@ fn secret_name(workload: &str) -> String {
 
 /// Returns whether the cluster version in `state` supports the audit log.
 pub fn has_audit_log(state: &State) -> bool {
-    state.supports(Feature::Audit)
+    state.cluster_version() >= Feature::Audit.level()
 }
 
 /// Builds a spec that carries `value`. Registers have no replicas. `db` has a fixed port, so its old replica must stop
@@ -182,6 +182,7 @@ impl Client {
                 source: None,
                 file: None,
                 deployment,
+                provenance: Default::default(),
             }],
         }
     }

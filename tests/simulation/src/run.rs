@@ -424,12 +424,12 @@ fn unsettled(
     {
         let workload_view = optimus_insight::view::workload(&state, workload, now);
         // There must be no replicas beyond the desired number either.
-        let wanted = workload_view.copies_wanted;
+        let wanted = workload_view.replicas_desired;
         let ready = state
             .allocs_of(&workload.key)
             .filter(|a| a.run && a.is_ready())
             .count() as u32;
-        if (workload_view.copies_ready, ready) != (wanted, wanted) {
+        if (workload_view.replicas_ready, ready) != (wanted, wanted) {
             let state = state.clone();
             let workload = workload.clone();
             return Some(Box::new(move || {

@@ -35,7 +35,16 @@ impl Consensus for MemoryConsensus {
         let (result, index) = {
             let mut state = self.state.lock();
             let index = state.index + 1;
-            (state.apply(index, proposal), index)
+            let result = state.apply(index, proposal);
+            // A server raises the version of a new cluster before it serves.
+            if let Some(cluster) = state
+                .cluster
+                .as_mut()
+                .filter(|cluster| cluster.version == 1)
+            {
+                cluster.version = optimus_core::state::LEVEL;
+            }
+            (result, index)
         };
         self.applied.send_replace(index);
         Box::pin(async move { Ok(result) })

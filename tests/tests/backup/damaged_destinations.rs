@@ -59,7 +59,7 @@ impl Shop {
 
     fn wait_for_copy(&self) {
         wait_for("the replication", || {
-            (self.overview()["copies"][0]["missing"] == 0).then_some(())
+            (self.overview()["secondary_destinations"][0]["missing"] == 0).then_some(())
         });
     }
 
@@ -231,7 +231,7 @@ fn restore_from_a_hung_destination_advises_its_copy() {
     let listed = shop.run("backup ls web --json").expect(0).json();
     let mut backups = listed["items"].as_array().unwrap().iter();
     let copy = backups
-        .find(|backup| backup["copy_of"].is_string())
+        .find(|backup| backup["original_id"].is_string())
         .unwrap();
     shop.run(&format!(
         "backup restore web --yes --backup {}",
@@ -309,7 +309,7 @@ fn emptied_secondary_is_not_in_sync_after_a_check() {
     };
     fs::rename(&repository, &aside).unwrap();
     shop.in_secondary("backup check web").expect(1);
-    assert!(!is_in_sync() && shop.overview()["copies"][0]["damaged"].is_string());
+    assert!(!is_in_sync() && shop.overview()["secondary_destinations"][0]["damaged"].is_string());
     fs::rename(&aside, &repository).unwrap();
     shop.follow_advice();
     assert!(is_in_sync());

@@ -434,7 +434,7 @@ fn backup_runs_succeed_despite_random_agent_and_server_kills() {
     let kills = number_from_env("OPTIMUS_BACKUP_KILLS", KILLS);
     let seed = seed_from_env("OPTIMUS_BACKUP_SEED");
     println!("{kills} kills; again: OPTIMUS_BACKUP_SEED={seed} OPTIMUS_BACKUP_KILLS={kills}");
-    let policy = "{ keep = { last = 2 }, copies_to = [\"node:host-b\"] }";
+    let policy = "{ keep = { last = 2 }, secondary_destinations = [\"node:host-b\"] }";
     let mut cluster = TwoNodes::new(policy);
     let mut rng = TestRng(seed);
     let mut server = 0;
@@ -490,7 +490,7 @@ fn backup_runs_succeed_despite_random_agent_and_server_kills() {
             let points = cluster.points(&name);
             let oldest = points
                 .iter()
-                .rfind(|point| point["copy_of"].is_null())
+                .rfind(|point| point["original_id"].is_null())
                 .unwrap()["id"]
                 .as_str()
                 .unwrap();
@@ -539,7 +539,7 @@ fn backup_runs_succeed_despite_random_agent_and_server_kills() {
         for point in points {
             let text = |field: &str| point[field].as_str().map(str::to_owned);
             let id = text("id").unwrap();
-            let copy_of = text("copy_of");
+            let copy_of = text("original_id");
             let restored = cluster
                 .restic_in(
                     &repositories[usize::from(copy_of.is_some())],
@@ -563,13 +563,13 @@ fn data_of_a_lost_host_is_restored_from_a_backup_copy() {
     let server = bucket::Server::new();
     let destination = format!("s3://{BUCKET}/optimus?endpoint={}", server.endpoint());
     let mut cluster = TwoNodes::new(&format!(
-        "{{ copies_to = [\"node:host-b\", \"{destination}\"] }}"
+        "{{ secondary_destinations = [\"node:host-b\", \"{destination}\"] }}"
     ));
     fs::write(cluster.volume("host-a").join("file"), noise(3_000_000)).unwrap();
     cluster.sandbox.run(&["backup", "run", "db"]).expect(0);
     let backups = wait_for("both copies", || {
         let backups = cluster.backups();
-        let copies = backups["copies"].as_array()?.clone();
+        let copies = backups["secondary_destinations"].as_array()?.clone();
         (copies.len() == 2 && copies.iter().all(|copy| copy["missing"] == 0)).then_some(backups)
     });
     assert_eq!(backups["count"], 1, "copies are not counted: {backups}");
@@ -631,7 +631,10 @@ fn data_of_a_lost_host_is_restored_from_a_backup_copy() {
 #[test]
 fn secondary_directory_is_on_the_workloads_node_although_the_primary_is_remote() {
     let disk = tempfile::tempdir().unwrap();
-    let policy = format!("{{ to = 'node:host-b', copies_to = [{:?}] }}", disk.path());
+    let policy = format!(
+        "{{ to = 'node:host-b', secondary_destinations = [{:?}] }}",
+        disk.path()
+    );
     let mut cluster = TwoNodes::new(&policy);
     let file = cluster.volume("host-a").join("file");
     fs::write(&file, "backed up").unwrap();

@@ -286,13 +286,13 @@ fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
         "{kept:?}"
     );
 
-    // `--beside` restores only the requested path, into a new volume.
+    // `--to-new-volume` restores only the requested path, into a new volume.
     let said = sandbox
         .run(&[
             "backup",
             "restore",
             "db",
-            "--beside",
+            "--to-new-volume",
             "--path",
             "/data/bank.db",
         ])
@@ -339,7 +339,14 @@ fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
         none.all()
     );
     sandbox
-        .run(&["backup", "restore", "db", "--beside", "--into", "staging"])
+        .run(&[
+            "backup",
+            "restore",
+            "db",
+            "--to-new-volume",
+            "--into",
+            "staging",
+        ])
         .expect(0);
     let volumes = sandbox.run(&["volume", "ls"]).expect(0).stdout;
     assert!(
@@ -437,7 +444,7 @@ fn host_directories_are_backed_up_only_where_the_node_config_allows() {
             "shop/prod/old-site",
             "--directory",
             directory,
-            "--on",
+            "--node",
             &node,
         ])
     };
@@ -470,7 +477,7 @@ fn host_directories_are_backed_up_only_where_the_node_config_allows() {
     sandbox.ready_replicas("web", 1);
     sandbox.run(&["backup", "run", "web"]).expect(0);
     sandbox
-        .run(&["backup", "restore", "web", "--beside"])
+        .run(&["backup", "restore", "web", "--to-new-volume"])
         .expect(0);
     let volumes = fs::read_dir(agent.join("volumes/shop/prod"))
         .unwrap()

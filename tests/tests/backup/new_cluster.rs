@@ -457,7 +457,7 @@ fn new_cluster_does_not_select_the_backup_of_an_incomplete_restore() {
         volumes = ['uploads']
         [backup]
         schedule = '0 3 1 1 *'
-        copies_to = ['{}']
+        secondary_destinations = ['{}']
         dump = 'cd $OPTIMUS_VOLUME_UPLOADS; test -e rows || echo new >rows; cat rows'
         load = 'cd $OPTIMUS_VOLUME_UPLOADS; if rm broken; then head -c 1 >rows; exit 1; fi; cat >rows'",
         offsite.destination()
@@ -514,7 +514,7 @@ fn new_cluster_does_not_write_to_a_primary_destination_that_is_not_attached() {
     let write_project = |copies: &str| {
         offsite.write_project(&format!(
             "name = 'web'\nrun = 'exec sleep 6000'\nvolumes = ['uploads']
-            backup = {{ schedule = '0 3 1 1 *', to = '{}', copies_to = [{copies}] }}",
+            backup = {{ schedule = '0 3 1 1 *', to = '{}', secondary_destinations = [{copies}] }}",
             disk.display()
         ));
     };

@@ -41,6 +41,6 @@ fn schedule_creates_a_restorable_backup() {
     });
     // The schedule may have started the next backup already.
     wait_for("a restore drill to pass", || {
-        (sandbox.run(&["backup", "drill", "db"]).code == 0).then_some(())
+        (sandbox.run(&["backup", "test-restore", "db"]).code == 0).then_some(())
     });
 }

@@ -36,7 +36,9 @@ impl Notes {
             sandbox.another_agent(name, index + 1, &format!("{first}-{}", first + 9));
         }
         let copies: Vec<_> = nodes.iter().map(|name| format!("node:{name}")).collect();
-        let settings = format!("backup.copies_to = {copies:?}\nconstraints = ['node.name = host']");
+        let settings = format!(
+            "backup.secondary_destinations = {copies:?}\nconstraints = ['node.name = host']"
+        );
         Self::deploy(sandbox, &settings)
     }
 
@@ -274,7 +276,7 @@ fn copy_on_a_storage_node_does_not_hide_an_outage_from_the_preview() {
     wait_for("the replication", || {
         let overview = notes.run("backup --json").expect(0).json();
         let item = &overview["items"][0];
-        (item["copies"][0]["missing"] == 0 && item["wal_destinations"][1]["up_to_date"] == true)
+        (item["secondary_destinations"][0]["missing"] == 0 && item["wal_destinations"][1]["up_to_date"] == true)
             .then_some(())
     });
     notes.stop_during_an_outage();
@@ -303,7 +305,7 @@ fn more_busy_databases_than_connections_to_storage_nodes_leave_room_for_backups(
             run = 'exec python3 app.py'
             volumes = ['data']
             constraints = ['node.name = host']
-            backup = {{ to = 'node:first', copies_to = ['node:second'], continuous = 'sqlite' }}"
+            backup = {{ to = 'node:first', secondary_destinations = ['node:second'], continuous = 'sqlite' }}"
         );
         let dir = notes
             .0

@@ -10,7 +10,7 @@ use crate::{CLUSTER_LOCK, seed};
 const PROJECT: [(&str, &str); 3] = [
     (
         "optimus.toml",
-        "name = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\ndistinct_hosts = true\nport = \"auto\"\nhealth = \"/page.txt\"\n",
+        "name = \"web\"\nrun = \"python3 app.py\"\nreplicas = 2\ndistinct_hosts = true\nport = \"auto\"\nhealth = \"/page.txt\"\n",
     ),
     (
         "app.py",

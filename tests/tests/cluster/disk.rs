@@ -57,7 +57,7 @@ fn deploy(value: u64, source: &str) -> Value {
     let spec = optimus_common::spec::parse_toml(
         "disk",
         &format!(
-            "project = \"disk\"\n[service.register]\nrun = \"true\"\ncopies = 0\nenv = {{ VALUE = \"{value}\" }}\n"
+            "project = \"disk\"\n[service.register]\nrun = \"true\"\nreplicas = 0\nenv = {{ VALUE = \"{value}\" }}\n"
         ),
         &optimus_common::spec::ParseContext {
             default_project: None,

@@ -49,7 +49,7 @@ async fn fleet(sandbox: &Sandbox, agents: usize) -> Fleet {
 
 fn deploy(sandbox: &Sandbox, name: &str, replicas: usize, script: &str) {
     let text = format!(
-        "project = \"load\"\nname = \"{name}\"\nrun = [\"sleep\", \"100000\"]\ncopies = {replicas}\ncpu = 0.01\nmemory = \"1M\"\n\
+        "project = \"load\"\nname = \"{name}\"\nrun = [\"sleep\", \"100000\"]\nreplicas = {replicas}\ncpu = 0.01\nmemory = \"1M\"\n\
          [env]\nMOCK = \"{script}\"\n[update]\ndeadline = \"30m\"\n"
     );
     let dir = sandbox.project(name, &[("optimus.toml", &text)]);
@@ -62,7 +62,7 @@ fn deploy(sandbox: &Sandbox, name: &str, replicas: usize, script: &str) {
 fn ready(sandbox: &Sandbox) -> u64 {
     let out = sandbox.run(&["status", "--json"]);
     if out.code == 0 {
-        out.json()["status"]["copies_ready"].as_u64().unwrap_or(0)
+        out.json()["status"]["replicas_ready"].as_u64().unwrap_or(0)
     } else {
         0
     }

@@ -365,7 +365,7 @@ fn replicas_survive_an_agent_upgrade_and_rollback() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let old = sandbox.agent();
-    let file = "name = \"count\"\ncopies = 2\nmemory = \"32M\"\nrun = 'n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done'\n";
+    let file = "name = \"count\"\nreplicas = 2\nmemory = \"32M\"\nrun = 'n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done'\n";
     let dir = sandbox
         .project("count", &[("optimus.toml", file)])
         .display()
@@ -597,7 +597,7 @@ fn broken_update_is_rolled_back() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let app = fs::read_to_string(repo_root().join("examples/python-web/app.py")).unwrap();
-    let working = "name = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\nport = \"auto\"\nhealth = \"/healthz\"\n";
+    let working = "name = \"web\"\nrun = \"python3 app.py\"\nreplicas = 2\nport = \"auto\"\nhealth = \"/healthz\"\n";
     let dir = sandbox.project("web", &[("optimus.toml", working), ("app.py", &app)]);
     let dir = dir.to_str().unwrap().to_owned();
     sandbox.run(&["deploy", &dir]).expect(0);

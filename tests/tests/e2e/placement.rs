@@ -47,7 +47,7 @@ fn dev(sandbox: &mut Sandbox) {
     sandbox.dev(&[]);
     wait_for("the cluster takes quotas", || {
         (sandbox
-            .run(&["quota", "set", "other", "--copies", "1"])
+            .run(&["quota", "set", "other", "--replicas", "1"])
             .code
             == 0)
             .then_some(())
@@ -98,7 +98,7 @@ fn replica_over_quota_waits_and_explains_the_shortfall() {
             "quota",
             "set",
             "shop/prod",
-            "--copies",
+            "--replicas",
             "2",
             "--memory",
             "1G",
@@ -107,7 +107,7 @@ fn replica_over_quota_waits_and_explains_the_shortfall() {
     deploy(
         &sandbox,
         "web",
-        "run = \"exec sleep 600\"\ncopies = 3",
+        "run = \"exec sleep 600\"\nreplicas = 3",
         &["--no-wait"],
     )
     .expect(0);
@@ -133,7 +133,7 @@ fn replica_over_quota_waits_and_explains_the_shortfall() {
         "{quota}"
     );
     sandbox
-        .run(&["quota", "set", "shop/prod", "--copies", "3"])
+        .run(&["quota", "set", "shop/prod", "--replicas", "3"])
         .expect(0);
     sandbox.ready_replicas("web", 3);
 }
@@ -290,8 +290,8 @@ fn volume_outlives_its_replicas_and_is_removed_only_explicitly() {
 fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
     let mut sandbox = Sandbox::new();
     dev(&mut sandbox);
-    let one = "run = \"exec sleep 601\" # ten minutes\ncopies = 2";
-    let two = "run = \"exec sleep 602\"\ncopies = 2";
+    let one = "run = \"exec sleep 601\" # ten minutes\nreplicas = 2";
+    let two = "run = \"exec sleep 602\"\nreplicas = 2";
     let out = sandbox.path("plan.json").display().to_string();
     // Returns the plan's output and the revision it was made at.
     let plan = |lines: &str| {

@@ -20,7 +20,7 @@ use optimus_tests::harness::repo_root;
 
 const SPEC: &str = r#"name = "web"
 run = "python3 app.py --bind 0.0.0.0"
-copies = 3
+replicas = 3
 ports = { http = "auto", admin = 9000 }
 health = { http = "/healthz", interval = "5s", port = "admin" }
 liveness = "tcp"
@@ -35,7 +35,7 @@ update = { strategy = "canary", parallel = 2, deadline = "5m" }
 secrets = ["DATABASE_URL"]
 
 [env.prod]
-copies = 5
+replicas = 5
 "#;
 
 fn context() -> ParseContext {

@@ -78,7 +78,7 @@ pub fn spec_of(text: &str) -> WorkloadSpec {
 
 fn full_spec() -> WorkloadSpec {
     spec_of(
-        "name = \"web\"\nrun = [\"python3\", \"app.py\"]\nuser = \"www\"\ncopies = 3\nports = { http = \"auto\", admin = 9000 }\ncpu = 0.5\nmemory = \"64M..128M\"\n\
+        "name = \"web\"\nrun = [\"python3\", \"app.py\"]\nuser = \"www\"\nreplicas = 3\nports = { http = \"auto\", admin = 9000 }\ncpu = 0.5\nmemory = \"64M..128M\"\n\
          pids = 64\nsecrets = [\"TOKEN\"]\nenv = { A = \"1\" }\nlabels = { team = \"a\" }\nhealth = { http = \"/h\", port = \"admin\", healthy_after = 2 }\n\
          liveness = \"tcp\"\nrestart = { delay = \"2s\" }\nstop = { signal = \"INT\", grace = \"5s\" }\nupdate = { strategy = \"canary\", parallel = 2 }\nlogs = { size = \"1M\" }\n",
     )
@@ -199,6 +199,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         source: Some("name = \"web\"".into()),
         file: None,
         deployment,
+        provenance: Default::default(),
     };
     let key_fingerprint = vec![1, 2];
     let certificate_expires_at = Timestamp(99);
@@ -625,6 +626,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                     source: None,
                     file: None,
                     deployment,
+                    provenance: Default::default(),
                 },
             },
         ),

@@ -496,6 +496,7 @@ fn deploys() -> Samples {
         source: None,
         deployment: DeploymentId(uuid(3)),
         file: None,
+        provenance: Default::default(),
     };
     let deploy = |settings| Command::Deploy {
         items: vec![item(settings)],

@@ -82,7 +82,7 @@ fn the_project_files_in_the_guides_are_read() {
             let top = if file.contains("run = ") {
                 ""
             } else {
-                "name = \"web\"\nrun = \"./web\"\ncopies = 6\n"
+                "name = \"web\"\nrun = \"./web\"\nreplicas = 6\n"
             };
             let parsed = spec::parse_toml(page, &format!("{top}{file}"), &context)
                 .unwrap_or_else(|errors| panic!("{page}:\n{errors}"));

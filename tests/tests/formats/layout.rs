@@ -136,6 +136,45 @@ fn product_code_deletes_trees_only_with_the_shared_function() {
     );
 }
 
+/// `apply` reaches these files of `core`, so they must decide an old log entry as its release did.
+const REACHED_BY_REPLAY: &str = "backups/overlaps.rs backups/pairs.rs backups/rescan.rs backups/restores.rs backups/shared_volumes.rs build_variables.rs \
+    deployments/dependencies.rs deployments/rehearsal.rs deployments/release_step.rs deployments/restore.rs \
+    deployments/rollback/running_data.rs deployments/watch.rs ingress/gates.rs ingress/ports.rs pipelines/history.rs \
+    pipelines/mod.rs recorded_images.rs scheduler/conditions.rs scheduler/ingress_ports.rs stacks.rs state/artifacts.rs \
+    state/builds.rs state/host_owners.rs state/initial_overrides.rs state/local_data.rs state/security_policy.rs \
+    state/verdicts.rs state/volume_placement.rs state/volume_sources.rs";
+
+#[test]
+fn only_code_that_apply_reaches_knows_old_cluster_versions() {
+    let src = repo_root().join("control-plane/core/src");
+    let users: Vec<String> = production_code(&src, &src)
+        .into_iter()
+        .filter(|(name, code)| {
+            !name.starts_with("apply/") && (code.contains(".had(") || code.contains("replay::"))
+        })
+        .map(|(name, _)| name)
+        .collect();
+    assert_eq!(users, Vec::from_iter(REACHED_BY_REPLAY.split_whitespace()));
+}
+
+#[test]
+fn live_code_asks_only_about_features_that_the_previous_release_lacks() {
+    let src = repo_root().join("control-plane");
+    let files = production_code(&src, &src);
+    let is_new = |feature: &str| {
+        let (_, rest) = files["core/src/state/feature.rs"]
+            .split_once(&format!("\n{feature} = "))
+            .unwrap();
+        identifiers(rest).next().unwrap().parse::<u32>().unwrap() > optimus_core::state::LEVEL_MIN
+    };
+    for (name, code) in &files {
+        for call in code.split(".supports(").skip(1) {
+            let feature = identifiers(call.split(')').next().unwrap()).last().unwrap();
+            assert!(is_new(feature), "{name} checks {feature}");
+        }
+    }
+}
+
 /// A test that names a file of cgroup v1 tends to fail on v2. The isolation tests compare both on purpose.
 #[test]
 fn tests_read_cgroups_only_through_the_shared_helper() {

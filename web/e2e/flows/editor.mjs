@@ -55,7 +55,7 @@ export async function projectFileEditor(world, page) {
   await page.keyboard.press("Tab");
   assert.ok(await deploy.evaluate((button) => button === document.activeElement));
 
-  await page.getByLabel("Open project file").setInputFiles({ name: "optimus.toml", mimeType: "text/plain", buffer: Buffer.from('name = "old"\nrun = "sleep 1"\ndir = "/"\ncpu = 0.01\ncopies = 3\n') });
+  await page.getByLabel("Open project file").setInputFiles({ name: "optimus.toml", mimeType: "text/plain", buffer: Buffer.from('name = "old"\nrun = "sleep 1"\ndir = "/"\ncpu = 0.01\nreplicas = 3\n') });
   await page.getByText(/Starts 3 replicas/).waitFor();
   page.off("console", onConsole);
   assert.deepEqual(blocked, []);

@@ -101,7 +101,6 @@ export async function readLogs(world, page) {
     await loaded(page, 608);
     await until("the previous first line to stay in view", () => isInView(row(page, "line 106")));
     const link = await row(page, "line 110").getByRole("link").getAttribute("href");
-    const linkedAt = Date.parse(await row(page, "line 110").locator("time").getAttribute("datetime"));
     await unseen.click();
     await row(page, "late 3").waitFor();
 
@@ -109,14 +108,11 @@ export async function readLogs(world, page) {
     assert.match(await log.innerText(), /\n {4}"id": 12345678901234567891\n/);
     await noViolations(page, "the log viewer");
 
-    // The second link has the format of earlier versions.
-    for (const url of [world.origin + link, `${tab}&line=${linkedAt}-5xcnwg`]) {
-      await page.goto(url);
-      const linked = log.locator("[aria-current]");
-      assert.match(await linked.innerText(), /line 110$/);
-      await until("the linked line to be scrolled into view", () => isInView(linked));
-    }
-    await page.goto(`${tab}&find=/^LATE/i&only=matches&since=2000`);
+    await page.goto(world.origin + link);
+    const linked = log.locator("[aria-current]");
+    assert.match(await linked.innerText(), /line 110$/);
+    await until("the linked line to be scrolled into view", () => isInView(linked));
+    await page.goto(`${tab}&q=/(?i)^LATE/`);
     await loaded(page, 3);
     await page.goto(`${tab}&only=stderr`);
     await loaded(page, "1 of 500");

@@ -47,8 +47,7 @@ export async function healthBannerShowsServerProblems(world, page) {
     await health.getByRole("link", { name: "Diagnose" }).and(page.locator('[href*="/huge"]')).click();
     await page.waitForURL(/\/services\/health\/dev\/huge\?.*tab=diagnosis/);
 
-    // The overview's former URL redirects.
-    await page.goto(`${world.origin}/?project=health&environment=staging&range=1h`);
+    await page.goto(`${world.origin}/overview?project=health&environment=staging&range=1h`);
     await health.getByText("There are no workloads in health/staging.").waitFor();
   } finally {
     remove(world, "health/dev/huge");

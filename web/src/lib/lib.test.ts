@@ -80,7 +80,7 @@ test("a change is also a command, quoted for a shell", () => {
 
 test("a command line has what is set, quoted where people wrote it", () => {
   expect(optimus("access", "grant", "ana@x.org", "admin", false, ["--in", "shop/prod"], ["--reason", undefined])).toBe("optimus access grant ana@x.org admin --in shop/prod");
-  expect(optimus("pause", "web", ["--reason", "it's late"], ["--copies", 0])).toBe(`optimus pause web --reason 'it'\\''s late' --copies 0`);
+  expect(optimus("pause", "web", ["--reason", "it's late"], ["--replicas", 0])).toBe(`optimus pause web --reason 'it'\\''s late' --replicas 0`);
 });
 
 test("an event is looked at by those it is about", () => {

@@ -45,7 +45,6 @@ pub struct TableStatus {
     pub is_asker_down: bool,
 }
 
-/// Fails for a proxy of release 0.3.0, which closes the connection.
 pub async fn query_status(shared: &Shared, node: &Node) -> io::Result<TableStatus> {
     let port = node.peer.tunnel_port.ok_or_else(refused)?;
     let mut stream = handshake(shared, node, port).await?;

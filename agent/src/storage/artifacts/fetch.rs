@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use optimus_common::Bytes;
 use optimus_common::artifact::{ArtifactHead, ArtifactRequest, Digest, LayeredRequest};
-use optimus_common::protocol::{Message, PeerRejection, VERSION_ARTIFACTS, VERSION_LAYERS};
+use optimus_common::protocol::{Message, PeerRejection};
 use optimus_host::bundle::compute_digest;
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::transport::{FrameReader, FrameWriter};
@@ -101,9 +101,6 @@ impl Artifacts {
         digest: Digest,
         was_damaged: &mut bool,
     ) -> Result<Fetched, String> {
-        if server.version < VERSION_ARTIFACTS {
-            return Err("the server is too old to serve artifacts".into());
-        }
         let describe = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
         let write_error =
             |error: io::Error| format!("failed to write the artifact on this node: {error}");
@@ -116,15 +113,9 @@ impl Artifacts {
             .map_err(|e| describe(&e))?;
         let mut writer = FrameWriter::new(send);
         let mut reader = FrameReader::new(receive, HEAD_MAX);
-        let request = ArtifactRequest { digest, offset };
-        let was_damaged_before = std::mem::take(was_damaged);
-        let request: Message = match server.version {
-            VERSION_LAYERS.. => LayeredRequest {
-                request,
-                was_damaged: was_damaged_before,
-            }
-            .into(),
-            _ => request.into(),
+        let request = LayeredRequest {
+            request: ArtifactRequest { digest, offset },
+            was_damaged: std::mem::take(was_damaged),
         };
         let response = async {
             writer.send(request).await?;

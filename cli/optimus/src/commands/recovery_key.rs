@@ -83,12 +83,7 @@ pub async fn create_key(session: &Session, yes: bool) -> Result<(), Failure> {
 /// Has the server encrypt the key of the state in its bucket with a new recovery key. Without a bucket, the recovery
 /// key is never sent.
 async fn use_key_for_bucket(session: &Session, key: &str) -> Result<(), Failure> {
-    let bucket = match overview(&session.client).await {
-        // An older server has no bucket.
-        Err(error) if error.exit == Exit::NotFound => None,
-        result => result?.bucket,
-    };
-    let Some(bucket) = bucket else {
+    let Some(bucket) = overview(&session.client).await?.bucket else {
         return Ok(());
     };
     let request = SetBucketRequest {
@@ -188,8 +183,8 @@ pub async fn verify_key(session: &Session) -> Result<(), Failure> {
     ));
     let checks = match open_repositories(session, Instant::now()).await {
         Ok(checks) => checks,
-        // A viewer, and a client of an older server, can only compare the key.
-        Err(error) if matches!(error.exit, Exit::Denied | Exit::NotFound) => {
+        // A viewer can only compare the key.
+        Err(error) if error.exit == Exit::Denied => {
             warn_unchecked(&terminal, &error);
             return Ok(());
         }

@@ -48,9 +48,6 @@ fn reference_page_project_file_is_current() {
             markdown(field.takes),
             markdown(field.default)
         );
-        if let Some(alias) = field.alias() {
-            page += &format!("- Alias: `{alias}`\n");
-        }
         let kinds = field.kinds();
         if !kinds.is_empty()
             && [Kind::Service, Kind::Job, Kind::Daemon]

@@ -21,8 +21,8 @@ fn status() -> ClusterStatus {
         nodes_up: 2,
         nodes_down: 1,
         workloads: 1,
-        copies_wanted: 2,
-        copies_ready: 2,
+        replicas_desired: 2,
+        replicas_ready: 2,
         summary: "all 2 copies of 1 workload are ready".into(),
     }
 }
@@ -451,7 +451,7 @@ fn nodes_are_listed_and_join_tokens_created() {
         memory_reserved: Bytes::mib(64),
         cpu_used: Some(Millicores(120)),
         memory_used: Some(Bytes::mib(900)),
-        copies: 3,
+        replicas: 3,
         joined_at: Timestamp(0),
         last_seen: Timestamp(0),
         certificate_expires_at: Timestamp(0),

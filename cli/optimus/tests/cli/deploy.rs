@@ -16,7 +16,7 @@ use crate::harness::*;
 use crate::streams::interrupt;
 
 const FILE: &str =
-    "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\nport = \"auto\"\n";
+    "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\nreplicas = 2\nport = \"auto\"\n";
 const ID: &str = "00000000-0000-0000-0000-000000000001";
 const SHORT_ID: &str = "00000001";
 
@@ -51,7 +51,7 @@ fn api(
                 let record = |text: &str| {
                     serde_json::to_string(&LogRecord {
                         at: Timestamp(1),
-                        copy: "web-0".into(),
+                        replica: "web-0".into(),
                         stream: "stderr".into(),
                         text: text.into(),
                         ..LogRecord::default()
@@ -243,7 +243,7 @@ error[OPT-2201]: shop/dev/web was not deployed. Nothing is live.
         fake.requests()
             .iter()
             .any(|request| request.path().ends_with("/logs")
-                && request.target.contains("copy=web-0")
+                && request.target.contains("replica=web-0")
                 && request.target.contains("release=2")
                 && request.target.contains("tail=20"))
     );
@@ -568,7 +568,7 @@ fn a_dry_run_names_the_differences_and_deploys_nothing() {
         }
         ("GET", path) if path.ends_with("/workloads/web") => {
             let mut deployed = serde_json::to_value(workload("shop/dev/web")).unwrap();
-            deployed["copies_wanted"] = json!(5); // scaled since
+            deployed["replicas_desired"] = json!(5); // scaled since
             deployed["spec"]["run"] = json!({"argv": ["python3", "old.py"]});
             Reply::json(deployed)
         }

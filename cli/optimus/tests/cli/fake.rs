@@ -221,7 +221,13 @@ async fn handle_request(
     let authorised =
         is_public || recorded.header("authorization") == Some(&format!("Bearer {TOKEN}"));
     let reply = if authorised {
-        script(&recorded)
+        match script(&recorded) {
+            // Most tests are not about the files of earlier deploys.
+            reply if reply.status == 404 && recorded.path() == "/v1/compose-stacks" => {
+                Reply::json(crate::harness::page(Vec::<Value>::new()))
+            }
+            reply => reply,
+        }
     } else {
         Reply::problem(401, "OPT-1102", "the token is not known")
     };

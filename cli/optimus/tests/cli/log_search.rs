@@ -22,7 +22,7 @@ fn at(second: u64) -> Timestamp {
 
 fn line(n: u64, text: &str) -> Value {
     json!({
-        "id": format!("id-{n}"), "at": at(n), "environment": "dev", "workload": "web", "replica": "web-0", "copy": "web-0",
+        "id": format!("id-{n}"), "at": at(n), "environment": "dev", "workload": "web", "replica": "web-0",
         "release": 2, "stream": "stdout", "text": text,
     })
 }
@@ -58,7 +58,7 @@ fn cluster(
         }
         "/v1/projects" => Reply::json(page(vec![json!({
             "name": "shop", "environments": ["dev", "prod"], "created_at": at(0), "workloads": workloads,
-            "copies_wanted": 0, "copies_ready": 0,
+            "replicas_desired": 0, "replicas_ready": 0,
         })])),
         _ => script(request),
     })
@@ -179,7 +179,7 @@ fn pages_are_joined_without_repeating_lines_or_gaps() {
 fn released_flags_read_the_stream_and_report_each_gap_once() {
     let fake = cluster(1, |request| match request.path() {
         STREAM => stream(&[
-            json!({"at": at(1), "copy": "web", "stream": "optimus", "text": GAP}),
+            json!({"at": at(1), "replica": "web", "stream": "optimus", "text": GAP}),
             line(2, "two"),
         ]),
         _ => found(&[], None),
@@ -191,31 +191,6 @@ fn released_flags_read_the_stream_and_report_each_gap_once() {
     assert_contains(&ran.err, &[BEGINS, "warning: lines of web-0"]);
     assert_eq!(ran.err.matches("evicted").count(), 1, "{ran:?}");
     assert_contains(&last_target(&fake, SEARCH), &["limit=0", "since=1h"]);
-}
-
-#[test]
-fn older_server_serves_released_flags_and_refuses_new_ones() {
-    let fake = cluster(1, |request| {
-        match request.path() {
-        STREAM => stream(&[line(2, "two")]),
-        path => Reply::problem(404, "OPT-1104", "").with_body(json!({
-            "type": "", "title": "not found", "status": 404, "detail": format!("path {path} not found"), "code": "OPT-1104",
-            "request_id": "req-42", "retryable": false, "hint": "GET /v1/openapi.json lists every path",
-        })),
-    }
-    });
-    assert_eq!(run(&fake, "logs web --since 1h").expect(0).err, "");
-    for command in [
-        "logs web -s x",
-        "errors",
-        "requests web",
-        "logs web --purge --since 1h -y",
-    ] {
-        assert_contains(
-            &run(&fake, command).expect(3).err,
-            &["older version of Optimus"],
-        );
-    }
 }
 
 #[test]

@@ -21,7 +21,6 @@ mod pipelines;
 mod placement;
 mod presentation;
 mod prune;
-mod renamed_options;
 mod restore;
 mod rotation;
 mod secret_import;

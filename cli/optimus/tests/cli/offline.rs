@@ -422,7 +422,7 @@ fn validate_shows_the_resolved_spec() {
     let cli = TestEnv::new();
     cli.write(
         "work/shop/optimus.toml",
-        "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\ncopies = 3\nport = \"auto\"\nmemory = \"64M..128M\"\n",
+        "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\nreplicas = 3\nport = \"auto\"\nmemory = \"64M..128M\"\n",
     );
     let output = cli.run(&["validate", "shop"]).expect(0);
     assert!(

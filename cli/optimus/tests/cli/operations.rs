@@ -10,7 +10,7 @@ const RUN: &str = "/v1/projects/shop/envs/dev/workloads/report";
 fn run(number: u64, phase: &str) -> Value {
     json!({
         "id": id(number.into()), "project": "shop", "environment": "dev", "workload": "report", "number": number, "trigger": "request",
-        "phase": phase, "release": 1, "copies": ["report-0"], "copies_wanted": 1, "copies_done": 0, "attempts": 1, "failures": 0,
+        "phase": phase, "release": 1, "replicas": ["report-0"], "replicas_desired": 1, "replicas_done": 0, "attempts": 1, "failures": 0,
         "created_at": "2026-01-01T00:00:00Z", "started_at": "2026-01-01T00:00:00Z", "ended_at": "2026-01-01T00:00:02Z", "exit": 3,
     })
 }
@@ -19,7 +19,7 @@ fn node(drain: Value, cordoned: bool) -> Value {
     json!({
         "id": id(1), "name": "host-1", "phase": "up", "address": "10.0.0.1", "version": "0.1.0", "arch": "x86_64", "kernel": "6.1",
         "cgroup": "v2", "unenforced": [], "drivers": ["process"], "cpu": 4.0, "cpu_reserved": 0.5, "memory": 1024, "memory_reserved": 64,
-        "copies": 3, "joined_at": "2026-01-01T00:00:00Z", "last_seen": "2026-01-01T00:00:00Z",
+        "replicas": 3, "joined_at": "2026-01-01T00:00:00Z", "last_seen": "2026-01-01T00:00:00Z",
         "certificate_expires_at": "2026-01-01T00:00:00Z", "labels": {"zone": "b"}, "pool": "batch", "cordoned": cordoned, "drain": drain,
     })
 }
@@ -50,13 +50,13 @@ fn api(request: &RecordedRequest) -> Reply {
         }
         ("GET", "/v1/nodes/host-1") => Reply::json(node(Value::Null, false)),
         ("GET", "/v1/nodes/host-1:preview-drain") => {
-            Reply::json(json!({"node": id(1), "waves": 2, "copies": [
-                {"copy": "shop/dev/web-0", "fate": "moves", "to": "host-2"}, {"copy": "shop/dev/report-3", "fate": "finishes"},
+            Reply::json(json!({"node": id(1), "waves": 2, "replicas": [
+                {"replica": "shop/dev/web-0", "outcome": "moves", "to": "host-2"}, {"replica": "shop/dev/report-3", "outcome": "finishes"},
             ]}))
         }
         ("GET" | "PUT" | "POST", "/v1/rebalance") => Reply::json(json!({
             "index": 7, "changed": true, "settings": {"automatic": false, "moves": 3, "every": "10m"},
-            "moves": [{"allocation": id(9), "copy": "shop/dev/web-1", "from": "host-1", "to": "host-2", "why": "2 copies share the node"}],
+            "moves": [{"allocation": id(9), "replica": "shop/dev/web-1", "from": "host-1", "to": "host-2", "reason": "2 copies share the node"}],
         })),
         _ => Reply::problem(
             404,

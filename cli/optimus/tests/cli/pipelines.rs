@@ -263,7 +263,7 @@ fn logs_join_notes_builds_and_jobs_and_skip_removed_ones() {
         match request.path() {
             RUN_PATH => Reply::json(run("failed", 7, &[build, test])),
             "/v1/projects/shop/envs/ci/workloads/tests/logs" => Reply::lines(&[
-                r#"{"at": "2026-01-01T00:00:01Z", "copy": "tests-0", "stream": "stdout", "text": "1 failed\u001b[2J"}"#,
+                r#"{"at": "2026-01-01T00:00:01Z", "replica": "tests-0", "stream": "stdout", "text": "1 failed\u001b[2J"}"#,
             ]),
             _ => Reply::problem(404, "OPT-1104", "not found"),
         }

@@ -10,11 +10,11 @@ const VOLUME: &str = "/v1/projects/shop/envs/prod/volumes/data";
 
 fn quota() -> Value {
     json!({"project": "shop", "environment": "prod", "limits": {"cpu": 8.0, "copies": 2},
-        "used": {"cpu": 1.5, "memory": 64, "disk": 0, "copies": 3, "devices": 0}})
+        "used": {"cpu": 1.5, "memory": 64, "disk": 0, "replicas": 3, "devices": 0}})
 }
 
 fn pool() -> Value {
-    json!({"name": "gpu", "layout": "bin-pack", "set": true, "nodes": 2, "nodes_up": 1, "node_names": ["host-1", "host-2"], "copies": 3,
+    json!({"name": "gpu", "layout": "bin-pack", "set": true, "nodes": 2, "nodes_up": 1, "node_names": ["host-1", "host-2"], "replicas": 3,
         "cpu": 8.0, "cpu_reserved": 1.5, "memory": 1 << 30, "memory_reserved": 1 << 20})
 }
 
@@ -41,7 +41,7 @@ fn api(request: &RecordedRequest) -> Reply {
         ("GET", "/v1/nodes/host-1") => Reply::json(json!({
             "id": id(1), "name": "host-1", "phase": "up", "address": "10.0.0.1", "version": "0.1.0", "arch": "x86_64", "kernel": "6.1",
             "cgroup": "v2", "unenforced": [], "drivers": ["process"], "cpu": 4.0, "cpu_reserved": 0.5, "memory": 1024,
-            "memory_reserved": 64, "copies": 3, "joined_at": "2026-01-01T00:00:00Z", "last_seen": "2026-01-01T00:00:00Z",
+            "memory_reserved": 64, "replicas": 3, "joined_at": "2026-01-01T00:00:00Z", "last_seen": "2026-01-01T00:00:00Z",
             "certificate_expires_at": "2026-01-01T00:00:00Z", "labels": {}, "pool": "gpu", "cordoned": false,
             "disk": 4u64 << 30, "disk_reserved": 1 << 30, "disk_free": 2u64 << 30, "host_reserve": {"cpu": 0.5, "memory": 1 << 30, "disk": 0},
             "attributes": {"os.name": "debian"}, "volumes": ["shop/prod/data"],
@@ -65,7 +65,7 @@ fn quotas_show_usage_and_set_only_specified_limits() {
         "{out}"
     );
     let out = cli
-        .run(&["quota", "set", "shop/prod", "--cpu", "8", "--copies", "2"])
+        .run(&["quota", "set", "shop/prod", "--cpu", "8", "--replicas", "2"])
         .expect(0)
         .out;
     assert!(

@@ -14,7 +14,7 @@ use crate::harness::*;
 fn record(at: u64, replica: &str, text: &str) -> String {
     let record = LogRecord {
         at: Timestamp(1_700_000_000_000 + at),
-        copy: replica.into(),
+        replica: replica.into(),
         stream: "stdout".into(),
         text: text.into(),
         ..LogRecord::default()
@@ -110,7 +110,7 @@ fn log_lines_are_prefixed_with_their_replica() {
         .unwrap()
         .target;
     assert!(
-        asked.contains("copy=web-0") && asked.contains("since=5m") && !asked.contains("tail"),
+        asked.contains("replica=web-0") && asked.contains("since=5m") && !asked.contains("tail"),
         "{asked}"
     );
 }

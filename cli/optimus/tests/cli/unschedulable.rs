@@ -16,7 +16,7 @@ fn pending(name: &str) -> Workload {
     });
     Workload {
         phase: WorkloadPhase::Degraded,
-        copies_ready: 0,
+        replicas_ready: 0,
         reason,
         ..workload(&format!("shop/prod/{name}"))
     }
@@ -39,7 +39,7 @@ fn api(workloads: Vec<Workload>) -> FakeApi {
     FakeApi::start(move |request| match request.path() {
         "/v1/status" => Reply::json(
             json!({"cluster": ClusterId(id(5)), "index": 7, "leader": 1, "term": 1, "servers": 1, "nodes_up": 2,
-            "nodes_down": 0, "workloads": 1, "copies_wanted": 2, "copies_ready": 0, "summary": "0 of 2 replicas are ready"}),
+            "nodes_down": 0, "workloads": 1, "replicas_desired": 2, "replicas_ready": 0, "summary": "0 of 2 replicas are ready"}),
         ),
         "/v1/allocations" => Reply::json(page(Vec::<serde_json::Value>::new())),
         "/v1/workloads" => Reply::json(page(workloads.clone())),

@@ -18,7 +18,7 @@ fn canary() -> Deployment {
         from_release: Some(1),
         promoted: false,
         weight: Some(10),
-        wanted: 1,
+        desired: 1,
         ..baking
     }
 }
@@ -61,13 +61,13 @@ fn workloads() -> Vec<Workload> {
         workload("shop/dev/docs"),
         Workload {
             phase: WorkloadPhase::Degraded,
-            copies_ready: 1,
+            replicas_ready: 1,
             reason: reason(&crash_loop),
             ..workload("shop/dev/indexer")
         },
         Workload {
             phase: WorkloadPhase::Deploying,
-            copies_ready: 0,
+            replicas_ready: 0,
             reason: reason(&Reason::NoNodes),
             ..workload("shop/dev/trainer")
         },
@@ -94,7 +94,7 @@ fn api(request: &RecordedRequest) -> Reply {
     match request.path() {
         "/v1/status" => Reply::json(json!({
             "cluster": id(5), "index": 7, "leader": 1, "term": 1, "servers": 1, "nodes_up": 1, "nodes_down": 0, "workloads": 6,
-            "copies_wanted": 11, "copies_ready": 7, "summary": "blog/dev/web has 0 of 1",
+            "replicas_desired": 11, "replicas_ready": 7, "summary": "blog/dev/web has 0 of 1",
         })),
         "/v1/workloads" => Reply::json(page(workloads())),
         "/v1/deployments" if request.target.contains("filter=phase+%3D") => {

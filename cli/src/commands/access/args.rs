@@ -94,10 +94,7 @@ pub(super) enum AccessCommand {
         url: Option<String>,
     },
     /// Invalidate all access tokens after a signing key may have leaked; sessions stay valid
-    #[command(
-        alias = "replace-signing-key",
-        after_help = "Examples:\n  optimus access rotate-signing-key"
-    )]
+    #[command(after_help = "Examples:\n  optimus access rotate-signing-key")]
     RotateSigningKey {
         /// Do not prompt for confirmation
         #[arg(long, short)]

@@ -46,12 +46,7 @@ pub enum BackupCommand {
         #[arg(long = "directory", value_name = "PATH", requires = "on")]
         directories: Vec<String>,
         /// Node that holds the directories
-        #[arg(
-            long = "node",
-            alias = "on",
-            value_name = "NODE",
-            requires = "directories"
-        )]
+        #[arg(long = "node", value_name = "NODE", requires = "directories")]
         on: Option<String>,
         /// Accept the current data although attached backups were not restored, or a restore is incomplete
         #[arg(long, conflicts_with = "directories")]
@@ -124,7 +119,7 @@ pub enum BackupCommand {
         #[arg(long)]
         read_data: bool,
         /// Check the backups at this secondary destination instead
-        #[arg(long = "destination", alias = "copies-in", value_name = "DESTINATION")]
+        #[arg(long = "destination", value_name = "DESTINATION")]
         copies_in: Option<String>,
         #[command(flatten)]
         scope: ScopeArgs,
@@ -133,14 +128,13 @@ pub enum BackupCommand {
     },
     /// Test a restore: restore the latest backup in isolation, run the policy's check, then clean up
     #[command(
-        alias = "drill",
         after_help = "Examples:\n  optimus backup test-restore db\n  optimus backup test-restore db --destination s3://acme-backups/optimus"
     )]
     TestRestore {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
         /// Use the latest backup at this secondary destination instead
-        #[arg(long = "destination", alias = "copies-in", value_name = "DESTINATION")]
+        #[arg(long = "destination", value_name = "DESTINATION")]
         copies_in: Option<String>,
         #[command(flatten)]
         scope: ScopeArgs,
@@ -272,7 +266,7 @@ pub struct RestoreArgs {
     )]
     pub(super) paths: Vec<String>,
     /// Restore into new volumes and leave the existing ones untouched
-    #[arg(long = "to-new-volume", alias = "beside")]
+    #[arg(long = "to-new-volume")]
     pub(super) beside: bool,
     /// Restore a managed database as a new, running database with this name, and leave the existing one untouched
     #[arg(long = "as", value_name = "NAME")]
@@ -284,12 +278,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ENV", requires = "elsewhere")]
     pub(super) into: Option<Name>,
     /// Restore on this node, which must be able to reach the backups. Requires --as or --to-new-volume
-    #[arg(
-        long = "node",
-        alias = "on",
-        value_name = "NODE",
-        requires = "elsewhere"
-    )]
+    #[arg(long = "node", value_name = "NODE", requires = "elsewhere")]
     pub(super) on: Option<String>,
     /// Show what would be restored without restoring it
     #[arg(long)]

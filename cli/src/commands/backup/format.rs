@@ -27,7 +27,7 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
-/// Formats the cells PROTECTED and POSSIBLE LOSS. An older server reports neither.
+/// Formats the cells PROTECTED and POSSIBLE LOSS.
 pub fn format_protection(protection: Option<Protection>, paint: Paint) -> [String; 2] {
     let Some(protection) = protection else {
         return ["-", "-"].map(str::to_owned);

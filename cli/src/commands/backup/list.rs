@@ -89,9 +89,9 @@ async fn without_backups(session: &Session, listed: &[WorkloadBackups]) -> Vec<W
         count: 0,
         newest: None,
         last_run: None,
-        copies: vec![],
+        secondary_destinations: vec![],
         wal_destinations: vec![],
-        proved: None,
+        verified: None,
         concern: None,
         local_only: false,
         protection: Some(Protection {
@@ -117,7 +117,8 @@ fn row(backups: &WorkloadBackups, paint: Paint) -> [String; 9] {
         loss,
         or_dash(newest.map(|point| ago(point.at, now))),
         // Print "never" instead of a dash: an untested backup deserves attention.
-        (backups.proved.as_ref()).map_or_else(|| paint.dim("never"), |proved| ago(proved.at, now)),
+        (backups.verified.as_ref())
+            .map_or_else(|| paint.dim("never"), |proved| ago(proved.at, now)),
         backups.count.to_string(),
         or_dash(newest.map(|point| format_size(point.bytes))),
         or_dash(backups.next_at.map(|at| ago(at, now))),
@@ -126,7 +127,7 @@ fn row(backups: &WorkloadBackups, paint: Paint) -> [String; 9] {
 }
 
 fn format_secondary(backups: &WorkloadBackups, paint: Paint) -> Option<String> {
-    let copies = || backups.copies.iter();
+    let copies = || backups.secondary_destinations.iter();
     let is_wal_behind = (backups.wal_destinations.iter().skip(1)).any(|wal| !wal.up_to_date);
     Some(match copies().map(|copies| copies.missing).max()? {
         _ if copies().any(|copies| copies.damaged.is_some()) => paint.bad("damaged"),
@@ -151,7 +152,7 @@ fn describe_activity(backups: &WorkloadBackups) -> Vec<String> {
         }
     });
     let failed_copy = backups
-        .copies
+        .secondary_destinations
         .iter()
         .find_map(|copies| copies.failed.as_ref());
     let is_empty = (backups.newest.as_ref()).is_some_and(|point| point.bytes == 0);
@@ -261,7 +262,7 @@ pub(super) async fn list_recovery_points(
                 point.to.as_deref(),
             )),
             point
-                .copy_of
+                .original_id
                 .as_ref()
                 .map_or_else(|| "-".into(), |original| short_id(original).to_owned()),
         ]

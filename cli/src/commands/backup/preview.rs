@@ -31,7 +31,7 @@ pub async fn preview_restore(
     let Ok(backups) = list_backups(session, key).await else {
         return Err(failure);
     };
-    let hint = match backups.iter().any(|point| point.copy_of.is_some()) {
+    let hint = match backups.iter().any(|point| point.original_id.is_some()) {
         true => format!(
             "check the destination, or restore a copy in another one: `optimus backup ls {key}` lists them, and `optimus backup restore {key} --backup ID` restores one"
         ),

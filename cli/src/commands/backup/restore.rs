@@ -137,7 +137,7 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
         // Restore the previewed backup, even if a newer one has appeared since.
         request.backup = Some(backup.id.clone());
         request.at = None;
-    } else if !will_fail && backup.copy_of.is_some() {
+    } else if !will_fail && backup.original_id.is_some() {
         request.backup = Some(backup.id.clone());
     }
     if let Some(target) = replaced.filter(|_| !will_fail) {

@@ -5,7 +5,7 @@ mod scope;
 mod time;
 
 pub use coverage::{report_coverage, report_history_start, warn_of_gaps};
-pub use scope::{HistoryScope, explain_older_server};
+pub use scope::HistoryScope;
 pub use time::{TimeArg, TimeRange};
 
 /// The parameters of a request.

@@ -181,7 +181,7 @@ impl HistoryScope {
         let path = format!("/v1/projects/{}/{resource}", self.project);
         let headline = format!("cannot read the {resource} of {self}");
         let response = Box::pin(client.get(&path, &query, &headline)).await;
-        Ok(response.map_err(explain_older_server)?.value)
+        Ok(response?.value)
     }
 
     /// Returns the name that tells a workload from the others in this scope, unless there are no others.
@@ -192,21 +192,6 @@ impl HistoryScope {
             (None, _) => Some(format!("{environment}/{workload}")),
         }
     }
-}
-
-/// Rewrites the error of a server that does not know a route of the log history.
-pub fn explain_older_server(failure: Failure) -> Failure {
-    // Only the response to an unknown path points to the list of paths.
-    let is_unknown_path = failure
-        .hint
-        .as_ref()
-        .is_some_and(|hint| hint.contains("openapi.json"));
-    if failure.exit != Exit::NotFound || !is_unknown_path {
-        return failure;
-    }
-    Failure::new(Exit::NotFound, failure.summary)
-        .because("the server runs an older version of Optimus, which keeps no log history")
-        .hint("upgrade the servers; until then, use `optimus logs` with --since and --grep")
 }
 
 async fn list_projects(session: &Session) -> Result<Vec<Project>, Failure> {

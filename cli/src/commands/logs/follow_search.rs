@@ -159,7 +159,7 @@ impl LineKey {
         LineKey {
             at: line.record.at,
             environment: line.environment.clone(),
-            replica: line.record.copy.clone(),
+            replica: line.record.replica.clone(),
             text: line.record.text.clone(),
         }
     }

@@ -38,7 +38,7 @@ impl From<HistoryLine> for FoundLine {
         FoundLine {
             record: LogRecord {
                 at: line.at,
-                copy: line.replica,
+                replica: line.replica,
                 stream: line.stream,
                 text: line.text,
                 allocation: line.allocation,
@@ -140,7 +140,7 @@ impl Printer {
             let workload = gap.workload.as_ref().map(Name::as_str);
             let record = LogRecord {
                 at: gap.from.or(gap.to).unwrap_or_else(now),
-                copy: workload.unwrap_or(NOTICE_STREAM).to_owned(),
+                replica: workload.unwrap_or(NOTICE_STREAM).to_owned(),
                 stream: NOTICE_STREAM.to_owned(),
                 text: gap.message.clone(),
                 allocation: gap.allocation,
@@ -162,7 +162,10 @@ impl Printer {
             warn_of_gaps(self.terminal, &[self.possible_gaps.swap_remove(position)]);
             return;
         }
-        let text = clean_line(&format!("{}: {}", record.copy, record.text), Paint(false));
+        let text = clean_line(
+            &format!("{}: {}", record.replica, record.text),
+            Paint(false),
+        );
         self.terminal.note(&self.terminal.stderr_paint().dim(&text));
     }
 
@@ -184,9 +187,9 @@ impl Printer {
         is_context: bool,
     ) -> Result<(), Failure> {
         let name = if self.several {
-            format!("{environment}/{}", record.copy)
+            format!("{environment}/{}", record.replica)
         } else {
-            record.copy.clone()
+            record.replica.clone()
         };
         let name = match self.label(record) {
             Some(label) => format!("{name} ({label})"),

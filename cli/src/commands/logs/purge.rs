@@ -5,7 +5,7 @@ use optimus_api_types::v1::{PurgeLogsRequest, PurgedLogs};
 use super::args::Args;
 use crate::client::Session;
 use crate::client::target::{Purpose, TargetName, refuse_other_scope};
-use crate::commands::log_history::{HistoryScope, TimeArg, TimeRange, explain_older_server};
+use crate::commands::log_history::{HistoryScope, TimeArg, TimeRange};
 use crate::flags::GlobalArgs;
 use crate::ui::confirm::confirm_required;
 use crate::ui::error::Failure;
@@ -57,8 +57,7 @@ pub async fn run(
             &request,
             &format!("cannot purge the logs of {scope}"),
         )
-        .await
-        .map_err(explain_older_server)?
+        .await?
         .value;
     if terminal.json {
         terminal.json_document(&purged)?;

@@ -55,7 +55,7 @@ impl LogQuery {
         query.extend(release.map(|release| ("release", release.to_string())));
         query.extend(tail.map(|tail| ("tail", tail.to_string())));
         query.extend(since.clone().map(|since| ("since", since)));
-        query.extend(replica.clone().map(|replica| ("copy", replica)));
+        query.extend(replica.clone().map(|replica| ("replica", replica)));
         query.extend(grep.clone().map(|grep| ("grep", grep)));
         query
     }

@@ -130,7 +130,7 @@ fn compact(data: &mut Value, output: Output) {
             // `messages` reports the gaps, and is not cut with the oldest lines.
             lines.retain(|line| line.get("gap").is_none());
             if lines.iter().any(|line| line.get("id").is_some()) {
-                remove_fields(Some(data), &["id", "copy", "allocation", "fields"]);
+                remove_fields(Some(data), &["id", "allocation", "fields"]);
             }
         }
         Output::Errors => {

@@ -196,7 +196,7 @@ async fn list(session: Session) -> Result<(), Failure> {
             vec![
                 node.name.clone(),
                 node_actions::format_status(node, paint),
-                node.copies.to_string(),
+                node.replicas.to_string(),
                 format!(
                     "{}/{}",
                     node.cpu_reserved,

@@ -62,17 +62,17 @@ impl Health {
             }
         }
         let fleet = &self.fleet;
-        let mut troubled = fleet.troubled.iter();
-        if let Some(workload) = troubled.find(|w| w.copies_ready < w.copies_wanted) {
+        let mut troubled = fleet.unhealthy.iter();
+        if let Some(workload) = troubled.find(|w| w.replicas_ready < w.replicas_desired) {
             return Some(format!(
                 "{} has {} of {} replicas ready",
-                workload.key, workload.copies_ready, workload.copies_wanted
+                workload.key, workload.replicas_ready, workload.replicas_desired
             ));
         }
         if fleet.deployments_running > 0 {
             return Some("a deployment is in progress".to_owned());
         }
-        let (ready, wanted) = (fleet.copies_ready, fleet.copies_wanted);
+        let (ready, wanted) = (fleet.replicas_ready, fleet.replicas_desired);
         (ready < wanted).then(|| format!("{ready} of {wanted} replicas are ready"))
     }
 }

@@ -102,17 +102,17 @@ impl Operation for Reboot {
             let query = [("reboot", true.to_string())];
             let client = &run.session.client;
             let preview: DrainPreview = client.get(&path, &query, READ_ERROR).await?.value;
-            for replica in preview.copies {
-                match replica.fate.as_str() {
-                    "pauses" | "stays" => pauses.push(replica.copy),
+            for replica in preview.replicas {
+                match replica.outcome.as_str() {
+                    "pauses" | "stays" => pauses.push(replica.replica),
                     "switches_over" => {
                         warnings.push(format!(
                             "{} is a primary; its switchover will close all connections",
-                            replica.copy
+                            replica.replica
                         ));
-                        pauses.push(replica.copy);
+                        pauses.push(replica.replica);
                     }
-                    "waits" => warnings.push(format!("{} has nowhere to move", replica.copy)),
+                    "waits" => warnings.push(format!("{} has nowhere to move", replica.replica)),
                     _ => {}
                 }
             }
@@ -365,7 +365,7 @@ async fn drain(run: &Run<'_>, id: NodeId) -> Result<(), Failure> {
         };
         Ok(match (drain.done_at, drain.left.first()) {
             (Some(_), _) => Poll::Ready(true),
-            (None, Some(left)) => Poll::Waiting(format!("{}: {}", left.copy, left.why)),
+            (None, Some(left)) => Poll::Waiting(format!("{}: {}", left.replica, left.reason)),
             (None, None) => Poll::Waiting("replicas are stopping".to_owned()),
         })
     });

@@ -5,7 +5,7 @@ use optimus_api_types::v1::Page;
 
 use crate::client::Session;
 
-/// Returns the most severe alerts that are firing and not silenced. An older server has none.
+/// Returns the most severe alerts that are firing and not silenced.
 pub async fn firing(session: &Session, limit: usize) -> Vec<Alert> {
     let mut query = session.scope.query();
     query.extend([

@@ -216,9 +216,9 @@ async fn print_workloads(
 /// Summarizes the listed workloads, because the server's summary also covers other projects and environments.
 fn scoped_summary(workloads: &Page<Workload>, cluster_summary: &str, all: bool) -> String {
     let listed = || listed_workloads(workloads, all);
-    let wanted: u32 = listed().map(|workload| workload.copies_wanted).sum();
+    let wanted: u32 = listed().map(|workload| workload.replicas_desired).sum();
     let ready: u32 = listed()
-        .map(|workload| workload.copies_ready.min(workload.copies_wanted))
+        .map(|workload| workload.replicas_ready.min(workload.replicas_desired))
         .sum();
     let first = if workloads.next_page_token.is_some() {
         "first "
@@ -246,7 +246,7 @@ fn row(
     now: Timestamp,
     paint: Paint,
 ) -> Vec<String> {
-    let idle_job = workload.spec.kind == Kind::Job && workload.copies_wanted == 0;
+    let idle_job = workload.spec.kind == Kind::Job && workload.replicas_desired == 0;
     let is_idle = idle_job
         || workload
             .autoscaling
@@ -284,7 +284,7 @@ fn row(
         if idle_job {
             "-".to_owned()
         } else {
-            format!("{}/{}", workload.copies_ready, workload.copies_wanted)
+            format!("{}/{}", workload.replicas_ready, workload.replicas_desired)
         },
         rollouts::with_role(
             workload.release.to_string(),
@@ -307,7 +307,7 @@ fn describe_canary(deployment: &Deployment) -> Option<String> {
         key,
         release,
         ready,
-        wanted,
+        desired: wanted,
         weight,
         phase,
         from_release,

@@ -216,7 +216,7 @@ fn with_texts(
 fn phase_text(deployment: &Deployment) -> String {
     let Deployment {
         ready,
-        wanted,
+        desired: wanted,
         phase,
         from_release,
         reason,
@@ -488,7 +488,7 @@ mod tests {
             from_release: Some(1),
             phase,
             ready,
-            wanted: 2,
+            desired: 2,
             created_at: Timestamp(1_000),
             ended_at: None,
             deadline_at: None,
@@ -501,7 +501,7 @@ mod tests {
             paused: false,
             release_step: None,
             build: None,
-            asked_by: None,
+            triggered_by: None,
             change: None,
             approved_by: None,
             promoted_from: None,

@@ -83,7 +83,7 @@ fn describe(deployment: &Deployment) -> String {
         release,
         phase,
         ready,
-        wanted,
+        desired: wanted,
         from_release,
         ..
     } = deployment;

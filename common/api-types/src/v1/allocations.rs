@@ -72,11 +72,10 @@ pub struct Allocation {
 
 /// One line of `GET .../logs` (NDJSON).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct LogRecord {
     pub at: Timestamp,
     /// The replica name, for example `web-0`.
-    pub copy: String,
+    pub replica: String,
     /// Either `stdout` or `stderr`.
     pub stream: String,
     pub text: String,

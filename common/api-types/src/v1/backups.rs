@@ -13,7 +13,6 @@ use super::RunTrigger;
 /// The backup status of a workload, which may have been removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Backups)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct WorkloadBackups {
     pub key: WorkloadKey,
     /// The backup policy of the current release. Unset if there is none or the workload was removed.
@@ -30,13 +29,13 @@ pub struct WorkloadBackups {
     pub last_run: Option<BackupRun>,
     /// The status of each additional destination in the policy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub copies: Vec<BackupCopies>,
+    pub secondary_destinations: Vec<BackupCopies>,
     /// For a continuous backup, the recovery point of each destination, starting with the primary one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wal_destinations: Vec<WalDestinationStatus>,
     /// The newest backup that passed a restore drill, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proved: Option<VerifiedBackup>,
+    pub verified: Option<VerifiedBackup>,
     /// A description of the current problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concern: Option<String>,
@@ -182,7 +181,6 @@ pub struct VerifiedBackup {
 
 /// A backup that can be restored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct RecoveryPoint {
     /// The snapshot ID, as shown by restic. A prefix is accepted wherever an ID is expected.
     pub id: String,
@@ -209,7 +207,7 @@ pub struct RecoveryPoint {
     pub to: Option<String>,
     /// The ID of the original backup, if this is a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub copy_of: Option<String>,
+    pub original_id: Option<String>,
     /// Whether WAL archiving continues from this backup, which allows point-in-time recovery to any later time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub continuous: bool,

@@ -18,7 +18,6 @@ pub struct Version {
 
 /// A summary of the cluster, from `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct ClusterStatus {
     pub cluster: ClusterId,
     pub index: u64,
@@ -28,8 +27,8 @@ pub struct ClusterStatus {
     pub nodes_up: u32,
     pub nodes_down: u32,
     pub workloads: u32,
-    pub copies_wanted: u32,
-    pub copies_ready: u32,
+    pub replicas_desired: u32,
+    pub replicas_ready: u32,
     /// A one-sentence summary, for example `all 3 replicas of 1 workload are ready`.
     pub summary: String,
 }

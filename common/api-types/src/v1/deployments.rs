@@ -14,7 +14,6 @@ use utoipa::ToSchema;
 use super::{ChangeReport, ReasonView, SettingChange};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Deployment {
     pub id: DeploymentId,
     #[serde(flatten)]
@@ -29,7 +28,7 @@ pub struct Deployment {
     pub since: Option<Timestamp>,
     /// The number of ready replicas of the new release, out of `desired`.
     pub ready: u32,
-    pub wanted: u32,
+    pub desired: u32,
     pub created_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
@@ -67,7 +66,7 @@ pub struct Deployment {
     pub build: Option<BuildId>,
     /// The principal that requested the deployment, as named in the audit log: `user ana` or `admin token`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub asked_by: Option<String>,
+    pub triggered_by: Option<String>,
     /// The principal that approved the deployment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approved_by: Option<String>,
@@ -143,16 +142,15 @@ pub struct TrafficView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct TrafficSide {
     pub requests: u64,
     /// Requests that got a server error or no response.
     pub errors: u64,
     /// Median (p50) latency in milliseconds. `most_within_ms` is the p95. Both are accurate to a factor of two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub half_within_ms: Option<u32>,
+    pub p50_ms: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub most_within_ms: Option<u32>,
+    pub p95_ms: Option<u32>,
 }
 
 /// Number of requests to each release below which canary analysis detects only large differences.
@@ -261,7 +259,6 @@ pub struct DeploymentStepView {
 /// A preview of a deploy, from `POST /v1/plan`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = PlanAnswer)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct PlanResponse {
     /// The state index that the plan is based on.
     pub index: u64,
@@ -269,7 +266,7 @@ pub struct PlanResponse {
     pub digest: String,
     /// Whether the simulation was truncated before the end of the rollout.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub cut_short: bool,
+    pub truncated: bool,
     pub workloads: Vec<PlannedWorkload>,
     /// Workloads that the project file used to declare and no longer does. They keep running until they are removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -337,11 +334,7 @@ pub struct SpecChange {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PlannedMove {
     /// The replica name, for example `web-0`.
-    pub copy: String,
-    /// The standard name of `copy`.
-    // Unlike the fields in `crate::aliases`, this one is set separately, because the plan's digest must not cover it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replica: Option<String>,
+    pub replica: String,
     /// The action: `place`, `stop`, `in_place` or `release_command`.
     pub action: String,
     pub release: u64,

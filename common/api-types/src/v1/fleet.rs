@@ -8,32 +8,30 @@ use utoipa::ToSchema;
 
 /// An overview of the cluster, from `GET /v1/fleet/summary`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct FleetSummary {
     /// Workload counts by phase: `ready`, `deploying`, `degraded` and `stopped`.
     pub workloads: BTreeMap<String, u32>,
-    pub copies_wanted: u32,
-    pub copies_ready: u32,
+    pub replicas_desired: u32,
+    pub replicas_ready: u32,
     /// Replica counts by phase, for reachable nodes only.
-    pub copies: BTreeMap<String, u32>,
+    pub replicas: BTreeMap<String, u32>,
     /// Node counts by status: `up`, `down`, `draining` and `cordoned`.
     pub nodes: BTreeMap<String, u32>,
     pub deployments_running: u32,
     /// The first 20 workloads that have a problem, sorted by name.
-    pub troubled: Vec<DegradedWorkload>,
+    pub unhealthy: Vec<DegradedWorkload>,
     /// The number of workloads with a problem that are not listed.
-    pub troubled_more: u32,
+    pub unhealthy_more: u32,
     pub index: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = TroubledWorkload)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct DegradedWorkload {
     #[serde(flatten)]
     pub key: WorkloadKey,
-    pub copies_wanted: u32,
-    pub copies_ready: u32,
+    pub replicas_desired: u32,
+    pub replicas_ready: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -58,9 +56,8 @@ pub struct WorkloadGroupSummary {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct WorkloadGroup {
     pub workloads: u32,
-    pub copies_wanted: u32,
-    pub copies_ready: u32,
+    pub replicas_desired: u32,
+    pub replicas_ready: u32,
 }

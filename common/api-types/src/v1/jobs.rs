@@ -41,7 +41,6 @@ pub enum RunTrigger {
 
 /// One run of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct JobRun {
     pub id: RunId,
     #[serde(flatten)]
@@ -57,9 +56,9 @@ pub struct JobRun {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled_local: Option<String>,
     /// The names of the run's replicas, excluding those that have been removed.
-    pub copies: Vec<String>,
-    pub copies_wanted: u32,
-    pub copies_done: u32,
+    pub replicas: Vec<String>,
+    pub replicas_desired: u32,
+    pub replicas_done: u32,
     /// The number of replicas placed. `failures` counts the failed attempts.
     pub attempts: u32,
     pub failures: u32,

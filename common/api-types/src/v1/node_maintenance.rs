@@ -39,11 +39,10 @@ pub struct DrainView {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = DrainLeft)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct DrainRemainingReplica {
     /// The replica's full name, for example `shop/prod/web-0`.
-    pub copy: String,
-    pub why: String,
+    pub replica: String,
+    pub reason: String,
 }
 
 /// The body of `POST /v1/nodes/{node}:drain`.
@@ -72,10 +71,9 @@ pub struct DrainRequest {
 
 /// A preview of a drain in the cluster's current state, from `GET /v1/nodes/{node}:preview-drain`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct DrainPreview {
     pub node: NodeId,
-    pub copies: Vec<DrainPreviewEntry>,
+    pub replicas: Vec<DrainPreviewEntry>,
     /// The largest number of waves that any workload needs.
     pub waves: u32,
     /// The risks of stopping the node's host, such as a loss of quorum.
@@ -85,12 +83,11 @@ pub struct DrainPreview {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = DrainFate)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct DrainPreviewEntry {
     /// The replica's full name, for example `shop/prod/web-0`.
-    pub copy: String,
+    pub replica: String,
     /// The predicted outcome: `moves`, `waits`, `finishes`, `stops_last` or `stays`; for a reboot, also `pauses` or `switches_over`.
-    pub fate: String,
+    pub outcome: String,
     /// The name of the node that the replica would move to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
@@ -147,13 +144,12 @@ pub struct RebalanceResponse {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct RebalanceMove {
     pub allocation: AllocId,
     /// The replica's full name, for example `shop/prod/web-0`.
-    pub copy: String,
+    pub replica: String,
     pub from: String,
     /// A node that currently has capacity. The scheduler makes the final choice.
     pub to: String,
-    pub why: String,
+    pub reason: String,
 }

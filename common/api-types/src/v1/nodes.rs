@@ -19,7 +19,6 @@ pub enum NodePhase {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Node {
     pub id: NodeId,
     pub name: String,
@@ -41,7 +40,7 @@ pub struct Node {
     /// The memory that the whole host uses, without the file cache. It is set whenever `cpu_used` is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_used: Option<Bytes>,
-    pub copies: u32,
+    pub replicas: u32,
     pub joined_at: Timestamp,
     pub last_seen: Timestamp,
     pub certificate_expires_at: Timestamp,

@@ -24,7 +24,6 @@ pub struct PoolSettings {
 
 /// A named group of nodes that workloads can request. A pool exists if it has a node or has been configured.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Pool {
     pub name: String,
     pub layout: PoolLayout,
@@ -34,7 +33,7 @@ pub struct Pool {
     pub nodes_up: u32,
     /// The names of the pool's nodes. At most 100 are listed.
     pub node_names: Vec<String>,
-    pub copies: u32,
+    pub replicas: u32,
     /// The CPU available to replicas on the pool's nodes. `cpu_reserved` is the amount that is reserved.
     pub cpu: Millicores,
     pub cpu_reserved: Millicores,

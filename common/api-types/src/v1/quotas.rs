@@ -8,12 +8,11 @@ use utoipa::ToSchema;
 
 /// The total reservations of all replicas that have not terminated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct QuotaUsed {
     pub cpu: Millicores,
     pub memory: Bytes,
     pub disk: Bytes,
-    pub copies: u64,
+    pub replicas: u64,
     pub devices: u64,
 }
 

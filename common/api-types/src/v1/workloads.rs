@@ -27,7 +27,6 @@ pub enum WorkloadPhase {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(remote = "Self")] // serialized in `crate::aliases`
 pub struct Workload {
     /// The unique ID. A workload that is removed and recreated with the same name gets a new ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,9 +36,9 @@ pub struct Workload {
     /// The desired release.
     pub release: u64,
     pub phase: WorkloadPhase,
-    pub copies_wanted: u32,
-    pub copies_ready: u32,
-    pub copies_running: u32,
+    pub replicas_desired: u32,
+    pub replicas_ready: u32,
+    pub replicas_running: u32,
     /// Whether every replica of a service has exited with status 0 and is not restarted. Such replicas count as ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub completed: bool,

@@ -386,7 +386,7 @@ pub(super) fn runs_hook(package: &Package, name: &'static str, draft: &mut Draft
     if exists {
         draft.found_hook(name);
     }
-    exists && draft.runs_hooks
+    exists
 }
 
 /// Adds the step for one of Heroku's hooks, and returns whether the build runs it.

@@ -9,7 +9,6 @@ mod workspace;
 
 use self::install::{Installed, install};
 use self::package::Package;
-pub(super) use self::start::ORIGIN_VARIABLES;
 use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, site};
 

@@ -392,12 +392,10 @@ fn hook(tree: &SourceTree<'_>, draft: &mut Draft, script: &'static str) -> bool 
         return false;
     }
     draft.found_hook(script);
-    if draft.runs_hooks {
-        let line = format!("chmod +x {script} && {script}");
-        let name = script.trim_start_matches("bin/");
-        draft.step(name, "Heroku runs this hook", &["sh", "-c", &line]);
-    }
-    draft.runs_hooks
+    let line = format!("chmod +x {script} && {script}");
+    let name = script.trim_start_matches("bin/");
+    draft.step(name, "Heroku runs this hook", &["sh", "-c", &line]);
+    true
 }
 
 /// Makes a user's own steps install into the virtual environment that the `detected` ones would have created.

@@ -2,12 +2,12 @@
 //!
 //! This step runs after `x-optimus`, so that only an explicit `ingress.auth` or `ingress.basic_auth` opens a closed route.
 
-use optimus_common::spec::{OpenRoutes, StackStorage, UNPROTECTED_LABEL};
+use optimus_common::spec::{OpenRoutes, StackStorage};
 use serde_json::{Value, json};
 
 use super::extension;
 use super::project::{Project, Service};
-use crate::model::{Severity, field_mut};
+use crate::model::Severity;
 use crate::routing::{Guard, GuardKind};
 
 const DEFAULT_URL: &str = "the default URL";
@@ -104,53 +104,47 @@ fn close_guarded(
     };
     let guarded = domains
         .iter()
-        .filter(|domain| service.routing.is_closed(domain))
-        .cloned();
-    let (mut kept, mut closed): (Vec<String>, Vec<String>) = guarded.partition(|domain| {
-        running
+        .filter(|domain| service.routing.is_closed(domain));
+    let mut closed: Vec<String> = guarded.cloned().collect();
+    let closes_default_url = has_default_url(service);
+    closed.extend(closes_default_url.then(|| DEFAULT_URL.into()));
+    let is_live = |route: &&String| match route.as_str() {
+        DEFAULT_URL => running.default_url,
+        domain => running
             .domains
             .iter()
-            .any(|own| own == domain.trim_end_matches('/'))
-    });
-    let closes_default_url = has_default_url(service) && !running.default_url;
-    if has_default_url(service) {
-        let list = if closes_default_url {
-            &mut closed
-        } else {
-            &mut kept
-        };
-        list.push(DEFAULT_URL.into());
-    }
+            .any(|own| own == domain.trim_end_matches('/')),
+    };
+    let live: Vec<&str> = closed.iter().filter(is_live).map(String::as_str).collect();
     let node = service.node.get("labels").get(&guard.label);
-    if !closed.is_empty() {
-        let state = if service.is_public {
-            // A template refers to its own URL, so the route must exist.
+    if !live.is_empty() {
+        let why = format!(
+            "{} is public now and would be closed, because {cause}; to keep it public, add `x-optimus: {{ingress: {{auth: none}}}}`; to protect it, {line}",
+            live.join(", ")
+        );
+        return project.refuse(&node, why);
+    }
+    if closed.is_empty() {
+        return;
+    }
+    let state = if service.is_public {
+        // A template refers to its own URL, so the route must exist.
+        service.set("ingress.auth", "login");
+        "requires an Optimus login"
+    } else {
+        remove_domains(service, &domains, &closed);
+        service.set_some("ingress.default_url", closes_default_url.then_some(false));
+        if !service.fields.contains_key("domain") {
+            // Otherwise a domain that is added later would be public.
             service.set("ingress.auth", "login");
-            kept.clear();
-            "requires an Optimus login"
-        } else {
-            remove_domains(service, &domains, &closed);
-            service.set_some("ingress.default_url", closes_default_url.then_some(false));
-            if kept.is_empty() && !service.fields.contains_key("domain") {
-                // Otherwise a domain that is added later would be public.
-                service.set("ingress.auth", "login");
-            }
-            "stays closed"
-        };
-        let why = format!(
-            "{} {state}, because {cause}; to open it, {line}, or `{{auth: none}}` to admit everyone",
-            closed.join(", ")
-        );
-        project.note(Severity::Breaks, &node, why);
-    }
-    if !kept.is_empty() {
-        field_mut(&mut service.fields, "labels")[UNPROTECTED_LABEL] = json!("labels");
-        let why = format!(
-            "{} is public and stays so, because {cause}; to protect it, {line}, or `{{auth: none}}` to accept that",
-            kept.join(", ")
-        );
-        project.note(Severity::Breaks, &node, why);
-    }
+        }
+        "stays closed"
+    };
+    let why = format!(
+        "{} {state}, because {cause}; to open it, {line}, or `{{auth: none}}` to admit everyone",
+        closed.join(", ")
+    );
+    project.note(Severity::Breaks, &node, why);
 }
 
 fn remove_domains(service: &mut Service<'_>, domains: &[String], closed: &[String]) {
@@ -196,11 +190,10 @@ fn close_bound_port(project: &mut Project<'_>, service: &mut Service<'_>, runnin
     };
     let node = service.node.get("ports");
     if running.default_url {
-        field_mut(&mut service.fields, "labels")[UNPROTECTED_LABEL] = json!("ports");
         let why = format!(
-            "the port is published on {address} only, but stays public at the default URL; add `x-optimus: {{ingress: false}}` to close it, or `true` to accept that"
+            "the default URL is public now and would be closed, because the port is published on {address} only; to keep it public, add `x-optimus: {{ingress: true}}`, or `false` to close it"
         );
-        project.note(Severity::Breaks, &node, why);
+        project.refuse(&node, why);
     } else {
         service.set("ingress.default_url", false);
         project.warn(&node, format!("the port is published on {address} only, so it gets no default URL; to open one, add `x-optimus: {{ingress: true}}`"));

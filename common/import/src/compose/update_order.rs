@@ -1,7 +1,6 @@
 //! Decides whether a service stops before its replacement starts, as every service does under Docker Compose.
 //!
-//! Stopping first is `max_surge = 0`. For older releases, the reconciler recognises a Compose service by the first line of its
-//! generated project file.
+//! Stopping first is `max_surge = 0`. For a release without that setting, the reconciler decides.
 
 use serde_json::Value;
 

@@ -306,14 +306,12 @@ impl SpecReader<'_> {
             policy.post = f.get("post").and_then(|n| r.command_line("post", n));
             policy.to = f.get("to").and_then(|n| r.text("to", n));
             policy.secondary_destinations = f
-                .aliased("backup", "secondary_destinations")
-                .map(|e| r.list(&e.key, &e.node))
+                .get("secondary_destinations")
+                .map(|n| r.list("secondary_destinations", n))
                 .unwrap_or_default();
             policy.dump = f.get("dump").and_then(|n| r.command_line("dump", n));
             policy.load = f.get("load").and_then(|n| r.command_line("load", n));
-            policy.restore_test = f
-                .aliased("backup", "restore_test")
-                .map(|e| r.drill(&e.key, &e.node));
+            policy.restore_test = f.get("restore_test").map(|n| r.drill("restore_test", n));
             policy.wal_retention = f
                 .get("wal_retention")
                 .and_then(|n| r.span("wal_retention", n));

@@ -18,8 +18,6 @@ use crate::spec::database::Engine;
 use crate::spec::placement::{ComparisonOperator, ValuePredicate};
 use crate::spec::{Attribute, Constraint, Driver, WorkloadSpec};
 
-/// The cluster version from which nodes report all their versions, and builds record the ones they used.
-pub const SINCE_VERSION: u32 = 6;
 /// The attribute that lists the tools that a node can download.
 pub const FETCHES_ATTRIBUTE: &str = "toolchain.mise.fetches";
 /// The attribute of a node that can download any [program](is_program).
@@ -109,13 +107,6 @@ pub fn is_program(tool: &str) -> bool {
 /// Returns the name of the attribute that lists all versions of a tool.
 pub fn versions_attribute(tool: &str) -> String {
     format!("toolchain.{tool}.versions")
-}
-
-/// Returns whether an attribute may be stored only from [`SINCE_VERSION`], because older servers would place workloads
-/// differently.
-pub fn is_extended_attribute(name: &str) -> bool {
-    name.strip_prefix("toolchain.")
-        .is_some_and(|rest| rest.contains('.'))
 }
 
 /// Returns the tool that a constraint requires, if it has the form `toolchain.NAME exists` or `toolchain.NAME version

@@ -210,7 +210,7 @@ fn merge_backup(service: &mut Vec<Entry>, backup: &Entry) {
                 policy.retain(|default| default.key != "jitter");
             }
             for entry in entries {
-                let key = crate::spec::aliases::standard_key("backup", &entry.key);
+                let key = entry.key.as_str();
                 policy.retain(|default| default.key != key);
                 let is_optional = ["continuous", "restore_test", "schedule"].contains(&key);
                 if !(is_optional && entry.node.value == Value::Bool(false)) {

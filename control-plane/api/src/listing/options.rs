@@ -479,7 +479,7 @@ mod tests {
     fn unknown_fields_are_rejected() {
         for good in [
             "fields=project,spec.resources.cpu,deployment.phase",
-            "order_by=copies_ready desc,workload",
+            "order_by=replicas_ready desc,workload",
             "fields=spec.labels.team",
         ] {
             assert!(
@@ -505,8 +505,10 @@ mod tests {
 
     #[test]
     fn sorted_pages_have_no_gaps_or_overlaps() {
-        let (options, _) = extract_options("/v1/workloads", "order_by=copies_ready desc").unwrap();
-        let items = || (0..25).map(|n| (format!("{n:02}"), json!({"copies_ready": n % 4, "n": n})));
+        let (options, _) =
+            extract_options("/v1/workloads", "order_by=replicas_ready desc").unwrap();
+        let items =
+            || (0..25).map(|n| (format!("{n:02}"), json!({"replicas_ready": n % 4, "n": n})));
         let mut seen = Vec::new();
         let mut after = None::<String>;
         loop {
@@ -524,7 +526,7 @@ mod tests {
             seen.extend(page.items.iter().map(|item| {
                 let item: Value = serde_json::from_str(item.get()).unwrap();
                 (
-                    item["copies_ready"].as_i64().unwrap(),
+                    item["replicas_ready"].as_i64().unwrap(),
                     item["n"].as_i64().unwrap(),
                 )
             }));

@@ -182,34 +182,31 @@ fn breaking_changes(recorded: &BTreeSet<String>, now: &BTreeSet<String>) -> Vec<
 
 #[test]
 fn api_is_compatible_with_recorded_contract() {
-    for version in 1..=LATEST_VERSION {
-        let path = format!(
-            "{}/../../docs/reference/promises-v{version}.txt",
-            env!("CARGO_MANIFEST_DIR")
-        );
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let recorded: BTreeSet<String> = text.lines().map(str::to_owned).collect();
-        let now = contract_lines(
-            &serde_json::from_slice::<Value>(&document_json(version)).unwrap_or_default(),
-        );
-        let broken = breaking_changes(&recorded, &now);
+    let path = format!(
+        "{}/../../docs/reference/promises-v1.txt",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let recorded: BTreeSet<String> = text.lines().map(str::to_owned).collect();
+    let now =
+        contract_lines(&serde_json::from_slice::<Value>(&document_json(1)).unwrap_or_default());
+    let broken = breaking_changes(&recorded, &now);
+    assert!(
+        broken.is_empty(),
+        "clients of /v1 would break:\n{}\nmake the change additive, or name the removal in the changelog and delete its line from promises-v1.txt",
+        broken.join("\n")
+    );
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        let text: String = now.iter().flat_map(|line| [line, "\n"]).collect();
         assert!(
-            broken.is_empty(),
-            "clients of /v{version} would break:\n{}\nmake the change additive, or make it in the next API version",
-            broken.join("\n")
+            std::fs::write(&path, text).is_ok(),
+            "failed to write {path}"
         );
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            let text: String = now.iter().flat_map(|line| [line, "\n"]).collect();
-            assert!(
-                std::fs::write(&path, text).is_ok(),
-                "failed to write {path}"
-            );
-        } else {
-            assert!(
-                recorded == now,
-                "promises-v{version}.txt is out of date; regenerate it with UPDATE_EXPECT=1"
-            );
-        }
+    } else {
+        assert!(
+            recorded == now,
+            "promises-v1.txt is out of date; regenerate it with UPDATE_EXPECT=1"
+        );
     }
 }
 

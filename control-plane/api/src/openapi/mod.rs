@@ -473,21 +473,19 @@ mod tests {
 
     #[test]
     fn checked_in_document_is_up_to_date() {
-        for version in 1..=LATEST_VERSION {
-            let name = format!("docs/reference/openapi-v{version}.json");
-            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("../..")
-                .join(&name);
-            let document = document_json(version);
-            if std::env::var_os("UPDATE_EXPECT").is_some() {
-                std::fs::write(&path, &document).unwrap();
-            }
-            let checked_in = std::fs::read(&path).unwrap_or_default();
-            assert!(
-                checked_in == document,
-                "{name} differs from the routes; rewrite it with UPDATE_EXPECT=1"
-            );
+        let name = "docs/reference/openapi-v1.json";
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../..")
+            .join(name);
+        let document = document_json(1);
+        if std::env::var_os("UPDATE_EXPECT").is_some() {
+            std::fs::write(&path, &document).unwrap();
         }
+        let checked_in = std::fs::read(&path).unwrap_or_default();
+        assert!(
+            checked_in == document,
+            "{name} differs from the routes; rewrite it with UPDATE_EXPECT=1"
+        );
     }
 
     #[test]

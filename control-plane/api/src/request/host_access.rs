@@ -6,7 +6,7 @@
 use optimus_common::WorkloadKey;
 use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_core::state::host_owners::HostOwner;
-use optimus_core::state::{Command, DeploymentAction, Feature, ObjectRef, Proposal, State};
+use optimus_core::state::{Command, DeploymentAction, ObjectRef, Proposal, State};
 
 use super::context::Ctx;
 use crate::auth::{Permission, Scope};
@@ -71,7 +71,7 @@ pub(crate) fn authorize(ctx: &Ctx, state: &State, command: Command) -> Result<Co
         command: command.clone(),
     };
     after.apply(state.index + 1, proposal);
-    require_deploy(ctx, state, &state.host_owners_of_new_deployments(&after))?;
+    require_deploy(ctx, &state.host_owners_of_new_deployments(&after))?;
     Ok(pin_revision(state, workload, command))
 }
 
@@ -101,7 +101,7 @@ fn authorize_spec(
     let mut owners = state.host_owners(key, spec);
     // No permission gives access to another project's host. The state machine reports that conflict.
     owners.retain(|owner| owner.environment.project == key.project);
-    require_deploy(ctx, state, &owners)
+    require_deploy(ctx, &owners)
 }
 
 /// Makes a command conditional if a concurrent change could make it select a release that needs further rights.
@@ -120,13 +120,9 @@ fn pin_revision(state: &State, key: WorkloadKey, command: Command) -> Command {
     }
 }
 
-fn require_deploy(ctx: &Ctx, state: &State, owners: &[HostOwner]) -> Result<(), ApiError> {
+fn require_deploy(ctx: &Ctx, owners: &[HostOwner]) -> Result<(), ApiError> {
     for owner in owners {
         require(ctx, Permission::Deploy, owner)?;
-        // Older servers would not hold the deployment, so only an approver may request it.
-        if state.is_protected_owner(owner) && !state.supports(Feature::IngressAuthority) {
-            require(ctx, Permission::Approve, owner)?;
-        }
     }
     Ok(())
 }

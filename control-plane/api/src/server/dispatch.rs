@@ -11,7 +11,7 @@ use axum::response::Response;
 use axum::{RequestExt, Router};
 use http::{HeaderValue, Method, Request};
 
-use super::error_pages;
+use super::{error_pages, versions};
 use crate::auth::{self, AuthMethod};
 use crate::listing::options::ListOptions;
 use crate::middleware::compress;
@@ -110,6 +110,8 @@ async fn dispatch(
     let _ = trace
         .route
         .set(route.path_in(version).unwrap_or(route.path));
+    versions::check_client(route, request.headers())?;
+    versions::check_cluster(route, &shared.deps.store).await?;
     stream::redeem_ticket(
         &shared.streams,
         &mut request,

@@ -159,8 +159,8 @@ impl RenderContext<'_> {
         WorkloadRow {
             key: workload_view.key,
             phase: workload_view.phase,
-            copies_wanted: workload_view.copies_wanted,
-            copies_ready: workload_view.copies_ready,
+            replicas_desired: workload_view.replicas_desired,
+            replicas_ready: workload_view.replicas_ready,
             release: workload_view.release,
             revision: workload_view.revision,
             updated_at: workload_view.updated_at,

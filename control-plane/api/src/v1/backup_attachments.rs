@@ -13,9 +13,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 use optimus_control_plane::leader::backups::{BackupKeys, RepositoryLocation};
 use optimus_core::backups;
-use optimus_core::state::{
-    ApplyResult, BackupStep, Command, Feature, SecretKey, SecretScope, State,
-};
+use optimus_core::state::{ApplyResult, BackupStep, Command, SecretKey, SecretScope, State};
 use zeroize::Zeroizing;
 
 use super::backup_inspection::{
@@ -197,11 +195,6 @@ async fn read_body(ctx: &mut Ctx) -> Result<Zeroizing<Vec<u8>>, ApiError> {
 /// Validates the destination, and selects the node that reads it.
 fn select_node(state: &State, destination: &DestinationAccess) -> Result<NodeId, ApiError> {
     let parsed = BackupDestination::parse(&destination.to).map_err(ApiError::bad_request)?;
-    if !state.supports(Feature::AttachedBackups) {
-        return Err(ApiError::conflict(
-            "attaching backups requires that all servers are upgraded",
-        ));
-    }
     let mut nodes = up_nodes(state);
     match (parsed, &destination.node, nodes.next(), nodes.next()) {
         (BackupDestination::Node(name), ..) => {

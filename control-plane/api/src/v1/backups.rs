@@ -371,7 +371,6 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
         let task = task(state)?;
         let accepts_data = force
             && task == BackupTask::Backup
-            && state.supports(state::Feature::OpenFailures)
             && has_incomplete_restore(state, &key, ctx.store().env.clock.now());
         let trigger = Trigger::Request;
         Ok(match accepts_data {

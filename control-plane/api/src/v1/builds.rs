@@ -221,7 +221,7 @@ fn record(line: LogLine) -> LogRecord {
     let LogLine { at, stderr, text } = line;
     LogRecord {
         at,
-        copy: "build".into(),
+        replica: "build".into(),
         stream: if stderr { "stderr" } else { "stdout" }.into(),
         text,
         ..LogRecord::default()

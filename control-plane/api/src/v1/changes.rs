@@ -54,8 +54,7 @@ pub(crate) async fn list_changes(ctx: Ctx) -> Result<Response, ApiError> {
         allows(project, &key.project) && allows(environment, &key.environment)
     };
     let is_shown = |key: &WorkloadKey| allows(workload, &key.workload) && ctx.can_see(key);
-    let stored = ctx.read(query.fresh()).await?;
-    let state = stored.with_changes(is_selected);
+    let state = ctx.read(query.fresh()).await?;
     let mut positions: Vec<Position<'_>> = (state.changes.iter())
         .filter(|((key, number), _)| {
             is_selected(key) && state.members(key, *number).any(|(key, _)| is_shown(&key))

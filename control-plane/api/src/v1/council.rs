@@ -6,7 +6,7 @@ use optimus_api_types::council::{
 };
 use optimus_common::{NodeId, Span};
 use optimus_control_plane::council::{all_subjects, read_sources, run_round};
-use optimus_core::state::{Command, CommandError, CouncilChange, EnvironmentKey, Feature, State};
+use optimus_core::state::{Command, CommandError, CouncilChange, EnvironmentKey, State};
 use optimus_insight::council::outlook;
 use tokio::sync::Mutex;
 
@@ -79,13 +79,6 @@ pub(crate) async fn run_council(mut ctx: Ctx) -> Result<Response, ApiError> {
     read_empty_body(&mut ctx).await?;
     let _turn = LARGE_READ.lock().await;
     let state = ctx.read(Freshness::default()).await?;
-    if !state.supports(Feature::Council) {
-        return Err(CommandError::ClusterVersionTooLow {
-            cluster: state.cluster_version(),
-            needed: Feature::Council.level(),
-        }
-        .into());
-    }
     let subjects = all_subjects(&state)
         .into_iter()
         .filter(|subject| is_visible(&ctx, subject))

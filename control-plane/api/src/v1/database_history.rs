@@ -7,7 +7,7 @@ use optimus_common::backup::{
 };
 use optimus_common::spec::database::Engine;
 use optimus_common::{Span, Timestamp, WorkloadKey};
-use optimus_core::backups::planner::{TimelineRead, check_timeline_support, plan_timeline_read};
+use optimus_core::backups::planner::{TimelineRead, plan_timeline_read};
 use optimus_core::state::State;
 use optimus_core::{backups, databases};
 use optimus_insight::view;
@@ -160,7 +160,6 @@ async fn scan(
 ) -> Result<Scanned, ApiError> {
     let point = read.point;
     let node = backups::node_for_replay_preview(state, key, point).map_err(ApiError::conflict)?;
-    check_timeline_support(state, node).map_err(ApiError::conflict)?;
     let operation = BackupOperation::Restore {
         snapshot: point.snapshot.clone(),
         paths: vec![],

@@ -11,6 +11,7 @@ use optimus_common::spec::{self, FieldError, InheritedFields, ProjectSpec, Workl
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::shared_writers::SKIP_MARKER;
 use optimus_core::state::command::DeployItem;
+use optimus_core::state::command::Provenance;
 use optimus_core::state::{
     ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, StackChange,
     State, VolumeKey,
@@ -109,13 +110,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     let env = ctx.store().env.clone();
     let now = env.clock.now();
     let committed = commit(&ctx, fingerprint, &query, |state| {
-        check_mounts(
-            state,
-            &spec,
-            volume_sources.as_deref(),
-            source.as_deref(),
-            file.as_deref(),
-        )?;
+        check_mounts(state, &spec, volume_sources.as_deref(), file.as_deref())?;
         let spec = apply_environment_defaults(state, spec, &inherited)?;
         check_dependencies(state, &with_overrides(state, &spec)?)?;
         check_site_passwords(&ctx, state, &spec)?;
@@ -125,26 +120,36 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
             check_planned(&build_plan(state, &spec, source.as_deref(), now)?, digest)?;
             revision = Some(revision.map_or(state.index, |requested| requested.min(state.index)));
         }
-        // Older servers cannot record the file, and a deploy must not wait for their upgrade.
-        let file = declared
-            .file
-            .clone()
-            .filter(|_| state.supports(Feature::ProjectFiles));
+        let is_converted = volume_sources.is_some();
+        let provenance = |key: &WorkloadKey| {
+            // Text that was edited without its file still describes the same service.
+            let edited =
+                (state.configured_release(key)).filter(|_| source.is_some() && file.is_none());
+            let is_from_compose =
+                is_converted || edited.is_some_and(|release| release.is_from_compose);
+            Provenance {
+                is_from_compose: is_from_compose && state.supports(Feature::ComposeOrigins),
+            }
+        };
         let ProjectSpec {
             project,
             environment,
             workloads,
         } = spec;
-        let items = workloads.into_iter().map(|(workload, spec)| DeployItem {
-            key: WorkloadKey {
+        let items = workloads.into_iter().map(|(workload, spec)| {
+            let key = WorkloadKey {
                 project: project.clone(),
                 environment: environment.clone(),
                 workload,
-            },
-            spec: Arc::new(spec),
-            source: source.clone(),
-            file: file.clone(),
-            deployment: DeploymentId(env.new_id()),
+            };
+            DeployItem {
+                provenance: provenance(&key),
+                key,
+                spec: Arc::new(spec),
+                source: source.clone(),
+                file: declared.file.clone(),
+                deployment: DeploymentId(env.new_id()),
+            }
         });
         let mut items: Vec<DeployItem> = items.collect();
         items.extend(optimus_core::followers::of_deploy(state, &items, || {
@@ -174,9 +179,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let origin =
         stack_updates::origin_after(state, &declared.environment, file.as_deref(), compose);
-    if let Some(origin) = origin
-        .filter(|_| !query.dry_run && !committed.replayed && state.supports(Feature::StackUpdates))
-    {
+    if let Some(origin) = origin.filter(|_| !query.dry_run && !committed.replayed) {
         let command = Command::RecordStack {
             environment: declared.environment.clone(),
             change: StackChange::Deployed(origin),
@@ -268,9 +271,7 @@ pub(super) async fn record_mounts(
     environment: EnvironmentKey,
     sources: Vec<spec::VolumeSource>,
 ) -> Result<(), ApiError> {
-    if !state.supports(Feature::VolumeSources)
-        || state.with_volume_sources(&environment, &sources).is_none()
-    {
+    if state.with_volume_sources(&environment, &sources).is_none() {
         return Ok(());
     }
     let command = Command::RecordVolumeSources {
@@ -288,7 +289,6 @@ pub(super) fn check_mounts(
     state: &State,
     spec: &ProjectSpec,
     sources: Option<&[spec::VolumeSource]>,
-    text: Option<&str>,
     file: Option<&str>,
 ) -> Result<(), ApiError> {
     let listed = sources.unwrap_or_default();
@@ -303,7 +303,7 @@ pub(super) fn check_mounts(
             spec::VOLUME_SOURCE_LENGTH_MAX
         )));
     }
-    volume_continuity::check_mounts(state, spec, sources, text, file)
+    volume_continuity::check_mounts(state, spec, sources, file)
         .map_err(|conflict| ApiError::conflict(conflict.to_string()).hint(conflict.hint()))
 }
 
@@ -410,7 +410,7 @@ impl DeclaredWorkloads {
     }
 }
 
-/// Removes the skipped workloads from the identifier of a file. Older clients send a hash of their names.
+/// Removes the skipped workloads from the identifier of a file. Identifiers stored by early releases have a hash of their names.
 fn without_selection(file: &str) -> &str {
     let hashed = file
         .rsplit_once('#')
@@ -455,13 +455,11 @@ pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
         source: None,
         file: None,
         deployment,
+        provenance: Default::default(),
     };
     let committed = commit(&ctx, fingerprint, &query, |state| {
         check_dependencies(state, &changed)?;
-        Ok(match state.supports(Feature::Overrides) {
-            true => Command::Patch { item },
-            false => Command::Deploy { items: vec![item] },
-        })
+        Ok(Command::Patch { item })
     })
     .await?;
     let state = &committed.state;
@@ -701,12 +699,6 @@ pub(crate) fn apply_defaults_to_workload(
     spec: &mut WorkloadSpec,
     inherited: InheritedFields,
 ) {
-    // `cpu = "auto"` must not wait for the upgrade of older servers.
-    if inherited.cpu && spec.resources.cpu_request.is_some() && !state.supports(Feature::CpuRanges)
-    {
-        spec.resources.cpu = spec::Resources::DEFAULT_CPU;
-        spec.resources.cpu_request = None;
-    }
     if let Some(row) = state.environments.get(&EnvironmentKey::for_workload(key)) {
         row.rules.apply_defaults(spec, inherited);
     }

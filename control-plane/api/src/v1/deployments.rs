@@ -102,7 +102,7 @@ pub(super) struct DeploymentOutline<'a> {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
     promoted: bool,
-    asked_by: Option<&'a str>,
+    triggered_by: Option<&'a str>,
 }
 
 impl<'a> DeploymentOutline<'a> {
@@ -116,7 +116,7 @@ impl<'a> DeploymentOutline<'a> {
         "ended_at",
         "paused",
         "promoted",
-        "asked_by",
+        "triggered_by",
     ];
 
     pub fn from_row(row: &'a state::Deployment) -> Self {
@@ -141,7 +141,7 @@ impl<'a> DeploymentOutline<'a> {
             ended_at,
             paused,
             promoted,
-            asked_by: row.triggered_by.as_deref(),
+            triggered_by: row.triggered_by.as_deref(),
         }
     }
 }

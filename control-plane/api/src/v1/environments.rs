@@ -16,6 +16,7 @@ use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::deployments::migrations;
 use optimus_core::followers;
+use optimus_core::state::command::Provenance;
 use optimus_core::state::{
     ApplyResult, Command, CommandError, DeployItem, EnvironmentKey, Quota, QuotaKey, Release,
     ReleaseOriginRecord, State, Workload,
@@ -378,10 +379,22 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         } = promotion;
         promoted = origins_to_api(&origins);
         warnings = promotion_warnings;
+        let provenance = |workload: &Name| {
+            let origin = origins.get(workload)?;
+            let key = WorkloadKey {
+                project: to.project.clone(),
+                environment: origin.environment.clone(),
+                workload: workload.clone(),
+            };
+            state
+                .release(&key, origin.release)
+                .map(|release| Provenance::of(release))
+        };
         let items = spec
             .workloads
             .into_iter()
             .map(|(workload, spec)| DeployItem {
+                provenance: provenance(&workload).unwrap_or_default(),
                 file: None,
                 source: sources.remove(&workload).flatten(),
                 key: WorkloadKey {
@@ -670,7 +683,7 @@ fn prepare_promotion(
     rebase_followers(state, &mut promotion.spec)?;
     deploy::check_spec(&promotion.spec)?;
     let mounted = promoted_volume_sources(state, &request.from, &promotion.spec);
-    deploy::check_mounts(state, &promotion.spec, Some(&mounted), None, None)?;
+    deploy::check_mounts(state, &promotion.spec, Some(&mounted), None)?;
     Ok(promotion)
 }
 

@@ -8,7 +8,7 @@ use optimus_api_types::v1::DeployResponse;
 use optimus_common::spec::{ProjectSpec, Schedule, parse_line};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::followers;
-use optimus_core::state::{ApplyResult, Command, CommandError, DeployItem, Feature, State};
+use optimus_core::state::{ApplyResult, Command, DeployItem, State};
 use optimus_insight::view;
 
 use super::deploy;
@@ -67,14 +67,6 @@ fn new_follower(
         timezone,
     } = request;
     find_workload(state, base)?;
-    if !state.supports(Feature::ConsoleProjects) {
-        let needed = Feature::ConsoleProjects.level();
-        return Err(CommandError::ClusterVersionTooLow {
-            needed,
-            cluster: state.cluster_version(),
-        }
-        .into());
-    }
     let key = WorkloadKey {
         workload: name,
         ..base.clone()
@@ -110,6 +102,7 @@ fn new_follower(
         source: None,
         file: None,
         deployment,
+        provenance: Default::default(),
     })
 }
 

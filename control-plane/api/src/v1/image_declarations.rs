@@ -16,7 +16,7 @@ use optimus_common::spec::{
 use optimus_core::image_declarations::inspecting_nodes;
 use optimus_core::recorded_images::{is_leftover, is_moved_by_update};
 use optimus_core::stack_updates::follows_tag;
-use optimus_core::state::{Feature, State};
+use optimus_core::state::State;
 use optimus_insight::diagnosis::pull_fix;
 
 use crate::problem::ApiError;
@@ -199,9 +199,7 @@ fn records_at_deploy(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> b
         .or(state.workload(key).map(|row| row.replicas));
     let has_several =
         spec.kind == Kind::Daemon || spec.autoscale.is_some() || replicas.unwrap_or(1) > 1;
-    state.supports(Feature::RecordedImages)
-        && spec.image_tag().is_some()
-        && (has_several || spec.recorded_image().is_some())
+    spec.image_tag().is_some() && (has_several || spec.recorded_image().is_some())
 }
 
 /// Pulls the tag of `spec`. A release whose image came from no registry keeps the node's image if that fails.
@@ -267,7 +265,7 @@ async fn inspect(
             Ok(ImageInspection::Found(mut declared)) => {
                 if let Some(found) = &mut declared.resolved {
                     found.node = Some(node);
-                    found.is_from_update = must_pull && state.supports(Feature::StackUpdates);
+                    found.is_from_update = must_pull;
                 }
                 let images = declared.resolved.as_deref().zip(spec.recorded_image());
                 let is_ignored = images.is_some_and(|(found, known)| {

@@ -16,7 +16,7 @@ use optimus_common::secret::SecretValue;
 use optimus_common::{InvitationId, Span, UserName};
 use optimus_control_plane::store::AuditContext;
 use optimus_core::state::access::{Invitation as Row, TEXT_MAX};
-use optimus_core::state::{AccessChange, AccessChangeError, Actor, Feature, State};
+use optimus_core::state::{AccessChange, AccessChangeError, Actor, State};
 use zeroize::Zeroizing;
 
 use super::access::{
@@ -116,11 +116,6 @@ pub(crate) async fn create_invitation(mut ctx: Ctx) -> Result<Response, ApiError
         }
     };
     let state = ctx.read(Freshness::default()).await?;
-    if !state.supports(Feature::Invitations) {
-        let level = Feature::Invitations.level();
-        let error = ApiError::conflict(format!("invitations require cluster version {level}"));
-        return Err(error.hint("upgrade all servers, or use `optimus access users add`"));
-    }
     find_role(&state, &request.role)?;
     require_all_permissions(principal, state.access.permissions(&request.role), &scope)?;
     let env = &ctx.store().env;

@@ -11,7 +11,7 @@ use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use optimus_common::{Name, NodeId, Span, Timestamp};
 use optimus_core::drain;
-use optimus_core::state::{Absence, Command, Feature, NODE_LABELS_MAX, NodeChange, State};
+use optimus_core::state::{Absence, Command, NODE_LABELS_MAX, NodeChange, State};
 use optimus_insight::view;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -195,8 +195,7 @@ pub(crate) async fn drain_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let state = ctx.read(Freshness::default()).await?;
     // Draining a lost node must not resolve its alert, or delay its failovers.
-    let is_planned =
-        state.supports(Feature::PlannedMaintenance) && find_node(&state, ctx.param("node")?)?.up;
+    let is_planned = find_node(&state, ctx.param("node")?)?.up;
     let change = drain_change(&request, is_planned, ctx.store().env.clock.now());
     commit_node_change(ctx, &bytes, change).await
 }

@@ -11,9 +11,7 @@ use optimus_common::Name;
 use optimus_common::secret::SecretValue;
 use optimus_control_plane::leader::notifications::send;
 use optimus_control_plane::leader::webhooks::{self, WebhookSender};
-use optimus_core::state::{
-    Command, Feature, Receiver as Row, ReceiverChange, SecretVersion, State,
-};
+use optimus_core::state::{Command, Receiver as Row, ReceiverChange, SecretVersion, State};
 
 use super::access::read_body;
 use super::{ListQuery, ReadQuery, actions};
@@ -65,8 +63,7 @@ fn topics(state: &State, name: &Name, request: &ReceiverRequest) -> ReceiverTopi
     let existing = (state.receivers.get(name)).filter(|row| row.settings.kind == settings.kind);
     let for_new = || ReceiverTopics {
         skip_previews: settings.kind != ReceiverKind::Heartbeat
-            && settings.route.environments.is_empty()
-            && state.supports(Feature::Changes),
+            && settings.route.environments.is_empty(),
         ..ReceiverTopics::default()
     };
     (request.topics.clone())

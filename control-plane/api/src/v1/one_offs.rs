@@ -12,9 +12,8 @@ use optimus_common::units::CpuRange;
 use optimus_common::{AllocId, Bytes, Reason, Span, WorkloadKey};
 use optimus_control_plane::store::Store;
 use optimus_core::one_offs::{self, OneOffError};
-use optimus_core::state::command::CommandError;
 use optimus_core::state::{
-    Alloc, ApplyResult, Command, Feature, OneOff, OneOffVolumes, Placement, Plan, State, VolumeKey,
+    Alloc, ApplyResult, Command, OneOff, OneOffVolumes, Placement, Plan, State, VolumeKey,
 };
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -138,11 +137,6 @@ async fn create(
     let store = ctx.store();
     for _ in 0..ATTEMPTS_MAX {
         let state = store.read().await?;
-        if !state.supports(Feature::OneOffs) {
-            let cluster = state.cluster_version();
-            let needed = Feature::OneOffs.level();
-            return Err(CommandError::ClusterVersionTooLow { cluster, needed }.into());
-        }
         let number = workloads::find_workload(&state, key)?.release;
         let release = state
             .release(key, number)

@@ -383,9 +383,7 @@ fn side_effect(state: &State, base: &Release) -> Option<String> {
         ));
     }
     if !workload.is_meant_to_run() {
-        let stays =
-            workload.stable.is_some() && state.supports(optimus_core::state::Feature::Verdicts);
-        let effect = if stays {
+        let effect = if workload.stable.is_some() {
             "takes effect when it is started"
         } else {
             "starts it"

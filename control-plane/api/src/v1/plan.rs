@@ -61,13 +61,7 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();
     let sources = request.volume_sources.as_deref();
-    super::deploy::check_mounts(
-        &state,
-        &request.spec,
-        sources,
-        request.source.as_deref(),
-        request.file.as_deref(),
-    )?;
+    super::deploy::check_mounts(&state, &request.spec, sources, request.file.as_deref())?;
     let spec = apply_environment_defaults(&state, request.spec, &request.unsaid)?;
     host_access::authorize_plan(&ctx, &state, &spec)?;
     let dropped = DeclaredWorkloads::new(&spec, request.file.as_deref()).dropped(&state);
@@ -86,7 +80,7 @@ pub(crate) fn check_planned(planned: &PlanResponse, digest: &str) -> Result<(), 
         )
         .hint("create a new plan"));
     }
-    if planned.cut_short {
+    if planned.truncated {
         return Err(ApiError::conflict(
             "the plan was too large to simulate completely, so it cannot be enforced",
         )
@@ -119,6 +113,7 @@ pub(crate) fn build_plan(
             file: None,
             // Placeholder id, used only within the simulation.
             deployment: DeploymentId(uuid::Uuid::from_u128(n as u128)),
+            provenance: Default::default(),
         });
     let merged = with_overrides(state, spec)?;
     // The simulation may place thousands of replicas, one at a time.
@@ -171,7 +166,6 @@ pub(super) fn describe(
     .to_string();
     for planned in &mut workloads {
         planned.moves.truncate(LISTED_MOVES_MAX); // the digest covers all moves
-        planned.moves.iter_mut().for_each(use_standard_terms);
         let spec = merged.workloads.get(&planned.key.workload);
         planned.unmet_need = spec.and_then(|spec| view::planned_need(state, &planned.key, spec));
         planned.downloads = spec.map_or(vec![], |spec| view::planned_downloads(state, spec));
@@ -187,25 +181,12 @@ pub(super) fn describe(
         public: public.flatten().collect(),
         index: plan.index,
         digest,
-        cut_short: plan.truncated,
+        truncated: plan.truncated,
         workloads,
         dropped: vec![],
         reports: BTreeMap::new(),
         spec: spec.clone(),
     })
-}
-
-/// Adds `replica` to a move and rewords its reason. The digest covers the released form that [`to_api`] produces, so
-/// that saved plans stay valid across upgrades.
-fn use_standard_terms(step: &mut PlannedMove) {
-    step.replica = Some(step.copy.clone());
-    step.reason = step.reason.take().map(|reason| match reason.as_str() {
-        "it is new" => "new workload".into(),
-        "more copies are wanted" => "scaling up".into(),
-        "its changes need no restart" => "no restart needed".into(),
-        "before the first copy starts" => "before the first replica starts".into(),
-        other => other.replace("in the place of release", "replaces release"),
-    });
 }
 
 /// Clears approval deadlines, which count from the start of the deployment, so that the digest does not depend on the
@@ -261,11 +242,10 @@ fn to_api(
     }
     let previous_replicas = existing.map_or(0, |w| w.replicas);
     let listed = moves.iter().map(|m| PlannedMove {
-        copy: match m.kind {
+        replica: match m.kind {
             PlannedChangeKind::ReleaseCommand => format!("{}-release", key.workload),
             _ => format!("{}-{}", key.workload, m.slot),
         },
-        replica: None,
         action: match m.kind {
             PlannedChangeKind::Place => "place",
             PlannedChangeKind::Stop(_) => "stop",
@@ -278,15 +258,13 @@ fn to_api(
         node_name: state.nodes.get(&m.node).map(|n| n.facts.name.clone()),
         reason: match &m.kind {
             PlannedChangeKind::Stop(reason) => Some(reason.to_string()),
-            PlannedChangeKind::Place if existing.is_none() => Some("it is new".into()),
-            PlannedChangeKind::Place if m.slot >= previous_replicas => {
-                Some("more copies are wanted".into())
-            }
+            PlannedChangeKind::Place if existing.is_none() => Some("new workload".into()),
+            PlannedChangeKind::Place if m.slot >= previous_replicas => Some("scaling up".into()),
             PlannedChangeKind::Place => existing
                 .filter(|w| w.release != m.release)
-                .map(|w| format!("in the place of release {}", w.release)),
-            PlannedChangeKind::Adopt => Some("its changes need no restart".into()),
-            PlannedChangeKind::ReleaseCommand => Some("before the first copy starts".into()),
+                .map(|w| format!("replaces release {}", w.release)),
+            PlannedChangeKind::Adopt => Some("no restart needed".into()),
+            PlannedChangeKind::ReleaseCommand => Some("before the first replica starts".into()),
         },
     });
     let count = |wanted: fn(&PlannedChangeKind) -> bool| {

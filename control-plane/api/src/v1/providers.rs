@@ -139,7 +139,7 @@ pub(crate) async fn begin_login(ctx: Ctx) -> Result<Response, ApiError> {
         .begin(auth.tokens(), (&name, &provider), &redirect_uri(&ctx)?, env)
         .await?;
     let mut response = ctx.json(state.index, &LoginRedirect { url: login.url })?;
-    set_cookies(
+    set_cookie(
         &mut response,
         &login.state,
         &login.cookie,
@@ -148,17 +148,15 @@ pub(crate) async fn begin_login(ctx: Ctx) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// Sets the cookies of the pending login with this `state`.
-pub(super) fn set_cookies(response: &mut Response, state: &str, value: &str, max_age: u64) {
-    for name in [oidc::COOKIE_NAME.to_owned(), oidc::cookie_name(state)] {
-        let text =
-            format!("{name}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict");
-        response.headers_mut().append(
-            SET_COOKIE,
-            HeaderValue::try_from(text)
-                .expect("names, digits and base64url are a valid header value"),
-        );
-    }
+/// Sets the cookie of the pending login with this `state`.
+pub(super) fn set_cookie(response: &mut Response, state: &str, value: &str, max_age: u64) {
+    let name = oidc::cookie_name(state);
+    let text =
+        format!("{name}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict");
+    response.headers_mut().append(
+        SET_COOKIE,
+        HeaderValue::try_from(text).expect("names, digits and base64url are a valid header value"),
+    );
 }
 
 /// Completes an OIDC login after the browser returns from the provider, and returns the verified identity.

@@ -79,7 +79,7 @@ fn may_read_file(ctx: &Ctx, release: &state::Release) -> bool {
         environment: Some(key.environment.clone()),
     };
     let text = release.source.as_deref().unwrap_or_default();
-    spec::parse_toml("optimus.toml", text, &context).is_ok_and(|file| {
+    spec::parse_stored_toml(text, &context).is_ok_and(|file| {
         file.environments
             .iter()
             .all(|name| caller.can_see(&key.project, name))

@@ -9,7 +9,7 @@ use optimus_common::backup::{BackupOperation, BackupTaskOutput, Finding};
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_core::backups::drift::{self, DriftError};
 use optimus_core::backups::planner::{
-    self, Backup, Refusal, Removals, RestorePlan, plan_restore, replays_wal,
+    Backup, Refusal, Removals, RestorePlan, plan_restore, replays_wal,
 };
 use optimus_core::backups::{self, alternatives};
 use optimus_core::state::{self, BackupTask, CommandError, State};
@@ -40,16 +40,6 @@ impl From<Refusal> for ApiError {
         };
         refusal.hint().into_iter().fold(error, ApiError::hint)
     }
-}
-
-/// Before 0.4.0, the CLI names the previewed backup in every restore, as if the user had chosen it. Only a failed
-/// preview stops it.
-fn client_pins_preview(headers: &http::HeaderMap) -> bool {
-    let agent = headers.get(http::header::USER_AGENT);
-    matches!(
-        agent.and_then(|agent| agent.to_str().ok()?.split_once('/')),
-        Some(("optimus" | "optimus-mcp", "0.1.0" | "0.2.0" | "0.3.0"))
-    )
 }
 
 /// Returns the paths to restore, or none for the whole backup.
@@ -160,9 +150,6 @@ async fn preview_on_agent(
         false => backups::node_for_repository(state, point),
     };
     let node = node.map_err(ApiError::conflict)?;
-    if request.before.is_some() {
-        planner::check_timeline_support(state, node).map_err(ApiError::conflict)?;
-    }
     // Another node would retry for minutes if the repository's node has just stopped.
     let repository_is_down = async {
         while alternatives::is_reachable(&ctx.store().state(), point) {
@@ -233,11 +220,6 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     if let Some(target) = target {
         let task = restore_task(&state, &key, &request, point)?;
         restore_as::plan(&ctx, &state, &key, &target, &task)?;
-    }
-    if let Some((error, choices)) = &plan.ambiguity
-        && client_pins_preview(&ctx.parts.headers)
-    {
-        return Err(ApiError::conflict(error.to_string()).hint(choices.clone()));
     }
     // Individual files can be previewed without `to_new_volume`.
     request.beside |= drift::replaced_volumes(point, &request.paths).len() < request.paths.len();

@@ -332,7 +332,7 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
     *response.status_mut() = StatusCode::CREATED;
     set_cookie(&mut response, &cookie, SESSION_TTL.as_secs());
     if let Some(state) = provider_state {
-        providers::set_cookies(&mut response, &state, "", 0);
+        providers::set_cookie(&mut response, &state, "", 0);
     }
     Ok(response)
 }
@@ -361,8 +361,7 @@ pub(crate) async fn log_out(ctx: Ctx) -> Result<Response, ApiError> {
                         expires_at,
                     })
                 });
-            if let Some(command) = command.filter(|command| store.state().supports_command(command))
-            {
+            if let Some(command) = command {
                 store.propose(command).await?;
             }
         }

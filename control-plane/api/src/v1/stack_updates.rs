@@ -10,6 +10,7 @@ use optimus_common::spec::ProjectSpec;
 use optimus_core::stack_updates::{compose_source, follows_tag};
 use optimus_core::state::Command;
 use optimus_core::state::command::DeployItem;
+use optimus_core::state::command::Provenance;
 
 use super::environments::{environment_key, not_found_error};
 use super::image_declarations::{self, Pulls};
@@ -58,6 +59,7 @@ pub(crate) async fn update_stack(mut ctx: Ctx) -> Result<Response, ApiError> {
             spec: Arc::new(spec),
             source: release.source.clone(),
             file: None,
+            provenance: Provenance::of(release),
             deployment: DeploymentId(ctx.store().env.new_id()),
         })
     });

@@ -9,7 +9,7 @@ use optimus_common::{DeploymentId, Timestamp, WorkloadKey};
 use optimus_core::backups::{Overlap, planner};
 use optimus_core::settings;
 use optimus_core::stacks::{self, StackAction};
-use optimus_core::state::{Command, EnvironmentKey, Feature, State};
+use optimus_core::state::{Command, EnvironmentKey, State};
 use optimus_insight::view;
 
 use super::backups::{backup_row, find_point};
@@ -168,7 +168,7 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
             Command::Restart { key, .. } | Command::Scale { key, .. } => workloads.is_empty() || workloads.contains(&key.workload),
             _ => true,
         });
-        for restore in restores.iter().filter(|_| state.supports(Feature::Suspensions)) {
+        for restore in &restores {
             commands.push(plan_restore(state, &key, restore)?);
         }
         Ok((!commands.is_empty()).then_some(Command::Batch(commands)))

@@ -12,9 +12,7 @@ use super::problems::with_health;
 use crate::problem::{ApiError, RETRY_DEFAULT};
 use crate::request::context::Ctx;
 use crate::request::route::LATEST_VERSION;
-
-/// The oldest supported client version.
-const MIN_CLIENT: &str = "0.1.0";
+use crate::server::versions::CLI_MIN;
 
 fn text_response(kind: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
@@ -53,7 +51,7 @@ pub(crate) async fn version(ctx: Ctx) -> Result<Response, ApiError> {
         api: (1..=LATEST_VERSION)
             .map(|version| format!("v{version}"))
             .collect(),
-        min_client: MIN_CLIENT.into(),
+        min_client: format!("{}.{}.0", CLI_MIN.0, CLI_MIN.1),
         cluster: state.cluster.as_ref().map(|cluster| cluster.id),
     };
     ctx.json(state.index, &version)

@@ -14,7 +14,7 @@ use optimus_common::reason::code;
 use optimus_common::secret::SecretValue;
 use optimus_common::{SessionId, UserName};
 use optimus_core::state::two_factor::{CodeMatch, TwoFactor, TwoFactorChange, TwoFactorError};
-use optimus_core::state::{AccessChange, Feature, State};
+use optimus_core::state::{AccessChange, State};
 use qrcodegen::{QrCode, QrCodeEcc};
 
 use super::access::{NoQuery, commit_change_with, propose, read_body, require_authority_over};
@@ -57,7 +57,6 @@ pub(crate) async fn begin_two_factor(mut ctx: Ctx) -> Result<Response, ApiError>
     let (_, TwoFactorSetupRequest { user, password }) = read_body(&mut ctx).await?;
     let user = sessions::check_password(&ctx, &user, &password).await?;
     let state = ctx.store().read().await?;
-    check_supported(&state)?;
     if state.access.two_factor.contains_key(&user) {
         return Err(TwoFactorError::AlreadyEnabled(user).into());
     }
@@ -144,8 +143,7 @@ async fn confirm_with_code(ctx: &mut Ctx) -> Result<(UserName, SessionId), ApiEr
     request_body = TwoFactorPolicy, responses((status = 200, body = TwoFactorStatus)))]
 pub(crate) async fn require_two_factor(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (bytes, TwoFactorPolicy { required }) = read_body(&mut ctx).await?;
-    let change = |state: &State| {
-        check_supported(state)?;
+    let change = |_: &State| {
         Ok(AccessChange::TwoFactor(TwoFactorChange::SetRequired(
             required,
         )))
@@ -168,7 +166,6 @@ pub(crate) async fn reset_two_factor(mut ctx: Ctx) -> Result<Response, ApiError>
     }
     let change = |state: &State| {
         require_authority_over(&ctx, state, &user)?;
-        check_supported(state)?;
         Ok(AccessChange::TwoFactor(TwoFactorChange::Remove {
             user: user.clone(),
             keep: None,
@@ -189,8 +186,10 @@ pub(super) async fn verify(
     let forbidden = |code, detail: &str| ApiError::new(StatusCode::FORBIDDEN, code, detail);
     match (state.access.two_factor.contains_key(user), otp) {
         (true, Some(otp)) => use_code(ctx, &state, user, otp).await.map(|()| true),
-        (true, None) => Err(forbidden(code::OTP_REQUIRED, "a two-factor code is required")
-            .hint("enter the code from your authenticator app or a recovery code; the CLI supports this from 0.4.0")),
+        (true, None) => Err(
+            forbidden(code::OTP_REQUIRED, "a two-factor code is required")
+                .hint("enter the code from your authenticator app or a recovery code"),
+        ),
         (false, _) if state.access.two_factor_required => Err(forbidden(
             code::TWO_FACTOR_SETUP_REQUIRED,
             "this cluster requires two-factor login, and you have not set it up",
@@ -208,7 +207,6 @@ pub(super) async fn enable(
     otp: Option<&SecretValue>,
 ) -> Result<Vec<SecretValue>, ApiError> {
     let state = ctx.store().read().await?;
-    check_supported(&state)?;
     let (totp, otp) = Totp::parse(secret.reveal()).zip(otp).ok_or_else(|| {
         ApiError::bad_request(
             "`totp_secret` must come from `POST /v1/two-factor:begin`, and requires `otp`",
@@ -299,14 +297,4 @@ fn wrong_code() -> ApiError {
 
 async fn apply(ctx: &Ctx, change: TwoFactorChange) -> Result<(), ApiError> {
     propose(ctx, AccessChange::TwoFactor(change)).await
-}
-
-/// An older server would accept the password alone.
-fn check_supported(state: &State) -> Result<(), ApiError> {
-    if state.supports(Feature::TwoFactor) {
-        return Ok(());
-    }
-    let level = Feature::TwoFactor.level();
-    let error = ApiError::conflict(format!("two-factor login requires cluster version {level}"));
-    Err(error.hint("upgrade all servers"))
 }

@@ -178,7 +178,7 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
         }
         Ok(Command::RemoveVolume {
             key: key.clone(),
-            keeps_files: !files && state.supports(state::Feature::VolumeRemovals),
+            keeps_files: !files,
         })
     })
     .await?;

@@ -47,9 +47,9 @@ fn to_api(name: &Name, row: &Row) -> Webhook {
         filter: filter.clone(),
         include_logs: *include_logs,
         changed_at: *changed_at,
-        last_told_at: *last_delivered_at,
+        last_notified_at: *last_delivered_at,
         failing_since,
-        failing_why,
+        failure_reason: failing_why,
         dropped: dropped.clone(),
     }
 }
@@ -222,8 +222,8 @@ pub(crate) async fn test_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(
         state.index,
         &WebhookTestResult {
-            taken: why.is_none(),
-            why,
+            delivered: why.is_none(),
+            reason: why,
         },
     )
 }

@@ -130,8 +130,6 @@ struct WorkloadOutline<'a> {
     workload: &'a Name,
     release: u64,
     phase: WorkloadPhase,
-    copies_wanted: u32,
-    copies_ready: u32,
     replicas_desired: u32,
     replicas_ready: u32,
     restarts: u32,
@@ -155,14 +153,12 @@ impl Serialize for LatestDeployment<'_> {
 }
 
 impl<'a> WorkloadOutline<'a> {
-    const FIELDS: [&'static str; 15] = [
+    const FIELDS: [&'static str; 13] = [
         "project",
         "environment",
         "workload",
         "release",
         "phase",
-        "copies_wanted",
-        "copies_ready",
         "replicas_desired",
         "replicas_ready",
         "restarts",
@@ -197,8 +193,6 @@ impl<'a> WorkloadOutline<'a> {
             workload,
             release,
             phase,
-            copies_wanted,
-            copies_ready,
             replicas_desired: copies_wanted,
             replicas_ready: copies_ready,
             restarts,

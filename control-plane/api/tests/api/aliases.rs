@@ -1,6 +1,6 @@
 //! The standard field names, such as `replicas`, beside the released ones.
 
-use optimus_api_types::aliases::{REQUEST_ALIASES, RESPONSE_ALIASES};
+use optimus_api_types::aliases::REQUEST_ALIASES;
 use serde_json::{Value, json};
 
 use crate::support::{TestResponse, TestServer, WEB, project, start};
@@ -18,7 +18,7 @@ async fn send(server: &TestServer, method: &str, path: &str, body: Value) -> Tes
 }
 
 #[tokio::test]
-async fn requests_accept_replicas_and_responses_have_both_names() {
+async fn requests_accept_replicas_and_responses_have_one_name() {
     let server = start().await;
     let mut body = project(&["web"]);
     let spec = body["workloads"]["web"].as_object_mut().unwrap();
@@ -43,7 +43,7 @@ async fn requests_accept_replicas_and_responses_have_both_names() {
             &web["copies_wanted"],
             &web["replicas_ready"]
         ],
-        [&json!(5), &json!(5), &json!(0)]
+        [&json!(5), &Value::Null, &json!(0)]
     );
 
     // The spec in a response can be edited and sent back.
@@ -166,31 +166,11 @@ async fn lists_are_filtered_and_sorted_by_standard_names() {
     server.stop().await;
 }
 
-#[tokio::test]
-async fn plan_digest_covers_only_the_released_form() {
-    let server = start().await.upgraded().await;
-    let plan = server.post("/v1/plan", &project(&["web"])).await;
-    assert_eq!(plan.json()["workloads"][0]["moves"][0]["replica"], "web-0");
-    let mut plan: optimus_api_types::v1::PlanResponse =
-        serde_json::from_value(plan.json()).unwrap();
-    for step in &mut plan.workloads[0].moves {
-        step.replica = None;
-        step.reason = Some("it is new".into());
-    }
-    assert_eq!(
-        plan.digest,
-        blake3::hash(&serde_json::to_vec(&(&plan.workloads, false, &plan.spec)).unwrap())
-            .to_hex()
-            .as_str()
-    );
-    server.stop().await;
-}
-
 #[test]
 fn every_alias_is_documented() {
     let document: Value = serde_json::from_slice(&optimus_api::openapi::document_json(1)).unwrap();
     let manual = include_str!("../../../../docs/reference/api.md");
-    for alias in REQUEST_ALIASES.iter().chain(RESPONSE_ALIASES) {
+    for alias in REQUEST_ALIASES {
         let name = (alias.schema)();
         let released = alias.released;
         let standard = alias.standard;
@@ -198,10 +178,9 @@ fn every_alias_is_documented() {
             manual.contains(&format!("| `{standard}` | `{released}` |")),
             "api.md does not list {standard}"
         );
-        // Only the stream sends a `WorkloadRow`, and the document does not describe its messages.
         let schema = document["components"]["schemas"][&*name].to_string();
         assert!(
-            name == "WorkloadRow" || schema.contains(&format!("\"{standard}\":")),
+            schema.contains(&format!("\"{standard}\":")),
             "{name} has no {standard}"
         );
     }

@@ -162,7 +162,7 @@ async fn workload_actions_take_effect() {
         "{}",
         scaled.json()
     );
-    assert_eq!(server.get(WEB).await.json()["copies_wanted"], 5);
+    assert_eq!(server.get(WEB).await.json()["replicas_desired"], 5);
     assert_eq!(
         server
             .post(&format!("{WEB}:scale"), &json!({"copies": 5}))
@@ -329,7 +329,7 @@ async fn batch_behaves_like_separate_requests() {
         response.json()
     );
     assert_eq!(response.json()["results"][1]["body"]["code"], "OPT-1104");
-    assert_eq!(server.get(WEB).await.json()["copies_wanted"], 4);
+    assert_eq!(server.get(WEB).await.json()["replicas_desired"], 4);
     let deployments = server.store.state().deployments.len();
     assert_eq!(
         statuses(&send(&admin, "b1", changes.clone()).await)[..3],

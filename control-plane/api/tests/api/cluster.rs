@@ -149,6 +149,22 @@ impl Cluster {
             })
             .await
             .unwrap();
+        let server = optimus_core::state::ServerFacts {
+            name: "s1".into(),
+            address: "a:1".into(),
+            api: "a:2".into(),
+            version: "1".into(),
+            level: optimus_core::state::LEVEL,
+        };
+        let raise = Command::RaiseVersion { to: server.level };
+        let admit = Command::AdmitServer {
+            token: None,
+            server,
+            key_fingerprint: vec![1; 32],
+        };
+        for command in [admit, raise] {
+            store.propose(command).await.unwrap();
+        }
         join_node(store).await;
         cluster
     }
@@ -393,7 +409,7 @@ async fn streams_and_long_polls_on_a_follower_need_no_leader() {
     };
     let (polled, changed) = tokio::join!(cluster.server(a).get(&poll), change);
     assert_eq!((changed.status, polled.status), (200, 200));
-    assert_eq!(polled.json()["copies_wanted"], 7);
+    assert_eq!(polled.json()["replicas_desired"], 7);
     let mut received = String::new();
     while !received.contains("shop/prod/web") {
         received.push_str(&String::from_utf8_lossy(

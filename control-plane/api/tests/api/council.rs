@@ -341,11 +341,3 @@ async fn policy_and_pause_explain_why_an_action_is_not_automatic() {
     );
     assert!(server.post("/v1/council:resume", &json!({})).await.json()["paused_since"].is_null());
 }
-
-#[tokio::test]
-async fn council_waits_for_the_cluster_version() {
-    let server = start().await;
-    for path in ["/v1/council:run", "/v1/council:pause"] {
-        assert_eq!(server.post(path, &json!({})).await.status, 409, "{path}");
-    }
-}

@@ -158,7 +158,7 @@ async fn scaling_after_a_failed_release_starts_no_deployment() {
     );
     let shown = server.get(WEB).await.json();
     assert_eq!(
-        (&shown["copies_wanted"], &shown["deployment"]["phase"]),
+        (&shown["replicas_desired"], &shown["deployment"]["phase"]),
         (&json!(5), &json!("failed")),
         "{shown}"
     );
@@ -256,18 +256,6 @@ async fn invalid_deployment_actions_are_rejected() {
     server.stop().await;
 }
 
-/// Servers running an older build would not understand the command.
-#[tokio::test]
-async fn deployment_actions_are_rejected_before_the_cluster_upgrade() {
-    let server = start().await;
-    server.deploy(&["web"]).await;
-    server
-        .post(&format!("{WEB}:pause"), &json!({}))
-        .await
-        .assert_problem(409, "OPT-1109");
-    server.stop().await;
-}
-
 #[tokio::test]
 async fn plan_changes_nothing_and_a_bound_deploy_follows_it_or_fails() {
     let server = start_upgraded().await;
@@ -304,7 +292,7 @@ async fn plan_changes_nothing_and_a_bound_deploy_follows_it_or_fails() {
 #[tokio::test]
 async fn the_text_of_a_project_file_is_read_planned_and_deployed() {
     let server = start_upgraded().await;
-    let source = "name = \"web\"\nrun = \"sleep 1000\"\ncopies = 2\n";
+    let source = "name = \"web\"\nrun = \"sleep 1000\"\nreplicas = 2\n";
     let read_request =
         |source: &str| json!({"source": source, "project": "shop", "environment": "prod"});
     let read = server

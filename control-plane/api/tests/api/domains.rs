@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{TestResponse, TestServer, WEB, start};
+use crate::support::{TestResponse, TestServer, WEB};
 use crate::users::start_upgraded;
 
 const WEB_HOST: &str = "web.prod.shop.apps.example.com";
@@ -73,19 +73,6 @@ async fn settings_are_validated_and_changed_one_by_one() {
             .as_str()
             .unwrap()
             .contains(WEB_HOST)
-    );
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn settings_are_refused_until_every_server_is_upgraded() {
-    let server = start().await;
-    assert_eq!(
-        server
-            .update_ingress(&json!({"base_domain": "apps.example.com"}))
-            .await
-            .status,
-        409
     );
     server.stop().await;
 }

@@ -24,8 +24,8 @@ const PROD: &str = "/v1/projects/shop/envs/prod";
 /// Builds a deploy request for staging from a project file with an overlay, as `optimus deploy` would.
 fn staging_request(run: &str) -> Value {
     let source = format!(
-        "project = \"shop\"\n[service.web]\nrun = \"{run}\"\ncopies = 1\n[service.web.env]\nLEVEL = \"debug\"\n\
-         [env.prod.service.web]\ncopies = 3\nenv = {{ LEVEL = \"warn\" }}\n"
+        "project = \"shop\"\n[service.web]\nrun = \"{run}\"\nreplicas = 1\n[service.web.env]\nLEVEL = \"debug\"\n\
+         [env.prod.service.web]\nreplicas = 3\nenv = {{ LEVEL = \"warn\" }}\n"
     );
     let context = optimus_common::spec::ParseContext {
         default_project: None,
@@ -374,7 +374,7 @@ async fn projects_list_only_visible_environments() {
         (
             &shop["environments"],
             &shop["workloads"],
-            &shop["copies_wanted"]
+            &shop["replicas_desired"]
         ),
         (&json!(["dev", "prod"]), &json!(2), &json!(6))
     );
@@ -434,7 +434,7 @@ async fn all_secrets_resolves_in_the_workloads_environment() {
         request["source"]
             .as_str()
             .unwrap()
-            .replace("copies = 1", "copies = 1\nsecrets = \"all\"")
+            .replace("replicas = 1", "replicas = 1\nsecrets = \"all\"")
     );
     assert_eq!(server.post("/v1/deploy", &request).await.status, 200);
     let staging = server
@@ -550,7 +550,7 @@ async fn promotion_of_listed_releases_ignores_later_ones() {
 }
 
 #[tokio::test]
-async fn automatic_cpu_adapts_to_the_cluster_but_an_explicit_range_does_not() {
+async fn automatic_cpu_adapts_to_the_environment_but_an_explicit_range_does_not() {
     let mut automatic = staging_request("./app");
     automatic["workloads"]["web"]["resources"]["cpu"] = json!(2);
     automatic["workloads"]["web"]["resources"]["cpu_request"] = json!(0.05);
@@ -566,11 +566,6 @@ async fn automatic_cpu_adapts_to_the_cluster_but_an_explicit_range_does_not() {
             .unwrap();
         newest.spec.resources.cpu_range().to_string()
     };
-
-    let old = crate::support::start().await;
-    assert_eq!(old.post("/v1/deploy", &explicit).await.status, 409);
-    assert_eq!(deploy(&old).await, "0.25");
-    old.stop().await;
 
     let server = upgraded().await;
     for (rules, cpu) in [
@@ -715,6 +710,7 @@ async fn promotion_of_compose_values_and_host_paths_needs_force() {
         let parsed = optimus_common::spec::parse_toml("optimus.toml", &source, &context).unwrap();
         let mut request = serde_json::to_value(&parsed.spec).unwrap();
         request["source"] = json!(source);
+        request["volume_sources"] = json!([]);
         let response = server.post("/v1/deploy", &request).await;
         assert_eq!(response.status, 200, "{}", response.json());
         mark_succeeded(&server, environment).await;

@@ -23,11 +23,11 @@ async fn lists_support_filter_order_and_field_selection() {
             .collect()
     };
     assert_eq!(
-        names(&list("filter=copies_wanted%20%3D%205%20OR%20workload%20%3D%20work*").await),
+        names(&list("filter=replicas_desired%20%3D%205%20OR%20workload%20%3D%20work*").await),
         ["web", "worker"]
     );
     assert_eq!(
-        names(&list("order_by=copies_wanted%20desc,workload").await),
+        names(&list("order_by=replicas_desired%20desc,workload").await),
         ["web", "api", "worker"]
     );
     let masked = list("fields=workload,spec.resources.cpu&page_size=1")
@@ -39,12 +39,12 @@ async fn lists_support_filter_order_and_field_selection() {
     );
 
     // Pagination also works with `order_by`, and a token is valid only for its order.
-    let first = list("order_by=copies_wanted%20desc&page_size=2")
+    let first = list("order_by=replicas_desired%20desc&page_size=2")
         .await
         .json();
     let token = first["next_page_token"].as_str().unwrap();
     let last = list(&format!(
-        "order_by=copies_wanted%20desc&page_size=2&page_token={token}"
+        "order_by=replicas_desired%20desc&page_size=2&page_token={token}"
     ))
     .await;
     assert_eq!(
@@ -79,8 +79,8 @@ async fn lists_support_filter_order_and_field_selection() {
         "created_at",
     ];
     let of_workloads = [
-        "copies_wanted",
-        "copies_ready",
+        "replicas_desired",
+        "replicas_ready",
         "updated_at",
         "revision",
         "deployment.phase",
@@ -100,7 +100,7 @@ async fn lists_support_filter_order_and_field_selection() {
     server.post(&format!("{WEB}:pause"), &json!({})).await;
     for field in common
         .into_iter()
-        .chain(["ended_at", "paused", "promoted", "asked_by"])
+        .chain(["ended_at", "paused", "promoted", "triggered_by"])
     {
         let deployments = async |order: &str| {
             server
@@ -536,7 +536,7 @@ async fn patching_a_workload_changes_only_the_given_field() {
     assert_eq!(
         (
             &changed["spec"],
-            &changed["copies_wanted"],
+            &changed["replicas_desired"],
             &changed["release"]
         ),
         (&expected, &json!(5), &json!(2))
@@ -568,7 +568,7 @@ async fn versions_are_served_side_by_side() {
         .assert_problem(404, "OPT-1104");
     let summary = server.get("/v2/fleet/summary").await.json();
     assert_eq!(
-        (&summary["copies_wanted"], &summary["nodes"]),
+        (&summary["replicas_desired"], &summary["nodes"]),
         (&json!(3), &json!({"up": 1}))
     );
     let groups = server
@@ -577,7 +577,7 @@ async fn versions_are_served_side_by_side() {
         .json();
     assert_eq!(
         groups["groups"],
-        json!({"shop": {"workloads": 1, "copies_wanted": 3, "copies_ready": 0, "replicas_desired": 3, "replicas_ready": 0}})
+        json!({"shop": {"workloads": 1, "replicas_desired": 3, "replicas_ready": 0, "replicas_desired": 3, "replicas_ready": 0}})
     );
     for (version, has) in [("v1", true), ("v2", false)] {
         let document = server.get(&format!("/{version}/openapi.json")).await.json();

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use optimus_api::auth::credential::{Credential, CredentialKind};
 use serde_json::{Value, json};
 
-use crate::support::{DEADLINE, TestResponse, TestServer, start};
+use crate::support::{DEADLINE, TestResponse, TestServer};
 use crate::users::{PASSWORD, start_upgraded};
 
 const PATH: &str = "/v1/invitations";
@@ -227,14 +227,5 @@ async fn expired_and_wrong_tokens_are_refused_and_throttled() {
         }
     }
     assert_eq!(status, 429);
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn invitations_are_refused_until_all_servers_are_upgraded() {
-    let server = start().await;
-    let refused = server.post(PATH, &developer()).await;
-    assert_eq!(refused.status, 409);
-    assert!(refused.json().to_string().contains("cluster version 7"));
     server.stop().await;
 }

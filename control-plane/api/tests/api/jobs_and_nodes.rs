@@ -2,37 +2,16 @@
 
 use optimus_common::join_token::Role;
 use optimus_common::{Span, TokenId};
-use optimus_core::state::{ApplyResult, Command, LEVEL, RunPhase, RunStep, ServerFacts};
+use optimus_core::state::{Command, RunPhase, RunStep};
 use serde_json::{Value, json};
 
 use crate::support::{TestResponse, TestServer, key, project, spec, start};
 
 const JOB: &str = "/v1/projects/shop/envs/prod/workloads/report";
 
-/// Starts a server whose cluster version supports all commands.
+/// Starts a server that is registered in its cluster.
 pub async fn upgraded() -> TestServer {
-    let server = start().await;
-    let facts = ServerFacts {
-        name: "s".into(),
-        address: String::new(),
-        api: String::new(),
-        version: String::new(),
-        level: LEVEL,
-    };
-    for command in [
-        Command::AdmitServer {
-            token: None,
-            server: facts,
-            key_fingerprint: vec![9],
-        },
-        Command::RaiseVersion { to: LEVEL },
-    ] {
-        assert!(matches!(
-            server.store.propose(command).await.unwrap(),
-            ApplyResult::Done { .. }
-        ));
-    }
-    server
+    start().await.upgraded().await
 }
 
 async fn with_job(schedule: Option<&str>) -> TestServer {
@@ -335,8 +314,8 @@ async fn a_node_is_labelled_pooled_cordoned_and_drained() {
     let preview = server.get("/v1/nodes/host-1:preview-drain").await.json();
     assert_eq!(
         (
-            preview["copies"][0]["copy"].as_str(),
-            preview["copies"][0]["fate"].as_str()
+            preview["replicas"][0]["replica"].as_str(),
+            preview["replicas"][0]["outcome"].as_str()
         ),
         (Some("shop/prod/web-0"), Some("waits"))
     );
@@ -351,7 +330,7 @@ async fn a_node_is_labelled_pooled_cordoned_and_drained() {
     assert_eq!(
         (
             drained["cordoned"].as_bool(),
-            drained["drain"]["left"][0]["copy"].as_str()
+            drained["drain"]["left"][0]["replica"].as_str()
         ),
         (Some(true), Some("shop/prod/web-0"))
     );
@@ -423,19 +402,18 @@ async fn rebalancing_is_set_within_bounds_and_a_dry_run_touches_nothing() {
 }
 
 #[tokio::test]
-async fn jobs_and_drains_are_rejected_before_the_cluster_upgrade() {
+async fn cluster_of_an_older_release_serves_only_what_its_upgrade_needs() {
     let server = start().await;
-    server
-        .post("/v1/nodes/host-1:drain", &json!({}))
-        .await
-        .assert_problem(409, "OPT-1109");
-    let mut daemon = project(&["logger"]);
-    daemon["workloads"]["logger"]["kind"] = json!("daemon");
-    daemon["workloads"]["logger"]["copies"] = json!(null);
-    server
-        .post("/v1/deploy", &daemon)
-        .await
-        .assert_problem(409, "OPT-1109");
+    let set_version =
+        |version| (server.memory).edit(|state| state.cluster.as_mut().unwrap().version = version);
+    set_version(optimus_core::state::LEVEL_MIN - 1);
+    for refused in [server.get("/v1/nodes").await, server.deploy(&["web"]).await] {
+        let problem = refused.assert_problem(409, "OPT-1109");
+        assert!(problem["hint"].to_string().contains("upgrade or remove"));
+    }
+    assert_eq!(server.get("/v1/cluster").await.status, 200);
+    set_version(optimus_core::state::LEVEL_MIN);
+    assert_eq!(server.deploy(&["web"]).await.status, 200);
     server.stop().await;
 }
 

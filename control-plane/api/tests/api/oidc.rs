@@ -103,7 +103,8 @@ async fn provider_login_grants_the_roles_of_the_users_groups() {
         .map(|value| value.to_str().unwrap())
         .collect::<Vec<_>>();
     assert!(
-        session[1].starts_with("__Host-optimus-login=; ")
+        session[1].starts_with("__Host-optimus-login-")
+            && session[1].contains("=; ")
             && session
                 .iter()
                 .all(|cookie| cookie.ends_with("HttpOnly; SameSite=Strict"))

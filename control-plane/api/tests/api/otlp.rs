@@ -105,7 +105,7 @@ async fn otlp_headers_are_sealed_and_do_not_follow_to_another_url() {
 }
 
 #[tokio::test]
-async fn otlp_settings_are_validated_and_need_an_upgraded_cluster() {
+async fn otlp_settings_are_validated() {
     let server = start().await;
     for (body, message) in [
         (
@@ -145,10 +145,6 @@ async fn otlp_settings_are_validated_and_need_an_upgraded_cluster() {
             "{body}: {text}"
         );
     }
-    assert_ne!(
-        server.put("/v1/otlp", &json!({"url": URL})).await.status,
-        200
-    );
     assert!(server.store.state().otlp.is_none());
     server.stop().await;
 }

@@ -7,7 +7,7 @@ use optimus_core::state::Command;
 use serde_json::{Value, json};
 
 use crate::jobs_and_nodes::upgraded;
-use crate::support::{NODE, TestResponse, TestServer, project, start};
+use crate::support::{NODE, TestResponse, TestServer, project};
 
 async fn put(server: &TestServer, path: &str, body: Value) -> TestResponse {
     TestResponse::read(
@@ -62,7 +62,7 @@ async fn quota_is_set_shown_with_usage_and_removed() {
         .json()["spec"]["resources"]
         .clone();
     assert_eq!(
-        (quota["used"]["copies"].as_u64(), &quota["used"]["cpu"]),
+        (quota["used"]["replicas"].as_u64(), &quota["used"]["cpu"]),
         (Some(1), &spec["cpu"])
     );
     let listed = server.get("/v1/quotas?page_size=1").await.json();
@@ -444,14 +444,5 @@ async fn node_shows_its_devices_and_their_holders() {
             .json()["devices"],
         json!([{"kind": "acme/fpga/x1", "id": "a"}])
     );
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn quotas_are_rejected_before_the_cluster_upgrade() {
-    let server = start().await;
-    put(&server, "/v1/projects/shop/quota", json!({"copies": 5}))
-        .await
-        .assert_problem(409, "OPT-1109");
     server.stop().await;
 }

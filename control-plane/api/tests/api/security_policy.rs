@@ -203,16 +203,8 @@ async fn unverified_user_is_checked_by_a_node_after_a_restart() {
 }
 
 #[tokio::test]
-async fn only_an_administrator_of_an_upgraded_cluster_sets_the_policy() {
-    let server = start().await;
-    assert_eq!(
-        server
-            .put(POLICY, &json!({"forbid_root": true}))
-            .await
-            .status,
-        409
-    );
-    let server = server.upgraded().await;
+async fn only_an_administrator_sets_the_policy() {
+    let server = start().await.upgraded().await;
     forbid_all(&server).await;
     server
         .add_user("ana", &[("admin", Some("shop"), None)])

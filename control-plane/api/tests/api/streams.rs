@@ -225,7 +225,7 @@ async fn a_long_poll_wakes_on_a_change_and_not_before() {
     assert_eq!(
         TestResponse::read(waiting.await.unwrap().unwrap())
             .await
-            .json()["copies_wanted"],
+            .json()["replicas_desired"],
         3
     );
     const { assert!(WAIT_MAX.as_secs() >= 60) };
@@ -383,7 +383,7 @@ async fn logs_of_all_replicas_merge_in_time_order() {
         all[0]["stream"], "optimus",
         "a replica on an unreachable node must get a notice: {all:?}"
     );
-    assert_eq!(all[0]["copy"], "web-2");
+    assert_eq!(all[0]["replica"], "web-2");
     assert_eq!(
         all[1..]
             .iter()
@@ -391,7 +391,7 @@ async fn logs_of_all_replicas_merge_in_time_order() {
             .collect::<Vec<_>>(),
         ["a1", "b1", "a2", "b2"]
     );
-    assert_eq!(all[1]["copy"], "web-0");
+    assert_eq!(all[1]["replica"], "web-0");
     assert!(
         server
             .agents
@@ -466,7 +466,7 @@ async fn followed_logs_add_new_replicas_and_reopen_broken_streams() {
         }
     };
     assert_eq!(
-        (&line["copy"], &line["text"]),
+        (&line["replica"], &line["text"]),
         (&json!("web-1"), &json!("two"))
     );
 
@@ -626,6 +626,7 @@ async fn access_log_is_not_read_beyond_its_retention() {
         source: None,
         file: None,
         deployment: DeploymentId(store.env.new_id()),
+        provenance: Default::default(),
     }];
     store.propose(Command::Deploy { items }).await.unwrap();
     tokio::time::sleep(Duration::from_millis(20)).await;

@@ -417,6 +417,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
         })
         .await
         .unwrap();
+    memory.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
     join_node(&store).await;
     let agents = Arc::new(FakeAgents::default());
     let (artifacts_dir, artifacts) = artifacts(&store);

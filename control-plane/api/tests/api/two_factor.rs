@@ -5,7 +5,7 @@ use optimus_api::auth::totp::{STEP, Totp};
 use optimus_core::state::two_factor::WRONG_CODES_BURST;
 use serde_json::{Value, json};
 
-use crate::support::{TestResponse, TestServer, env, start};
+use crate::support::{TestResponse, TestServer, env};
 use crate::users::{PASSWORD, start_upgraded};
 
 const CODE_REQUIRED: &str = "OPT-1141";
@@ -267,16 +267,5 @@ async fn reset_needs_authority_over_another_user() {
     assert_eq!(server.post(path, &json!({})).await.status, 200);
     assert!(!is_logged_in(&server, &ana.access_token).await);
     server.log_in("ana").await;
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn two_factor_login_waits_until_all_servers_enforce_it() {
-    let server = start().await;
-    let response = server
-        .post("/v1/two-factor:require", &json!({"required": true}))
-        .await;
-    assert_eq!(response.status, 409);
-    assert!(response.json_or_text().contains("cluster version 8"));
     server.stop().await;
 }

@@ -259,7 +259,7 @@ async fn lists_show_only_visible_rows() {
             server
                 .request_as(who, "GET", "/v2/fleet/summary")
                 .await
-                .json()["copies_wanted"],
+                .json()["replicas_desired"],
             copies
         );
     }

@@ -157,7 +157,7 @@ async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
     assert_eq!(scale(4).await.status, 200);
     let delivery_status = async || server.get("/v1/webhooks").await.json()["items"][0].clone();
     wait_until(&server, "nobody says that it fails", async || {
-        delivery_status().await["failing_why"]
+        delivery_status().await["failure_reason"]
             .as_str()
             .is_some_and(|why| why.contains("500"))
     })
@@ -269,10 +269,7 @@ async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
         )
         .await
     };
-    assert_eq!(
-        test().await.json(),
-        json!({"taken": true, "delivered": true})
-    );
+    assert_eq!(test().await.json(), json!({"delivered": true}));
     let text = listener.received.lock()[0].2["text"]
         .as_str()
         .unwrap()
@@ -284,7 +281,7 @@ async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
     *listener.response_status.lock() = 404;
     assert_eq!(
         test().await.json(),
-        json!({"taken": false, "delivered": false, "why": "the endpoint returned 404 Not Found", "reason": "the endpoint returned 404 Not Found"})
+        json!({"delivered": false, "reason": "the endpoint returned 404 Not Found"})
     );
     for (body, expected) in [
         // The same rule rejects metadata addresses, as its unit test shows. This URL could only reach the test's listener.

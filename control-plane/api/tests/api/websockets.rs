@@ -511,7 +511,7 @@ async fn max_hz_limits_the_update_rate() {
         if items.iter().any(|item| {
             item.data
                 .as_ref()
-                .is_some_and(|row| row["copies_wanted"] == 29)
+                .is_some_and(|row| row["replicas_desired"] == 29)
         }) {
             break;
         }

@@ -174,7 +174,7 @@ impl Applier<'_> {
             ended_at: Some(self.at),
             ..row.alert.clone()
         };
-        if self.state.supports(Feature::DeploymentAlerts) {
+        if self.state.had(Feature::DeploymentAlerts) {
             alert = crate::alert_text::ended(alert, self.at);
         }
         if row.announced.is_some() {

@@ -7,7 +7,7 @@ use crate::backups::replaces_data;
 use crate::state::{
     AttachedBackups, AttachedRepository, BackupImport, BackupPhase, BackupRow, BackupRun,
     BackupTask, EpochCause, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, RescanStep, Rewind,
-    SecretScope, WrappedDataKey, legacy_backups,
+    SecretScope, WrappedDataKey, inferred_history,
 };
 
 impl Applier<'_> {
@@ -112,11 +112,11 @@ impl Applier<'_> {
         row.points
             .drain(..row.points.len().saturating_sub(POINTS_MAX));
         if row.epochs.is_none() {
-            legacy_backups::import_rewinds(row, rewinds);
+            super::replay::backups::import_rewinds(row, rewinds);
         } else {
             for rewind in rewinds {
                 if row.restores().all(|known| known != rewind) {
-                    row.begin_epoch(legacy_backups::infer_epoch(row, rewind));
+                    row.begin_epoch(inferred_history::infer_epoch(row, rewind));
                 }
             }
         }

@@ -7,7 +7,7 @@ use optimus_common::WorkloadKey;
 
 use super::Applier;
 use crate::state::{
-    BackupOrigin, BackupRow, DatabaseServer, Feature, WalPause, Workload, legacy_backups,
+    BackupOrigin, BackupRow, DatabaseServer, Feature, WalPause, Workload, inferred_history,
 };
 
 const WAL_PAUSES_MAX: usize = 16;
@@ -19,7 +19,7 @@ impl Applier<'_> {
         key: &WorkloadKey,
         row: &mut BackupRow,
     ) -> Option<()> {
-        if !self.state.supports(Feature::BackupOrigins) {
+        if !self.state.had(Feature::BackupOrigins) {
             return None;
         }
         let workload = self.state.workload(key)?;
@@ -54,12 +54,12 @@ impl Applier<'_> {
             .state
             .workload(key)
             .is_some_and(|old| archives(old) == Some(is_on));
-        if is_same || !self.state.supports(Feature::BackupOrigins) {
+        if is_same || !self.state.had(Feature::BackupOrigins) {
             return None;
         }
         let has_base = match row.epochs {
             Some(_) => row.current_points().any(|point| point.continuous),
-            None => legacy_backups::has_base_backup(row),
+            None => inferred_history::has_base_backup(row),
         };
         let pauses = &mut Arc::make_mut(self.state.backups.get_mut(key)?).wal_pauses;
         match pauses.last_mut().filter(|pause| pause.until.is_none()) {

@@ -19,7 +19,7 @@ use crate::state::{
     BACKUP_MESSAGE_MAX, BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase,
     BackupResult, BackupRow, BackupRun, BackupStep, BackupTask, Damage, DeletedBackup, DrillRecord,
     FORMER_KEYS_MAX, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, SecretScope, VerificationRecord,
-    Volume, VolumeKey, WrappedDataKey, legacy_backups,
+    Volume, VolumeKey, WrappedDataKey,
 };
 
 /// Maximum number of queued runs per workload.
@@ -91,9 +91,9 @@ impl Applier<'_> {
                 ..BackupRow::default()
             },
         };
-        legacy_backups::upgrade(self.state, &mut row);
+        super::replay::backups::upgrade(self.state, &mut row);
         // Backups from before terms were recorded get the armed policy, which a deploy has not replaced yet.
-        if row.retention_terms.is_empty() && self.state.supports(Feature::RetentionTerms) {
+        if row.retention_terms.is_empty() && self.state.had(Feature::RetentionTerms) {
             let armed = self.state.release(&key, row.armed_release);
             row.record_term(
                 armed.and_then(|release| release.spec.backup.as_deref()),
@@ -235,7 +235,7 @@ impl Applier<'_> {
                     record_undo(&mut row, &run);
                 }
                 // A restore may enter this phase only for the other users of its volumes.
-                let was_running = !self.state.supports(Feature::StackBackups)
+                let was_running = !self.state.had(Feature::StackBackups)
                     || self
                         .state
                         .workload(&key)
@@ -330,7 +330,7 @@ impl Applier<'_> {
         // A workload that is started again makes the run fail, unless the run is putting the previous data back.
         let may_stop = begins_stop
             || row.live().any(|run| run.undo.is_some())
-            || !self.state.supports(Feature::Suspensions);
+            || !self.state.had(Feature::Suspensions);
         let stops = may_stop && row.live().any(|run| run.phase == BackupPhase::Stopping);
         self.state.backups.insert(key.clone(), Arc::new(row));
         if had_deleted_backups && self.state.workload(&key).is_none() {
@@ -551,10 +551,10 @@ impl Applier<'_> {
             findings,
             replay_end,
         } = outcome;
-        let is_typed = self.state.supports(Feature::TypedBackupResults);
+        let is_typed = self.state.had(Feature::TypedBackupResults);
         let findings = match is_typed {
             true => Finding::of_result(&findings, &message),
-            false => legacy_backups::findings(&message),
+            false => super::replay::backups::findings(&message),
         };
         self.record_corruption(key, row, &task, phase, &findings);
         let reuses_corrupt_data = point
@@ -587,10 +587,10 @@ impl Applier<'_> {
             point.reported_at = self.at;
             row.points.push(Arc::new(point));
             self.record_backup_origin(key, row);
-            if self.state.supports(Feature::OpenFailures) {
+            if self.state.had(Feature::OpenFailures) {
                 mark_suspect(self.state, key, row, self.at);
             }
-            if self.state.supports(Feature::RetentionTerms) {
+            if self.state.had(Feature::RetentionTerms) {
                 row.record_term(policy(self.state, key).map(|(_, policy)| policy), self.at);
             }
         }
@@ -608,7 +608,7 @@ impl Applier<'_> {
             }
         }
         let excess = row.points.len().saturating_sub(POINTS_MAX);
-        if self.state.supports(Feature::RetentionTerms) {
+        if self.state.had(Feature::RetentionTerms) {
             let dropped = densest_snapshots(&row.points, excess);
             row.points
                 .retain(|point| !dropped.contains(&point.snapshot));
@@ -620,7 +620,7 @@ impl Applier<'_> {
         }
         if let Some(mut usage) = repository {
             usage.at = self.at;
-            if !self.state.supports(Feature::WalRetention) {
+            if !self.state.had(Feature::WalRetention) {
                 usage.usage.wal_bytes = 0;
             }
             row.repositories
@@ -651,7 +651,7 @@ impl Applier<'_> {
                 }
             }
             // The workload gets this data only if its move succeeds.
-            task if task.is_restore_for_move() && self.state.supports(Feature::RetentionTerms) => {}
+            task if task.is_restore_for_move() && self.state.had(Feature::RetentionTerms) => {}
             // The data was rewound, whether or not the workload starts on it.
             BackupTask::Restore {
                 snapshot,
@@ -707,9 +707,7 @@ impl Applier<'_> {
                     .and_then(|point| point.copy_destination())
                     .map(str::to_owned);
                 let failed_run = match phase {
-                    BackupPhase::Failed if self.state.supports(Feature::OpenFailures) => {
-                        Some(number)
-                    }
+                    BackupPhase::Failed if self.state.had(Feature::OpenFailures) => Some(number),
                     BackupPhase::Cancelled => (row.drilled.iter())
                         .find(|last| last.secondary_destination == secondary_destination)
                         .and_then(|last| last.failed_run),
@@ -746,7 +744,7 @@ impl Applier<'_> {
             _ => {}
         }
         self.follow_restore(key, row, &run, phase == BackupPhase::Succeeded);
-        let open = match self.state.supports(Feature::OpenFailures) {
+        let open = match self.state.had(Feature::OpenFailures) {
             true => open_run_numbers(self.state, key, row, self.at),
             false => vec![],
         };
@@ -790,7 +788,7 @@ impl Applier<'_> {
         findings: &Findings,
     ) -> Option<()> {
         let point = point_of(row, task)?;
-        if !self.state.supports(Feature::CorruptRepositories) {
+        if !self.state.had(Feature::CorruptRepositories) {
             return None;
         }
         let known = corruption::known_mut(self.state, key)?;

@@ -228,8 +228,7 @@ impl Applier<'_> {
                 }
                 let facts = self.state.nodes.get(&node).map(|node| &node.facts);
                 let version = |tool: &optimus_common::spec::build::Tool| {
-                    let version = match used.is_empty() || !self.state.supports(Feature::Toolchains)
-                    {
+                    let version = match used.is_empty() || !self.state.had(Feature::Toolchains) {
                         true => facts?.attributes.get(&format!("toolchain.{}", tool.name))?,
                         false => used.get(&tool.name)?,
                     };

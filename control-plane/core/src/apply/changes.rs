@@ -12,7 +12,7 @@ impl Applier<'_> {
     pub(super) fn record_change(&mut self, row: &Deployment, kind: Option<ChangeKind>) {
         let key = &row.key;
         let release = self.state.release(key, row.release).cloned();
-        let is_recorded = self.state.supports(Feature::Changes);
+        let is_recorded = self.state.had(Feature::Changes);
         let Some(release) = release.filter(|it| is_recorded && !is_pipeline_job(&it.spec)) else {
             return;
         };

@@ -5,9 +5,7 @@ use optimus_common::model::volumes::VolumeSource;
 
 use super::*;
 use crate::backups::{corruption, drift, point_of, read_only_pause};
-use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupTask, Epoch, EpochCause, FailedRead, legacy_backups,
-};
+use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, Epoch, EpochCause, FailedRead};
 
 impl Applier<'_> {
     /// Records that the workload has had the data of an in-place restore since `at`.
@@ -35,7 +33,7 @@ impl Applier<'_> {
         };
         let until = until.filter(|_| point.continuous).unwrap_or(point.at);
         if row.epochs.is_none() {
-            return legacy_backups::record_rewind(self.state, row, &point, until, at);
+            return super::replay::backups::record_rewind(self.state, row, &point, until, at);
         }
         let backup = match task.is_adoption() {
             true => until,
@@ -51,11 +49,11 @@ impl Applier<'_> {
 
     /// Records where the data of a move comes from, once its volumes are assigned to the target.
     pub(super) fn record_move(&mut self, key: &VolumeKey, moved: &VolumeMove) {
-        if !self.state.supports(Feature::RetentionTerms) {
+        if !self.state.had(Feature::RetentionTerms) {
             return; // Each restore was recorded when it ended.
         }
         // A copy from a running node continues the same data, so even a backup from during the move is an ancestor.
-        if moved.source == VolumeSource::Node && self.state.supports(Feature::DataHistory) {
+        if moved.source == VolumeSource::Node && self.state.had(Feature::DataHistory) {
             return;
         }
         let mut adopted = moved.volumes.clone();
@@ -74,7 +72,7 @@ impl Applier<'_> {
                 self.state.backups.insert(owner.clone(), Arc::new(row));
             }
         }
-        if adopted.is_empty() || !self.state.supports(Feature::DataHistory) {
+        if adopted.is_empty() || !self.state.had(Feature::DataHistory) {
             return;
         }
         let rows: Vec<_> = (self.state.backups_beside(key))
@@ -82,7 +80,7 @@ impl Applier<'_> {
             .map(|(owner, row)| (owner.clone(), BackupRow::clone(row)))
             .collect();
         for (owner, mut row) in rows {
-            legacy_backups::upgrade(self.state, &mut row);
+            super::replay::backups::upgrade(self.state, &mut row);
             row.begin_epoch(Epoch::new(self.at, adopted.clone(), EpochCause::Adopted));
             self.state.backups.insert(owner, Arc::new(row));
         }

@@ -91,7 +91,7 @@ impl Applier<'_> {
         };
         self.state
             .workloads_in(&secret.scope.project, &secret.scope.environment)
-            .filter(|_| self.state.supports(Feature::Verdicts))
+            .filter(|_| self.state.had(Feature::Verdicts))
             .filter(|row| self.switched_deployment(row).is_none())
             .filter_map(|row| self.running_deployment(row))
             .filter(|row| row.phase.is_forward())
@@ -179,7 +179,7 @@ impl Applier<'_> {
             let was_repinned = release.created_at < version.created_at && *pinned > 1;
             was_repinned.then_some(restart.created_at)
         };
-        self.state.supports(Feature::Verdicts)
+        self.state.had(Feature::Verdicts)
             && release.secrets.iter().filter_map(restarted_at).any(|at| {
                 self.state.allocs_of(key).any(|alloc| {
                     alloc.run && alloc.release == release.number && alloc.created_at <= at
@@ -190,8 +190,7 @@ impl Applier<'_> {
     /// Remembers the format of a database that is ready, and so accepts writes, before any deployment has succeeded.
     pub(super) fn record_first_format(&mut self, key: &WorkloadKey, release: u64) -> Option<()> {
         let format = DataFormat::of(&self.state.release(key, release)?.spec)?;
-        if self.state.supports(Feature::DatabaseCare) && self.state.workload(key)?.stable.is_none()
-        {
+        if self.state.had(Feature::DatabaseCare) && self.state.workload(key)?.stable.is_none() {
             self.state.databases.retained.insert(key.clone(), format);
         }
         Some(())

@@ -119,7 +119,7 @@ impl Applier<'_> {
             crashes: Default::default(),
             rehearsal: None,
             replaces: Some(workload.release)
-                .filter(|old| *old != release && self.state.supports(Feature::Overrides)),
+                .filter(|old| *old != release && self.state.had(Feature::Overrides)),
         };
         if self.records_phase_history() {
             deployment.record_phase(self.at);
@@ -187,7 +187,7 @@ impl Applier<'_> {
         let next = self.state.release(&workload.key, release)?;
         let paused = self.state.release(&workload.key, running.release)?;
         let is_edit = next.force_restart || next.spec == paused.spec || next.cause() != Cause::File;
-        let inherits = self.state.supports(Feature::Verdicts)
+        let inherits = self.state.had(Feature::Verdicts)
             && trigger != DeploymentTrigger::Rollback
             && is_edit
             && paused.has_same_code(next);
@@ -209,7 +209,7 @@ impl Applier<'_> {
     }
 
     fn records_phase_history(&self) -> bool {
-        self.state.supports(Feature::PhaseHistory)
+        self.state.had(Feature::PhaseHistory)
     }
 
     pub(super) fn end_deployment(
@@ -598,7 +598,7 @@ impl Applier<'_> {
                 .are_equivalent(key, previous.number, deployment.release)
         });
         // The release command runs before the deployment is prepared. For the stable release it has passed before.
-        let has_failed_command = self.state.supports(Feature::Verdicts)
+        let has_failed_command = self.state.had(Feature::Verdicts)
             && matches!(reason, Reason::ReleaseCommand { .. })
             && workload
                 .stable

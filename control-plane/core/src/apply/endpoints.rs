@@ -82,7 +82,7 @@ impl Applier<'_> {
         let generation = generation.min(self.index);
         let previous = self.state.routers.get(&router).copied();
         // From level 5, the proxies' routers have their own limit, so that external routers cannot crowd them out.
-        let separate_limits = self.state.supports(Feature::ProxyRouters);
+        let separate_limits = self.state.had(Feature::ProxyRouters);
         let is_proxy = |name: &str| separate_limits && name.starts_with(PROXY_ROUTER_PREFIX);
         if previous.is_none()
             && self

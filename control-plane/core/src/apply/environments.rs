@@ -18,7 +18,7 @@ impl Applier<'_> {
     /// Creates the row for a workload's environment if it does not exist.
     pub(super) fn ensure_environment(&mut self, key: &WorkloadKey) {
         let key = EnvironmentKey::for_workload(key);
-        let is_stored = self.state.cluster.is_none() || self.state.supports(Feature::Environments);
+        let is_stored = self.state.cluster.is_none() || self.state.had(Feature::Environments);
         if !is_stored || self.state.environments.contains_key(&key) {
             return;
         }
@@ -64,12 +64,6 @@ impl Applier<'_> {
             self.state.environments.remove(key);
             self.state.stack_records.remove(key);
         }
-    }
-
-    /// Creates rows for environments that predate the table.
-    pub(super) fn backfill_environments(&mut self) {
-        let keys: Vec<WorkloadKey> = self.state.workloads.keys().cloned().collect();
-        keys.iter().for_each(|key| self.ensure_environment(key));
     }
 
     pub(super) fn set_environment(
@@ -333,7 +327,7 @@ impl Applier<'_> {
         release: u64,
         versions: &std::collections::BTreeMap<String, u64>,
     ) -> Option<()> {
-        if !self.state.supports(Feature::Verdicts) {
+        if !self.state.had(Feature::Verdicts) {
             return None;
         }
         let row = self.state.releases.get_mut(&(key.clone(), release))?;

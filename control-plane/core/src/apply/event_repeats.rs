@@ -27,7 +27,7 @@ impl Applier<'_> {
             EventKind::ReplicaExited | EventKind::ReplicaNotReady | EventKind::ReplicaOomKill
         );
         if is_failure
-            && self.state.supports(Feature::EventRepeats)
+            && self.state.had(Feature::EventRepeats)
             && !self.state.event_series.contains_key(&id)
         {
             self.state

@@ -13,8 +13,7 @@ impl Applier<'_> {
         node: NodeId,
         reported: Option<Box<ResolvedImage>>,
     ) {
-        let Some(reported) = reported.filter(|_| self.state.supports(Feature::RecordedImages))
-        else {
+        let Some(reported) = reported.filter(|_| self.state.had(Feature::RecordedImages)) else {
             return;
         };
         let is_missing = self.state.release(key, release).is_some_and(|row| {
@@ -64,7 +63,7 @@ impl Applier<'_> {
         let is_container = state
             .release(key, release)
             .is_some_and(|row| row.spec.container().is_some());
-        if !is_container || !state.supports(Feature::RecordedImages) {
+        if !is_container || !state.had(Feature::RecordedImages) {
             return false;
         }
         let has_dependencies = |deployment: &Deployment| {

@@ -312,7 +312,7 @@ impl Applier<'_> {
             ACME_HOSTS_MAX,
         )?;
         self.admit_certificate(&certificate, data_key)?;
-        if self.state.supports(Feature::FlatUrls) {
+        if self.state.had(Feature::FlatUrls) {
             let at = self.at;
             record_issuance(self.ingress_mut(), &host, &certificate, at);
         }

@@ -33,7 +33,6 @@ mod endpoints;
 mod environments;
 mod event_repeats;
 mod eviction;
-mod frozen;
 mod git_hosts;
 mod images;
 mod ingress;
@@ -55,6 +54,7 @@ mod quotas;
 mod rehearsals;
 mod release_commits;
 mod release_watch;
+pub(crate) mod replay;
 mod reports;
 mod rollbacks;
 mod secrets;
@@ -152,7 +152,7 @@ struct Applier<'a> {
 
 impl Applier<'_> {
     fn dispatch(&mut self, command: Command) -> ApplyResult {
-        // Proposers check the version first. This check catches a proposer with a stale view.
+        // No such command is proposed, but the logs of earlier releases can hold one.
         let cluster = self.state.cluster.as_ref().map_or(LEVEL, |c| c.version);
         if command.level() > cluster {
             return ApplyResult::Refused(CommandError::ClusterVersionTooLow {
@@ -473,7 +473,7 @@ impl Applier<'_> {
             reason,
             detail: what,
         };
-        if !self.state.supports(Feature::StructuredEvents) {
+        if !self.state.had(Feature::StructuredEvents) {
             event.message = event.render_message();
             event.detail = None;
         }

@@ -40,7 +40,7 @@ impl Applier<'_> {
             NodeChange::Pool(pool) => {
                 // An explicit default must be stored to override the pool in `node.toml`.
                 let keeps_default =
-                    new.facts.pool.is_some() && self.state.supports(crate::state::Feature::Compose);
+                    new.facts.pool.is_some() && self.state.had(crate::state::Feature::Compose);
                 new.pool = pool.filter(|p| keeps_default || p.as_str() != DEFAULT_POOL);
                 EventDetail::NodePoolChanged(new.pool().to_owned())
             }

@@ -96,7 +96,7 @@ impl Applier<'_> {
 
     /// Keeps an announced alert's resolution for the receivers whose routes the alert leaves.
     pub(super) fn keep_resolution(&mut self, old: &Alert, new: &Alert) {
-        if !self.state.supports(Feature::DeploymentAlerts) {
+        if !self.state.had(Feature::DeploymentAlerts) {
             return;
         }
         let names: Vec<_> = self
@@ -125,7 +125,7 @@ fn inherit_backlog(state: &State, old: &Receiver, new: &mut Receiver) {
         // Correcting a wrong URL must not lose the notifications that are waiting.
         new.progress = old.progress;
         new.rerouted_after = old.rerouted_after;
-    } else if state.supports(Feature::DeploymentAlerts) {
+    } else if state.had(Feature::DeploymentAlerts) {
         new.rerouted_after = Some(state.alerts.last_transition());
         let active = announced_alerts(state, old);
         new.owed_resolutions

@@ -89,7 +89,7 @@ impl Applier<'_> {
         layers.edit(change, &author);
         // Setting a variable to its current value repairs a build that lacks the value.
         let is_named = |name: &String| change.set.contains(&format!("env.{name}"));
-        if self.state.supports(Feature::BuildVariables)
+        if self.state.had(Feature::BuildVariables)
             && build_variables::stale(self.state, &base.spec)
                 .iter()
                 .any(is_named)
@@ -133,6 +133,7 @@ impl Applier<'_> {
             source: edited.source,
             deployment,
             file: None,
+            provenance: Provenance::of(&base),
         };
         let lineage = Lineage {
             overrides: edited.overrides,
@@ -231,7 +232,7 @@ impl Applier<'_> {
         number: u64,
         author: Option<String>,
     ) -> Option<Arc<Overrides>> {
-        if !self.state.supports(Feature::Overrides) {
+        if !self.state.had(Feature::Overrides) {
             return None;
         }
         let mut layers = current.layers().for_request(Cause::Temporary);
@@ -273,6 +274,13 @@ impl Applier<'_> {
         {
             Arc::make_mut(release).overrides = overrides;
         }
+        // A Compose file and the project file that was imported from it give the same spec.
+        if item.file.is_some()
+            && let Some(release) = self.state.releases.get_mut(&(item.key.clone(), number))
+            && release.is_from_compose != item.provenance.is_from_compose
+        {
+            Arc::make_mut(release).is_from_compose = item.provenance.is_from_compose;
+        }
     }
 
     /// Records the settings that a workload loses when its target release changes, whatever the cause.
@@ -294,7 +302,7 @@ impl Applier<'_> {
         for (field, entry) in before.dropped_overrides(after) {
             let text = describe("override", field, &entry.by);
             // Events are replicated state, so servers of an older cluster version must agree on the wording.
-            if self.state.supports(Feature::BuildVariables)
+            if self.state.had(Feature::BuildVariables)
                 && after.override_entries().contains_key(field)
             {
                 changed.push(text);
@@ -339,7 +347,7 @@ impl Applier<'_> {
     }
 
     fn report_settings(&mut self, key: &WorkloadKey, summary: &str, lost: &[String]) {
-        if !self.state.supports(Feature::Overrides) {
+        if !self.state.had(Feature::Overrides) {
             return;
         }
         for names in lost.chunks(NAMED_OVERRIDES_MAX) {

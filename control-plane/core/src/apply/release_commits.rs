@@ -9,9 +9,7 @@ impl Applier<'_> {
     /// Returns the pipeline run that sent the current command. Only one run at a time deploys to an environment.
     pub(super) fn deploying_run(&self, key: &WorkloadKey) -> Option<&Arc<PipelineRun>> {
         let repository = self.state.repository(&key.project)?;
-        if !self.state.supports(Feature::ReleaseCommits)
-            || self.actor != Some(repository.identity())
-        {
+        if !self.state.had(Feature::ReleaseCommits) || self.actor != Some(repository.identity()) {
             return None;
         }
         let number = repository.deployed.get(&key.environment)?;
@@ -32,7 +30,7 @@ impl Applier<'_> {
         current: Option<&Arc<Release>>,
     ) -> Option<Arc<CommitInfo>> {
         let patched = current.filter(|release| {
-            self.state.supports(Feature::ReleaseCommits)
+            self.state.had(Feature::ReleaseCommits)
                 && item.source.is_none()
                 && item.spec.artifact.is_some()
                 && item.spec.artifact == release.spec.artifact

@@ -12,7 +12,7 @@ impl Applier<'_> {
     /// Handles a replica's change of status from `old` to `new`.
     pub(super) fn watch_release(&mut self, old: Option<&AllocStatus>, new: &AllocStatus) {
         let Some(cause) =
-            watch::new_crash(old, new).filter(|_| self.state.supports(Feature::ReleaseWatch))
+            watch::new_crash(old, new).filter(|_| self.state.had(Feature::ReleaseWatch))
         else {
             return;
         };
@@ -102,11 +102,11 @@ impl Applier<'_> {
         workload: Workload,
         reason: Reason,
     ) -> bool {
-        let applies = self.state.supports(Feature::ErrorWatch)
+        let applies = self.state.had(Feature::ErrorWatch)
             && matches!(reason, Reason::AnalysisFailed { .. })
             && watch::watched_deployment(self.state, &workload, self.at)
                 .is_some_and(|d| d.id == deployment.id);
-        let previous = match self.state.supports(Feature::Verdicts) {
+        let previous = match self.state.had(Feature::Verdicts) {
             true => watch::restorable_release(self.state, deployment, self.at),
             false => deployment.from_release,
         };

@@ -82,9 +82,9 @@ impl Applier<'_> {
         // An older server does not know this field, and all servers must store the same status.
         new.child_oom_kills = new
             .child_oom_kills
-            .filter(|_| self.state.supports(Feature::EventRepeats));
+            .filter(|_| self.state.had(Feature::EventRepeats));
         new.uncovered_volumes
-            .retain(|_| self.state.supports(Feature::Compose));
+            .retain(|_| self.state.had(Feature::Compose));
         if !self.state.supports(Feature::KillCauses) {
             new.downgrade_to_version_9();
         }

@@ -69,7 +69,7 @@ impl Applier<'_> {
 
     fn is_code_gone(&self, key: &WorkloadKey, release: u64) -> bool {
         let release = self.state.release(key, release);
-        self.state.supports(Feature::Changes)
+        self.state.had(Feature::Changes)
             && release.is_some_and(|row| self.state.is_code_gone(&row.spec))
     }
 
@@ -78,7 +78,7 @@ impl Applier<'_> {
         workload: &Workload,
         kept: Kept,
     ) -> Result<u64, DeploymentActionError> {
-        if self.state.supports(Feature::Changes) {
+        if self.state.had(Feature::Changes) {
             return rollback::previous_release(self.state, workload, kept);
         }
         self.previous_good_release(workload, kept)
@@ -97,7 +97,7 @@ impl Applier<'_> {
         id: DeploymentId,
     ) -> ApplyResult {
         let kept = Kept::on_request(is_code_only);
-        if !self.state.supports(Feature::Changes) {
+        if !self.state.had(Feature::Changes) {
             return self.roll_back_unit(workload, kept, why, id);
         }
         let plan = rollback::plan_deploy(self.state, &workload, is_code_only);
@@ -129,7 +129,7 @@ impl Applier<'_> {
         let awaits_approval = held.phase == DeploymentPhase::Held
             && (self.state.is_protected(key) || self.needs_host_approval(key, release));
         let is_edit = self.state.release(key, release)?.cause() == Cause::Edit;
-        if !self.state.supports(Feature::Verdicts) || !is_overtaken || awaits_approval || is_edit {
+        if !self.state.had(Feature::Verdicts) || !is_overtaken || awaits_approval || is_edit {
             return None;
         }
         let why = Some("a rollback was requested while it waited".to_owned());

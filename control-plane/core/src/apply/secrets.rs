@@ -59,7 +59,7 @@ impl Applier<'_> {
             .map(|cluster| &cluster.authorities.root_key);
         let is_decryptable = current_root_key
             .is_none_or(|current_root_key| *current_root_key == vault.root_key)
-            || !self.state.supports(Feature::RootKeyChecks);
+            || !self.state.had(Feature::RootKeyChecks);
         match self.state.data_keys.get(at) {
             Some(existing) if existing.id == vault.id => {}
             None if is_decryptable => drop(self.state.data_keys.insert(

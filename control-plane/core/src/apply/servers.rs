@@ -143,17 +143,12 @@ impl Applier<'_> {
             .map(|s| s.level)
             .min()
             .unwrap_or(0);
-        let had_changes = self.state.supports(Feature::Changes);
+        let from = self.state.cluster_version();
         match &mut self.state.cluster {
             Some(cluster) if cluster.version < to && to <= supported => cluster.version = to,
             _ => return self.unchanged(),
         }
-        self.backfill_environments();
-        if !had_changes && self.state.supports(Feature::Changes) {
-            for environment in self.state.environments.clone().keys() {
-                self.state.derive_changes(environment);
-            }
-        }
+        self.migrate_state(from);
         self.event(
             EventKind::ClusterUpgraded,
             "cluster",

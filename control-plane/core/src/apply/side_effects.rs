@@ -59,7 +59,7 @@ impl Applier<'_> {
             .verdicts
             .get(&workload.key)
             .is_some_and(|row| row.resumes_on_deploy);
-        self.state.supports(Feature::Verdicts)
+        self.state.had(Feature::Verdicts)
             && !workload.is_meant_to_run()
             && workload.stable.is_some()
             && (kind == ChangeScope::Settings || (self.is_job(workload) && !resumes))
@@ -119,7 +119,7 @@ impl Applier<'_> {
         let key = &workload.key;
         let current = self.state.release(key, workload.release)?;
         let next = self.state.release(key, held.release)?;
-        let is_overtaken = self.state.supports(Feature::Verdicts)
+        let is_overtaken = self.state.had(Feature::Verdicts)
             && held.trigger == DeploymentTrigger::Deploy
             && ChangeScope::of(next) == ChangeScope::Deploy
             && next.spec != current.spec

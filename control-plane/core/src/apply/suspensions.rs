@@ -8,7 +8,7 @@ use super::*;
 impl Applier<'_> {
     /// Stops a running workload. Unlike a user's stop, this keeps a held deployment.
     pub(super) fn suspend(&mut self, key: WorkloadKey, cause: StopCause) -> ApplyResult {
-        if !self.state.supports(Feature::Suspensions) {
+        if !self.state.had(Feature::Suspensions) {
             return self.stop_workload(key);
         }
         let workload = match self.workload_for_update(&key) {
@@ -24,7 +24,7 @@ impl Applier<'_> {
     /// Returns whether the backup or the restore that stopped a workload should still start it.
     pub(super) fn awaits_resumption(&self, key: &WorkloadKey) -> bool {
         // A run may have stopped it before the cluster recorded causes.
-        !self.state.supports(Feature::Suspensions)
+        !self.state.had(Feature::Suspensions)
             || self.state.workload(key).is_some_and(|workload| {
                 workload.stopped && matches!(workload.stop_cause, None | Some(StopCause::Backup))
             })
@@ -52,7 +52,7 @@ impl Applier<'_> {
             .chain(others)
             .map(|name| name.as_str())
             .collect();
-        if names.is_empty() || !self.state.supports(Feature::Suspensions) {
+        if names.is_empty() || !self.state.had(Feature::Suspensions) {
             return String::new();
         }
         format!(
@@ -72,7 +72,7 @@ impl Applier<'_> {
             self.state.insert_workload(workload);
         }
         match self.workload_for_update(key) {
-            Ok(workload) if self.state.supports(Feature::Changes) => {
+            Ok(workload) if self.state.had(Feature::Changes) => {
                 self.start_unchanged(workload, deployment)
             }
             _ => {

@@ -19,7 +19,7 @@ impl Applier<'_> {
         Rest {
             key: workload.key.clone(),
             release,
-            plan: (self.state.supports(Feature::Changes))
+            plan: (self.state.had(Feature::Changes))
                 .then(|| rollback::plan_failure(self.state, workload, release, to)),
             left: vec![release],
         }
@@ -86,9 +86,9 @@ impl Applier<'_> {
 
     /// Aborts a rollout, and rolls back the rest of the deploy that it was delivering.
     pub(super) fn abort_with_unit(&mut self, row: &Deployment, workload: Workload, reason: Reason) {
-        let delivers_unit = match self.state.supports(Feature::Changes) {
+        let delivers_unit = match self.state.had(Feature::Changes) {
             true => row.from_release.is_some() && row.trigger != DeploymentTrigger::Rollback,
-            false => frozen::unit::delivers_unit(self.state, row),
+            false => replay::units::delivers_unit(self.state, row),
         };
         let rest = self.plan_rest(&workload, row.release, row.from_release);
         self.abort_deployment(row, workload, reason, true);
@@ -100,13 +100,13 @@ impl Applier<'_> {
 
     /// Returns the unit of a release, unless it was edited since its deploy.
     pub(super) fn membership(&self, key: &WorkloadKey, release: u64) -> Option<u64> {
-        match self.state.supports(Feature::Changes) {
+        match self.state.had(Feature::Changes) {
             true => {
                 (self.state.release_record(key, release))
                     .filter(|it| !it.is_edited)?
                     .unit
             }
-            false => frozen::unit::membership(self.state, key, release),
+            false => replay::units::membership(self.state, key, release),
         }
     }
 
@@ -126,11 +126,11 @@ impl Applier<'_> {
 
     /// Cancels the rest of a held deploy, which would otherwise start without the stopped workload's new release.
     pub(super) fn cancel_held_with(&mut self, stopped: &WorkloadKey) {
-        let held = match self.state.supports(Feature::Changes) {
+        let held = match self.state.had(Feature::Changes) {
             true => (rollback::held_with(self.state, stopped).iter())
                 .filter_map(|key| Some(Workload::clone(self.state.workload(key)?)))
                 .collect(),
-            false => frozen::unit::held_with(self.state, stopped),
+            false => replay::units::held_with(self.state, stopped),
         };
         for mut workload in held {
             let why = Some(format!(

@@ -11,7 +11,7 @@ use crate::state::{
 impl Applier<'_> {
     /// Returns a workload's records, or `None` while some server cannot store them.
     pub(super) fn verdicts_mut(&mut self, key: &WorkloadKey) -> Option<&mut Verdicts> {
-        if !self.state.supports(Feature::Verdicts) {
+        if !self.state.had(Feature::Verdicts) {
             return None;
         }
         if !self.state.verdicts.contains_key(key) {

@@ -39,7 +39,7 @@ impl Applier<'_> {
                 };
                 row.restores.retain(|(_, pending)| *pending != task);
                 let previous = row.run.replace((owner.clone(), id));
-                if self.state.supports(Feature::RetentionTerms) {
+                if self.state.had(Feature::RetentionTerms) {
                     row.earlier_runs.extend(previous);
                 }
                 // If the run is rejected, the next decision does not find it and fails the move.
@@ -101,7 +101,7 @@ impl Applier<'_> {
 
     /// Notes that the old node keeps its files. After an adoption they are no outdated copy, and may be the only one.
     fn record_leftovers(&mut self, key: &VolumeKey, row: &VolumeMove) {
-        if !self.state.supports(Feature::LocalData) {
+        if !self.state.had(Feature::LocalData) {
             return;
         }
         let former = self
@@ -203,9 +203,9 @@ impl Applier<'_> {
     fn record_lost_node(&mut self, key: &VolumeKey, row: &VolumeMove) {
         let is_lost = match row.source {
             VolumeSource::Node => false,
-            VolumeSource::Backup => self.state.supports(Feature::Failover),
+            VolumeSource::Backup => self.state.had(Feature::Failover),
             VolumeSource::Target => {
-                self.state.supports(Feature::RetentionTerms)
+                self.state.had(Feature::RetentionTerms)
                     && self.state.nodes.get(&row.from).is_none_or(|node| !node.up)
             }
         };

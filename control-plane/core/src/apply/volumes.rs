@@ -44,7 +44,7 @@ impl Applier<'_> {
     /// Returns whether a volume may be created again although workloads refer to it: its node was removed, and an
     /// operator has stopped them all.
     fn is_abandoned(&self, volume: &Volume) -> bool {
-        self.state.supports(Feature::VolumeMoves)
+        self.state.had(Feature::VolumeMoves)
             && !self.state.nodes.contains_key(&volume.node)
             && self.state.locking_move(&volume.key).is_none()
             && self
@@ -69,10 +69,10 @@ impl Applier<'_> {
     /// Ensures that the backups of an existing volume will not count for a later one of the same name.
     pub(super) fn record_removal(&mut self, volume: &VolumeKey, keeps_files: bool) {
         let node = self.state.volumes.get(volume).map(|row| row.node);
-        let Some(node) = node.filter(|_| self.state.supports(Feature::Failover)) else {
+        let Some(node) = node.filter(|_| self.state.had(Feature::Failover)) else {
             return;
         };
-        let has_details = self.state.supports(Feature::VolumeRemovals);
+        let has_details = self.state.had(Feature::VolumeRemovals);
         let rows: Vec<_> = self
             .state
             .backups

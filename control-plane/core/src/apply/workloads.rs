@@ -136,8 +136,7 @@ impl Applier<'_> {
             self.record_file(&item);
             if has_changed {
                 deployments.push(id);
-                let is_image =
-                    self.state.supports(Feature::Changes) && item.spec.container().is_some();
+                let is_image = self.state.had(Feature::Changes) && item.spec.container().is_some();
                 if is_deploy && (uploaded.is_some() || is_image) && item.spec.database.is_none() {
                     unit.push(item.key);
                 }
@@ -146,7 +145,7 @@ impl Applier<'_> {
             }
         }
         self.await_rehearsals(&deployments);
-        match self.state.supports(Feature::Changes) {
+        match self.state.had(Feature::Changes) {
             true => self.rejoin_deploy(&unit, &unchanged),
             false => self.record_unit(&unit, &unchanged),
         }
@@ -360,6 +359,7 @@ impl Applier<'_> {
                 None => self.commit_for(item, current),
             },
             overrides,
+            is_from_compose: item.provenance.is_from_compose,
         };
         let kind = ChangeScope::of(&release);
         let change = Some(match kind {
@@ -412,7 +412,7 @@ impl Applier<'_> {
         }
         // An older release that is still held must not replace this one later. One that an edit overtakes stays,
         // and gets the edit when it is admitted.
-        if self.state.supports(Feature::IngressAuthority) && edit_of.is_none_or(|base| base.held) {
+        if self.state.had(Feature::IngressAuthority) && edit_of.is_none_or(|base| base.held) {
             self.drop_held(
                 &mut workload,
                 DeploymentPhase::Superseded,
@@ -751,7 +751,7 @@ impl Applier<'_> {
             Ok(workload) => workload,
             Err(refusal) => return ApplyResult::Refused(refusal),
         };
-        let reason = match self.state.supports(Feature::Verdicts) {
+        let reason = match self.state.had(Feature::Verdicts) {
             true => Reason::Aborted {
                 why: Some("the workload was stopped".to_owned()),
             },
@@ -792,7 +792,7 @@ impl Applier<'_> {
         }) = unproven.as_deref()
         {
             // As after a rollback, a site keeps the login that the cancelled release has added.
-            let protected = (self.state.supports(Feature::Verdicts))
+            let protected = (self.state.had(Feature::Verdicts))
                 .then(|| self.restore_release(&mut workload, *previous, Kept::Protection));
             workload.release = protected.flatten().unwrap_or(*previous);
             workload.replicas = from_replicas.unwrap_or(workload.replicas);
@@ -803,8 +803,8 @@ impl Applier<'_> {
             Some(Reason::Cancelled),
         );
         workload.stopped = true;
-        workload.stop_cause = self.state.supports(Feature::Suspensions).then_some(cause);
-        if cause != StopCause::Backup && self.state.supports(Feature::Suspensions) {
+        workload.stop_cause = self.state.had(Feature::Suspensions).then_some(cause);
+        if cause != StopCause::Backup && self.state.had(Feature::Suspensions) {
             self.state.pending_rollbacks.remove(&key);
         }
         self.set_resumes_on_deploy(&key, resumes_on_deploy);
@@ -859,7 +859,7 @@ impl Applier<'_> {
 
     /// Keeps the protection of a workload that is being removed, in place of an earlier record.
     fn record_removed_site(&mut self, key: &WorkloadKey) {
-        if !self.state.supports(Feature::KeptProtection) {
+        if !self.state.had(Feature::KeptProtection) {
             return;
         }
         let site = self.state.removed_site(key, self.at);

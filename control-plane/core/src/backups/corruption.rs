@@ -8,8 +8,8 @@ use optimus_common::backup::{BackupFailure, Finding, Findings};
 
 use super::policy;
 use crate::state::{
-    BackupPhase, BackupRow, BackupStep, BackupTask, CorruptRepository, Damage, Feature,
-    RecoveryPoint, SecretScope, State,
+    BackupPhase, BackupRow, BackupStep, BackupTask, CorruptRepository, Damage, RecoveryPoint,
+    SecretScope, State,
 };
 
 pub const SUMMARY: &str =
@@ -113,6 +113,5 @@ pub fn step_for_error(
         return None;
     };
     let snapshot = point.snapshot.clone();
-    (state.supports(Feature::CorruptRepositories))
-        .then_some(BackupStep::RecordDamage { snapshot, damage })
+    Some(BackupStep::RecordDamage { snapshot, damage })
 }

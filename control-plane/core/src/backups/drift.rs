@@ -7,7 +7,7 @@ use optimus_common::{Name, Timestamp, WorkloadKey};
 
 use super::{destinations, point_of, policy, uses_dump_command};
 use crate::state::{
-    BackupOrigin, BackupRow, BackupTask, Feature, RecoveryPoint, State, VolumeKey, WalPause,
+    BackupOrigin, BackupRow, BackupTask, RecoveryPoint, State, VolumeKey, WalPause,
 };
 
 /// The reason why a restore would not give the workload the requested data.
@@ -83,7 +83,6 @@ pub fn in_place_paths(
     point: &RecoveryPoint,
     requested: &[String],
 ) -> Result<Vec<String>, DriftError> {
-    let can_select = state.cluster.is_none() || state.supports(Feature::BackupOrigins);
     let mut volumes = replaced_volumes(point, requested);
     if requested.is_empty() {
         if uses_dump_command(state, key) {
@@ -97,10 +96,10 @@ pub fn in_place_paths(
             return Ok(vec![]);
         };
         volumes.retain(|name| !unmounted.contains(name));
-        if !can_select || (volumes.is_empty() && point.directories.is_empty()) {
+        if volumes.is_empty() && point.directories.is_empty() {
             return Err(DriftError::Unmounted(first.clone()));
         }
-    } else if !can_select || volumes.len() != requested.len() || uses_dump_command(state, key) {
+    } else if volumes.len() != requested.len() || uses_dump_command(state, key) {
         return Err(DriftError::NotAVolume);
     }
     let mut paths: Vec<String> = volumes.iter().map(|name| format!("/{name}")).collect();

@@ -15,8 +15,7 @@ use super::wal::{base_backup, has_wal_gap, unbroken_since};
 use super::{destinations, partial_data, point_of, policy, schedule};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature, Release, SecretKey, State,
-    Trigger,
+    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Release, SecretKey, State, Trigger,
 };
 
 /// For interruptions that occur in normal use: a new primary, or a new SQLite chain.
@@ -156,8 +155,7 @@ impl Pass<'_> {
                 && destinations::volume_node(state, key).is_some()
         };
         let workload = state.workload(key);
-        state.supports(Feature::StackBackups)
-            && workload.is_some_and(|row| !row.stopped && row.stable == Some(release.number))
+        workload.is_some_and(|row| !row.stopped && row.stable == Some(release.number))
             && (is_running || is_at_rest())
             && schedule::scheduled_since(state, release, self.now)
                 .is_some_and(|since| newest < Some(since) && is_untried(since))

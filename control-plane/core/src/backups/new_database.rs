@@ -11,8 +11,8 @@
 use optimus_common::backup::Finding;
 use optimus_common::protocol::Phase;
 use optimus_common::spec::WorkloadSpec;
-use optimus_common::spec::database::{DatabaseDriver, RESTORE_AS_ATTRIBUTE, volume_name};
-use optimus_common::{Name, NodeId, Timestamp, WorkloadKey};
+use optimus_common::spec::database::{DatabaseDriver, volume_name};
+use optimus_common::{Name, Timestamp, WorkloadKey};
 
 use super::pass::Pass;
 use super::{START_TIMEOUT, destinations, point_of};
@@ -30,10 +30,6 @@ pub enum NewDatabaseError {
     OtherContent,
     #[error("{0}")]
     NoNode(super::NodeError),
-    #[error(
-        "node {0} runs an older agent, which cannot restore a backup as a new database; upgrade it"
-    )]
-    OldAgent(String),
     #[error(
         "the new database cannot run on node {node}: {cause}; free capacity there, or select another node with `--node`"
     )]
@@ -116,7 +112,6 @@ pub fn check_task(
     }
     let id =
         destinations::select_node(state, source, row, task).map_err(NewDatabaseError::NoNode)?;
-    check_agent(state, id)?;
     let allocated = state.allocated_on(id).cloned().unwrap_or_default();
     state.nodes.get(&id).map_or(Ok(()), |node| {
         scheduler::fits_with(node, &allocated, spec, None, now).map_err(|reason| {
@@ -128,27 +123,9 @@ pub fn check_task(
     })
 }
 
-/// Returns the name that the agent must give to the restored volume, if the run creates a database.
-pub fn volume_for_agent(
-    state: &State,
-    run: &BackupRun,
-    node: NodeId,
-) -> Result<Option<Name>, NewDatabaseError> {
-    let Some(database) = &run.new_database else {
-        return Ok(None);
-    };
-    check_agent(state, node)?;
-    Ok(volume_name(&database.key.workload))
-}
-
-/// An older agent would report success for a volume of another name, and the database would start empty.
-fn check_agent(state: &State, node: NodeId) -> Result<(), NewDatabaseError> {
-    let name = state.volume_node_name(node);
-    match state.nodes.get(&node) {
-        Some(node) if node.facts.attributes.contains_key(RESTORE_AS_ATTRIBUTE) => Ok(()),
-        Some(_) => Err(NewDatabaseError::OldAgent(name)),
-        None => Err(NewDatabaseError::NoNode(super::NodeError::Removed(name))),
-    }
+/// Returns the volume into which the agent restores a new database.
+pub fn volume_for_agent(run: &BackupRun) -> Option<Name> {
+    volume_name(&run.new_database.as_ref()?.key.workload)
 }
 
 /// Compares a new database with the engine and version that the agent's `report` names, as in `(written by postgres 17)`.
@@ -204,7 +181,7 @@ impl Pass<'_> {
                     outcome.message = format!("{status}; {}", run.message);
                     outcome
                 });
-            Some(run.end(self.state.supported_result(result), None))
+            Some(run.end(result, None))
         })
     }
 }

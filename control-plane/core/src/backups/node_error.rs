@@ -18,8 +18,6 @@ pub enum NodeError {
     Silent(String),
     #[error("the data moved to node {0} while the backup was being fetched; run the restore again")]
     MovedDuringFetch(String),
-    #[error("node {0} runs an older agent, which cannot find transactions in the WAL; upgrade it")]
-    NoTimeline(String),
     #[error("{0} is not a destination on another node")]
     NotOnNode(String),
     #[error("cannot locate the directories of {0}: no replica is running")]

@@ -36,7 +36,7 @@ pub(crate) fn is_held_by_backup(state: &State, key: &WorkloadKey) -> bool {
     };
     let is_suspended =
         (state.workload(key)).is_some_and(|row| row.stopped && row.is_meant_to_run());
-    state.supports(Feature::Suspensions)
+    state.had(Feature::Suspensions)
         && (is_suspended || state.live_backup_runs(key).any(is_restoring))
 }
 
@@ -47,7 +47,7 @@ pub(super) fn check_rollouts(
     row: &BackupRow,
     run: &BackupRun,
 ) -> Result<(), Overlap> {
-    if !state.supports(Feature::Suspensions) || !requires_stop(state, key, &run.task) {
+    if !requires_stop(state, key, &run.task) {
         return Ok(());
     }
     let mut users = iter::once(key.clone()).chain(other_users(state, key, row, &run.task));
@@ -62,7 +62,7 @@ pub(super) fn check_stopped(
     row: &BackupRow,
     run: &BackupRun,
 ) -> Result<(), Overlap> {
-    if !state.supports(Feature::Suspensions) || run.undo.is_some() {
+    if run.undo.is_some() {
         return Ok(());
     }
     // The deployment may also have changed the policy, so that it no longer requires a stop.
@@ -79,5 +79,5 @@ pub(crate) fn restore_of_volume(state: &State, volume: &VolumeKey) -> Option<Str
     };
     let mut rows = state.backups_beside(volume);
     let (owner, _) = rows.find(|(_, row)| row.live().any(|run| replaces(row, run)))?;
-    (state.supports(Feature::Suspensions)).then(|| format!("a restore of {owner} until that ends"))
+    (state.had(Feature::Suspensions)).then(|| format!("a restore of {owner} until that ends"))
 }

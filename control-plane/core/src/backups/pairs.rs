@@ -111,7 +111,7 @@ pub fn check_restore(
     };
 
     let is_handed_over = |change: &PrimaryChange| {
-        state.supports(Feature::WalHandover) && has_wal_after(row, point.to.as_deref(), change.at)
+        state.had(Feature::WalHandover) && has_wal_after(row, point.to.as_deref(), change.at)
     };
     let changes = row.primary_changes.iter();
     for change in changes.filter(|change| change.at >= point.reported_at && !is_undone(change)) {

@@ -44,7 +44,7 @@ pub struct UnreadRepository {
 
 /// Marks the backups on a removed node, so that they are verified once another node has its name.
 pub(crate) fn mark_unconfirmed(state: &mut State, node_name: &str) {
-    if !state.supports(Feature::AttachedBackups) {
+    if !state.had(Feature::AttachedBackups) {
         return;
     }
     let to = BackupDestination::Node(node_name.to_owned()).to_string();
@@ -80,9 +80,6 @@ pub fn unconfirmed(state: &State, key: &WorkloadKey) -> Vec<UnreadRepository> {
 
 /// Starts a rescan for all workloads of a restored state.
 pub fn begin(state: &mut State) {
-    if !state.supports(Feature::AttachedBackups) {
-        return;
-    }
     for (key, mut row) in state.backups.clone() {
         let changed = Arc::make_mut(&mut row);
         changed.restored_index = Some(state.index);

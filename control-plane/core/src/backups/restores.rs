@@ -24,9 +24,8 @@ fn has_exact_restores(state: &State, node: NodeId) -> bool {
 
 /// Returns whether the agent will compare a backup's version with the running database before it stops that database.
 pub(super) fn agent_checks_version(state: &State, key: &WorkloadKey) -> bool {
-    state.supports(Feature::FetchFirst)
-        && crate::databases::ready_replica(state, key)
-            .is_some_and(|replica| has_exact_restores(state, replica.node))
+    crate::databases::ready_replica(state, key)
+        .is_some_and(|replica| has_exact_restores(state, replica.node))
 }
 
 /// Returns whether a task on `node` fetches and verifies its data before it stops the workload.
@@ -36,10 +35,7 @@ pub(super) fn fetches_first(
     task: &BackupTask,
     node: NodeId,
 ) -> bool {
-    state.supports(Feature::FetchFirst)
-        && replaces_data(task)
-        && requires_stop(state, key, task)
-        && has_exact_restores(state, node)
+    replaces_data(task) && requires_stop(state, key, task) && has_exact_restores(state, node)
 }
 
 /// Returns the step that follows a successful fetch, or `None` if the run is no longer fetching.
@@ -84,7 +80,7 @@ pub(crate) fn yields_to_restore(state: &State, key: &WorkloadKey, run: &BackupRu
         _ => false,
     };
     can_wait
-        && state.supports(Feature::FetchFirst)
+        && state.had(Feature::FetchFirst)
         && environment_runs(state, key).any(|(_, _, run)| is_waiting_restore(run))
 }
 
@@ -110,7 +106,7 @@ fn delays_restore_after_failover(state: &State, key: &WorkloadKey) -> bool {
     let Some((row, (_, policy))) = state.backups.get(key).zip(policy(state, key)) else {
         return false;
     };
-    state.supports(Feature::WalHandover)
+    state.had(Feature::WalHandover)
         && row.change_without_backup(policy.to.as_deref()).is_some()
         && row.live().any(|run| is_waiting_restore(run))
 }
@@ -201,7 +197,7 @@ pub fn outdated_agent_warning(
 /// been cancelled or completed since, so running them now could replace newer data.
 pub fn restores_before_hold(state: &State) -> Vec<(WorkloadKey, u64)> {
     let hold = (state.cluster.as_ref()).and_then(|row| row.recovery_hold.as_ref());
-    let Some(hold) = hold.filter(|_| state.supports(Feature::FetchFirst)) else {
+    let Some(hold) = hold.filter(|_| state.had(Feature::FetchFirst)) else {
         return vec![];
     };
     let is_outdated = |run: &&Arc<BackupRun>| {

@@ -11,7 +11,7 @@ use crate::state::{Alloc, BackupRow, BackupTask, Feature, State, VolumeKey};
 
 /// Returns whether a task swaps the volumes of a workload, and stops their other users for that.
 pub(crate) fn replaces_volumes(state: &State, key: &WorkloadKey, task: &BackupTask) -> bool {
-    state.supports(Feature::StackBackups)
+    state.had(Feature::StackBackups)
         && matches!(task, BackupTask::Restore { .. })
         && requires_stop(state, key, task)
 }
@@ -25,7 +25,7 @@ fn is_sharing_service(state: &State, key: &WorkloadKey, release: u64, volume: &N
 
 /// Returns whether a restore stops and restarts this user of a volume.
 pub(super) fn is_stopped_by_restore(state: &State, alloc: &Alloc, volume: &Name) -> bool {
-    state.supports(Feature::StackBackups)
+    state.had(Feature::StackBackups)
         && is_sharing_service(state, &alloc.key, alloc.release, volume)
         && !alloc.is_one_off()
         && !alloc.is_release_step()

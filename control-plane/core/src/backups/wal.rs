@@ -5,7 +5,7 @@ use optimus_common::spec::{BackupPolicy, ContinuousDatabase};
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{destinations, policy};
-use crate::state::{BackupRow, Feature, State};
+use crate::state::{BackupRow, State};
 
 /// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
 pub const DEFAULT_RPO: Span = Span::secs(15 * 60);
@@ -54,8 +54,7 @@ pub fn wal_archive_config(
     // A forced promotion may have discarded changes that the earlier backups have.
     let is_handover = |to: &str| {
         let mut changes = row.primary_changes.iter();
-        state.supports(Feature::WalHandover)
-            && row.change_without_backup(Some(to)).is_some()
+        row.change_without_backup(Some(to)).is_some()
             && changes.all(|change| !change.forced || row.has_backup_after(change, Some(to)))
     };
     let with_backups = remote

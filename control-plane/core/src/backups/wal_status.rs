@@ -11,8 +11,8 @@ use super::planner::Backup;
 use super::wal::{base_backup, unbroken_since};
 use super::{point_of, policy};
 use crate::state::{
-    BACKUP_MESSAGE_MAX, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Feature,
-    RecoveryPoint, State, WalLag, WalStatus,
+    BACKUP_MESSAGE_MAX, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, RecoveryPoint,
+    State, WalLag, WalStatus,
 };
 
 /// A change reaches a healthy destination within this time.
@@ -35,12 +35,9 @@ pub struct WalTarget {
     pub base_backup: Option<Timestamp>,
 }
 
-/// Returns the primary and secondary destinations of a workload's WAL. Empty if its backups are not continuous, or if
-/// the cluster is too old to record their status.
+/// Returns the primary and secondary destinations of a workload's WAL. Empty if its backups are not continuous.
 pub fn wal_targets(state: &State, key: &WorkloadKey, row: &BackupRow) -> Vec<WalTarget> {
-    let is_recorded = state.cluster.is_none() || state.supports(Feature::WalStatus);
-    let Some((_, policy)) =
-        policy(state, key).filter(|(_, policy)| is_recorded && policy.continuous.is_some())
+    let Some((_, policy)) = policy(state, key).filter(|(_, policy)| policy.continuous.is_some())
     else {
         return vec![];
     };

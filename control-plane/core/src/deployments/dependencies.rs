@@ -38,7 +38,7 @@ fn is_irrelevant(state: &State, release: &Release, dependency: &WorkloadKey) -> 
     let stable = state
         .workload(&release.key)
         .and_then(|row| state.release(&row.key, row.stable?));
-    let Some(stable) = stable.filter(|_| state.supports(Feature::Verdicts)) else {
+    let Some(stable) = stable.filter(|_| state.had(Feature::Verdicts)) else {
         return false;
     };
     let is_rollback = ours.trigger == DeploymentTrigger::Rollback;
@@ -177,7 +177,7 @@ pub(crate) fn has_dependency_outage(
             other.key != *key && has_worked && may_use(release, theirs)
         });
     unready_dependency(state, release, now).is_some()
-        || (state.supports(Feature::ErrorWatch)
+        || (state.had(Feature::ErrorWatch)
             && undeclared.any(|other| !is_ready(state, &other.key, now)))
 }
 

@@ -20,7 +20,7 @@ use super::proportion::Proportion;
 use super::responses::Responses;
 use super::watch;
 use crate::state::{
-    Deployment, DeploymentStep, Feature, ReleaseFinding, ReleaseRecord, State, Verdict, Watch,
+    Deployment, DeploymentStep, ReleaseFinding, ReleaseRecord, State, Verdict, Watch,
 };
 
 /// Maximum number of releases with counts. Further releases are not compared.
@@ -138,8 +138,7 @@ impl ErrorWatch {
             // Even without a baseline, a deployment ends only once its command can see that every request fails.
             let record = state.release_record(key, *number);
             let rollout = state.deployments_of(key).next_back().filter(|row| {
-                state.supports(Feature::Verdicts)
-                    && row.release == *number
+                row.release == *number
                     && row.phase.is_forward()
                     && counted
                         .responses
@@ -244,9 +243,6 @@ impl ErrorWatch {
         excused: &BTreeSet<WorkloadKey>,
         now: Timestamp,
     ) -> Vec<DeploymentStep> {
-        if !state.supports(Feature::Verdicts) {
-            return Vec::new();
-        }
         let unknown = ReleaseRecord::default();
         let counted = self
             .releases
@@ -357,7 +353,6 @@ fn compared_deployment<'a>(
         && deployment.paused.is_none()
         && watch::allows_rollback(state, deployment);
     (workload.release == *release
-        && state.supports(Feature::ErrorWatch)
         && (is_rolling_out || watch::watched_deployment(state, workload, now).is_some()))
     .then_some(deployment)
 }

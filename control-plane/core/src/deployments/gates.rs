@@ -6,7 +6,7 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::{Reason, Timestamp};
 
 use super::rehearsal::{self, Verdict};
-use crate::state::{Deployment, DeploymentStep, Feature, State};
+use crate::state::{Deployment, DeploymentStep, State};
 
 /// Returns the next step of a held deployment, and when to check again.
 pub(crate) fn evaluate(
@@ -55,8 +55,7 @@ pub(crate) fn evaluate(
             frozen.until,
         );
     }
-    let mut owners = state.missing_host_approvals(held);
-    owners.retain(|_| state.supports(Feature::IngressAuthority));
+    let owners = state.missing_host_approvals(held);
     let own_timeout = rules
         .filter(|rules| rules.protected)
         .map(|rules| rules.approve_within);

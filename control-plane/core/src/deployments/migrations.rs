@@ -9,7 +9,7 @@ use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{Name, Span, WorkloadKey};
 
 use super::RELEASE_STEP_MARGIN;
-use crate::state::{Deployment, DeploymentTrigger, EnvironmentKey, Release, RunPhase, State};
+use crate::state::{Deployment, DeploymentTrigger, Release, RunPhase, State};
 
 /// A migration that holds a release back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,6 @@ fn migrates(release: &Release) -> bool {
 
 /// Returns the workloads in `after` whose migration was deployed with `release`, but not yet in the environment `to`.
 pub fn missing_in<'a>(state: &State, release: &'a Release, to: &Name) -> Vec<&'a Name> {
-    let state = &*state.with_changes(|it| *it == EnvironmentKey::for_workload(&release.key));
     let unit = state.unit_of(&release.key, release.number);
     let is_missing = |name: &&Name| {
         let source = WorkloadKey {

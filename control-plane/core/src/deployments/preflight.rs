@@ -12,9 +12,7 @@ use optimus_common::{Bytes, DeploymentId, NodeId, Reason, Span, Timestamp, Workl
 use super::dependencies::{failed_dependency, returning_dependent, unready_dependency};
 use super::fetch_timeout;
 use crate::scheduler;
-use crate::state::{
-    AllocatedResources, Deployment, DeploymentTrigger, Feature, Release, State, Workload,
-};
+use crate::state::{AllocatedResources, Deployment, DeploymentTrigger, Release, State, Workload};
 
 /// Time without progress after which a deployment that can never fit fails. It allows for a node that is just joining.
 pub(crate) const NEVER_FITS_GRACE: Span = Span::secs(3);
@@ -166,15 +164,11 @@ pub fn spec_to_prefetch(state: &State, deployment: &Deployment) -> Option<Arc<Wo
 
 /// Returns when to restart the deadline of a deployment whose nodes are still pulling its image. A node aborts a pull
 /// that stalls, so one that continues is advancing.
-pub(crate) fn prefetch_renewal_at(
-    state: &State,
-    deployment: &Deployment,
-    release: &Release,
-) -> Option<Timestamp> {
+pub(crate) fn prefetch_renewal_at(deployment: &Deployment, release: &Release) -> Option<Timestamp> {
     let timeout = release.spec.container()?.pull_timeout;
     let at = deployment.progress_at + deployment.deadline + Span(timeout.0 / 2);
     let began = deployment.since.unwrap_or(deployment.created_at);
-    (state.supports(Feature::RecordedImages) && at < began + PULL_DURATION_MAX).then_some(at)
+    (at < began + PULL_DURATION_MAX).then_some(at)
 }
 
 /// Reports the release's first missing secret.

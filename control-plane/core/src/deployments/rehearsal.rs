@@ -10,7 +10,6 @@
 use std::sync::Arc;
 
 use optimus_api_types::v1::RestoreRequest;
-use optimus_common::backup::REHEARSAL_ATTRIBUTE;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::model::rehearsal::RehearsalMode;
 use optimus_common::preview::PREVIEW_LABEL;
@@ -56,8 +55,6 @@ pub enum RehearsalRefusal {
     NodeDown(WorkloadKey),
     #[error("the newest backup of {0} is on another node; run `optimus backup run {0}`")]
     BackupElsewhere(WorkloadKey),
-    #[error("node {0} runs an older agent; upgrade it")]
-    OldAgent(String),
     #[error("it runs on the database's node {node}, which the service cannot use: {cause}")]
     WrongNode {
         node: String,
@@ -105,7 +102,7 @@ pub fn is_needed(
         });
     let databases = postgres_keys(key, spec);
     let has_no_data = !databases.is_empty() && databases.iter().all(|key| stable(key).is_none());
-    state.supports(Feature::Rehearsals)
+    state.had(Feature::Rehearsals)
         && !spec.labels.contains_key(PREVIEW_LABEL)
         && (is_requested || !is_deployed)
         && !has_no_data
@@ -199,9 +196,6 @@ pub fn plan<'a>(
         return Err(RehearsalRefusal::BackupElsewhere(key));
     }
     let name = || node.facts.name.clone();
-    if !node.facts.attributes.contains_key(REHEARSAL_ATTRIBUTE) {
-        return Err(RehearsalRefusal::OldAgent(name()));
-    }
     // The node gets the service's code and secrets, so the service's placement rules must allow it.
     scheduler::check_constraints(node, &new.spec).map_err(|cause| RehearsalRefusal::WrongNode {
         node: name(),

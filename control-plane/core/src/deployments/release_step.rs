@@ -52,7 +52,7 @@ pub(crate) fn owes_release_command(state: &State, workload: &Workload) -> bool {
         rows.filter(|row| state.are_equivalent(key, row.release, workload.release))
     };
     let attempts = || rows().filter(|row| row.release_step.is_some());
-    state.supports(Feature::Verdicts)
+    state.had(Feature::Verdicts)
         && rows().any(|row| row.trigger == DeploymentTrigger::Rollback)
         && attempts().next().is_some()
         && attempts().all(|row| !row.prepared && row.phase != DeploymentPhase::Succeeded)

@@ -46,7 +46,7 @@ const CODE_FIELDS: [&str; 11] = [
 
 /// Returns `old` with what is kept of `current`. The result still has the number of `old`.
 pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Kept) -> Release {
-    if !state.supports(Feature::Verdicts) {
+    if !state.had(Feature::Verdicts) {
         return old.clone();
     }
     // The settings of a database belong to its version.

@@ -45,7 +45,7 @@ pub(crate) fn watched_deployment<'a>(
     now: Timestamp,
 ) -> Option<&'a Arc<Deployment>> {
     let deployment = state.deployments.get(&workload.deployment?)?;
-    if state.supports(Feature::Verdicts) {
+    if state.had(Feature::Verdicts) {
         return active_watch(state, workload, now).map(|_| deployment);
     }
     let is_recent =

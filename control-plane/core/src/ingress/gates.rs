@@ -69,7 +69,7 @@ fn has_private_previews(state: &State, project: &Name) -> bool {
     match state.repository(project) {
         Some(repository) => repository.settings.previews.require_login,
         // Previews outlive their connection for a moment, and must not become public.
-        None => state.supports(Feature::PrivateSites),
+        None => state.had(Feature::PrivateSites),
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn check_ports(
     key: &WorkloadKey,
     spec: &WorkloadSpec,
 ) -> Result<(), Box<IngressError>> {
-    if !state.supports(Feature::IngressAuthority) {
+    if !state.had(Feature::IngressAuthority) {
         return Ok(());
     }
     let current: Vec<NodePort> = serving_specs(state, key)

@@ -76,7 +76,7 @@ fn covers_commit(state: &State, run: &PipelineRun, sha: &str) -> bool {
 /// Returns whether a run was skipped under settings that have since been replaced.
 pub(super) fn is_outdated_skip(state: &State, run: &PipelineRun) -> bool {
     run.status == PipelineStatus::Skipped
-        && state.supports(Feature::PipelineTrust)
+        && state.had(Feature::PipelineTrust)
         && state
             .repository(&run.project)
             .is_some_and(|row| row.revision > run.created_index)

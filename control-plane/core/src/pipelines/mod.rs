@@ -109,8 +109,7 @@ fn overtaking_run(state: &State, run: &PipelineRun, environment: &Name) -> Optio
         .get(&run.project)?
         .deployed
         .get(environment)?;
-    if !state.supports(Feature::PipelineTrust) || state.pipeline_run(&run.project, latest).is_none()
-    {
+    if !state.had(Feature::PipelineTrust) || state.pipeline_run(&run.project, latest).is_none() {
         return (latest > run.number).then_some(latest);
     }
     let has_started = |other: &PipelineRun| {

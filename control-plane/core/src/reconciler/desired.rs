@@ -145,7 +145,7 @@ pub fn agent_spec(
     release: &Release,
     open: OpenSecret<'_>,
 ) -> Option<Arc<WorkloadSpec>> {
-    let spec = with_secrets(state, release, open)?.for_agent();
+    let spec = with_secrets(state, release, open)?;
     let spec = crate::recorded_images::for_agent(state, release, spec);
     let spec = crate::deployments::first_request::for_agent(state, release, spec);
     let spec = with_unseeded_volumes(state, &release.key, spec);

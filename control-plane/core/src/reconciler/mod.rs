@@ -587,7 +587,7 @@ impl<'a> ReconcilePass<'a> {
             failed: is_fatal,
             requests: prefetches,
         } = prefetch_status(self.state, deployment, release, self.observations);
-        let renewal_at = deployments::prefetch_renewal_at(self.state, deployment, release)
+        let renewal_at = deployments::prefetch_renewal_at(deployment, release)
             .filter(|_| !prefetches.is_empty());
         let is_renewal_due = renewal_at.is_some_and(|at| self.now >= at);
         if let Some(at) = renewal_at.filter(|_| !is_renewal_due) {

@@ -22,7 +22,7 @@ const HOST_ERRORS: [&str; 8] = [
 
 /// Returns whether every server takes node faults into account. Until then, all must apply plans without them.
 pub(crate) fn avoids_node_faults(state: &State) -> bool {
-    state.supports(Feature::NodeFaults)
+    state.had(Feature::NodeFaults)
 }
 
 fn has_condition(state: &State, node: &Node, kind: &str) -> bool {
@@ -79,7 +79,7 @@ pub(crate) fn is_node_fault(state: &State, reason: &Reason) -> bool {
         Reason::StartFailed { step, .. }
             if step.starts_with(optimus_common::reason::EXECUTE_STEP) =>
         {
-            state.supports(Feature::ExecFaults)
+            state.had(Feature::ExecFaults)
         }
         Reason::StartFailed { error, .. } => {
             let error = error.to_lowercase();

@@ -11,7 +11,7 @@ use super::colocation::Colocation;
 use super::decisive_failure;
 use super::needs::unmet_run_need;
 use super::view::{NodeEvaluation, PlacementRequest, SchedulerView};
-use crate::state::{Feature, State};
+use crate::state::State;
 
 /// Maximum number of nodes listed individually. In larger clusters, nodes are counted by reason.
 const MAX_NODES_LISTED: usize = 10;
@@ -111,9 +111,7 @@ pub fn unschedulable_reason(
     Some(Reason::NoNodeFits {
         nodes: refusals,
         counts,
-        need: unmet_run_need(state, key, spec)
-            .filter(|_| state.supports(Feature::Runtimes))
-            .map(Box::new),
+        need: unmet_run_need(state, key, spec).map(Box::new),
     })
 }
 

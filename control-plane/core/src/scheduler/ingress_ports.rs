@@ -77,7 +77,7 @@ fn is_held(state: &State, node: &Node, key: &WorkloadKey, port: u16) -> bool {
     else {
         return false;
     };
-    if !state.supports(Feature::IngressPorts) || !is_ingress_node(state, node) {
+    if !state.had(Feature::IngressPorts) || !is_ingress_node(state, node) {
         return false;
     }
     let mut own = state.allocs_of(key).filter(|alloc| {

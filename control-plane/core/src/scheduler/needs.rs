@@ -6,11 +6,11 @@
 use optimus_common::WorkloadKey;
 use optimus_common::reason::{NeedFix, UnmetNeed};
 use optimus_common::spec::build::toolchains::{
-    self, Availability, FETCHES_ATTRIBUTE, PROGRAMS_ATTRIBUTE, Requirement,
+    self, Availability, PROGRAMS_ATTRIBUTE, Requirement,
 };
 use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 use optimus_common::spec::database::{Database, DatabaseDriver};
-use optimus_common::spec::placement::{ComparisonOperator, ValuePredicate, architecture};
+use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{Driver, WorkloadSpec};
 
 use super::constraint::meets;
@@ -18,8 +18,6 @@ use super::failed_checks::has_searched;
 use super::packages;
 use crate::state::{DEFAULT_POOL, Node, State, VolumeKey, VolumeLocation};
 
-/// The first release whose agent downloads tools without an installed mise.
-const DOWNLOADS_SINCE: &str = "0.5";
 /// The tool that builds images. The agent starts its own daemon, so the `docker` command need not be installed.
 const IMAGE_BUILDER: &str = "dockerd";
 
@@ -211,9 +209,6 @@ impl<'a> Needs<'a> {
             || attributes.contains_key(PROGRAMS_ATTRIBUTE)
         {
             ("cannot download it", self.installation(node, tool))
-        } else if attributes.contains_key(FETCHES_ATTRIBUTE) || predates_downloads(node) {
-            let fix = NeedFix::UpgradeAgent { node: name };
-            ("its agent is too old to download it", fix)
         } else {
             let fix = NeedFix::EnableDownloads { node: name };
             ("its downloads are turned off", fix)
@@ -294,10 +289,4 @@ fn has_docker(node: &Node) -> bool {
 pub(crate) fn runs_containers(node: &Node) -> bool {
     let mut drivers = node.facts.drivers.iter();
     drivers.any(|driver| driver == "container")
-}
-
-fn predates_downloads(node: &Node) -> bool {
-    let version = node.facts.version.as_str();
-    let is_older = ValuePredicate::Compare(ComparisonOperator::Less, DOWNLOADS_SINCE.into());
-    version != env!("CARGO_PKG_VERSION") && is_older.evaluate(Some(version))
 }

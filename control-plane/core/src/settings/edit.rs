@@ -254,7 +254,6 @@ fn edit_table(
 fn path(field: &str) -> Vec<&str> {
     match field.split_once('.') {
         Some((table @ ("env" | "labels" | "files" | "domain"), name)) => vec![table, name],
-        _ if field == "copies" => vec!["replicas"],
         _ => field.splitn(DEPTH_MAX, '.').collect(),
     }
 }

@@ -143,8 +143,7 @@ impl State {
         release: &'a Release,
     ) -> impl Iterator<Item = Digest> + 'a {
         // A change of a variable rebuilds a release from its source.
-        let source =
-            (release.spec.source_artifact()).filter(|_| self.supports(Feature::BuildVariables));
+        let source = (release.spec.source_artifact()).filter(|_| self.had(Feature::BuildVariables));
         let digests = release.spec.artifacts().chain(source);
         digests.flat_map(|digest| self.with_layers(digest))
     }

@@ -5,8 +5,7 @@ use optimus_common::injected_bugs::is_injected;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BackupRow, BackupRun, DrillRecord, Feature, RecoveryPoint, RepositoryUsageRecord, State,
-    legacy_backups,
+    BackupRow, BackupRun, DrillRecord, RecoveryPoint, RepositoryUsageRecord, inferred_history,
 };
 
 pub type BackupResult = Result<BackupOutcome, RunFailure>;
@@ -88,21 +87,6 @@ pub(crate) fn is_typed(result: &BackupResult) -> bool {
     }
 }
 
-impl State {
-    /// Returns a result without the parts that some server could not decode.
-    pub fn supported_result(&self, result: BackupResult) -> BackupResult {
-        match result {
-            result if self.supports(Feature::TypedBackupResults) => result,
-            Ok(outcome) => Ok(BackupOutcome {
-                findings: Findings::new(),
-                replay_end: None,
-                ..outcome
-            }),
-            Err(failure) => Err(failure.message.into()),
-        }
-    }
-}
-
 impl BackupRun {
     pub fn has_found(&self, finding: Finding) -> bool {
         Finding::of_result(&self.findings, &self.message).contains(&finding)
@@ -127,7 +111,7 @@ impl BackupRow {
     pub fn failed_read(&self, point: &RecoveryPoint) -> Option<FailedRead> {
         match self.epochs.is_some() && !is_injected("failed-reads-from-runs") {
             true => self.failed_reads.get(&point.snapshot).cloned(),
-            false => legacy_backups::failed_reads(self).remove(&point.snapshot),
+            false => inferred_history::failed_reads(self).remove(&point.snapshot),
         }
     }
 }

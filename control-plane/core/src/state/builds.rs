@@ -217,7 +217,7 @@ impl State {
         let is_trusted = |key: &WorkloadKey| {
             self.is_protected(key) || key.environment.as_str() == CI_ENVIRONMENT
         };
-        !self.supports(Feature::SecurityPolicies) || !is_trusted(key) || is_trusted(&build.key)
+        !self.had(Feature::SecurityPolicies) || !is_trusted(key) || is_trusted(&build.key)
     }
 
     /// Returns the build that a held deployment waits for, or `None` if its release needs no build or is already built.

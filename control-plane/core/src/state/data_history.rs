@@ -17,7 +17,7 @@ use optimus_common::injected_bugs::is_injected;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{BackupRow, BackupRun, RecoveryPoint, Rewind, State, VolumeKey, legacy_backups};
+use super::{BackupRow, BackupRun, RecoveryPoint, Rewind, State, VolumeKey, inferred_history};
 
 /// Number of epochs kept per workload. The backups from before the oldest one then count as abandoned.
 const EPOCHS_MAX: usize = 500;
@@ -287,7 +287,7 @@ impl BackupRow {
         let stored = self.epochs.as_deref().map(Cow::Borrowed);
         History {
             row: self,
-            epochs: stored.unwrap_or_else(|| legacy_backups::epochs(self).into()),
+            epochs: stored.unwrap_or_else(|| inferred_history::epochs(self).into()),
             volume: None,
         }
     }
@@ -316,7 +316,7 @@ impl BackupRow {
         newest: &'a Arc<RecoveryPoint>,
     ) -> &'a Arc<RecoveryPoint> {
         if self.epochs.is_none() {
-            return legacy_backups::wal_base(self, newest);
+            return inferred_history::wal_base(self, newest);
         }
         let history = self.history();
         let is_alike = |point: &RecoveryPoint| {

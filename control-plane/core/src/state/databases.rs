@@ -106,6 +106,7 @@ impl NewDatabase {
             source: None,
             deployment: self.deployment,
             file: None,
+            provenance: Default::default(),
         }
     }
 }

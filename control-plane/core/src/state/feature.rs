@@ -1,13 +1,14 @@
-//! The list of features that older servers or agents lack, with the cluster version and the agent capability that each
-//! one needs.
+//! The cluster version and the agent capability that each feature needs.
+//!
+//! Live code asks only about the features above [`LEVEL_MIN`]. The others decide how old log entries are replayed.
 
 use std::borrow::Cow;
 
 use optimus_common::protocol::PROTOCOL_ATTRIBUTE;
 use optimus_common::security_policy::NON_ROOT_ATTRIBUTE;
-use optimus_common::spec::build::toolchains;
 use optimus_common::spec::{COMPOSE_ATTRIBUTE, HostAccess, WorkloadSpec, database};
 
+use super::command::CommandError;
 use super::{Command, State};
 
 /// Defines [`Feature`] from lines of the form `Name = level;` or `Name = level, agent: capability;`.
@@ -92,7 +93,7 @@ features! {
     /// Crashes after a deployment count against its release.
     ReleaseWatch = 6;
     /// Nodes report all their toolchain versions, and builds record the ones they used.
-    Toolchains = toolchains::SINCE_VERSION;
+    Toolchains = 6;
     /// Volumes are created on first use and can be moved.
     VolumeMoves = 6;
     /// The status of WAL archiving is recorded.
@@ -239,6 +240,10 @@ features! {
     SurgeBeyondReservations = 10;
     /// The ingress can block clients, and limit their requests for a path.
     ClientBlocking = 10;
+    /// A release records that it was converted from a Compose file.
+    ComposeOrigins = 10;
+    /// Services and git connections from earlier releases get the same defaults as new ones.
+    UniformDefaults = 10;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 
@@ -300,6 +305,10 @@ pub const LEVEL: u32 = {
     highest
 };
 
+/// The lowest cluster version at which a server works: that of the previous release. Below it, a server only replays its
+/// log and raises the version.
+pub const LEVEL_MIN: u32 = 9;
+
 /// An ability that an agent announces with a node attribute.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum AgentCapability {
@@ -346,11 +355,51 @@ impl State {
 
     /// Returns whether every server has `feature`.
     pub fn supports(&self, feature: Feature) -> bool {
+        debug_assert!(
+            feature.level() > LEVEL_MIN,
+            "every working cluster has {feature:?}"
+        );
         self.cluster_version() >= feature.level()
     }
 
-    /// Returns whether every server can decode `command`, so that it may be proposed.
-    pub fn supports_command(&self, command: &Command) -> bool {
-        self.cluster_version() >= command.level()
+    /// Returns whether the cluster is below [`LEVEL_MIN`], so that it must be upgraded before it does any work.
+    pub fn awaits_upgrade(&self) -> bool {
+        (self.cluster.as_ref()).is_some_and(|cluster| cluster.version < LEVEL_MIN)
+    }
+
+    /// Checks that `command` may be proposed. A server that cannot decode a command stops, and one that drops a field diverges.
+    ///
+    /// # Errors
+    /// Fails if a server may not understand the command, or if the cluster awaits an upgrade that the command is no part of.
+    pub fn check_level(&self, command: &Command) -> Result<(), CommandError> {
+        let Some(cluster) = self.cluster.as_ref().map(|cluster| cluster.version) else {
+            return Ok(());
+        };
+        let needed = match is_part_of_upgrade(command) {
+            true => command.level(),
+            false => command.level().max(LEVEL_MIN),
+        };
+        match needed <= cluster {
+            true => Ok(()),
+            false => Err(CommandError::ClusterVersionTooLow { cluster, needed }),
+        }
+    }
+}
+
+/// Returns whether a command registers a server, removes one that would block the upgrade, or raises the version.
+fn is_part_of_upgrade(command: &Command) -> bool {
+    match command {
+        Command::Audited { command, .. } | Command::If { then: command, .. } => {
+            is_part_of_upgrade(command)
+        }
+        _ => matches!(
+            command,
+            Command::CreateCluster { .. }
+                | Command::AdmitServer { .. }
+                | Command::ServerUp { .. }
+                | Command::RemoveServer { .. }
+                | Command::ForgetServer { .. }
+                | Command::RaiseVersion { .. }
+        ),
     }
 }

@@ -86,7 +86,7 @@ impl State {
 
     /// Returns the owners that `apply` takes into account. Below the feature's cluster version there are none.
     pub(crate) fn enforced_host_owners(&self, key: &WorkloadKey, release: u64) -> Vec<HostOwner> {
-        if !self.supports(Feature::IngressAuthority) {
+        if !self.had(Feature::IngressAuthority) {
             return vec![];
         }
         self.release_host_owners(key, release)

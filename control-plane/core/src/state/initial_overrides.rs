@@ -24,11 +24,11 @@ impl State {
     }
 
     fn variable_layers(&self, key: &WorkloadKey, file: &WorkloadSpec) -> Option<Layers> {
-        if !self.supports(Feature::BuildVariables)
+        if !self.had(Feature::BuildVariables)
             || file.artifact.is_none()
             || file.database.is_some()
             || is_pipeline_job(file)
-            || (self.supports(Feature::ConsoleProjects) && file.extends().is_some())
+            || (self.had(Feature::ConsoleProjects) && file.extends().is_some())
         {
             return None;
         }

@@ -239,7 +239,7 @@ impl State {
         };
         let needs_row =
             existing.is_some() || is_local(spec) || self.target_spec_of(key).is_some_and(is_local);
-        if !needs_row || spec.kind == Kind::Daemon || !self.supports(Feature::LocalData) {
+        if !needs_row || spec.kind == Kind::Daemon || !self.had(Feature::LocalData) {
             return None;
         }
         let mut row = existing

@@ -148,7 +148,7 @@ impl State {
     /// needs no change.
     pub fn with_policy_label(&self, project: &Name, spec: &WorkloadSpec) -> Option<WorkloadSpec> {
         let needs_label = self.security_policy(project).forbid_root && !has_numeric_user(spec);
-        if !self.supports(Feature::SecurityPolicies)
+        if !self.had(Feature::SecurityPolicies)
             || needs_label == spec.labels.contains_key(NON_ROOT_LABEL)
         {
             return None;

@@ -260,7 +260,7 @@ impl State {
 
     /// Returns whether the new replicas of a running blue-green deployment have all the traffic.
     pub(crate) fn has_switched(&self, deployment: &super::Deployment) -> bool {
-        self.supports(Feature::Verdicts)
+        self.had(Feature::Verdicts)
             && deployment.strategy == optimus_common::spec::Strategy::BlueGreen
             && deployment.phase.is_forward()
             && deployment.weight == Some(100)
@@ -271,7 +271,7 @@ impl State {
     pub(crate) fn tests_restored_data(&self, deployment: &super::Deployment) -> bool {
         let backups = self.backups.get(&deployment.key);
         backups.is_some_and(|row| row.live().any(|run| run.trial == Some(deployment.id)))
-            && self.supports(super::Feature::Suspensions)
+            && self.had(super::Feature::Suspensions)
     }
 
     /// Returns the release to judge `release` against: the last one that served well, or else the last one that ran
@@ -374,7 +374,7 @@ impl State {
         let row = self
             .verdicts
             .get(&release.key)
-            .filter(|_| self.supports(Feature::Verdicts));
+            .filter(|_| self.had(Feature::Verdicts));
         let rolled_back = row.into_iter().flat_map(|row| &row.rolled_back_secrets);
         rolled_back.filter_map(|(name, version)| {
             let secret = self

@@ -22,7 +22,7 @@ pub enum VolumeLocation {
 
 impl State {
     pub fn creates_volumes_on_use(&self) -> bool {
-        self.supports(Feature::VolumeMoves) && self.volumes.len() < VOLUMES_MAX
+        self.had(Feature::VolumeMoves) && self.volumes.len() < VOLUMES_MAX
     }
 
     /// Returns the move that keeps replicas off a volume, if any.

@@ -2,42 +2,25 @@
 
 use optimus_common::spec::{MountedVolume, VolumeSource};
 
-use super::{EnvironmentKey, Release, State, VolumeKey, Workload};
-
-/// Returns whether the text of a project file was generated from a Compose file.
-pub(crate) fn is_generated_from_compose(source: &str) -> bool {
-    let first = source.lines().next().unwrap_or_default();
-    let file = first
-        .strip_prefix("# Generated from ")
-        .and_then(|rest| rest.strip_suffix(" by `optimus import`."));
-    file.is_some_and(|file| has_extension(file, "yaml") || has_extension(file, "yml"))
-}
+use super::{EnvironmentKey, Feature, Release, State, VolumeKey, Workload};
 
 /// Returns whether the identifier of a deployed file names a project file, and not a Compose file.
 pub(crate) fn is_project_file(file: &str) -> bool {
     has_extension(file, "toml")
 }
 
-fn has_extension(file: &str, extension: &str) -> bool {
+pub(crate) fn has_extension(file: &str, extension: &str) -> bool {
     file.rsplit_once('.')
         .is_some_and(|(_, end)| end.eq_ignore_ascii_case(extension))
 }
 
 impl State {
-    /// Returns whether a release was deployed from a Compose file. An imported project file has the same text, so the
-    /// workload's file decides for the text that was deployed last.
+    /// Returns whether a release was deployed from a Compose file.
     pub fn is_compose_release(&self, workload: &Workload, release: &Release) -> bool {
-        let is_imported = || {
-            workload.file.as_deref().is_some_and(is_project_file)
-                && self
-                    .release(&workload.key, workload.newest)
-                    .is_some_and(|newest| newest.source == release.source)
-        };
-        release
-            .source
-            .as_deref()
-            .is_some_and(is_generated_from_compose)
-            && !is_imported()
+        match self.supports(Feature::ComposeOrigins) {
+            true => release.is_from_compose,
+            false => crate::apply::replay::compose::is_converted(self, workload, release),
+        }
     }
 
     /// Returns the volumes that the current releases of an environment mount.

@@ -138,6 +138,9 @@ pub struct Release {
     /// How the spec differs from the project file. Unset if the release came from the file alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overrides: Option<Arc<Overrides>>,
+    /// See [`State::is_compose_release`](super::State::is_compose_release).
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub is_from_compose: bool,
 }
 
 impl Release {

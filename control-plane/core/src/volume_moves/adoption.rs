@@ -8,7 +8,7 @@ use optimus_common::{NodeId, Timestamp};
 use super::plan::{MoveRefusal, Restores, refuse};
 use super::users;
 use crate::backups;
-use crate::state::{BackupTask, Feature, RecoveryPoint, State, VolumeKey};
+use crate::state::{BackupTask, RecoveryPoint, State, VolumeKey};
 
 /// Returns a task for each user of the volumes that has a WAL archive. See [`BackupTask::is_adoption`].
 pub(super) fn plan(
@@ -50,14 +50,7 @@ pub(super) fn plan(
             continue;
         };
         let is_return = has_outdated_files || row.points.iter().any(|point| point.node == to);
-        if !state.supports(Feature::RetentionTerms) {
-            if is_return {
-                return refuse(
-                    format!("adopting the outdated files would corrupt the WAL archive of {key}"),
-                    "finish the upgrade of the cluster first",
-                );
-            }
-        } else if !is_down(point) {
+        if !is_down(point) {
             let task = BackupTask::restore_for_move(point, vec![], Some(Timestamp(0)), to);
             tasks.push((key.clone(), task));
         } else if is_return {

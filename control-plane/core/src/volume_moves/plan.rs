@@ -12,9 +12,7 @@ use super::errors::UnfitTarget;
 use super::{adoption, users};
 use crate::backups::planner::{Backup, Candidate, Outage, plan_recovery};
 use crate::backups::rescan::{self, UnreadRepository};
-use crate::state::{
-    AllocatedResources, BackupRun, BackupTask, Feature, Node, State, VolumeKey, VolumeMove,
-};
+use crate::state::{AllocatedResources, BackupRun, BackupTask, Node, State, VolumeKey, VolumeMove};
 use crate::{databases, scheduler, standby};
 
 /// The time that a move may take unless its request sets another.
@@ -337,6 +335,6 @@ pub fn must_reach(state: &State, owner: &WorkloadKey, run: &BackupRun) -> Option
             Backup::new(state, owner, row, point).complete_until(Outage { node, at })
         }
     };
-    let is_enforced = state.supports(Feature::RetentionTerms) && !is_injected("gap-accepted");
+    let is_enforced = !is_injected("gap-accepted");
     Some(accepted.min(until?)).filter(|accepted| is_enforced && *accepted > point.at)
 }

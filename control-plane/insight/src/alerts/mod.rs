@@ -27,7 +27,7 @@ use optimus_core::future_timestamps::wait_ends_at;
 use optimus_core::observation::Observation;
 use optimus_core::state::audit::truncate_utf8;
 use optimus_core::state::{
-    ACTIVE_ALERTS_MAX, AlertChange, AlertKey, AlertStep, AlertSubject, Feature, State,
+    ACTIVE_ALERTS_MAX, AlertChange, AlertKey, AlertStep, AlertSubject, State,
 };
 
 use self::conditions::Checker;
@@ -67,9 +67,6 @@ impl AlertEvaluator {
         observation: Option<&Observation>,
         now: Timestamp,
     ) -> Option<AlertChange> {
-        if !state.supports(Feature::Alerts) {
-            return None;
-        }
         let health = &Health::new(state, observation, now);
         let checker_of = |subject: &AlertSubject| Checker {
             health,
@@ -95,14 +92,12 @@ impl AlertEvaluator {
         pass.check(&AlertSubject::Cluster, &node_rules, |spec| {
             checker.cluster(spec)
         });
-        if state.supports(Feature::ProblemAlerts) {
-            for project in state.pipelines.repositories.keys() {
-                let subject = AlertSubject::Repository(project.clone());
-                let checker = checker_of(&subject);
-                pass.check(&subject, &rules::rules_of(state, &subject), |spec| {
-                    checker.repository(project, spec)
-                });
-            }
+        for project in state.pipelines.repositories.keys() {
+            let subject = AlertSubject::Repository(project.clone());
+            let checker = checker_of(&subject);
+            pass.check(&subject, &rules::rules_of(state, &subject), |spec| {
+                checker.repository(project, spec)
+            });
         }
         let searches = SearchChecker::new(health);
         let common_rules = rules::cluster_rules(state, &AlertScope::WORKLOADS);
@@ -352,7 +347,7 @@ impl Pass<'_> {
             .is_some_and(|(project, environment)| self.state.is_preview(project, environment));
         Some(Alert {
             change: None,
-            preview: is_preview && self.state.supports(Feature::Changes),
+            preview: is_preview,
             announcement: None,
             console_path: format!("/alerts?id={id}"),
             id,

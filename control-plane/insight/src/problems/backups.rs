@@ -10,7 +10,7 @@ use optimus_common::spec::BackupPolicy;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Bytes, Reason, Span, Timestamp, WorkloadKey};
 use optimus_core::backups::{self, corruption, destination_of, open_failure};
-use optimus_core::state::{BackupPhase, BackupRow, BackupRun, BackupTask, Feature, State};
+use optimus_core::state::{BackupPhase, BackupRow, BackupRun, BackupTask, State};
 
 use super::codes;
 
@@ -89,10 +89,8 @@ pub(super) fn incomplete_restore(
     let mut problem = partial_load(key, row)
         .or_else(|| skipped_by_stack(state, key, row, now))
         .or_else(|| found_by_rescan(key, row, now))?;
-    if state.supports(Feature::OpenFailures) {
-        problem.next_step +=
-            &format!("; to keep the current data instead, run `optimus backup run {key} --force`");
-    }
+    problem.next_step +=
+        &format!("; to keep the current data instead, run `optimus backup run {key} --force`");
     if now.since(problem.since?) >= INCOMPLETE_RESTORE_RECENT {
         problem.severity = ProblemSeverity::Notice;
     }

@@ -6,7 +6,7 @@ use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::WorkloadKey;
 use optimus_common::alert::Condition;
 use optimus_common::model::alerts::{Alert, AlertedChange};
-use optimus_core::state::{AlertSubject, EnvironmentKey, Feature, Member, PipelineRun, State};
+use optimus_core::state::{AlertSubject, EnvironmentKey, Member, PipelineRun, State};
 
 use super::{codes, last_change, repositories};
 
@@ -95,9 +95,7 @@ pub(crate) fn alerted_change(
     condition: Condition,
 ) -> Option<AlertedChange> {
     use Condition::{DeploymentFailed, JobFailed, PipelineFailed};
-    if !matches!(condition, DeploymentFailed | JobFailed | PipelineFailed)
-        || !state.supports(Feature::Changes)
-    {
+    if !matches!(condition, DeploymentFailed | JobFailed | PipelineFailed) {
         return None;
     }
     let Some(FailedChange { number, lead }) = failure_of(state, subject) else {

@@ -4,7 +4,6 @@ pub const ALERT: &str = "alert";
 pub const ARTIFACTS_LOST: &str = "artifacts_lost";
 pub const ASYNC_COMMITS: &str = "async_commits";
 pub const AUTH_BYPASS: &str = "auth_bypass";
-pub const AUTH_DROPPED: &str = "auth_dropped";
 pub const AUTH_SECRET_MISSING: &str = "auth_secret_missing";
 pub const AUTH_SETTINGS_IGNORED: &str = "auth_settings_ignored";
 pub const BACKUP_DEGRADED: &str = "backup_degraded";

@@ -3,7 +3,7 @@
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::spec::Kind;
 use optimus_core::scheduler::colocation::{Colocation, current_node};
-use optimus_core::state::{DataUse, Feature, node_pin, pin_command};
+use optimus_core::state::{DataUse, node_pin, pin_command};
 
 use super::{WorkloadFacts, codes};
 
@@ -11,8 +11,7 @@ pub(super) fn problem(facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let state = facts.state;
     let key = &facts.row.key;
     let spec = &facts.release.spec;
-    if !state.supports(Feature::LocalData) || node_pin(spec).is_some() || state.may_span_nodes(key)
-    {
+    if node_pin(spec).is_some() || state.may_span_nodes(key) {
         return None;
     }
     let uses = state.local_data_of(key, spec);

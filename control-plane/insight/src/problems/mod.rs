@@ -253,7 +253,6 @@ impl<'a> Health<'a> {
                 || rejections(seen, key).is_some()
         }) || self.logged_oom_kill(key).is_some()
             || self.has_recorded_problem(key)
-            || features.is_unprotected
             || optimus_core::stack_updates::outdated_image(self.state, key).is_some()
             || self.suspected(key).is_some()
             || (may_be_private && !private_sites::problems(self.state, key).is_empty())
@@ -304,7 +303,6 @@ impl<'a> Health<'a> {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SpecFeatures {
     is_private: bool,
-    is_unprotected: bool,
     has_bindings: bool,
 }
 
@@ -323,10 +321,6 @@ impl SpecFeatures {
             .filter_map(|number| state.release(&row.key, number))
         {
             features.is_private |= release.spec.network.ingress.is_private();
-            features.is_unprotected |= release
-                .spec
-                .labels
-                .contains_key(optimus_common::spec::UNPROTECTED_LABEL);
             features.has_bindings |= !release.spec.bindings.is_empty();
         }
         features

@@ -58,7 +58,7 @@ pub fn recovery_point(
         missed: *skipped_files,
         continuous: *continuous,
         to: to.clone(),
-        copy_of: copy_of.clone(),
+        original_id: copy_of.clone(),
         suspect: row.is_some_and(|row| row.suspect.contains(point.original())),
         abandoned: row.is_some_and(|row| {
             History::of_workload(state, key, row).is_abandoned(point, Timestamp::MAX)
@@ -274,7 +274,7 @@ pub fn backups(
     api::WorkloadBackups {
         key: key.clone(),
         policy: policy.cloned(),
-        copies: replication_statuses(state, key, row, policy),
+        secondary_destinations: replication_statuses(state, key, row, policy),
         next_at: scheduled.into_iter().chain(retry).min(),
         count: row.backup_count() as u32, // Bounded by `POINTS_MAX`.
         newest: row
@@ -282,7 +282,7 @@ pub fn backups(
             .last()
             .map(|point| recovery_point(state, key, point)),
         last_run: row.runs.last().map(|run| backup_run(state, key, run)),
-        proved: row.last_successful_drill.as_ref().map(|proof| {
+        verified: row.last_successful_drill.as_ref().map(|proof| {
             let DrillRecord {
                 snapshot,
                 backup_at: of,

@@ -58,11 +58,8 @@ pub fn recommendation(
         )
     });
     let project_update = change.map(|(key, action)| match action {
-        CouncilAction::Resize { .. } if state.supports(optimus_core::state::Feature::Overrides) => {
-            format!("The change is an override, which lasts until the project file of {} changes that limit. To record it there, {action}.", key.workload)
-        }
         CouncilAction::Resize { .. } => {
-            format!("In the project file of {}, {action}. Otherwise the next deploy undoes the change.", key.workload)
+            format!("The change is an override, which lasts until the project file of {} changes that limit. To record it there, {action}.", key.workload)
         }
         CouncilAction::RollBack { from, .. } => {
             format!("Fix or revert the change in release {from}. Otherwise the next deploy brings it back.")

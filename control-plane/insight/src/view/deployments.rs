@@ -78,7 +78,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
             .allocs_of(key)
             .filter(|a| a.run && a.release == counted && a.is_ready())
             .count() as u32,
-        wanted,
+        desired: wanted,
         created_at: *created_at,
         ended_at: *ended_at,
         deadline_at: deadline_at(state, row),
@@ -100,7 +100,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         not_rolled_back: not_rolled_back(state, row),
         change: None,
         build: *build,
-        asked_by: triggered_by.clone(),
+        triggered_by: triggered_by.clone(),
         approved_by: approval.as_ref().map(|approval| approval.by.clone()),
         commit: super::history::unstarted_edit(state, row)
             .map(|(base, _)| base)
@@ -179,8 +179,8 @@ fn traffic_side(sample: &Sample) -> api::TrafficSide {
     api::TrafficSide {
         requests: sample.requests,
         errors: sample.errors,
-        half_within_ms: analysis::percentile_ms(sample, 50),
-        most_within_ms: analysis::percentile_ms(sample, 95),
+        p50_ms: analysis::percentile_ms(sample, 50),
+        p95_ms: analysis::percentile_ms(sample, 95),
     }
 }
 

@@ -20,7 +20,10 @@ pub(super) fn drain(state: &State, row: &Node) -> Option<api::DrainView> {
     let remaining = volume_moves::remaining_volumes(state, row).chain(remaining);
     let remaining = remaining
         .take(REPLICAS_SHOWN)
-        .map(|(copy, why)| api::DrainRemainingReplica { copy, why })
+        .map(|(copy, why)| api::DrainRemainingReplica {
+            replica: copy,
+            reason: why,
+        })
         .collect();
     Some(api::DrainView {
         started_at: drain.started_at,
@@ -105,15 +108,15 @@ pub fn drain_preview(
             drain::DrainEffect::SwitchesOver => ("switches_over", None, None),
         };
         api::DrainPreviewEntry {
-            copy,
-            fate: fate.into(),
+            replica: copy,
+            outcome: fate.into(),
             to,
             reason,
         }
     };
     api::DrainPreview {
         node,
-        copies: previewed.into_iter().map(fate).collect(),
+        replicas: previewed.into_iter().map(fate).collect(),
         waves,
         warnings,
     }
@@ -142,10 +145,10 @@ pub fn rebalance_moves(state: &State, moves: &[drain::ProposedMove]) -> Vec<api:
     };
     let to_api = |m: &drain::ProposedMove| api::RebalanceMove {
         allocation: m.alloc,
-        copy: m.replica.clone(),
+        replica: m.replica.clone(),
         from: name(&m.from),
         to: name(&m.to),
-        why: m.why.clone(),
+        reason: m.why.clone(),
     };
     moves.iter().map(to_api).collect()
 }

@@ -37,8 +37,8 @@ pub fn project(state: &State, name: &Name, environments: &[&EnvironmentKey]) -> 
             .collect(),
         created_at: rows.map(|row| row.created_at).min().unwrap_or_default(),
         workloads: 0,
-        copies_wanted: 0,
-        copies_ready: 0,
+        replicas_desired: 0,
+        replicas_ready: 0,
     };
     for row in environments
         .iter()
@@ -51,8 +51,8 @@ pub fn project(state: &State, name: &Name, environments: &[&EnvironmentKey]) -> 
             &live_allocs(state, row),
         );
         project.workloads += 1;
-        project.copies_wanted += wanted;
-        project.copies_ready += ready.min(wanted);
+        project.replicas_desired += wanted;
+        project.replicas_ready += ready.min(wanted);
     }
     project
 }
@@ -107,8 +107,8 @@ fn workload(state: &State, row: &Workload) -> api::EnvironmentWorkload {
     api::EnvironmentWorkload {
         name: row.key.workload.clone(),
         release: row.release,
-        copies_wanted,
-        copies_ready,
+        replicas_desired: copies_wanted,
+        replicas_ready: copies_ready,
         stopped: row.stopped,
         promoted_from: state
             .release(&row.key, row.release)

@@ -29,14 +29,14 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
     let mut evidence = vec![format!(
         "release {} should run with {} {}; {} running, {} ready",
         row.release,
-        view.copies_wanted,
-        if view.copies_wanted == 1 {
+        view.replicas_desired,
+        if view.replicas_desired == 1 {
             "replica"
         } else {
             "replicas"
         },
-        view.copies_running,
-        view.copies_ready
+        view.replicas_running,
+        view.replicas_ready
     )];
     if let Some(status) = &view.autoscaling {
         // The summary may end with the latest decision, which gets its own line with its time.
@@ -99,22 +99,22 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
         (_, WorkloadPhase::Ready) if view.spec.kind == Kind::Job => {
             format!(
                 "{} is healthy; replicas running for its active runs: {}",
-                key.workload, view.copies_ready
+                key.workload, view.replicas_ready
             )
         }
         (_, WorkloadPhase::Ready) => format!(
             "{} is ready: {} of {} replicas",
-            key.workload, view.copies_ready, view.copies_wanted
+            key.workload, view.replicas_ready, view.replicas_desired
         ),
         (Some(reason), _) => {
             format!(
                 "{}: {} of {} replicas ready: {}",
-                key.workload, view.copies_ready, view.copies_wanted, reason.message
+                key.workload, view.replicas_ready, view.replicas_desired, reason.message
             )
         }
         (None, _) => format!(
             "{}: {} of {} replicas ready",
-            key.workload, view.copies_ready, view.copies_wanted
+            key.workload, view.replicas_ready, view.replicas_desired
         ),
     };
     api::Explanation {
@@ -327,9 +327,9 @@ fn workload_of_orphan(row: &Alloc) -> api::Workload {
         key: row.key.clone(),
         release: row.release,
         phase: WorkloadPhase::Stopped,
-        copies_wanted: 0,
-        copies_ready: 0,
-        copies_running: 0,
+        replicas_desired: 0,
+        replicas_ready: 0,
+        replicas_running: 0,
         completed: false,
         restarts: 0,
         created_at: row.created_at,

@@ -80,24 +80,24 @@ pub fn fleet(
             .workloads
             .entry(phase_name(workload_summary.phase).into())
             .or_default() += 1;
-        summary.copies_wanted += wanted;
-        summary.copies_ready += ready.min(wanted);
+        summary.replicas_desired += wanted;
+        summary.replicas_ready += ready.min(wanted);
         summary.deployments_running += workload_summary.deployments;
         let problems = workload_problems(health, row, workload_summary);
         if let Some(worst) = problems.into_iter().find(|problem| !problem.is_notice()) {
-            if summary.troubled.len() < DEGRADED_SHOWN {
+            if summary.unhealthy.len() < DEGRADED_SHOWN {
                 let reason = super::workload(state, row, now)
                     .reason
                     .map(|reason| reason.title)
                     .or(Some(worst.summary));
-                summary.troubled.push(api::DegradedWorkload {
+                summary.unhealthy.push(api::DegradedWorkload {
                     key: row.key.clone(),
-                    copies_wanted: wanted,
-                    copies_ready: ready,
+                    replicas_desired: wanted,
+                    replicas_ready: ready,
                     reason,
                 });
             } else {
-                summary.troubled_more += 1;
+                summary.unhealthy_more += 1;
             }
         }
     }
@@ -105,7 +105,7 @@ pub fn fleet(
         .into_iter()
         .zip(replicas_by_phase)
         .filter(|(_, count)| *count > 0);
-    summary.copies = replicas_by_phase
+    summary.replicas = replicas_by_phase
         .map(|(phase, count)| (format!("{phase:?}").to_lowercase(), count))
         .collect();
     for node in state.nodes.values() {
@@ -140,8 +140,8 @@ pub fn summarize(
         };
         let group = groups.entry(name).or_default();
         group.workloads += 1;
-        group.copies_wanted += workload_summary.copies_wanted;
-        group.copies_ready += workload_summary
+        group.replicas_desired += workload_summary.copies_wanted;
+        group.replicas_ready += workload_summary
             .copies_ready
             .min(workload_summary.copies_wanted);
     }

@@ -74,7 +74,7 @@ pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
         memory_reserved: Bytes(allocated.memory),
         cpu_used: None,
         memory_used: None,
-        copies: allocated.allocs,
+        replicas: allocated.allocs,
         joined_at: *joined_at,
         last_seen: if *up {
             Timestamp(now.0 / LAST_SEEN_RESOLUTION_MS * LAST_SEEN_RESOLUTION_MS).max(*changed_at)

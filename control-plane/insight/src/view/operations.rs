@@ -126,7 +126,7 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 key,
                 state: operation_state,
                 stage: row.phase.as_str().into(),
-                percent: percent(row.ready, row.wanted),
+                percent: percent(row.ready, row.desired),
                 created_at,
                 ended_at: row.ended_at,
                 message: row.reason.map(|reason| reason.message),

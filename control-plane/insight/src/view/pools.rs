@@ -35,7 +35,7 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
         nodes: 0,
         nodes_up: 0,
         node_names: vec![],
-        copies: 0,
+        replicas: 0,
         cpu: Millicores(0),
         cpu_reserved: Millicores(0),
         memory: Bytes(0),
@@ -55,7 +55,7 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
         cpu_reserved += allocated.cpu;
         view.memory.0 += node_memory;
         view.memory_reserved.0 += allocated.memory;
-        view.copies += allocated.allocs;
+        view.replicas += allocated.allocs;
     }
     view.cpu = cores(cpu);
     view.cpu_reserved = cores(cpu_reserved);

@@ -36,7 +36,7 @@ pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
             cpu: cores(used_cpu),
             memory: Bytes(used_memory),
             disk: Bytes(used_disk),
-            copies: used_replicas,
+            replicas: used_replicas,
             devices: used_devices,
         },
     }

@@ -5,7 +5,7 @@ use optimus_api_types::v1::OtherRollback;
 use optimus_common::WorkloadKey;
 use optimus_common::spec::Kind;
 use optimus_core::deployments::rollback::plan_deploy;
-use optimus_core::state::{Feature, LeftAlone, Release, State, Verdict};
+use optimus_core::state::{LeftAlone, Release, State, Verdict};
 
 pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release {
     let Release {
@@ -20,6 +20,7 @@ pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release 
         origin,
         commit,
         overrides: _,
+        is_from_compose: _,
     } = row;
     let current = state.workload(key).filter(|row| row.release == *number);
     api::Release {
@@ -27,7 +28,7 @@ pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release 
         number: *number,
         created_at: *created_at,
         current: current.is_some(),
-        copies: state
+        replicas: state
             .allocs_of(key)
             .filter(|alloc| alloc.release == *number && !alloc.has_ended())
             .count() as u32,
@@ -74,7 +75,7 @@ pub fn other_rollbacks(
 }
 
 pub(super) fn verdict(state: &State, row: &Release) -> Option<api::ReleaseVerdict> {
-    if row.spec.kind == Kind::Job || !state.supports(Feature::Verdicts) {
+    if row.spec.kind == Kind::Job {
         return None;
     }
     let record = state

@@ -115,8 +115,8 @@ pub fn status(
         nodes_up,
         nodes_down,
         workloads,
-        copies_wanted: wanted,
-        copies_ready: ready,
+        replicas_desired: wanted,
+        replicas_ready: ready,
         summary,
     })
 }

@@ -66,9 +66,9 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         key: key.clone(),
         release: *release,
         phase,
-        copies_wanted: wanted,
-        copies_ready: ready,
-        copies_running: allocs
+        replicas_desired: wanted,
+        replicas_ready: ready,
+        replicas_running: allocs
             .iter()
             .filter(|a| a.phase() == Phase::Running && !a.is_completed())
             .count() as u32,

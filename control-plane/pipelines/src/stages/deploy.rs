@@ -489,7 +489,7 @@ async fn finish(stage: &Stage, environment: &Name) -> StageResult {
         };
         let workload = view::workload(state, row, stage.now());
         let is_freshly_proven =
-            release.deployment.is_some() && workload.copies_ready >= workload.copies_wanted;
+            release.deployment.is_some() && workload.replicas_ready >= workload.replicas_desired;
         let observation = stage.deps.telemetry.latest(stage.now());
         let found = problems::of_workload(state, observation.as_deref(), row, stage.now());
         if let Some(problem) = found

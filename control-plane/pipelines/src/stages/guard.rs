@@ -4,7 +4,7 @@ use optimus_api_types::pipelines::StageStatus;
 use optimus_control_plane::git::{Git, GitError, Remote, Withdrawal};
 use optimus_core::pipelines::authority::revocation;
 use optimus_core::pipelines::poll_cursor::cursor_name;
-use optimus_core::state::{Feature, PipelineChange, StageStep};
+use optimus_core::state::{PipelineChange, StageStep};
 
 use super::context::{self, Stage, StageError, StageResult};
 use super::deploy;
@@ -42,10 +42,9 @@ pub(super) async fn may_continue(stage: &Stage, git: &Git) -> StageResult<bool> 
         .await
         .map_err(unknown)?;
     match (withdrawal, unverified) {
-        (Some(Withdrawal { reason, head }), _) if stage.state.supports(Feature::PipelineTrust) => {
+        (Some(Withdrawal { reason, head }), _) => {
             stage.propose(StageStep::Withdraw { reason, head }).await?
         }
-        (Some(withdrawal), _) => cancel(stage, withdrawal.reason).await?,
         (None, Some(version)) => stage.set_checkpoint(VERIFIED, version, vec![]).await?,
         // A user may have cancelled the run or changed the connection during the query.
         (None, None) => {

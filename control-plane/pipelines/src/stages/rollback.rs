@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use optimus_api_types::pipelines::{PipelineStage, StageKind};
 use optimus_api_types::v1::{DeploymentActionRequest, DeploymentPhase};
 use optimus_common::{Name, WorkloadKey};
-use optimus_core::state::{Feature, State};
+use optimus_core::state::State;
 
 use super::context::{Stage, StageError, StageResult};
 
@@ -116,7 +116,7 @@ pub(super) async fn advance(stage: &Stage) -> StageResult<Option<String>> {
         .map_or(0, |count| count.parse().unwrap_or(usize::MAX));
     // A step makes one request, because a rollback takes the other members of its unit along, in their own order.
     for (n, (key, change)) in changes.iter().enumerate().skip(handled) {
-        let rejects = is_check(stage) && change.from.is_some() && state.supports(Feature::Verdicts);
+        let rejects = is_check(stage) && change.from.is_some();
         match status(state, key, *change) {
             Status::Returning => return Ok(None),
             Status::Undone | Status::Stuck if !rejects => continue,
@@ -197,17 +197,10 @@ async fn request(stage: &Stage, key: &WorkloadKey, change: Change) -> StageResul
         ..Default::default()
     };
     let (note, call) = match change.from {
-        Some(_) if stage.state.supports(Feature::Verdicts) => {
+        Some(_) => {
             request.reject = Some(change.to);
             (
                 format!("Rejecting release {} of {workload}", change.to),
-                api.roll_back(caller, key, &request),
-            )
-        }
-        Some(to) => {
-            request.to = Some(to);
-            (
-                format!("Rolling {workload} back to release {to}"),
                 api.roll_back(caller, key, &request),
             )
         }

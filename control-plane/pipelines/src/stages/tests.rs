@@ -108,6 +108,7 @@ impl PipelineApi for FakeApi {
             source: None,
             file: request.file.as_deref().map(Arc::from),
             deployment: DeploymentId(store.env.new_id()),
+            provenance: Default::default(),
         };
         let response = self.record(format!("deploy {}", item.key), ());
         Box::pin(async move {

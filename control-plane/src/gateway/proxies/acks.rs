@@ -13,7 +13,7 @@ use optimus_common::routing::Traffic;
 use optimus_common::{AllocId, Span, WorkloadKey};
 use optimus_core::endpoints::{PROXY_ROUTER_PREFIX, ROUTER_TIMEOUT};
 use optimus_core::routing_table::awaited_generation;
-use optimus_core::state::{ApplyResult, Command, Feature, Sample, State};
+use optimus_core::state::{ApplyResult, Command, Sample, State};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -202,10 +202,7 @@ impl Router {
             .get(&self.name)
             .map(|row| (row.generation, clock.now().since(row.acked_at)));
         let row = row.filter(|(_, age)| *age < ROUTER_TIMEOUT);
-        if !state.supports(Feature::ProxyRouters)
-            || state.is_in_recovery_hold()
-            || (served.is_none() && row.is_none())
-        {
+        if state.is_in_recovery_hold() || (served.is_none() && row.is_none()) {
             acks.samples.lock().clear();
             self.seen = None;
             self.awaited = 0;

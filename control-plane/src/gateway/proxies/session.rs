@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use optimus_common::NodeId;
-use optimus_common::protocol::{NodeFingerprint, ProxyReportFrame, VERSION_ROUTING};
+use optimus_common::protocol::{NodeFingerprint, ProxyReportFrame};
 use optimus_common::routing::ProxyReport;
 use optimus_host::transport::{FrameError, FrameWriter};
 use tokio::sync::watch;
@@ -24,7 +24,6 @@ pub struct ProxySession<'a> {
     node: NodeId,
     /// The session's key in [`Acks`](super::acks::Acks).
     id: u64,
-    is_supported: bool,
     /// Whether the agent's newest facts include a proxy.
     has_proxy: watch::Sender<bool>,
     /// The generation of the last table sent.
@@ -35,14 +34,12 @@ impl<'a> ProxySession<'a> {
     pub(in crate::gateway) fn new(
         shared: &'a Shared,
         node: NodeId,
-        version: u16,
         facts: &NodeFingerprint,
     ) -> Self {
         let session = ProxySession {
             shared,
             node,
             id: shared.proxies.acks.next_id(),
-            is_supported: version >= VERSION_ROUTING,
             has_proxy: watch::Sender::new(false),
             sent_generation: AtomicU64::new(0),
         };
@@ -50,9 +47,9 @@ impl<'a> ProxySession<'a> {
         session
     }
 
-    /// Starts or stops serving the proxy. The stored facts cannot be used, because they omit it at older cluster versions.
+    /// Starts or stops serving the proxy.
     pub fn on_facts(&self, facts: &NodeFingerprint) {
-        let has_proxy = self.is_supported && facts.proxy.is_some();
+        let has_proxy = facts.proxy.is_some();
         if has_proxy != *self.has_proxy.borrow() {
             self.shared.proxies.acks.set_connected(self.id, has_proxy);
             self.has_proxy.send_replace(has_proxy);

@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use instant_acme::{Account, Error};
 use optimus_common::{Span, Timestamp};
 use optimus_core::ingress::orders;
-use optimus_core::state::{Feature, IngressChange, StoredCertificate};
+use optimus_core::state::{IngressChange, StoredCertificate};
 use optimus_host::tls::Key;
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
@@ -42,7 +42,7 @@ impl RenewalChecks {
         let state = store.state();
         let ingress = &state.ingress;
         let is_busy = self.job.as_ref().is_some_and(|job| !job.is_finished());
-        if is_busy || !ingress.settings.acme.enabled || !state.supports(Feature::AcmeExtensions) {
+        if is_busy || !ingress.settings.acme.enabled {
             return;
         }
         let now = store.env.clock.now();

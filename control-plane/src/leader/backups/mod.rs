@@ -230,7 +230,7 @@ async fn drive_run(
         key: key.clone(),
         step: BackupStep::End {
             number: run.number,
-            outcome: store.state().supported_result(outcome),
+            outcome,
             start,
         },
     };

@@ -146,16 +146,7 @@ async fn add_key(
     node: NodeId,
     request: BackupRequest,
 ) -> Result<(), AgentCallError> {
-    // An older agent rejects the operation, but also adds the key whenever it opens a repository.
-    let fallback = BackupRequest {
-        task: BackupOperation::Usage,
-        ..request.clone()
-    };
-    let last = match wait_for_result(agents, node, request).await {
-        Err(AgentCallError::Refused(_)) => wait_for_result(agents, node, fallback).await?,
-        last => last?,
-    };
-    match last {
+    match wait_for_result(agents, node, request).await? {
         BackupEvent::Failed(failure) => Err(AgentCallError::Refused(failure.message)),
         _ => Ok(()),
     }

@@ -274,15 +274,11 @@ pub fn request_for_run(
         BackupTask::Restore { before, .. } => before,
         _ => None,
     };
-    if before.is_some() {
-        backups::planner::check_timeline_support(state, node)?;
-    }
     Ok(BackupRequest {
         before,
         cancelled: run.cancelled,
         fetch_only: run.phase == BackupPhase::Fetching,
-        new_database_volume: backups::new_database::volume_for_agent(state, run, node)
-            .map_err(|error| error.to_string())?,
+        new_database_volume: backups::new_database::volume_for_agent(run),
         must_reach: optimus_core::volume_moves::must_reach(state, key, run),
         ..request
     })

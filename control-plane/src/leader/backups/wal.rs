@@ -16,7 +16,7 @@ use optimus_core::backups::{
     unknown_backlog, update_wal_status, volumes_of, wal_archive_config, wal_status_of_silent_node,
     wal_targets,
 };
-use optimus_core::state::{BackupStep, Command, Feature, SecretScope, State};
+use optimus_core::state::{BackupStep, Command, SecretScope, State};
 use optimus_host::speedup::shorten;
 use tokio::task::{JoinError, JoinSet};
 
@@ -229,7 +229,7 @@ impl LeaderTask for WalTask {
                     backlog.handed_over.clear();
                 }
                 let ships = log.is_some_and(|log| !log.destinations.is_empty());
-                if !ships || !store.state().supports(Feature::RetentionTerms) {
+                if !ships {
                     backlog.shipped_file = None;
                 }
                 tracker.reported_at = Some(now);

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use optimus_common::NodeId;
 use optimus_core::ingress::dns::{self, NodeHistory, Target};
-use optimus_core::state::{ApplyResult, Command, Feature, IngressChange, State};
+use optimus_core::state::{ApplyResult, Command, IngressChange, State};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::driver::{LeaderTask, NextPass, Ownership, Wake};
@@ -164,16 +164,14 @@ impl LeaderTask for DnsRecordTask {
         let now = store.env.clock.monotonic();
         let since_election = self.since_election(store.status().term, now);
         let state = store.state();
-        if state.supports(Feature::DnsRecords) {
-            if state.ingress.settings.dns_records.enabled {
-                self.history.observe(&state, since_election);
-                self.start_syncs(store, &state, now);
-            } else {
-                self.history = NodeHistory::default();
-            }
-            self.start_watch(store, &state, now);
-            self.release_names(store, &state).await;
+        if state.ingress.settings.dns_records.enabled {
+            self.history.observe(&state, since_election);
+            self.start_syncs(store, &state, now);
+        } else {
+            self.history = NodeHistory::default();
         }
+        self.start_watch(store, &state, now);
+        self.release_names(store, &state).await;
         NextPass::within(Self::PERIOD)
     }
 

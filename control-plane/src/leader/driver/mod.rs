@@ -38,6 +38,8 @@ pub trait LeaderTask: Send + 'static {
     const CANCEL_PASS_ON_SHUTDOWN: bool = false;
     /// Whether the task runs during a restore from the bucket. That may be a test, which must have no effect outside.
     const RUNS_DURING_RESTORE: bool = false;
+    /// Whether the task runs while the cluster awaits an upgrade. No other task knows the state of an older release.
+    const RUNS_BEFORE_UPGRADE: bool = false;
     /// What the task must know about the owner of the cluster's bucket.
     const OWNERSHIP: Ownership = Ownership::Ignored;
     /// The output of the task's background jobs, or `()` if it has none.
@@ -80,9 +82,13 @@ pub enum Ownership {
     Required,
 }
 
-/// Returns whether the mode of the cluster's bucket keeps a task from running.
+/// Returns whether the cluster's version or the mode of its bucket keeps a task from running.
 fn is_paused<T: LeaderTask>(store: &Store) -> bool {
-    match store.state().bucket.as_ref().map(|bucket| bucket.mode) {
+    let state = store.state();
+    if state.awaits_upgrade() {
+        return !T::RUNS_BEFORE_UPGRADE;
+    }
+    match state.bucket.as_ref().map(|bucket| bucket.mode) {
         None => false,
         Some(BucketMode::Restoring { .. } | BucketMode::Testing) => !T::RUNS_DURING_RESTORE,
         Some(BucketMode::Superseded) => T::OWNERSHIP == Ownership::Required,

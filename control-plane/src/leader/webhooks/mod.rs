@@ -14,7 +14,7 @@ use optimus_api_types::log_filter;
 use optimus_api_types::v1::Event;
 use optimus_common::model::webhooks::WebhookFormat;
 use optimus_common::{Name, workload_text};
-use optimus_core::state::{Command, EVENTS_KEPT, Feature, State, Webhook, WebhookChange};
+use optimus_core::state::{Command, EVENTS_KEPT, State, Webhook, WebhookChange};
 use optimus_insight::view;
 
 pub use send::{WebhookSender, host};
@@ -267,10 +267,6 @@ async fn commit_drop(
     cursor: EventCursor,
     reason: String,
 ) {
-    if !store.state().supports(Feature::Notifications) {
-        // Older servers cannot count dropped events.
-        return commit_progress(store, name, revision, cursor, None, false).await;
-    }
     let change = WebhookChange::Dropped {
         name: name.clone(),
         revision,

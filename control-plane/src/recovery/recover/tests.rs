@@ -99,10 +99,6 @@ async fn survivor_recovers_with_all_its_data_and_former_servers_cannot_rejoin() 
     let identity = Identity::bootstrap(&dirs[&leader], &servers[&leader].store, &names)
         .await
         .unwrap();
-    let mut tokens = Vec::new();
-    for _ in 0..20 {
-        tokens.push(token(&servers[&leader].store).await);
-    }
     // Like a typical first server, server 1 registers an address that differs from its listen address.
     let facts = ServerFacts {
         name: "s1".into(),
@@ -120,6 +116,12 @@ async fn survivor_recovers_with_all_its_data_and_former_servers_cannot_rejoin() 
         })
         .await;
     assert!(matches!(admitted.unwrap(), ApplyResult::Done { .. }));
+    let raise = Command::RaiseVersion { to: LEVEL };
+    servers[&leader].store.propose(raise).await.unwrap();
+    let mut tokens = Vec::new();
+    for _ in 0..20 {
+        tokens.push(token(&servers[&leader].store).await);
+    }
     let address_of = |id: u64| {
         if id == 1 {
             "reached:1".to_owned()

@@ -24,10 +24,6 @@ fn one_failed_run_of_the_deployed_branch_alerts_until_a_run_succeeds() {
     fail_in_source(&mut world, push("main", 'b'));
     assert_eq!(list(&world, &monitor).problems[0].code, "pipeline_failed");
 
-    // An older server could not decode the alert's subject.
-    world.state.cluster.as_mut().unwrap().version = 6;
-    monitor.assert_quiet(&mut world, 60);
-    world.state.cluster.as_mut().unwrap().version = LEVEL;
     assert_eq!(
         monitor.watch(&mut world, 10),
         ["firing pipeline-failed repository/shop"]

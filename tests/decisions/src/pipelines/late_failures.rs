@@ -158,6 +158,7 @@ fn promotion_that_waited_for_approval_is_a_unit() {
         if_revision: None,
     });
     let items = names.map(|name| DeployItem {
+        provenance: Default::default(),
         key: key(name),
         spec: Arc::new(WorkloadSpec {
             artifact: Some(digest),

@@ -163,6 +163,7 @@ fn commit_labels_a_release_and_follows_its_promotion() {
         source: None,
         file: None,
         deployment: DeploymentId(world.next_id()),
+        provenance: Default::default(),
     };
     let origins = BTreeMap::from([(
         prod.workload.clone(),

@@ -111,7 +111,7 @@ impl FastDriver {
         });
         let lacks_history = |app: &App| {
             let (state, key) = (&self.state, key(*app));
-            state.supports(Feature::Changes)
+            state.cluster_version() >= Feature::Changes.level()
                 && state.releases_of(&key).any(|release| {
                     let unit = state.unit_of(&key, release.number);
                     unit.and_then(|unit| state.change(&key, unit).and(state.member(&key, unit)))

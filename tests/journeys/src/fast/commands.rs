@@ -25,7 +25,7 @@ impl FastDriver {
         let before = &earlier.deployments;
         let mut is_accepted = false;
         for command in self.commands(action, serial) {
-            if self.state.supports_command(&command) {
+            if command.level() <= self.state.cluster_version() {
                 is_accepted |= !matches!(self.apply(command), ApplyResult::Refused(_));
             }
         }
@@ -114,10 +114,7 @@ impl FastDriver {
         if self.bugs.contains(&Bug::VolumeShared) {
             text = text.replace("\"data\"", "\"shared data\"");
         }
-        if !self
-            .state
-            .supports(optimus_core::state::Feature::UnmaskedLogs)
-        {
+        if self.state.cluster_version() < optimus_core::state::Feature::UnmaskedLogs.level() {
             text = text.replace("logs.mask = false\n", "");
         }
         let context = ParseContext {
@@ -148,6 +145,7 @@ impl FastDriver {
                 source: Some(text.as_str().into()),
                 file: Some("/shop/optimus.toml".into()),
                 deployment: DeploymentId(self.next_id()),
+                provenance: Default::default(),
             });
         }
         Command::Deploy { items }

@@ -130,7 +130,7 @@ impl FastDriver {
     fn apply(&mut self, command: Command) -> ApplyResult {
         let is_setup = self.state.nodes.is_empty();
         assert!(
-            is_setup || self.state.supports_command(&command),
+            is_setup || command.level() <= self.state.cluster_version(),
             "the cluster version does not allow {command:?}"
         );
         self.leader.wake_at = Some(self.now);

@@ -140,7 +140,7 @@ const STEPS: &[StepDef] = &[
             let shown = view::workload(&world.state, row, world.now);
             let expected = format!("{} of {}", args.get("READY")?, args.get("WANTED")?);
             expect_eq(
-                &format!("{} of {}", shown.copies_ready, shown.copies_wanted),
+                &format!("{} of {}", shown.replicas_ready, shown.replicas_desired),
                 &expected,
             )
         },
@@ -463,6 +463,7 @@ pub(super) fn deploy(world: &mut World, names: &[&str]) -> anyhow::Result<Comman
             source: None,
             file: None,
             deployment: DeploymentId(world.next_id()),
+            provenance: Default::default(),
         });
     }
     Ok(Command::Deploy { items })

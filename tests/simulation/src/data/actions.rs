@@ -221,6 +221,7 @@ impl Cluster {
             source: None,
             file: None,
             deployment: DeploymentId(self.world.next_id()),
+            provenance: Default::default(),
         };
         self.apply(Command::Deploy { items: vec![item] });
     }

@@ -32,7 +32,7 @@ impl Invariant for Audited {
             } if (index, n) > self.checked => {
                 self.checked = (index, n);
                 // Clusters below this version have no audit log.
-                let has_audit_log = before.supports(Feature::Audit);
+                let has_audit_log = before.cluster_version() >= Feature::Audit.level();
                 let fresh = |id: &RequestId| {
                     has_audit_log
                         && !before.requests.contains_key(id)

@@ -14,7 +14,7 @@ fn wal_is_replicated_to_all_copy_destinations() {
     let disk = tempfile::tempdir().unwrap();
     let disk = disk.path();
     let db = Postgres::with_policy(&format!(
-        "copies_to = [\"{bucket}?endpoint={}\", \"{}\"]",
+        "secondary_destinations = [\"{bucket}?endpoint={}\", \"{}\"]",
         server.endpoint(),
         disk.display()
     ));
@@ -23,7 +23,7 @@ fn wal_is_replicated_to_all_copy_destinations() {
     wait_for("both copies", || {
         let backups =
             db.sandbox.run(&["backup", "ls", "--json"]).expect(0).json()["items"][0].clone();
-        backups["copies"]
+        backups["secondary_destinations"]
             .as_array()?
             .iter()
             .all(|copy| copy["missing"] == 0)
@@ -47,7 +47,14 @@ fn wal_is_replicated_to_all_copy_destinations() {
     wait_for("the change in the bucket", || {
         let output = db
             .sandbox
-            .run(&["backup", "drill", "db", "--copies-in", &bucket, "--json"])
+            .run(&[
+                "backup",
+                "test-restore",
+                "db",
+                "--destination",
+                &bucket,
+                "--json",
+            ])
             .expect(0)
             .stdout;
         let last = output
@@ -123,7 +130,7 @@ fn added_destination_gets_the_wal_and_reports_its_recovery_point() {
     fs::write(
         &file,
         format!(
-            "{}copies_to = [\"{}\"]\n",
+            "{}secondary_destinations = [\"{}\"]\n",
             fs::read_to_string(&file).unwrap(),
             disk.path().display()
         ),

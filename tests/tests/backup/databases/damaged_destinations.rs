@@ -23,13 +23,15 @@ impl Shop {
             .map(fs::create_dir)
             .into_iter()
             .for_each(Result::unwrap);
-        let db = Postgres::with_policy(&format!("to = {to:?}\ncopies_to = [{copies:?}]"));
+        let db = Postgres::with_policy(&format!(
+            "to = {to:?}\nsecondary_destinations = [{copies:?}]"
+        ));
         let shop = Shop { db, disks };
         shop.db.sql("create table orders (what text)");
         shop.run("backup run db").expect(0);
         wait_for("the replication", || {
             let overview = shop.run("backup --json").expect(0).json();
-            (overview["items"][0]["copies"][0]["missing"] == 0).then_some(())
+            (overview["items"][0]["secondary_destinations"][0]["missing"] == 0).then_some(())
         });
         shop
     }

@@ -547,7 +547,13 @@ fn unarchived_wal_is_restored_too() {
     let output = db
         .sandbox
         .run(&[
-            "backup", "restore", "db", "--beside", "--at", "0s", "--json",
+            "backup",
+            "restore",
+            "db",
+            "--to-new-volume",
+            "--at",
+            "0s",
+            "--json",
         ])
         .expect(0)
         .stdout;

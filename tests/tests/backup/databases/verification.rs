@@ -14,11 +14,15 @@ fn restore_drill_starts_a_server_on_the_backup() {
     let drilled = wait_for("the first trial", || {
         let shown = db.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0].clone();
         assert_ne!(shown["last_run"]["phase"], "failed", "{shown}");
-        shown["proved"].is_object().then_some(shown)
+        shown["verified"].is_object().then_some(shown)
     });
-    assert_eq!(drilled["proved"]["checked"], true);
-    assert_eq!(drilled["proved"]["id"], drilled["newest"]["id"]);
-    let said = db.sandbox.run(&["backup", "drill", "db"]).expect(0).all();
+    assert_eq!(drilled["verified"]["checked"], true);
+    assert_eq!(drilled["verified"]["id"], drilled["newest"]["id"]);
+    let said = db
+        .sandbox
+        .run(&["backup", "test-restore", "db"])
+        .expect(0)
+        .all();
     assert!(said.contains("check passed"), "{said}");
     // The drill leaves nothing behind and does not affect the live database.
     let entries_of = |dir: &str| {
@@ -69,7 +73,7 @@ fn check_reports_a_gap_in_the_nodes_own_archive_until_the_segment_is_back() {
     let check = || db.sandbox.run(&["backup", "check", "db"]);
     wait_for("the first drill", || {
         let shown = db.sandbox.run(&["backup", "--json"]).expect(0).json();
-        shown["items"][0]["proved"].is_object().then_some(())
+        shown["items"][0]["verified"].is_object().then_some(())
     });
     // After only the first automatic backup, a report of the gap would start another at once, and so close the gap.
     db.sandbox.run(&["backup", "run", "db"]).expect(0);

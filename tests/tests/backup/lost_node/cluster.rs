@@ -64,7 +64,7 @@ impl Cluster {
             volumes = ['{volume}']
             exclusive = true
             constraints = ['node.name != vault']
-            backup = {{ to = 'node:vault', copies_to = ['node:new'], continuous = 'sqlite'{policy} }}
+            backup = {{ to = 'node:vault', secondary_destinations = ['node:new'], continuous = 'sqlite'{policy} }}
             {others}"
         );
         let dir = sandbox.project("db", &[("optimus.toml", &file), ("app.py", APP)]);
@@ -103,7 +103,7 @@ impl Cluster {
             let item = &self.run("backup --json").expect(0).json()["items"][0];
             let is_current = |index: usize| item["wal_destinations"][index]["up_to_date"] == true;
             let is_idle = item["last_run"]["ended_at"].is_string();
-            (is_idle && item["copies"][0]["missing"] == 0 && is_current(0) && is_current(1))
+            (is_idle && item["secondary_destinations"][0]["missing"] == 0 && is_current(0) && is_current(1))
                 .then_some(())
         });
     }

@@ -230,6 +230,7 @@ impl Cluster {
             )
             .await
             .unwrap();
+            world.store.finish_bootstrap();
             let config = GatewayConfig {
                 listen: "127.0.0.1:0".parse().unwrap(),
                 advertise: vec![wire.address.to_string()],

@@ -69,9 +69,6 @@ impl RotatingServer {
             })
             .await;
         rotating
-            .propose_ok(Command::RaiseVersion { to: LEVEL })
-            .await;
-        rotating
     }
 
     async fn propose_ok(&self, command: Command) {

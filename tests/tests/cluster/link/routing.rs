@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use optimus_common::spec::Port;
 use optimus_common::spec::network::Route;
 use optimus_common::{Bytes, Millicores, Name, Timestamp, WorkloadKey};
-use optimus_core::state::{LEVEL, RecoveryHold, Release, State, Workload};
+use optimus_core::state::{RecoveryHold, Release, State, Workload};
 use optimus_tests::sim_agents::proxy::TableSummary;
 use optimus_tests::sim_agents::{Fleet, FleetConfig};
 
@@ -22,12 +22,9 @@ fn key() -> WorkloadKey {
     }
 }
 
-/// Starts a server at the given cluster version, and agents with proxies. Returns once all have a table.
-async fn start(test: &TestEnv, dir: &Path, version: u32, agents: usize) -> (Server, Fleet) {
+/// Starts a server, and agents with proxies. Returns once all have a table.
+async fn start(test: &TestEnv, dir: &Path, agents: usize) -> (Server, Fleet) {
     let server = Server::start(test, dir).await;
-    server
-        .store
-        .edit(|state| state.cluster.as_mut().unwrap().version = version);
     let config = FleetConfig {
         token: server.token(agents as u32).await,
         agents,
@@ -71,6 +68,7 @@ fn route(state: &mut State, host: &str) {
         .get(&key())
         .map_or(1, |workload| workload.release + 1);
     let release = Release {
+        is_from_compose: false,
         key: key(),
         number,
         spec: Arc::new(spec),
@@ -131,7 +129,7 @@ async fn route_change_reaches_many_proxies_with_one_write() {
     const AGENTS: usize = 50;
     let test = TestEnv::new();
     let dir = tempfile::tempdir().unwrap();
-    let (server, mut fleet) = start(&test, dir.path(), LEVEL, AGENTS).await;
+    let (server, mut fleet) = start(&test, dir.path(), AGENTS).await;
     until("every proxy knows all nodes", || {
         all_tables(&fleet, |table| table.peers.len() == AGENTS)
     })
@@ -188,31 +186,10 @@ async fn route_change_reaches_many_proxies_with_one_write() {
 }
 
 #[tokio::test]
-async fn older_cluster_sends_tables_but_records_no_router() {
-    let test = TestEnv::new();
-    let dir = tempfile::tempdir().unwrap();
-    let (server, mut fleet) = start(&test, dir.path(), 4, 1).await;
-    for host in ["a.localhost", "b.localhost"] {
-        server.store.edit(|state| route(state, host));
-        routed(&fleet, host).await;
-    }
-    assert!(server.store.now().routers.is_empty());
-    server
-        .store
-        .edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
-    until("the upgraded cluster records the router", || {
-        is_acknowledged(&server)
-    })
-    .await;
-    fleet.stop().await;
-    server.stop().await;
-}
-
-#[tokio::test]
 async fn table_changes_wait_for_the_end_of_a_recovery_hold() {
     let test = TestEnv::new();
     let dir = tempfile::tempdir().unwrap();
-    let (server, mut fleet) = start(&test, dir.path(), LEVEL, 1).await;
+    let (server, mut fleet) = start(&test, dir.path(), 1).await;
     server.store.edit(|state| {
         state.cluster.as_mut().unwrap().recovery_hold = Some(RecoveryHold::default());
         route(state, "a.localhost");
@@ -235,7 +212,7 @@ async fn table_changes_wait_for_the_end_of_a_recovery_hold() {
 async fn only_ingress_nodes_get_the_api_route() {
     let test = TestEnv::new();
     let dir = tempfile::tempdir().unwrap();
-    let (server, mut fleet) = start(&test, dir.path(), LEVEL, 2).await;
+    let (server, mut fleet) = start(&test, dir.path(), 2).await;
     let has_api_route = |n: usize| {
         fleet.agents[n]
             .host()

@@ -11,7 +11,7 @@ use optimus_common::protocol::{
 };
 use optimus_common::{AllocId, Span, TokenId};
 use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls};
-use optimus_core::state::{LEVEL, Node};
+use optimus_core::state::Node;
 use optimus_host::transport::{FrameReader, FrameWriter};
 
 use super::support::*;
@@ -288,9 +288,6 @@ async fn clone_of_a_connected_host_is_rejected() {
     let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
-    server
-        .store
-        .edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
     let first = Agent::start(
         identity.clone(),
         FakeWorkloads::exclusive("first"),
@@ -348,9 +345,6 @@ async fn retrying_cloned_host_causes_one_event_per_hour() {
     let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
-    server
-        .store
-        .edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
     let first = Agent::start(
         identity.clone(),
         FakeWorkloads::exclusive("first"),
@@ -711,7 +705,7 @@ async fn older_generation_is_neither_sent_nor_accepted() {
     assert_eq!(hello.generation, 0);
     writer
         .send(Welcome {
-            version: 1,
+            version: optimus_common::protocol::PROTOCOL.1,
             cluster,
             heartbeat: Span::secs(1),
         })
@@ -744,7 +738,7 @@ async fn older_generation_is_neither_sent_nor_accepted() {
             .unwrap()
             .unwrap()
         {
-            Some(Message::Pong(pong)) if pong.n == 77 => break,
+            Some(Message::ClockPong(pong)) if pong.n == 77 => break,
             Some(Message::Report(report)) => {
                 assert!(report.generation == 0 || report.generation == 50)
             }

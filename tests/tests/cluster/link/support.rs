@@ -178,6 +178,7 @@ impl TestStore {
             };
             let spec = Arc::new(super::spec());
             let release = Release {
+                is_from_compose: false,
                 key: key.clone(),
                 number: 1,
                 spec,
@@ -222,6 +223,15 @@ impl TestStore {
         let result = state.apply(index, proposal);
         self.applied.send_replace(index);
         result
+    }
+}
+
+impl TestStore {
+    /// Raises the version of a new cluster, as a server does before it serves.
+    pub fn finish_bootstrap(&self) {
+        if self.now().cluster_version() == 1 {
+            self.edit(|state| state.cluster.as_mut().unwrap().version = optimus_core::state::LEVEL);
+        }
     }
 }
 
@@ -294,6 +304,7 @@ impl Server {
             names: vec![],
         };
         let identity = Identity::bootstrap(dir, &handle, &names).await.unwrap();
+        store.finish_bootstrap();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let gateway = loop {
             let config = GatewayConfig {

@@ -147,7 +147,7 @@ fn protected_routes_refuse_a_stranger_and_each_domain_has_its_port() {
         );
     }
 
-    // The line from the message opens a route, and a running site keeps its own.
+    // The line from the message opens a route.
     let set_users = |text: &str| {
         fs::write(dir.join("users"), text).unwrap();
         let mut set = sandbox.command(&["secret", "set", "SITE_USERS", "-p", "shop", "-e", "dev"]);
@@ -156,11 +156,8 @@ fn protected_routes_refuse_a_stranger_and_each_domain_has_its_port() {
             .output();
         assert!(output.unwrap().status.success());
     };
-    let changed = file(
-        "x-optimus: {ingress: {basic_auth: SITE_USERS}}",
-        "R.middlewares=sso",
-    );
-    fs::write(dir.join("compose.yaml"), changed).unwrap();
+    let opened = "x-optimus: {ingress: {basic_auth: SITE_USERS}}";
+    fs::write(dir.join("compose.yaml"), file(opened, "")).unwrap();
     set_users("ana:$apr1$salt$hash");
     let refusal = deploy(&sandbox, &dir).stderr;
     assert!(refusal.contains("would admit nobody"), "{refusal}");
@@ -170,7 +167,10 @@ fn protected_routes_refuse_a_stranger_and_each_domain_has_its_port() {
         (request(&sandbox, "password.localhost", Some("ana:wonderland")).0 == 200).then_some(())
     });
     assert_eq!(request(&sandbox, "password.localhost", None).0, 401);
+
+    // A label that cannot be converted neither closes a live route nor leaves it open silently.
+    fs::write(dir.join("compose.yaml"), file(opened, "R.middlewares=sso")).unwrap();
+    let refusal = deploy(&sandbox, &dir).expect(2).stderr;
+    assert!(refusal.contains("to keep it public, add"), "{refusal}");
     assert_eq!(request(&sandbox, "site.localhost", None).0, 200);
-    let problems = sandbox.run(&["api", "/v1/problems"]).expect(0).stdout;
-    assert!(problems.contains("auth_dropped"), "{problems}");
 }

@@ -141,7 +141,7 @@ services:
             let overview = sandbox.run(&["backup", "--json"]).expect(0).json();
             let mut workloads = overview["items"].as_array()?.iter();
             workloads
-                .any(|item| item["copies"][0]["missing"] == 0)
+                .any(|item| item["secondary_destinations"][0]["missing"] == 0)
                 .then_some(())
         });
         let repository = sandbox.project("primary", &[]).join("ledger");

@@ -85,7 +85,7 @@ fn idle_service_scales_to_zero_and_requests_wake_it() {
         "replicas = \"0..2\"\nautoscale = { request_rate = 1000, idle_after = \"10s\" }",
     );
     let is_idle = |web: Value| {
-        web["autoscaling"]["idle"] == true && web["copies_running"] == 0 && web["phase"] == "ready"
+        web["autoscaling"]["idle"] == true && web["replicas_running"] == 0 && web["phase"] == "ready"
     };
     wait_for("the service to become idle", || {
         is_idle(workload(&cluster)).then_some(())
@@ -125,7 +125,7 @@ fn service_that_is_too_busy_for_its_health_check_grows() {
     cluster.curl(0, &format!("http://{HOST}/work"), &["--max-time", "3"]);
     wait_for("the health check to fail", || {
         let web = workload(&cluster);
-        (web["copies_ready"] == 0 || !decisions(&cluster).is_empty()).then_some(())
+        (web["replicas_ready"] == 0 || !decisions(&cluster).is_empty()).then_some(())
     });
     wait_for("a second replica", || {
         (decisions(&cluster) == [2]).then_some(())

@@ -2,7 +2,7 @@ import type { AuditRecord } from "../../api/types";
 import { person } from "../../lib/format";
 import type { Tone } from "../../lib/phases";
 
-/** Returns a record's fields as worded for users. Older servers send only the exported text. */
+/** Returns a record's fields as worded for users. An exported record has only the raw text. */
 export const displayText = (record: AuditRecord) => record.display ?? record;
 
 export const actorName = ({ display, who }: AuditRecord) => person(display?.who ?? who.replace(/^nobody known$|^somebody(?= as )/, "anonymous"));

@@ -65,7 +65,7 @@ const COLUMNS: Column<Backups>[] = [
   { header: "Backups", showFrom: "xl", align: "right", width: "5rem", cell: ({ count }) => count.toLocaleString("en") },
   { header: "Last backup", sortBy: "newest.at", showFrom: "md", align: "right", width: "7.5rem", cell: (backups) => <LastBackup backups={backups} /> },
   { header: "Next", sortBy: "next_at", showFrom: "md", align: "right", width: "6rem", cell: ({ next_at }) => (next_at ? <Time at={next_at} /> : <span className="text-soft">Manual</span>) },
-  { header: "Restore test", sortBy: "proved.at", showFrom: "xl", align: "right", width: "7.5rem", cell: ({ proved }) => (proved ? <Time at={proved.at} /> : NEVER) },
+  { header: "Restore test", sortBy: "verified.at", showFrom: "xl", align: "right", width: "7.5rem", cell: ({ verified }) => (verified ? <Time at={verified.at} /> : NEVER) },
 ];
 
 /** Only a policy proves that the name belongs to a workload. The workload's own page offers the remaining actions. */

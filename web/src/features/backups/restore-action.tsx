@@ -72,7 +72,7 @@ function Summary({ workload, point, body }: { workload: Key; point: RecoveryPoin
         </Banner>
       )}
       <input type="hidden" name="previewed" value={data?.reached?.last ?? ""} />
-      {body.at && data?.backup.copy_of && <input type="hidden" name="copy" value={data.backup.id} />}
+      {body.at && data?.backup.original_id && <input type="hidden" name="copy" value={data.backup.id} />}
       {!data && <PreventSubmit reason="The restore needs a successful preview." />}
     </>
   );
@@ -129,7 +129,7 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
             {points.map((option) => (
               <option key={option.id} value={option.id}>
                 {short(option.at)} · {shortId(option)} · {bytes(option.bytes)}
-                {option.copy_of && ` · copy at ${option.to}`}
+                {option.original_id && ` · copy at ${option.to}`}
                 {option.suspect && " · taken during an incomplete restore"}
               </option>
             ))}

@@ -31,9 +31,9 @@ const COLUMNS: Column<RecoveryPoint>[] = [
   {
     header: "Location",
     showFrom: "xl",
-    cell: ({ to, node_name, copy_of, continuous }) => (
+    cell: ({ to, node_name, original_id, continuous }) => (
       <>
-        {to ?? node_name} {copy_of && <Tag>Copy</Tag>} {continuous && <Tag>WAL</Tag>}
+        {to ?? node_name} {original_id && <Tag>Copy</Tag>} {continuous && <Tag>WAL</Tag>}
       </>
     ),
   },

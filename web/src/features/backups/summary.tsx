@@ -16,20 +16,20 @@ import { ScheduleLabel } from "./status";
 const USAGE_POLL_MS = 10 * 60_000;
 
 export function BackupStats({ backups }: { backups: Backups }) {
-  const { key, policy, newest, next_at, proved } = backups;
+  const { key, policy, newest, next_at, verified } = backups;
   const usage = useGet<BackupUsage>(useMay(["backup", key]) && newest ? `${workloadPath(key)}/backup-usage` : undefined, {}, USAGE_POLL_MS).data;
   const late = missesRpo(backups, useNow(60_000));
   return (
     <StatGrid>
       <Stat label="Last backup" value={newest ? <Time at={newest.at} /> : "Never"} tone={late ? "bad" : undefined} detail={policy?.rpo ? `${late ? "Exceeds the RPO of" : "RPO:"} ${policy.rpo}` : "No RPO set"} />
       <Stat label="Next backup" value={next_at ? <Time at={next_at} /> : "Not scheduled"} detail={next_at && short(next_at)} />
-      <Stat label="Last restore test" value={proved ? <Time at={proved.at} /> : "Never"} detail={proved && `Took ${took(milliseconds(proved.took))}${proved.checked ? ", data check passed" : ""}`} />
+      <Stat label="Last restore test" value={verified ? <Time at={verified.at} /> : "Never"} detail={verified && `Took ${took(milliseconds(verified.took))}${verified.checked ? ", data check passed" : ""}`} />
       <Stat label="Repository size" value={usage && bytes(usage.stored_bytes)} detail={usage && `Holds ${bytes(usage.restored_bytes)} for all of ${key.environment} (${percent(savings(usage.stored_bytes, usage.restored_bytes))} saved)`} />
     </StatGrid>
   );
 }
 
-export function BackupSettings({ backups: { policy, newest, copies = [], wal_destinations: wal = [] } }: { backups: Backups }) {
+export function BackupSettings({ backups: { policy, newest, secondary_destinations: copies = [], wal_destinations: wal = [] } }: { backups: Backups }) {
   const secondary = copies.map(({ to, newest: latest, missing, failed, damaged }): ReactNode => (
     <div key={to}>
       <Code>{to}</Code> <span className="text-soft">{latest ? <>latest copy from <Time at={latest} /></> : "no copies yet"}{missing > 0 && `, ${missing} pending`}</span>

@@ -26,7 +26,7 @@ function describeLimit(name: string, range?: string | number) {
 
 function Sections({ workload, settings }: { workload: Workload; settings: Settings }) {
   const { kind, build, database } = workload.spec;
-  const { image, run, replicas = workload.copies_wanted, cpu, memory, health, volumes = [], backup } = settings.values;
+  const { image, run, replicas = workload.replicas_desired, cpu, memory, health, volumes = [], backup } = settings.values;
   const of = (...fields: string[]) => overridesOf(settings, ...fields);
   const form = (label: string, render: (edit: Edit) => ReactNode) => settingsAction(workload, { label, icon: "edit" }, render);
   const view = (label: string, tab: WorkloadTab) => ({ label, link: workloadLink(workload, { tab }) });
@@ -42,7 +42,7 @@ function Sections({ workload, settings }: { workload: Workload; settings: Settin
           {image && !build && <Row title="Image" lines={[`\`${image}\``]} overrides={of("image")} action={form("Edit image", (edit) => <ImageForm edit={edit} />)} />}
           {!database && <Row title="Start command" lines={[run ? `\`${[run].flat().join(" ")}\`` : "Defined by the build or the image"]} overrides={of("run")} action={form("Edit start command", (edit) => <CommandForm edit={edit} />)} />}
           {kind === "service" && !database && <Row title="Release command" lines={describeReleaseCommand(settings.values.release_command)} overrides={of("release_command")} action={form("Edit release command", (edit) => <ReleaseCommandForm edit={edit} />)} />}
-          {kind === "service" && !database && <Row title="Replicas" lines={[scaling]} overrides={of("replicas", "autoscale")} action={form("Edit replicas", (edit) => <ReplicasForm edit={edit} count={workload.copies_wanted} />)} />}
+          {kind === "service" && !database && <Row title="Replicas" lines={[scaling]} overrides={of("replicas", "autoscale")} action={form("Edit replicas", (edit) => <ReplicasForm edit={edit} count={workload.replicas_desired} />)} />}
           <Row title="Limits" lines={[describeLimit("CPU cores", cpu), describeLimit("Memory", memory)]} overrides={of("cpu", "memory")} action={form("Edit limits", (edit) => <LimitsForm edit={edit} />)} />
           {isServer && <Row title="Health check" lines={[describeHealth(healthDraft(health))]} overrides={of("health")} action={form("Edit health check", (edit) => <HealthForm edit={edit} />)} />}
         </ul>

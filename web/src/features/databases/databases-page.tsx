@@ -82,7 +82,7 @@ const COLUMNS: Column<Database>[] = [
     ),
   },
   { header: "Environment", showFrom: "md", width: "9rem", cell: (database) => <ScopeLabel scope={database} /> },
-  { header: "Status", width: "10rem", cell: (database) => <HealthBadge workload={{ ...database, spec: { kind: "service" }, copies_wanted: 1 }} /> },
+  { header: "Status", width: "10rem", cell: (database) => <HealthBadge workload={{ ...database, spec: { kind: "service" }, replicas_desired: 1 }} /> },
   { header: "Size", showFrom: "md", align: "right", width: "5.5rem", cell: (database) => <Usage database={database} format={sizeText} /> },
   { header: "Connections", showFrom: "xl", align: "right", width: "7.5rem", cell: (database) => <Usage database={database} format={connectionsText} /> },
   { header: "Failover", showFrom: "md", cell: (database) => <Failover database={database} /> },

@@ -25,7 +25,7 @@ export function LowTrafficWarning({ deployment }: { deployment: Deployment }) {
 }
 
 export function Comparison({ deployment }: { deployment: Deployment }) {
-  const { release, from_release, phase, weight, traffic, wanted, ready } = deployment;
+  const { release, from_release, phase, weight, traffic, desired, ready } = deployment;
   const page = useReplicas(deployment).data;
   const ended = isOver(phase);
   if (!from_release || from_release === release || isWaitingToStart(deployment) || (ended && !traffic)) return null;
@@ -33,7 +33,7 @@ export function Comparison({ deployment }: { deployment: Deployment }) {
   // The deployment counts the release that it is moving towards, which is the old one during a rollback.
   const target = phase === "rolling_back" ? from_release : release;
   const replicasOf = (number: number) => {
-    if (number === target) return { ready, desired: wanted };
+    if (number === target) return { ready, desired: desired };
     const replicas = (page?.items ?? []).filter((replica) => replica.release === number && replica.desired_run);
     return { ready: replicas.filter((replica) => replica.ready).length, desired: replicas.length };
   };
@@ -80,8 +80,8 @@ export function Comparison({ deployment }: { deployment: Deployment }) {
                 <Metric label="Error rate" bad={isNew && rate !== undefined && threshold !== undefined && rate > threshold} detail={metrics && `${metrics.errors.toLocaleString("en")} failed`}>
                   {rate !== undefined && percent(rate)}
                 </Metric>
-                <Metric label="p50 latency">{formatLatency(metrics?.half_within_ms)}</Metric>
-                <Metric label="p95 latency">{formatLatency(metrics?.most_within_ms)}</Metric>
+                <Metric label="p50 latency">{formatLatency(metrics?.p50_ms)}</Metric>
+                <Metric label="p95 latency">{formatLatency(metrics?.p95_ms)}</Metric>
               </dl>
               {!ended && (
                 <div className="h-1 bg-idle-soft">

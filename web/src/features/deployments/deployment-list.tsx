@@ -21,9 +21,9 @@ const releases = ({ from_release, release }: Deployment) => (from_release && fro
 
 /** The API reports the workload's present replica counts on every deployment, so they are shown only during a rollout. */
 function details(deployment: Deployment) {
-  const { ready, wanted, reason, change } = deployment;
+  const { ready, desired, reason, change } = deployment;
   const cause = reason?.message ?? change?.verdict?.reason;
-  return capitalize([isRollingOut(deployment) && `${ready}/${wanted} ready`, cause && humane(pastCause(cause) ?? "")].filter(Boolean).join(" · "));
+  return capitalize([isRollingOut(deployment) && `${ready}/${desired} ready`, cause && humane(pastCause(cause) ?? "")].filter(Boolean).join(" · "));
 }
 
 /** The part of the address that all rows share, and that is therefore left out. */
@@ -49,7 +49,7 @@ function ChangeCell({ row, shared }: { row: Deployment; shared: Shared }) {
 
 /** A commit can name any author, so the account that deployed it is shown too. */
 function Author({ row }: { row: Deployment }) {
-  const [author, actor] = [changeAuthor(row), person(row.asked_by)];
+  const [author, actor] = [changeAuthor(row), person(row.triggered_by)];
   return (
     <span className="grid grid-cols-1 *:truncate">
       <bdi title={author}>{author}</bdi>

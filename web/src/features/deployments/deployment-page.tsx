@@ -103,7 +103,7 @@ export function ReasonBanner({ deployment }: { deployment: Deployment }) {
 }
 
 function Progress({ deployment }: { deployment: Deployment }) {
-  const { strategy, trigger, asked_by, approved_by, promoted_from, created_at, ready, wanted } = deployment;
+  const { strategy, trigger, triggered_by, approved_by, promoted_from, created_at, ready, desired } = deployment;
   const verdict = useRelease(deployment, deployment.release)?.verdict;
   const neverRan = neverRanLabel(useHistory(deployment), deployment.release);
   return (
@@ -115,9 +115,9 @@ function Progress({ deployment }: { deployment: Deployment }) {
           items={[
             ["Workload", <WorkloadLink key="workload" workload={deployment} />],
             ["Strategy", strategy && statusLabel(strategy)],
-            ["New replicas", isRollingOut(deployment) && `${ready}/${wanted} ready`],
+            ["New replicas", isRollingOut(deployment) && `${ready}/${desired} ready`],
             ["Trigger", statusLabel(trigger)],
-            ["Triggered by", person(asked_by)],
+            ["Triggered by", person(triggered_by)],
             ["Approved by", person(approved_by)],
             ["Promoted from", promoted_from && `${promoted_from.environment}, release ${promoted_from.release}`],
             ["Started", <Time key="started" at={created_at} />],

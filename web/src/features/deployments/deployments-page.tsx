@@ -56,7 +56,7 @@ function History() {
   const setSearch = useSetSearch();
   const scope = useScope();
   const state = selectedOption(STATES, search.state);
-  const filter = all(FILTERS[state], among(["workload", "asked_by", "commit.author"], find));
+  const filter = all(FILTERS[state], among(["workload", "triggered_by", "commit.author"], find));
   const clear = <Button onClick={() => setSearch({ tab: "deployments", state: undefined, workload: undefined, find: undefined })}>Clear filters</Button>;
   return (
     <>

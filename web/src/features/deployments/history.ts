@@ -6,9 +6,9 @@ import { statusLabel } from "../../lib/phases";
 import { useGet } from "../../ui/query";
 import { shortSha } from "./commit";
 
-export type HistoryEntry = Pick<Deployment, "id" | "release" | "trigger" | "asked_by" | "commit" | "change" | "phase" | "from_release" | "way" | "build">;
+export type HistoryEntry = Pick<Deployment, "id" | "release" | "trigger" | "triggered_by" | "commit" | "change" | "phase" | "from_release" | "way" | "build">;
 
-const FIELDS = "id,release,trigger,asked_by,commit,change.summary,phase,from_release,way,build";
+const FIELDS = "id,release,trigger,triggered_by,commit,change.summary,phase,from_release,way,build";
 
 /** Loads a workload's recent deployments, newest first. */
 export function useHistory(key?: Key): HistoryEntry[] {
@@ -21,7 +21,7 @@ export const newCommit = ({ trigger, change, commit }: HistoryEntry) => (trigger
 
 export const changeSummary = ({ change, trigger }: HistoryEntry) => change?.summary ?? statusLabel(trigger);
 
-export const changeAuthor = (entry: HistoryEntry) => newCommit(entry)?.author || person(entry.asked_by);
+export const changeAuthor = (entry: HistoryEntry) => newCommit(entry)?.author || person(entry.triggered_by);
 
 /** Describes the change that created a release, if its deployment is still retained. */
 export function releaseOrigin(history: HistoryEntry[], release: number): string | undefined {
@@ -32,7 +32,7 @@ export function releaseOrigin(history: HistoryEntry[], release: number): string 
 /** The phases in which a deployment can be without having started a rollout, each with the state of its release. */
 const UNSTARTED: Partial<Record<Deployment["phase"], string>> = { held: "Waiting to start", building: "Building", failed: "Failed, never ran", cancelled: "Cancelled, never ran", superseded: "Superseded, never ran" };
 
-/** A deployment from an older server has no phase history, so it may have started. */
+/** A deployment that an early release stored has no phase history, so it may have started. */
 const isUnstarted = ({ phase, way = [] }: HistoryEntry) => way.length > 0 && phase in UNSTARTED && way.every((step) => step.phase in UNSTARTED);
 
 /** Returns a label for a release that has never run, and so is no rollback target. Its verdict says only "Unverified". */

@@ -12,11 +12,11 @@ import { CanaryStepper, StageStepper } from "./stepper";
 /** A compact view of a running deployment. */
 export function RolloutCard({ deployment: initial }: { deployment: Deployment }) {
   const deployment = useDeployment(initial.id).data ?? initial;
-  const { id, project, environment, workload, release, strategy = "rolling", phase, ready, wanted, weight, traffic, reason, steps = [] } = deployment;
+  const { id, project, environment, workload, release, strategy = "rolling", phase, ready, desired, weight, traffic, reason, steps = [] } = deployment;
   const facts = [
     `${project}/${environment}`,
     statusLabel(strategy),
-    isRollingOut(deployment) && `${ready}/${wanted} new replicas ready`,
+    isRollingOut(deployment) && `${ready}/${desired} new replicas ready`,
     !!weight && `${weight}% traffic weight${traffic ? "" : " (no requests measured)"}`,
   ];
   return (

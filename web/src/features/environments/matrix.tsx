@@ -77,7 +77,7 @@ export function Matrix({ project, environments }: { project: string; environment
 
 function Cell({ address, summary, workload }: { address: Key; summary?: Environment["workloads"][number]; workload?: Workload }) {
   if (!summary) return <span className="text-soft">Not deployed</span>;
-  const { release, copies_ready, copies_wanted, promoted_from, held, stopped } = summary;
+  const { release, replicas_ready, replicas_desired, promoted_from, held, stopped } = summary;
   const deployment = workload?.deployment;
   // During a rollout, replicas of two releases are running.
   const previous = deployment && !deployment.ended_at && deployment.release === release && deployment.from_release !== release && deployment.from_release;
@@ -85,7 +85,7 @@ function Cell({ address, summary, workload }: { address: Key; summary?: Environm
     <>
       <div className="flex flex-wrap items-center gap-x-3 gap-y-1">
         <WorkloadLink workload={address}>Release {previous ? `${previous} → ${release}` : release}</WorkloadLink>
-        {copies_wanted > 0 && !stopped && <span className="text-soft">{`${copies_ready}/${copies_wanted} ready`}</span>}
+        {replicas_desired > 0 && !stopped && <span className="text-soft">{`${replicas_ready}/${replicas_desired} ready`}</span>}
         <span className="lg:ml-auto">{workload ? <HealthBadge workload={workload} /> : stopped && <StatusBadge status="stopped" />}</span>
       </div>
       {promoted_from && <p className="text-xs text-soft">{`Promoted from ${promoted_from.environment}, release ${promoted_from.release}`}</p>}

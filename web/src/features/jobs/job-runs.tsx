@@ -66,7 +66,7 @@ function JobSummary({ job: { schedule, next_at: next, last_run: run, active, wai
 export function JobRuns({ workload }: { workload: Key }) {
   const path = workloadPath(workload);
   const job = useGet<Job>(`${path}/job`);
-  const logsAction = (run: JobRun): Action => ({ label: "View logs", icon: "logs", needs: ["logs", workload], link: workloadLink(workload, { tab: "logs", replica: run.copies.at(-1) }) });
+  const logsAction = (run: JobRun): Action => ({ label: "View logs", icon: "logs", needs: ["logs", workload], link: workloadLink(workload, { tab: "logs", replica: run.replicas.at(-1) }) });
   if (job.isError && !job.data) return <ErrorBanner error={job.error} onRetry={() => void job.refetch()} />;
   return (
     <>

@@ -1,16 +1,8 @@
 import { expect, test } from "vitest";
 import { plain } from "../../lib/ansi";
-import { formatJson, formatRange, formatTime, isJsonObject, legacyLineId } from "./log-line";
-import { legacyLineTime } from "./log-query";
+import { formatJson, formatRange, formatTime, isJsonObject } from "./log-line";
 
 const record = { at: "2026-05-04T12:30:01.25Z", replica: "web-0", stream: "stdout", text: "hello" };
-
-test("legacy line IDs distinguish lines of the same millisecond and contain their time", () => {
-  const ids = [record, { ...record, text: "world" }, { ...record, replica: "web-1" }].map(legacyLineId);
-  expect(new Set(ids).size).toBe(3);
-  expect(legacyLineTime(ids[0])).toBe(Date.parse(record.at));
-  for (const malformed of [undefined, "", "abc", "99999999999999999999-a"]) expect(legacyLineTime(malformed)).toBeUndefined();
-});
 
 test("times always have milliseconds", () => {
   expect(formatTime(record.at, true)).toBe("12:30:01.250");

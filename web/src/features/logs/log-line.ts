@@ -1,13 +1,5 @@
-/** Pure helpers for single log lines: links, timestamps and JSON formatting. */
-import type { HistoryLine } from "../../api/types";
+/** Pure helpers for single log lines: timestamps and JSON formatting. */
 import { plain } from "../../lib/ansi";
-
-/** Identifies a line in the links of earlier versions, by its time and a hash of the replica and the text. */
-export function legacyLineId({ at, replica, text }: Pick<HistoryLine, "at" | "replica" | "text">): string {
-  let hash = 0;
-  for (const character of `${replica} ${text}`) hash = (Math.imul(hash, 31) + character.charCodeAt(0)) >>> 0;
-  return `${Date.parse(at)}-${hash.toString(36)}`;
-}
 
 /** Formats a time as `2026-05-04T14:03:59.120`, without its zone. */
 export function wallClock(at: string | number, utc: boolean): string {

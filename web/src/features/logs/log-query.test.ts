@@ -19,15 +19,12 @@ test("only the text that a query looks for is highlighted", () => {
   expect(["", '""', "-x", "/(?<a>x)(?<a>y)/"].map(highlighter)).toEqual([undefined, undefined, undefined, undefined]);
 });
 
-test("the parameters of earlier versions are converted", () => {
-  expect(["a b", "/a/b\\/c/", "/a/i"].map((find) => readParameters({ find }).q)).toEqual(['"a b"', "/a\\/b\\/c/", "/(?i)a/"]);
-  expect(readParameters({ only: "errors", since: "2000" })).toMatchObject({ level: "warn", only: undefined, since: undefined });
+test("valid parameters are kept", () => {
   expect(readParameters({ only: "stderr", since: "1d", source: "access" })).toMatchObject({ only: "stderr", since: "1d", source: "access" });
-  expect(readParameters({ line: "10000-abc", find: "x" })).toMatchObject({ since: "1970-01-01T00:00:05.000Z", q: undefined });
 });
 
 test("malformed parameters are dropped", () => {
-  const read = readParameters({ level: "loud", release: "x", source: "y", since: "2026-99", until: "99999999999999d", line: "z" });
+  const read = readParameters({ level: "loud", release: "x", source: "y", since: "2026-99", until: "99999999999999d" });
   expect(Object.values(read).filter(Boolean)).toEqual([]);
 });
 

@@ -63,37 +63,20 @@ export function highlighter(query = ""): RegExp | undefined {
   }
 }
 
-/** Converts the `find` parameter of earlier versions, which is literal text or `/regex/i`. */
-function upgradeFind(find: string): string {
-  const [, source, ignoreCase] = /^\/(.+)\/(i?)$/.exec(find) ?? [];
-  if (!source) return quote(find);
-  return `/${ignoreCase && "(?i)"}${source.replace(/\\.|\//g, (match) => (match === "/" ? "\\/" : match))}/`;
-}
-
-/** Returns the time in the `line` parameter of earlier versions, or `undefined` if it is malformed. */
-export function legacyLineTime(id = ""): number | undefined {
-  const digits = /^(\d{1,14})-\w+$/.exec(id)?.[1];
-  return digits ? Number(digits) : undefined;
-}
-
-/** Validates the URL's parameters, and converts those of earlier versions. */
+/** Validates the URL's parameters. */
 export function readParameters(url: LogParameters): LogParameters {
-  const linkedAt = legacyLineTime(url.line);
   return {
     view: url.view,
     workload: url.workload,
-    // Beside `line`, `find` only highlighted matches, so it must not hide the linked line.
-    q: url.q ?? (url.find && !linkedAt ? upgradeFind(url.find) : undefined),
-    level: LEVELS.find((level) => level === url.level) ?? (url.only === "errors" ? "warn" : undefined),
+    q: url.q,
+    level: LEVELS.find((level) => level === url.level),
     only: url.only === "stderr" ? url.only : undefined,
     release: /^\d+$/.test(url.release ?? "") ? url.release : undefined,
     replica: url.replica,
     source: ["access", "all"].find((source) => source === url.source),
-    since: linkedAt ? shortlyBefore(linkedAt) : validTime(url.since),
+    since: validTime(url.since),
     until: validTime(url.until),
     around: url.around,
-    line: linkedAt ? url.line : undefined,
-    find: undefined,
     error: url.error,
     order: url.order,
     compare: url.compare,

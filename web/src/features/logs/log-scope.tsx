@@ -12,8 +12,8 @@ export interface LogScope {
   replica?: string;
 }
 
-/** Writes converted parameters back, so that those of earlier versions disappear. A change also leaves a linked line. */
-const merge = (current: LogParameters, patch: LogParameters): LogParameters => ({ ...readParameters(current), around: undefined, line: undefined, ...patch });
+/** Drops malformed parameters. A change also leaves a linked line. */
+const merge = (current: LogParameters, patch: LogParameters): LogParameters => ({ ...readParameters(current), around: undefined, ...patch });
 
 /** Returns the page's parameters, and a function that changes some of them in a new history entry. */
 export function useLogParameters(): [LogParameters, (patch: LogParameters) => void] {

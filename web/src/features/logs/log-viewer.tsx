@@ -26,9 +26,9 @@ import { MAX_LINES } from "./log-buffer";
 import { Gaps, HistoryStart } from "./log-coverage";
 import { LogFilters, type LogView, useFilterOptions } from "./log-filters";
 import { Histogram } from "./log-histogram";
-import { formatDay, legacyLineId } from "./log-line";
+import { formatDay } from "./log-line";
 import { LogList } from "./log-list";
-import { hasRequestField, highlighter, isTimestamp, type LogParameters, legacyLineTime, shortlyBefore } from "./log-query";
+import { hasRequestField, highlighter, isTimestamp, type LogParameters, shortlyBefore } from "./log-query";
 import { coveringRange, RangeSelect } from "./log-range";
 import { LogLink, type LogScope, useLogParameters } from "./log-scope";
 import { LogSearch } from "./log-search";
@@ -37,8 +37,6 @@ import { type LineSearch, useLogLines } from "./use-log-lines";
 import { usePreference } from "./use-preference";
 
 const PAGE_LINES = 500;
-/** A link of an earlier version has only its line's time, so the first page must be long enough to reach the line. */
-const LEGACY_LINK_LINES = 5_000;
 const DOWNLOAD_PAGE_LINES = 5_000;
 const MAX_DOWNLOAD_LINES = 2_000_000;
 const CONTEXT_LINES = 100;
@@ -102,14 +100,14 @@ async function download(path: string, query: Query, only: string | undefined, { 
 }
 
 /** A range with an exact start is read from its start, and any other from its end. */
-function lineSearch(path: string, filters: LineSearch["query"], { around, line, since, until }: LogParameters): LineSearch {
+function lineSearch(path: string, filters: LineSearch["query"], { around, since, until }: LogParameters): LineSearch {
   if (around) return { path, query: { environment: filters.environment, workload: filters.workload, around, context: CONTEXT_LINES }, follow: false };
-  return { path, query: { ...filters, traces: true, order: isTimestamp(since) ? "oldest" : "newest", limit: line ? LEGACY_LINK_LINES : PAGE_LINES }, follow: !until };
+  return { path, query: { ...filters, traces: true, order: isTimestamp(since) ? "oldest" : "newest", limit: PAGE_LINES }, follow: !until };
 }
 
 function Logs({ scope, rollout }: LogViewerProps) {
   const [parameters, change] = useLogParameters();
-  const { q, level, only, until, around, line: legacyLink } = parameters;
+  const { q, level, only, until, around } = parameters;
   const view = selectedOption<LogView>(VIEWS, scope.replica ? undefined : parameters.view);
   const since = parameters.since ?? DEFAULT_SINCE[view];
   const isNarrow = useIsNarrow();
@@ -139,8 +137,7 @@ function Logs({ scope, rollout }: LogViewerProps) {
   // The API has no filter for the stream, so this one applies to the loaded lines.
   const lines = useMemo(() => (only && !around ? log.lines.filter(({ stream }) => stream === only) : log.lines), [log.lines, only, around]);
   const highlight = useMemo(() => highlighter(q), [q]);
-  const linkedAt = legacyLineTime(legacyLink);
-  const selected = around || linkedAt ? lines.find((line) => line.id === around || (Date.parse(line.at) === linkedAt && legacyLineId(line) === legacyLink)) : undefined;
+  const selected = around ? lines.find((line) => line.id === around) : undefined;
   const linkPrefix = `${scope.workload ? `/services/${project}/${environment}/${workload}?tab=logs` : withQuery("/logs", { project, environment })}&around=`;
   const showDate = !!lines[0] && formatDay(lines[0].at, utc) !== formatDay(Date.now(), utc);
   const isFiltered = !!(q || level || only || parameters.since || until || parameters.workload || filters.release || filters.source || (replica && !scope.replica));
@@ -219,7 +216,7 @@ function Logs({ scope, rollout }: LogViewerProps) {
         </div>
         {hasHistogram && <Histogram data={histogram.data} failed={histogram.isError} utc={utc} onSelect={change} />}
         <Gaps coverage={coverage} />
-        {view === "lines" && (around || legacyLink) && log.coverage && <LinkedLineBar line={selected} isAround={!!around} />}
+        {view === "lines" && around && log.coverage && <LinkedLineBar line={selected} />}
         {view === "lines" && !!log.error && !queryError && !log.isLive && <ErrorBanner error={log.error} className="m-4" />}
         {view === "lines" && (log.coverage || !log.error) && (
           <LogList
@@ -243,8 +240,7 @@ function Logs({ scope, rollout }: LogViewerProps) {
 }
 
 /** Explains what is shown around a linked line, and leads back to a search. */
-function LinkedLineBar({ line, isAround }: { line?: HistoryLine; isAround: boolean }) {
-  if (line && !isAround) return null;
+function LinkedLineBar({ line }: { line?: HistoryLine }) {
   return (
     <div className="flex flex-wrap items-center gap-x-4 border-b border-line bg-subtle px-4 py-1.5 text-sm">
       <span className="mr-auto">{line ? `Surrounding lines of ${line.replica}, without filters` : "The linked line is no longer available."}</span>
@@ -253,11 +249,9 @@ function LinkedLineBar({ line, isAround }: { line?: HistoryLine; isAround: boole
           Show all lines from here
         </LogLink>
       )}
-      {isAround && (
-        <LogLink patch={{}} className="link py-0.5">
-          Show search results
-        </LogLink>
-      )}
+      <LogLink patch={{}} className="link py-0.5">
+        Show search results
+      </LogLink>
     </div>
   );
 }

@@ -48,7 +48,7 @@ export function WorkloadMetrics({ workload, onShowLogs }: MetricsProps) {
         if (sources.length === 0) return <EmptyState title="No metrics">Charts appear when a replica is running on a node.</EmptyState>;
         return (
           <>
-            {isLarge && <p className="mb-4 text-sm text-soft">Showing {sources.length} of {workload.copies_wanted} replicas{busiest.length > 0 && ", by highest CPU usage"}.</p>}
+            {isLarge && <p className="mb-4 text-sm text-soft">Showing {sources.length} of {workload.replicas_desired} replicas{busiest.length > 0 && ", by highest CPU usage"}.</p>}
             <MetricsGrid
               sources={sources}
               charts={[{ metrics: ["cpu"], thresholds: thresholds.cpu }, { metrics: ["memory_working"], thresholds: thresholds.memory_working }, { metrics: ["cpu_throttled"] }, { metrics: ["io_write"] }]}

@@ -33,7 +33,7 @@ export function WorkloadTotals({ workload }: { workload: Workload }) {
   // Placeholder data belongs to the workload that was shown before.
   const usage = isPlaceholderData ? undefined : data?.items[0]?.usage;
   const { times, values } = trimStart(alignHistories([usage ? usageHistory(usage, dataUpdatedAt) : undefined], "30m"), "memory_working", MIN_POINTS);
-  const thresholds = resourceThresholds(workload.spec.resources, Math.max(workload.copies_wanted, workload.copies_running));
+  const thresholds = resourceThresholds(workload.spec.resources, Math.max(workload.replicas_desired, workload.replicas_running));
   return (
     <ChartGrid>
       {TOTALS.map((metric) => (

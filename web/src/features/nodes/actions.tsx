@@ -23,11 +23,11 @@ function labelChanges(text: string, current: Node["labels"]): [string, string | 
   return [...[...next].filter(([key, value]) => current[key] !== value), ...removed.map((key): [string, null] => [key, null])];
 }
 
-function DrainOutcome({ replica: { to, fate, reason } }: { replica: DrainPreview["copies"][number] }) {
+function DrainOutcome({ replica: { to, outcome, reason } }: { replica: DrainPreview["replicas"][number] }) {
   if (to) return `Moves to ${to}`;
   return (
     <>
-      <Tag tone={reason ? "warn" : "idle"}>{statusLabel(fate)}</Tag> <Message>{reason?.message}</Message>
+      <Tag tone={reason ? "warn" : "idle"}>{statusLabel(outcome)}</Tag> <Message>{reason?.message}</Message>
     </>
   );
 }
@@ -35,8 +35,8 @@ function DrainOutcome({ replica: { to, fate, reason } }: { replica: DrainPreview
 function DrainPlan({ name }: { name: string }) {
   return (
     <Loaded of={useGet<DrainPreview>(`${nodePath(name)}:preview-drain`)}>
-      {({ copies: replicas, warnings = [] }) => {
-        const blocked = replicas.filter((replica) => replica.fate === "waits").length;
+      {({ replicas, warnings = [] }) => {
+        const blocked = replicas.filter((replica) => replica.outcome === "waits").length;
         return (
           <>
             {warnings.map((warning) => (
@@ -57,7 +57,7 @@ function DrainPlan({ name }: { name: string }) {
                 rowKey={(replica) => String(replica.index)}
                 empty={<EmptyState title="No replicas on this node" />}
                 columns={[
-                  { header: "Replica", cell: (replica) => <span className="font-medium md:whitespace-nowrap">{replica.copy}</span> },
+                  { header: "Replica", cell: (replica) => <span className="font-medium md:whitespace-nowrap">{replica.replica}</span> },
                   { header: "Outcome", cell: (replica) => <DrainOutcome replica={replica} /> },
                 ]}
               />
@@ -166,7 +166,7 @@ export function nodeActions(node: Node, onRemoved?: () => void) {
       dialog: (
         <>
           <p>This will revoke the certificate of {name} and reschedule its replicas. The node will need a new token to rejoin.</p>
-          {status !== "down" && node.copies > 0 && <Banner tone="warn">This node is up and still has replicas. Drain it first to avoid downtime.</Banner>}
+          {status !== "down" && node.replicas > 0 && <Banner tone="warn">This node is up and still has replicas. Drain it first to avoid downtime.</Banner>}
           <ConfirmName name={name} />
         </>
       ),

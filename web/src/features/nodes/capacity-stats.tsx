@@ -20,13 +20,13 @@ export function ReservationStats({ capacity }: { capacity?: Capacity }): ReactNo
 
 /** The totals of all nodes. They come from the pools, which are far fewer. */
 export function ClusterStats() {
-  const pools = useGet<Page<Pool>>("/v1/pools", { page_size: 1000, fields: "name,nodes,nodes_up,copies,cpu,cpu_reserved,memory,memory_reserved" }).data?.items;
-  const total = (field: keyof Capacity | "nodes" | "nodes_up" | "copies") => (pools ?? []).reduce((sum, pool) => sum + pool[field], 0);
+  const pools = useGet<Page<Pool>>("/v1/pools", { page_size: 1000, fields: "name,nodes,nodes_up,replicas,cpu,cpu_reserved,memory,memory_reserved" }).data?.items;
+  const total = (field: keyof Capacity | "nodes" | "nodes_up" | "replicas") => (pools ?? []).reduce((sum, pool) => sum + pool[field], 0);
   const down = total("nodes") - total("nodes_up");
   return (
     <StatGrid>
       <Stat label="Nodes up" value={pools && `${total("nodes_up")} of ${total("nodes")}`} tone={down > 0 ? "bad" : undefined} detail={pools && (down > 0 ? `${count(down, "node", "nodes")} down` : `In ${count(pools.length, "pool", "pools")}`)} />
-      <Stat label="Replicas" value={pools && total("copies").toLocaleString("en")} detail={pools && "On all nodes"} />
+      <Stat label="Replicas" value={pools && total("replicas").toLocaleString("en")} detail={pools && "On all nodes"} />
       <ReservationStats capacity={pools && { cpu: total("cpu"), cpu_reserved: total("cpu_reserved"), memory: total("memory"), memory_reserved: total("memory_reserved") }} />
     </StatGrid>
   );

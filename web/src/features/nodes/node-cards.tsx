@@ -39,7 +39,7 @@ function NodeCard({ node }: { node: Node }) {
           <span className="min-w-0 truncate py-0.5">
             <NodeLink name={node.name} />
           </span>
-          <span className="flex-1 text-xs whitespace-nowrap text-soft">{count(node.copies, "replica", "replicas")}</span>
+          <span className="flex-1 text-xs whitespace-nowrap text-soft">{count(node.replicas, "replica", "replicas")}</span>
           <NodeStatusBadge node={node} />
         </div>
         <ReservationMeter named capacity={node} resource="cpu" />

@@ -16,7 +16,7 @@ const ZOOMS = [
   { value: "dense", label: "Dense" },
 ] as const;
 
-const QUERY = { page_size: 1000, order_by: "name", fields: "id,name,pool,phase,cordoned,drain,cpu,cpu_reserved,memory,memory_reserved,copies" };
+const QUERY = { page_size: 1000, order_by: "name", fields: "id,name,pool,phase,cordoned,drain,cpu,cpu_reserved,memory,memory_reserved,replicas" };
 const MAX_UNAVAILABLE = 12;
 
 /** Returns the most detailed zoom level at which the nodes still fit on a screen or two. */

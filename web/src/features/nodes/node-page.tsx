@@ -78,7 +78,7 @@ function Stats({ node }: { node: Node }) {
   const { disk = 0, disk_free: free = 0 } = node;
   return (
     <StatGrid>
-      <Stat label="Replicas" value={node.copies} detail={node.cordoned || node.phase === "down" ? "Not accepting new replicas" : "Accepting new replicas"} />
+      <Stat label="Replicas" value={node.replicas} detail={node.cordoned || node.phase === "down" ? "Not accepting new replicas" : "Accepting new replicas"} />
       <ReservationStats capacity={node} />
       <Stat label="Disk" value={`${bytes(free)} free`} detail={`of ${bytes(disk)}`}>
         <Meter value={share(disk - free, disk)} label={`${outOf(free, disk, bytes)} free`} />
@@ -123,9 +123,9 @@ function Alerts({ node }: { node: Node }) {
             </p>
           )}
           <ul className="mt-1 space-y-0.5 text-sm">
-            {remaining.map(({ copy, why }, index) => (
+            {remaining.map(({ replica, reason }, index) => (
               <li key={index}>
-                <span className="font-medium">{copy}</span>: <Message>{why}</Message>
+                <span className="font-medium">{replica}</span>: <Message>{reason}</Message>
               </li>
             ))}
           </ul>

@@ -12,13 +12,13 @@ const BORDERS = { up: "border border-line-strong bg-subtle", down: "border-2 bor
 const Tile = memo(function Tile({ node, resource, dense }: { node: Node; resource: Resource; dense: boolean }) {
   const status = nodeStatus(node);
   const { value, label } = reservation(node, resource);
-  const summary = `${node.name}: ${status}, ${label}, ${count(node.copies, "replica", "replicas")}`;
+  const summary = `${node.name}: ${status}, ${label}, ${count(node.replicas, "replica", "replicas")}`;
   const box = `relative grid cursor-pointer place-content-center overflow-hidden text-xs font-medium ${BORDERS[status === "up" || status === "down" ? status : "cordoned"]}`;
   const content = (
     <>
       {status !== "down" && <span className={`absolute inset-x-0 bottom-0 ${FILLS[meterTone(value)]}`} style={{ height: `${value * 100}%` }} />}
       <span aria-hidden="true" className="relative">
-        {status === "down" ? "×" : !dense && node.copies}
+        {status === "down" ? "×" : !dense && node.replicas}
       </span>
     </>
   );

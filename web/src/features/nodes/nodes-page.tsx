@@ -61,7 +61,7 @@ const COLUMNS: Column<Node>[] = [
   { header: "Issues", showFrom: "md", cell: (node) => <Issues node={node} /> },
   { header: "Pool", showFrom: "xl", width: "7.5rem", cell: (node) => <Tag>{node.pool}</Tag> },
   { header: "Address", showFrom: "2xl", width: "9rem", cell: (node) => <code className="text-xs text-soft">{node.address}</code> },
-  { header: "Replicas", sortBy: "copies", showFrom: "md", align: "right", width: "6rem", cell: (node) => node.copies },
+  { header: "Replicas", sortBy: "replicas", showFrom: "md", align: "right", width: "6rem", cell: (node) => node.replicas },
   { header: "CPU reserved", sortBy: "cpu_reserved", showFrom: "md", width: "10rem", cell: (node) => <ReservationMeter capacity={node} resource="cpu" /> },
   { header: "Memory reserved", sortBy: "memory_reserved", showFrom: "md", width: "10rem", cell: (node) => <ReservationMeter capacity={node} resource="memory" /> },
 ];

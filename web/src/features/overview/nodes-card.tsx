@@ -10,7 +10,7 @@ import { ViewAll } from "./view-all";
 
 const MAX_NODES = 6;
 /** The overview page loads this query. */
-export const NODES_QUERY = { page_size: MAX_NODES, order_by: "phase,cpu_reserved desc,name", fields: "id,name,pool,phase,cordoned,drain,cpu,cpu_reserved,memory,memory_reserved,copies" };
+export const NODES_QUERY = { page_size: MAX_NODES, order_by: "phase,cpu_reserved desc,name", fields: "id,name,pool,phase,cordoned,drain,cpu,cpu_reserved,memory,memory_reserved,replicas" };
 
 const COLUMNS: Column<Node>[] = [
   { header: "Name", cell: ({ name }) => <NodeLink name={name} /> },
@@ -18,7 +18,7 @@ const COLUMNS: Column<Node>[] = [
   { header: "Pool", showFrom: "md", cell: ({ pool }) => <span className="text-soft">{pool}</span> },
   { header: "CPU reserved", showFrom: "md", width: "10rem", cell: (node) => <ReservationMeter capacity={node} resource="cpu" /> },
   { header: "Memory reserved", showFrom: "md", width: "10rem", cell: (node) => <ReservationMeter capacity={node} resource="memory" /> },
-  { header: "Replicas", align: "right", cell: ({ copies }) => copies },
+  { header: "Replicas", align: "right", cell: ({ replicas }) => replicas },
 ];
 
 /** The nodes that are down, followed by those with the most CPU reserved. */

@@ -18,9 +18,9 @@ export const scopeName = ({ project, environment }: Scope) => [project, environm
 /** Counts the workloads and replicas in `scope`. The server has totals only for the whole cluster. */
 export function useTotals(scope: Scope, status?: Status): Totals | undefined {
   const scoped = scopeName(scope) !== "";
-  const { data, isPlaceholderData } = useGet<Page<Workload>>(scoped ? "/v1/workloads" : undefined, { ...scope, filter: NOT_PIPELINE_JOB, page_size: MAX_WORKLOADS, fields: "workload,copies_ready,copies_wanted" });
-  if (!scoped) return status && { workloads: status.workloads, ready: status.copies_ready, desired: status.copies_wanted, partial: false };
+  const { data, isPlaceholderData } = useGet<Page<Workload>>(scoped ? "/v1/workloads" : undefined, { ...scope, filter: NOT_PIPELINE_JOB, page_size: MAX_WORKLOADS, fields: "workload,replicas_ready,replicas_desired" });
+  if (!scoped) return status && { workloads: status.workloads, ready: status.replicas_ready, desired: status.replicas_desired, partial: false };
   if (!data || isPlaceholderData) return undefined;
-  const sum = (field: "copies_ready" | "copies_wanted") => data.items.reduce((total, workload) => total + workload[field], 0);
-  return { workloads: data.items.length, ready: sum("copies_ready"), desired: sum("copies_wanted"), partial: !!data.next_page_token };
+  const sum = (field: "replicas_ready" | "replicas_desired") => data.items.reduce((total, workload) => total + workload[field], 0);
+  return { workloads: data.items.length, ready: sum("replicas_ready"), desired: sum("replicas_desired"), partial: !!data.next_page_token };
 }

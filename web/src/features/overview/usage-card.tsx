@@ -33,7 +33,7 @@ function sumSeries(all: (number | null)[][]) {
 
 /** The server has no history for a project, so the usage of its workloads is added up here. */
 function ScopeUsage({ scope }: { scope: Scope }) {
-  const query = { ...scope, page_size: MAX_WORKLOADS, fields: "project,environment,workload,usage,copies_wanted,spec.resources.cpu,spec.resources.cpu_request,spec.resources.memory_request" };
+  const query = { ...scope, page_size: MAX_WORKLOADS, fields: "project,environment,workload,usage,replicas_desired,spec.resources.cpu,spec.resources.cpu_request,spec.resources.memory_request" };
   const { data, dataUpdatedAt, isPending, error } = useGet<Page<Workload>>("/v1/workloads", query, REFRESH_MS);
   const markers = useMarkers(scope);
   const workloads = data?.items ?? [];
@@ -52,7 +52,7 @@ function ScopeUsage({ scope }: { scope: Scope }) {
             unit={METRICS[metric].unit}
             times={times}
             series={[{ name, values: values(metric), color: metricInfo(metric).color }]}
-            thresholds={data && [{ name: "Reserved", kind: "reference", value: workloads.reduce((sum, { copies_wanted, spec }) => sum + copies_wanted * (spec.resources[request] ?? spec.resources.cpu), 0) }]}
+            thresholds={data && [{ name: "Reserved", kind: "reference", value: workloads.reduce((sum, { replicas_desired, spec }) => sum + replicas_desired * (spec.resources[request] ?? spec.resources.cpu), 0) }]}
             markers={markers}
             loading={isPending}
             empty={loadError(error) ?? "No usage in the last 30 minutes"}

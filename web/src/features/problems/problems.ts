@@ -28,7 +28,6 @@ export const isInScope = (problem: HealthProblem, scope: Scope) => (["project", 
 const LABELS: Record<string, string> = {
   alert: "Alert firing",
   auth_bypass: "Unprotected port",
-  auth_dropped: "Unprotected site",
   backup_local_only: "Local backups only",
   backup_pending: "No backup yet",
   deployment_failed: "Deploy failed",

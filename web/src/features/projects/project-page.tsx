@@ -63,7 +63,7 @@ const COLUMNS: Column<Workload>[] = [
   { header: "Status", cell: (row) => <HealthBadge workload={row} /> },
   { header: "URL", showFrom: "md", cell: (row) => <Url url={row.urls?.[0]} /> },
   { header: "Version", showFrom: "md", cell: (row) => <Version workload={row} /> },
-  { header: "Replicas", showFrom: "xl", cell: (row) => <ReplicaCount ready={row.copies_ready} running={row.copies_running} desired={row.copies_wanted} /> },
+  { header: "Replicas", showFrom: "xl", cell: (row) => <ReplicaCount ready={row.replicas_ready} running={row.replicas_running} desired={row.replicas_desired} /> },
   { header: "Updated", showFrom: "xl", align: "right", cell: (row) => <Time at={row.updated_at} /> },
 ];
 

@@ -6,7 +6,7 @@ import { NOT_PIPELINE_JOB } from "../pipelines/runs";
 import { HEALTH_FIELDS } from "../workloads/health";
 import { isProduction } from "../workloads/links";
 
-const FIELDS = `${HEALTH_FIELDS},copies_running,release,updated_at,urls,spec.database.engine,deployment.release,deployment.commit`;
+const FIELDS = `${HEALTH_FIELDS},replicas_running,release,updated_at,urls,spec.database.engine,deployment.release,deployment.commit`;
 
 export const projectLink = (project?: string, environment?: string): LinkOptions => ({ to: "/", search: { project, environment } });
 

@@ -12,7 +12,7 @@ export function ReplicasTab({ workload }: { workload: Workload }) {
   if (replica) return <ReplicaDetail workload={workload} reference={replica} />;
   return (
     <>
-      <Card title="Replicas" description={workload.autoscaling?.idle ? "Scaled to zero until the next request" : `${workload.copies_ready} of ${workload.copies_wanted} ready`} actions={<ActionButton action={scaleAction(workload, "Scale replicas")} />} flush>
+      <Card title="Replicas" description={workload.autoscaling?.idle ? "Scaled to zero until the next request" : `${workload.replicas_ready} of ${workload.replicas_desired} ready`} actions={<ActionButton action={scaleAction(workload, "Scale replicas")} />} flush>
         <ReplicaTable workload={workload} />
       </Card>
       <PlacementMap workload={workload} />

@@ -2,7 +2,7 @@ import { expect, test } from "vitest";
 import { pendingIndexes, type Rollout, releaseRole } from "./replicas";
 
 const slot = (index: number, release = 2, desired_run = true) => ({ index, release, desired_run });
-const service = { release: 2, copies_wanted: 4 };
+const service = { release: 2, replicas_desired: 4 };
 
 test("indexes without a desired allocation are pending", () => {
   expect(pendingIndexes(service, [slot(0), slot(2), slot(3, 2, false)])).toEqual([1, 3]);

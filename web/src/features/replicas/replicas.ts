@@ -22,11 +22,11 @@ export type Slot = Pick<Allocation, "index" | "release" | "desired_run">;
  * Returns the indexes of an unschedulable service's replicas that have no allocation. `slots` are its allocations with
  * the highest indexes; unless they are `complete`, lower indexes are assumed to be placed.
  */
-export function pendingIndexes({ release, copies_wanted }: Pick<Workload, "release" | "copies_wanted">, slots: Slot[], complete = true): number[] {
+export function pendingIndexes({ release, replicas_desired }: Pick<Workload, "release" | "replicas_desired">, slots: Slot[], complete = true): number[] {
   const lowest = complete ? 0 : Math.min(...slots.map(({ index }) => index)) + 1;
   const missingFrom = (placed: Slot[]) => {
     const taken = new Set(placed.filter((slot) => slot.desired_run).map(({ index }) => index));
-    return [...Array(copies_wanted).keys()].filter((index) => index >= lowest && !taken.has(index));
+    return [...Array(replicas_desired).keys()].filter((index) => index >= lowest && !taken.has(index));
   };
   const empty = missingFrom(slots);
   // If every index has a replica, the one that does not fit is the next replacement.

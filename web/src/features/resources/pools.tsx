@@ -47,7 +47,7 @@ const COLUMNS: Column<Pool>[] = [
   },
   { header: "Layout", showFrom: "md", cell: ({ layout }) => LAYOUTS[layout]?.label ?? layout },
   { header: "Nodes up", align: "right", width: "6.5rem", cell: ({ nodes, nodes_up }) => <span className={nodes_up < nodes ? "font-medium text-bad" : ""}>{`${nodes_up} of ${nodes}`}</span> },
-  { header: "Replicas", showFrom: "md", align: "right", width: "6.5rem", cell: (pool) => pool.copies },
+  { header: "Replicas", showFrom: "md", align: "right", width: "6.5rem", cell: (pool) => pool.replicas },
   { header: "CPU reserved", showFrom: "md", cell: (pool) => <ReservationMeter capacity={pool} resource="cpu" /> },
   { header: "Memory reserved", showFrom: "md", cell: (pool) => <ReservationMeter capacity={pool} resource="memory" /> },
 ];

@@ -77,7 +77,7 @@ const deleteAction = (quota: Quota): Action => ({
 });
 
 function QuotaUsage({ quota, resource, format = String }: { quota: Quota; resource: (typeof LIMITS)[number]["key"]; format?: (value: number) => string }) {
-  const [used, limit] = [quota.used[resource], quota.limits[resource]];
+  const [used, limit] = [quota.used[resource === "copies" ? "replicas" : resource], quota.limits[resource]];
   if (limit == null) return <span className="text-soft">Unlimited</span>;
   const label = outOf(used, limit, format);
   return (

@@ -52,7 +52,7 @@ export function AutoscalingCard({ workload, status }: { workload: Workload; stat
       <div className="grid grid-cols-1 gap-x-8 gap-y-3 xl:grid-cols-2">
         <Sections
           items={[
-            ["Range", `${min} to ${count(max, "replica", "replicas")}, currently ${workload.copies_wanted}`],
+            ["Range", `${min} to ${count(max, "replica", "replicas")}, currently ${workload.replicas_desired}`],
             ["Target per replica", targetTexts.join(", ")],
             ["Scales down", delays],
             ["Schedules", policy?.schedules?.map(({ window, days, timezone, min: least }) => `At least ${least} during ${window} (${days === "*" ? "daily" : days}, ${timezone})`).join(". ")],

@@ -40,7 +40,7 @@ export function FitPreview({ workload, limits }: { workload: Workload; limits: L
   const unplaced = planned.unplaced ?? [];
   // New limits affect every replica. A new count affects only the additional ones.
   const limitsChanged = resources.cpu !== spec.resources.cpu || resources.memory_request !== spec.resources.memory_request || resources.memory_limit !== spec.resources.memory_limit;
-  const affected = limitsChanged ? replicas : Math.max(0, replicas - workload.copies_wanted);
+  const affected = limitsChanged ? replicas : Math.max(0, replicas - workload.replicas_desired);
   const short = planned.waits ? affected : Math.max(unplaced.length, affected - planned.in_place - planned.placed);
   return (
     <Banner tone={short > 0 ? "bad" : "good"} title={short > 0 ? `${replicaCount(short)} will not fit` : "The change fits"} className={plan.isPlaceholderData ? "grayscale" : ""}>

@@ -100,7 +100,7 @@ function applyAction(workload: Workload, current: Limits, next: Limits): Action 
 /** Sliders for the replica count and the limits, with a preview of whether the result fits on the nodes. */
 export function LimitsCard({ workload }: { workload: Workload }) {
   const { kind, resources } = workload.spec;
-  const current: Limits = { replicas: workload.copies_wanted, cpu: resources.cpu, cpu_request: resources.cpu_request ?? undefined, memory_request: resources.memory_request, memory_limit: resources.memory_limit };
+  const current: Limits = { replicas: workload.replicas_desired, cpu: resources.cpu, cpu_request: resources.cpu_request ?? undefined, memory_request: resources.memory_request, memory_limit: resources.memory_limit };
   const [chosen, setChosen] = useState(current);
   const update = (patch: Partial<Limits>) => setChosen({ ...chosen, ...patch });
   // The reservation is capped here and not in the state, so it survives while a new limit is typed digit by digit.

@@ -31,7 +31,7 @@ export function MetricsTab({ workload }: { workload: Workload }) {
         {replica && <ReplicaMetrics workload={workload} replica={replica} onShowLogs={showLogs} />}
         {!replica && (isLong ? <WorkloadUsageHistory workload={workload} range={range} /> : <WorkloadMetrics workload={workload} onShowLogs={showLogs} />)}
       </Card>
-      <LimitsCard key={`${workload.release} ${workload.copies_wanted}`} workload={workload} />
+      <LimitsCard key={`${workload.release} ${workload.replicas_desired}`} workload={workload} />
       {!replica && isRouted(workload) && (
         <Card title="Traffic" description="Through the ingress" className="col-span-full">
           <Traffic workload={workload} range={range} />

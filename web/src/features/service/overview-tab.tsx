@@ -58,7 +58,7 @@ export function OverviewTab({ workload }: { workload: Workload }) {
           <WorkloadTraffic workload={workload} range="30m" compact />
         </Card>
       )}
-      {(!unschedulable || workload.copies_running > 0) && (
+      {(!unschedulable || workload.replicas_running > 0) && (
         <Card title="Resource usage" description="All replicas, last 30 minutes" actions={tabLink("metrics", "View metrics", "ghost")}>
           <WorkloadTotals workload={workload} />
         </Card>
@@ -72,7 +72,7 @@ export function OverviewTab({ workload }: { workload: Workload }) {
 }
 
 function Stats({ workload }: { workload: Workload }) {
-  const { copies_ready: ready, copies_wanted: desired, copies_running: running, restarts, spec } = workload;
+  const { replicas_ready: ready, replicas_desired: desired, replicas_running: running, restarts, spec } = workload;
   const rollout = activeRollout(workload.deployment);
   const releases = rollout?.from_release == null ? [workload.release] : [rollout.from_release, rollout.release];
   const verdict = useRelease(workload, workload.release)?.verdict;

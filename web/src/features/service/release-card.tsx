@@ -46,7 +46,7 @@ export function ReleaseCard({ release }: { release: Release }) {
             ["Deployed with", release.deployed_with?.join(", ")],
             ["Commit", release.commit && <Commit commit={release.commit} />],
             ["Created", <Time key="created" at={release.created_at} />],
-            ["Active replicas", release.copies],
+            ["Active replicas", release.replicas],
             ["Drift", release.drift && (release.drift.length === 0 ? "None" : count(release.drift.length, "field", "fields"))],
           ]}
         />

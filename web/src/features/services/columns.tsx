@@ -12,7 +12,7 @@ import { withoutScheme } from "../workloads/network";
 import { ReplicaCount } from "../workloads/replica-count";
 
 /** The fields that the columns use. A whole spec is too large for a long list. */
-export const FIELDS = `${HEALTH_FIELDS},copies_running,release,restarts,updated_at,spec.resources,spec.database.engine,usage,urls`;
+export const FIELDS = `${HEALTH_FIELDS},replicas_running,release,restarts,updated_at,spec.resources,spec.database.engine,usage,urls`;
 
 /** Shows the total usage of a workload's replicas, with a sparkline of the last 30 minutes. */
 function Usage({ name, values = [], reserved, unit }: { name: string; values?: (number | null)[]; reserved: number; unit: (typeof UNITS)["cores" | "bytes"] }) {
@@ -51,9 +51,9 @@ export const COLUMNS: Column<Workload>[] = [
   { header: "URL", showFrom: "xl", width: "11rem", cell: (row) => <Url url={row.urls?.[0]} /> },
   { header: "Environment", showFrom: "md", cell: (row) => <ScopeLabel scope={row} /> },
   { header: "Status", sortBy: "phase", width: "10rem", cell: (row) => <HealthBadge workload={row} /> },
-  { header: "Replicas", sortBy: "copies_ready", showFrom: "md", width: "7rem", cell: (row) => <ReplicaCount ready={row.copies_ready} running={row.copies_running} desired={row.copies_wanted} /> },
-  { header: "CPU", showFrom: "xl", width: "9rem", cell: (row) => <Usage name="CPU" values={row.usage?.cpu.map((millicores) => millicores && millicores / 1000)} reserved={row.copies_wanted * (row.spec.resources.cpu_request ?? row.spec.resources.cpu)} unit={UNITS.cores} /> },
-  { header: "Memory", showFrom: "xl", width: "8rem", cell: (row) => <Usage name="Memory" values={row.usage?.memory} reserved={row.copies_wanted * row.spec.resources.memory_request} unit={UNITS.bytes} /> },
+  { header: "Replicas", sortBy: "replicas_ready", showFrom: "md", width: "7rem", cell: (row) => <ReplicaCount ready={row.replicas_ready} running={row.replicas_running} desired={row.replicas_desired} /> },
+  { header: "CPU", showFrom: "xl", width: "9rem", cell: (row) => <Usage name="CPU" values={row.usage?.cpu.map((millicores) => millicores && millicores / 1000)} reserved={row.replicas_desired * (row.spec.resources.cpu_request ?? row.spec.resources.cpu)} unit={UNITS.cores} /> },
+  { header: "Memory", showFrom: "xl", width: "8rem", cell: (row) => <Usage name="Memory" values={row.usage?.memory} reserved={row.replicas_desired * row.spec.resources.memory_request} unit={UNITS.bytes} /> },
   { header: "Release", sortBy: "release", showFrom: "2xl", align: "right", width: "5.25rem", cell: (row) => row.release },
   { header: "Restarts", sortBy: "restarts", showFrom: "xl", align: "right", width: "5.5rem", cell: (row) => <span className={row.restarts > 0 ? "font-medium text-warn" : "text-soft"}>{row.restarts}</span> },
   {

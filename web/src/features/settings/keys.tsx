@@ -32,7 +32,7 @@ const ROTATE_SIGNING_KEY: Action = {
   title: "Rotate signing key",
   needs: ["admin"],
   dialog: <p>All existing access tokens will be rejected immediately. Users who are logged in will receive new tokens automatically.</p>,
-  request: () => ({ path: "/v1/signing-keys:replace", cli: "optimus access replace-signing-key" }),
+  request: () => ({ path: "/v1/signing-keys:replace", cli: "optimus access rotate-signing-key" }),
   success: "Signing key rotated.",
 };
 

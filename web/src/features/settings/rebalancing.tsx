@@ -69,10 +69,10 @@ export function Rebalancing() {
               rowKey={(move) => move.allocation}
               empty={<EmptyState icon="success" title="No moves needed">No replica has a better node to move to.</EmptyState>}
               columns={[
-                { header: "Replica", cell: (move) => <span className="font-medium">{move.copy}</span> },
+                { header: "Replica", cell: (move) => <span className="font-medium">{move.replica}</span> },
                 { header: "From", cell: (move) => <NodeLink name={move.from} /> },
                 { header: "To", cell: (move) => <NodeLink name={move.to} /> },
-                { header: "Reason", showFrom: "md", cell: (move) => <Message>{move.why}</Message> },
+                { header: "Reason", showFrom: "md", cell: (move) => <Message>{move.reason}</Message> },
               ]}
             />
           </Card>

@@ -70,9 +70,9 @@ const testAction = ({ name, host }: Webhook): Action<WebhookTested> => ({
   needs: ["webhooks"],
   dialog: <p>This will send a test event to {host}.</p>,
   request: () => ({ path: `${webhookPath(name)}:test`, cli: optimus("webhooks", "test", name) }),
-  result: ({ taken, why }) => (
-    <Banner role="status" tone={taken ? "good" : "bad"} title={taken ? "Test event delivered" : "Delivery failed"}>
-      {!taken && <Message>{why ?? "No response"}</Message>}
+  result: ({ delivered, reason }) => (
+    <Banner role="status" tone={delivered ? "good" : "bad"} title={delivered ? "Test event delivered" : "Delivery failed"}>
+      {!delivered && <Message>{reason ?? "No response"}</Message>}
     </Banner>
   ),
 });
@@ -88,12 +88,12 @@ const deleteAction = ({ name, host }: Webhook): Action => ({
   success: "Webhook deleted.",
 });
 
-function LastDelivery({ webhook: { failing_since, failing_why, last_told_at } }: { webhook: Webhook }) {
-  if (!failing_since) return last_told_at ? <Time at={last_told_at} /> : <span className="text-soft">Never</span>;
+function LastDelivery({ webhook: { failing_since, failure_reason, last_notified_at } }: { webhook: Webhook }) {
+  if (!failing_since) return last_notified_at ? <Time at={last_notified_at} /> : <span className="text-soft">Never</span>;
   return (
     <>
       Started failing <Time at={failing_since} />
-      <span className="block text-xs text-bad wrap-anywhere">{failing_why}</span>
+      <span className="block text-xs text-bad wrap-anywhere">{failure_reason}</span>
     </>
   );
 }

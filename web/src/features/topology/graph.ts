@@ -7,7 +7,7 @@ import type { Edge } from "./layout";
 type Spec = Workload["spec"];
 
 export interface GraphWorkload extends HealthInput, Key {
-  copies_ready: number;
+  replicas_ready: number;
   endpoints?: string[];
   urls?: string[];
   spec: Pick<Spec, "kind" | "ports" | "inside" | "placement"> & { network?: Partial<Spec["network"]>; env?: Spec["env"]; update?: Pick<Spec["update"], "after"> };

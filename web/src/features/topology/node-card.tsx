@@ -81,9 +81,9 @@ export function NodeCard({ node, highlighted, complete }: NodeCardProps) {
       <Summary icon={KIND_ICONS[workload.spec.kind]} title={node.name}>
         <StatusDot tone={tone} />
         <span className="truncate">{label}</span>
-        {workload.copies_wanted > 0 && (
+        {workload.replicas_desired > 0 && (
           <span className="ml-auto">
-            {workload.copies_ready}/{workload.copies_wanted}
+            {workload.replicas_ready}/{workload.replicas_desired}
             <span className="sr-only"> replicas ready</span>
           </span>
         )}

@@ -67,8 +67,8 @@ describe("buildGraph", () => {
     environment: "prod",
     workload: name,
     phase: "ready",
-    copies_ready: 1,
-    copies_wanted: 1,
+    replicas_ready: 1,
+    replicas_desired: 1,
     endpoints: spec.kind === "job" ? [] : ["http://127.0.0.1:20000"],
     spec: { kind: "service", ...spec },
   });

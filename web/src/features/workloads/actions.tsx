@@ -7,7 +7,7 @@ import { Checkbox, ConfirmName, Field, Input } from "../../ui/form";
 import { settingsPath } from "../configure/settings";
 import { isProduction, workloadLink } from "./links";
 
-type Target = Key & Pick<Workload, "phase" | "copies_wanted" | "autoscaling"> & { spec: Pick<Workload["spec"], "kind" | "database"> };
+type Target = Key & Pick<Workload, "phase" | "replicas_desired" | "autoscaling"> & { spec: Pick<Workload["spec"], "kind" | "database"> };
 
 export const lifecycleRequest = (workload: Key, command: "restart" | "stop") => ({ path: `${workloadPath(workload)}:${command}`, cli: `optimus ${command} ${address(workload)}` });
 
@@ -34,8 +34,8 @@ export function scaleAction(workload: Target, label = "Scale"): Action {
     needs: ["scale", workload],
     dialog: (
       <>
-        <Field label="Replicas" hint={`Currently ${workload.copies_wanted}.`}>
-          <Input name="replicas" type="number" min={0} max={10_000} defaultValue={workload.copies_wanted} required />
+        <Field label="Replicas" hint={`Currently ${workload.replicas_desired}.`}>
+          <Input name="replicas" type="number" min={0} max={10_000} defaultValue={workload.replicas_desired} required />
         </Field>
         <KeepCountField workload={workload} />
       </>

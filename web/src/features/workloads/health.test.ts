@@ -2,7 +2,7 @@ import { expect, test } from "vitest";
 import type { HealthProblem } from "../../api/types";
 import { type HealthInput, workloadHealth } from "./health";
 
-const workload = (overrides: Partial<HealthInput> = {}): HealthInput => ({ phase: "ready", copies_wanted: 3, spec: { kind: "service" }, ...overrides });
+const workload = (overrides: Partial<HealthInput> = {}): HealthInput => ({ phase: "ready", replicas_desired: 3, spec: { kind: "service" }, ...overrides });
 const entry = (code: string, severity = "warning") => ({ code, severity, summary: "details" }) as HealthProblem;
 const noFit = { code: "OPT-2002", message: "0 of 3 nodes fit" };
 const job = { kind: "job" } as const;
@@ -19,8 +19,8 @@ test.each<[string, Partial<HealthInput>, string[], string]>([
   ["rollback that is no longer a problem", { deployment: { phase: "rolled_back" } }, [], "Ready"],
   ["first build failed", { phase: "stopped" }, ["deployment_failed"], "Deploy failed"],
   ["missing replicas before the list is refreshed", { phase: "degraded" }, [], "Degraded"],
-  ["service scaled to zero", { copies_wanted: 0, autoscaling: { idle: true } }, [], "Idle"],
-  ["job between runs", { spec: job, copies_wanted: 0 }, [], "Idle"],
+  ["service scaled to zero", { replicas_desired: 0, autoscaling: { idle: true } }, [], "Idle"],
+  ["job between runs", { spec: job, replicas_desired: 0 }, [], "Idle"],
   ["job with an active run", { spec: job }, [], "Running"],
 ])("%s", (_name, overrides, codes, label) => {
   expect(workloadHealth(workload(overrides), { problems: codes.map((code) => entry(code)), notices: [], known: true }).label).toBe(label);

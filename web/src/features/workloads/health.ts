@@ -14,7 +14,7 @@ const DOUBT_CODES = ["unverified", "recovering"];
 
 type HealthReason = Pick<Reason, "code" | "message">;
 
-export interface HealthInput extends Pick<Workload, "phase" | "copies_wanted"> {
+export interface HealthInput extends Pick<Workload, "phase" | "replicas_desired"> {
   spec: Pick<Workload["spec"], "kind">;
   reason?: HealthReason | null;
   autoscaling?: { idle: boolean } | null;
@@ -22,7 +22,7 @@ export interface HealthInput extends Pick<Workload, "phase" | "copies_wanted"> {
 }
 
 /** The `fields` that a list must request for `workloadHealth` and the replica counts. */
-export const HEALTH_FIELDS = "project,environment,workload,phase,copies_ready,copies_wanted,spec.kind,autoscaling.idle,reason.code,reason.message,deployment.id,deployment.phase,deployment.paused,deployment.reason.code,deployment.reason.message";
+export const HEALTH_FIELDS = "project,environment,workload,phase,replicas_ready,replicas_desired,spec.kind,autoscaling.idle,reason.code,reason.message,deployment.id,deployment.phase,deployment.paused,deployment.reason.code,deployment.reason.message";
 
 export interface Health {
   label: string;
@@ -44,11 +44,11 @@ function specificLabel(workload: HealthInput, problem: HealthProblem): string {
 }
 
 function stateOf(workload: HealthInput, known: boolean): keyof typeof TONES {
-  const { phase, spec, copies_wanted, autoscaling } = workload;
+  const { phase, spec, replicas_desired, autoscaling } = workload;
   if (phase === "deploying" && activeDeployment(workload)?.paused) return "paused";
   if (phase !== "ready") return phase;
   if (!known) return "unknown";
-  if (spec.kind === "job") return copies_wanted > 0 ? "running" : "idle";
+  if (spec.kind === "job") return replicas_desired > 0 ? "running" : "idle";
   return autoscaling?.idle ? "idle" : "ready";
 }
 

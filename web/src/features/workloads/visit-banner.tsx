@@ -12,9 +12,9 @@ import { chooseVisit } from "./visit";
 
 /** Shows where a service is reached. It renders nothing unless a replica is ready, or a request would start one. */
 export function VisitBanner({ workload }: { workload: Workload }) {
-  const { project, environment, workload: name, spec, copies_ready, autoscaling, phase } = workload;
+  const { project, environment, workload: name, spec, replicas_ready, autoscaling, phase } = workload;
   const domains = useGet<Page<Domain>>("/v1/domains", { project, environment, filter: is("routes.workload", name) });
-  if (domains.isPending || spec.kind === "job" || phase === "stopped" || (copies_ready === 0 && !autoscaling?.idle)) return null;
+  if (domains.isPending || spec.kind === "job" || phase === "stopped" || (replicas_ready === 0 && !autoscaling?.idle)) return null;
   const { url, note } = chooseVisit(workload, domains.data?.items ?? [], location.hostname);
   const visit = url && (
     <a href={url} target="_blank" rel="noreferrer" className={buttonClass("primary")}>
@@ -23,7 +23,7 @@ export function VisitBanner({ workload }: { workload: Workload }) {
     </a>
   );
   return (
-    <Banner tone={phase === "ready" && !note ? "good" : "idle"} role="status" title={`${name} is ${copies_ready > 0 ? "running" : "idle until its next request"}`} actions={visit}>
+    <Banner tone={phase === "ready" && !note ? "good" : "idle"} role="status" title={`${name} is ${replicas_ready > 0 ? "running" : "idle until its next request"}`} actions={visit}>
       {url && <Endpoint url={url} />}
       {note && (
         <p className="mt-1 text-sm">

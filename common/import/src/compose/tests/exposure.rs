@@ -1,6 +1,6 @@
 //! Checks that labels and port addresses never make a service more reachable than it was.
 
-use optimus_common::spec::{OpenRoutes, UNPROTECTED_LABEL};
+use optimus_common::spec::OpenRoutes;
 use serde_json::json;
 
 use super::{Converted, Options, convert, try_convert};
@@ -122,28 +122,36 @@ fn allow_list_of_one_host_closes_it_if_another_host_is_public() {
 }
 
 #[test]
-fn running_service_keeps_its_route_and_is_marked() {
+fn conversion_that_would_close_a_live_route_is_refused_with_the_line_that_keeps_it() {
     let mut options = Options::default();
     let routes = OpenRoutes {
         domains: vec!["a.example".into()],
-        default_url: false,
+        default_url: true,
     };
-    options
-        .storage
-        .open_routes
-        .insert("web".parse().unwrap(), routes);
-    let converted = try_convert(
-        &[("compose.yaml", &service("R.middlewares=sso@file", ""))],
-        &options,
-    )
-    .unwrap();
-    assert_eq!(domains(&converted), "a.example");
-    assert!(
-        converted
-            .workload("web")
-            .labels
-            .contains_key(UNPROTECTED_LABEL)
-    );
+    (options.storage.open_routes).insert("web".parse().unwrap(), routes);
+    let bound = "services:\n  web:\n    image: app\n    ports: ['127.0.0.1:8080:80']\n".to_owned();
+    for (file, line) in [
+        (
+            service("R.middlewares=sso@file", ""),
+            "x-optimus: {ingress: {auth: none}}",
+        ),
+        (bound, "x-optimus: {ingress: true}"),
+    ] {
+        let Err(refusal) = try_convert(&[("compose.yaml", &file)], &options) else {
+            panic!("{file} was converted");
+        };
+        assert!(
+            format!("{refusal:?}").contains(&format!("to keep it public, add `{line}`")),
+            "{refusal:?}"
+        );
+        let kept = try_convert(
+            &[("compose.yaml", &format!("{file}    {line}\n"))],
+            &options,
+        )
+        .unwrap();
+        let ingress = kept.workload("web").network.ingress;
+        assert!(ingress.default_url && !ingress.is_private());
+    }
 }
 
 #[test]

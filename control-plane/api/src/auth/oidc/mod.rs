@@ -42,8 +42,8 @@ pub use fetch::parse_certificates;
 
 /// Time limit for completing a login at the provider.
 pub const PENDING_LOGIN_TTL: Span = Span::secs(10 * 60);
-/// Name of the cookie that holds the seed of the newest pending login. Servers before 0.4.0 read only this one.
-pub const COOKIE_NAME: &str = "__Host-optimus-login";
+/// The start of the name of each cookie that holds the seed of a pending login.
+pub const COOKIE_PREFIX: &str = "__Host-optimus-login";
 /// Time for which a provider's discovery document and keys are cached.
 const DISCOVERY_TTL: Duration = Duration::from_secs(3600);
 /// Minimum interval between refetches of a provider's keys, which a token with an unknown key triggers.
@@ -204,14 +204,13 @@ impl LoginSecrets {
 /// Returns the name of one login's own cookie, which a login in another tab does not overwrite.
 pub fn cookie_name(state: &str) -> String {
     format!(
-        "{COOKIE_NAME}-{}",
+        "{COOKIE_PREFIX}-{}",
         &blake3::hash(state.as_bytes()).to_hex()[..8]
     )
 }
 
 fn login_cookie<'a>(headers: &'a HeaderMap, state: &str) -> Option<&'a str> {
-    let named = |name: &str| super::session::cookie_named(name, headers);
-    named(&cookie_name(state)).or_else(|| named(COOKIE_NAME))
+    super::session::cookie_named(&cookie_name(state), headers)
 }
 
 /// Builds the login cookie: `provider.expiry.seed.mac`.

@@ -31,10 +31,10 @@ impl TokenBox for KeyedTokenBox {
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
-fn headers(cookie: &str) -> HeaderMap {
+fn headers(cookie: &str, state: &str) -> HeaderMap {
     HeaderMap::from_iter([(
         http::header::COOKIE,
-        format!("{COOKIE_NAME}={cookie}").parse().unwrap(),
+        format!("{}={cookie}", cookie_name(state)).parse().unwrap(),
     )])
 }
 
@@ -48,7 +48,7 @@ fn login_finishes_on_any_server_but_only_in_its_browser_and_in_time() {
     let cookie = encode_cookie(&issuing_server, &name, NOW + PENDING_LOGIN_TTL, &[7; 32]);
     let flow = LoginSecrets::derive(&issuing_server, &name, &[7; 32]);
     let check = |tokens: &KeyedTokenBox, cookie: &str, state: &str, now| {
-        OidcClient::callback_provider(tokens, &headers(cookie), state, now)
+        OidcClient::callback_provider(tokens, &headers(cookie, state), state, now)
     };
     assert_eq!(
         check(&peer_server, &cookie, &flow.state, NOW),

@@ -139,7 +139,7 @@ pub(super) async fn respond(
 pub(super) fn record(at: Timestamp, node: String, text: String) -> LogRecord {
     LogRecord {
         at,
-        copy: node,
+        replica: node,
         stream: "stdout".into(),
         fields: Kind::Access.fields(&text).into_iter().collect(),
         text,
@@ -229,7 +229,7 @@ impl AccessLogs {
     fn notice(&self, node: String, text: String) -> LogRecord {
         LogRecord {
             at: self.store.env.clock.now(),
-            copy: node,
+            replica: node,
             stream: NOTICE_STREAM.into(),
             text,
             ..LogRecord::default()

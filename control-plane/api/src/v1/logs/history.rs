@@ -187,7 +187,7 @@ impl History {
 fn notice(workload: &Name, gap: LogGap, at: Timestamp) -> LogRecord {
     LogRecord {
         at,
-        copy: workload.to_string(),
+        replica: workload.to_string(),
         stream: NOTICE_STREAM.into(),
         text: gap.message,
         allocation: gap.allocation,
@@ -201,7 +201,7 @@ fn record(hit: Hit) -> LogRecord {
     }
     LogRecord {
         at: hit.id.at,
-        copy: hit.name,
+        replica: hit.name,
         stream: if hit.is_stderr { "stderr" } else { "stdout" }.into(),
         text: hit.text,
         allocation: Some(hit.id.source.log),

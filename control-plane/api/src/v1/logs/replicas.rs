@@ -382,7 +382,7 @@ fn record(log: &ReplicaLog, at: Timestamp, stream: &str, text: String) -> LogRec
     let alloc = &log.alloc;
     LogRecord {
         at,
-        copy: alloc.name(),
+        replica: alloc.name(),
         stream: stream.into(),
         text,
         allocation: Some(alloc.id),

@@ -19,7 +19,7 @@ use optimus_control_plane::git::{
 use optimus_core::ingress;
 use optimus_core::pipelines::authority::{excluded_branch_warning, widened_access};
 use optimus_core::state::{
-    ApplyResult, Command, EnvironmentKey, Feature, NewPipelineRun, PipelineChange, Repository,
+    ApplyResult, Command, EnvironmentKey, NewPipelineRun, PipelineChange, Repository,
     RepositoryCredentials, RepositorySecret, SecretVersion, State, WrappedDataKey,
 };
 use optimus_insight::view;
@@ -162,7 +162,7 @@ pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiErro
 
 /// Fills in the options that a request omits. They are on for a new connection, and an existing one keeps its own.
 fn complete_previews(state: &State, project: &Name, requested: PreviewSettings) -> PreviewSettings {
-    let on = state.supports(Feature::ConsoleProjects).then_some(true);
+    let on = Some(true);
     let previous = state.repository(project).map(|row| &row.settings.previews);
     PreviewSettings {
         inherit: requested.inherit.or(previous.map_or(on, |row| row.inherit)),

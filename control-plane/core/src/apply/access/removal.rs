@@ -32,7 +32,7 @@ impl Applier<'_> {
         let mut hosts = self.state.git_hosts.values();
         let has_git_grant = matches!(ending, Scope::Project(_))
             && hosts.any(|host| host.grants.contains_key(&key.project));
-        self.state.supports(Feature::RevokeOnRemoval)
+        self.state.had(Feature::RevokeOnRemoval)
             && (has_git_grant || scopes.any(|scope| ending.covers(scope)))
     }
 
@@ -88,7 +88,7 @@ impl Applier<'_> {
 
     /// Removes the identity providers whose tokens act as a user.
     pub(super) fn remove_providers_of(&mut self, user: &UserName) {
-        if !self.state.supports(Feature::RevokeOnRemoval) {
+        if !self.state.had(Feature::RevokeOnRemoval) {
             return;
         }
         let before = Arc::clone(&self.state.access);

@@ -23,7 +23,7 @@ impl Applier<'_> {
             run.status,
             PipelineStatus::Succeeded | PipelineStatus::Waiting
         );
-        if !is_idle || !self.state.supports(Feature::Verdicts) {
+        if !is_idle || !self.state.had(Feature::Verdicts) {
             return None;
         }
         let mut stages = (0u32..).zip(&run.stages);

@@ -166,7 +166,7 @@ impl Applier<'_> {
         if let Some(heads) = &mut heads
             && same_repository
                 .is_some_and(|row| row.settings.default_branch != settings.default_branch)
-            && self.state.supports(Feature::PipelineTrust)
+            && self.state.had(Feature::PipelineTrust)
         {
             Arc::make_mut(heads).remove(&format!("refs/heads/{}", settings.default_branch));
         }

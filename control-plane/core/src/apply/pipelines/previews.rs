@@ -66,7 +66,7 @@ impl Applier<'_> {
             && existing
                 .as_ref()
                 .is_some_and(|preview| !preview.pull_request.fork)
-            && self.state.supports(Feature::PipelineTrust)
+            && self.state.had(Feature::PipelineTrust)
         {
             retain(&mut self.state.secrets, |secret, _| {
                 secret.scope != key

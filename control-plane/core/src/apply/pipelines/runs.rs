@@ -178,7 +178,7 @@ impl Applier<'_> {
         run.checkpoints
             .retain(|position, _| (*position as usize) < from);
         run.attempt += 1;
-        if self.state.supports(Feature::PipelineTrust) {
+        if self.state.had(Feature::PipelineTrust) {
             run.retried_by = Some(by.to_owned());
         }
         run.status = PipelineStatus::Queued;

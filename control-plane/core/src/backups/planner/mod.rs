@@ -30,7 +30,7 @@ pub use recovery::{Candidate, Outage, plan_recovery};
 pub use removals::{AmbiguousRestore, Removals, describe_removal};
 pub use restore::{Refusal, RestorePlan, find_backup, plan_restore, replays_wal};
 pub use stack::plan_stack_restore;
-pub use timeline::{TimelineRead, check_timeline_support, plan_timeline_read};
+pub use timeline::{TimelineRead, plan_timeline_read};
 
 use crate::state::{BackupRow, EpochCause, History, RecoveryPoint, State, VolumeKey};
 

@@ -3,12 +3,11 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use optimus_common::backup::TIMELINE_ATTRIBUTE;
-use optimus_common::{NodeId, Timestamp, WorkloadKey};
+use optimus_common::{Timestamp, WorkloadKey};
 
 use super::Backup;
 use crate::backups::drift::{DriftError, check_archiving};
-use crate::backups::{NodeError, PrimaryChangeError, alternatives, check_restore};
+use crate::backups::{PrimaryChangeError, alternatives, check_restore};
 use crate::state::{Lineage, RecoveryPoint, State};
 
 /// A backup, and the time up to which its WAL can be read.
@@ -58,12 +57,4 @@ pub fn plan_timeline_read<'a>(
             point.copy_of.is_some(),
         )
     })
-}
-
-/// An older agent would list no transaction, and restore to a time instead.
-pub fn check_timeline_support(state: &State, node: NodeId) -> Result<(), NodeError> {
-    match state.has_attribute(node, TIMELINE_ATTRIBUTE) {
-        true => Ok(()),
-        false => Err(NodeError::NoTimeline(state.volume_node_name(node))),
-    }
 }

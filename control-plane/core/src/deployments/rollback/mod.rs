@@ -65,7 +65,6 @@ pub struct Plan {
 /// deploy that others still run, the plan completes that rollback instead.
 pub fn plan_deploy(state: &State, workload: &Workload, keeps_settings: bool) -> Plan {
     let key = &workload.key;
-    let state = &*state.with_changes(|it| *it == EnvironmentKey::for_workload(key));
     let current = state.unit_of(key, workload.release);
     let plan = plan_rest(state, workload);
     let remains =
@@ -104,7 +103,6 @@ fn plan_rest(state: &State, workload: &Workload) -> Plan {
 
 /// Returns the workloads, running or stopped, that still have the code of a deploy that `workload` has left.
 pub(crate) fn ahead_of(state: &State, workload: &Workload) -> Vec<WorkloadKey> {
-    let state = &*state.with_changes(|it| *it == EnvironmentKey::for_workload(&workload.key));
     (plan_rest(state, workload).others.into_iter())
         .filter(|step| matches!(step.target, Ok(_) | Err(LeftAlone::Stopped)))
         .map(|step| step.key)

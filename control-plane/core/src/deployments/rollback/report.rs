@@ -3,9 +3,7 @@
 use optimus_common::WorkloadKey;
 
 use crate::backups::is_held_by_backup;
-use crate::state::{
-    Deployment, EnvironmentKey, Follower, LeftAlone, MemberOutcome, State, Workload,
-};
+use crate::state::{Deployment, Follower, LeftAlone, MemberOutcome, State, Workload};
 
 fn followers<'s>(
     state: &'s State,
@@ -70,15 +68,13 @@ fn delay(state: &State, row: &Workload, follower: Follower) -> Option<&'static s
 
 /// Returns the other workloads whose held deployments belong to the same deploy as that of `key`.
 pub(crate) fn held_with(state: &State, key: &WorkloadKey) -> Vec<WorkloadKey> {
-    let environment = EnvironmentKey::for_workload(key);
-    let state = state.with_changes(|it| *it == environment);
     let held = state
         .workload(key)
         .and_then(|row| state.held_deployment(row));
     let Some((number, own)) = held.and_then(|held| state.change_of(held)) else {
         return vec![];
     };
-    (state.members(&environment, number))
+    (state.members(&crate::state::EnvironmentKey::for_workload(key), number))
         .filter(|(other, it)| {
             other != key && it.outcome == MemberOutcome::Held && own.belongs_with(it)
         })
@@ -91,8 +87,6 @@ pub fn partly_deployed<'a>(
     state: &State,
     workloads: &[&'a Workload],
 ) -> Option<(&'a Workload, &'a Workload)> {
-    let environment = EnvironmentKey::for_workload(&workloads.first()?.key);
-    let state = state.with_changes(|it| *it == environment);
     let finished = |row: &Workload| {
         let stable = state.unit_of(&row.key, row.stable?);
         stable.min(state.unit_of(&row.key, row.release))

@@ -17,7 +17,7 @@ use crate::state::{Alloc, Deployment, Feature, LeftAlone, Release, State, Worklo
 /// Returns the target release of a Compose service with data.
 fn protected_release<'s>(state: &'s State, workload: &Workload) -> Option<&'s Release> {
     let release = state.release(&workload.key, workload.release)?;
-    let applies = state.supports(Feature::StackUpdates)
+    let applies = state.had(Feature::StackUpdates)
         && has_data(&release.spec)
         && state.is_compose_release(workload, release);
     applies.then_some(release)

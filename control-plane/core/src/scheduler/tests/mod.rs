@@ -102,6 +102,7 @@ impl Cluster {
 
     pub fn release(&mut self, workload: &str, spec: &WorkloadSpec) {
         let release = Release {
+            is_from_compose: false,
             key: key(workload),
             number: 1,
             spec: Arc::new(spec.clone()),

@@ -5,7 +5,6 @@
 
 mod results;
 mod text;
-mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

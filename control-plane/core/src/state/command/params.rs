@@ -207,6 +207,29 @@ pub struct DeployItem {
     /// Identifies the project file that declares the workload. `None` keeps the recorded file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<Arc<str>>,
+    #[serde(default, skip_serializing_if = "Provenance::is_default")]
+    pub provenance: Provenance,
+}
+
+/// What a release records about the origin of its spec.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Provenance {
+    /// The spec was converted from a Compose file.
+    pub is_from_compose: bool,
+}
+
+impl Provenance {
+    /// Returns the provenance that a release passes on to those that are made from it.
+    pub fn of(release: &crate::state::Release) -> Self {
+        Provenance {
+            is_from_compose: release.is_from_compose,
+        }
+    }
+
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Stands in the Raft log for a source that equals that of the previous item.

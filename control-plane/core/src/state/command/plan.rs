@@ -31,19 +31,6 @@ pub struct Plan {
 impl Plan {
     /// Removes the steps that servers at `version` do not support. They are decided again after the upgrade.
     pub fn downgrade_to(&mut self, version: u32) {
-        if version < 3 {
-            self.adopt.clear();
-            self.drain.clear();
-            self.migrate.clear();
-        }
-        if version < 4 {
-            // The step itself is still needed, but older servers count it as a relapse.
-            for step in &mut self.deployments {
-                if let DeploymentStep::EnterPhase { excused, .. } = step {
-                    *excused = false;
-                }
-            }
-        }
         self.deployments.retain(|step| step.level() <= version);
     }
 

@@ -135,10 +135,12 @@ async fn wait_until_ready(
             .await?
             .items;
         rows.retain(|row| {
-            is_selected(row) && row.copies_wanted > 0 && row.phase != WorkloadPhase::Stopped
+            is_selected(row) && row.replicas_desired > 0 && row.phase != WorkloadPhase::Stopped
         });
         let names = |is_ready: bool| {
-            let matching = rows.iter().filter(|row| (row.copies_ready > 0) == is_ready);
+            let matching = rows
+                .iter()
+                .filter(|row| (row.replicas_ready > 0) == is_ready);
             Vec::from_iter(matching.map(|row| row.key.to_string()))
         };
         let (ready, waiting) = (names(true), names(false));

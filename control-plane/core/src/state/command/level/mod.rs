@@ -137,10 +137,9 @@ impl Gated for Command {
                 );
                 newest(base, items.iter().map(Gated::feature))
             }
-            Self::Promote { items, .. } => newest(
-                Feature::Environments,
-                items.iter().map(|item| item.spec.feature()),
-            ),
+            Self::Promote { items, .. } => {
+                newest(Feature::Environments, items.iter().map(Gated::feature))
+            }
             Self::Patch { item } => newest(Feature::Overrides, [item.feature()]),
             Self::If { then, .. } => newest(Feature::FirstRelease, [then.feature()]),
             Self::Audited { command, .. } => newest(Feature::Audit, [command.feature()]),
@@ -186,8 +185,15 @@ impl Gated for DeployItem {
             source: _,
             deployment: _,
             file,
+            provenance,
         } = self;
-        newest_used(spec.feature(), [(Feature::ProjectFiles, file.is_some())])
+        newest_used(
+            spec.feature(),
+            [
+                (Feature::ProjectFiles, file.is_some()),
+                (Feature::ComposeOrigins, !provenance.is_default()),
+            ],
+        )
     }
 }
 

@@ -1,6 +1,5 @@
 //! Derives the changes that were made before cluster version 9 from the retained releases and deployments.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,8 +7,10 @@ use optimus_common::Timestamp;
 use optimus_common::model::pipelines::is_pipeline_job;
 use optimus_common::spec::overrides::Cause;
 
-use super::{Change, ChangeKind, MemberOutcome, NewMember};
-use crate::state::{Deployment, DeploymentTrigger, EnvironmentKey, Feature, Release, State};
+use crate::state::{
+    Change, ChangeKind, Deployment, DeploymentTrigger, EnvironmentKey, MemberOutcome, NewMember,
+    Release, State,
+};
 
 /// A request of one workload.
 struct Request {
@@ -20,19 +21,7 @@ struct Request {
 }
 
 impl State {
-    /// Returns the state with the changes of the selected environments. Until the cluster stores them, they are derived.
-    pub fn with_changes(&self, is_selected: impl Fn(&EnvironmentKey) -> bool) -> Cow<'_, State> {
-        if self.supports(Feature::Changes) {
-            return Cow::Borrowed(self);
-        }
-        let mut state = self.clone();
-        for environment in self.environments.keys().filter(|key| is_selected(key)) {
-            state.derive_changes(environment);
-        }
-        Cow::Owned(state)
-    }
-
-    pub(crate) fn derive_changes(&mut self, environment: &EnvironmentKey) {
+    pub(super) fn derive_changes(&mut self, environment: &EnvironmentKey) {
         // One command gave all its releases the same time. The position separates commands of the same millisecond.
         let mut commands = BTreeMap::<_, Vec<Request>>::new();
         let mut old_units = BTreeMap::new();

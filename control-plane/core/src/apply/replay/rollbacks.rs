@@ -1,20 +1,22 @@
-//! The rollback decisions of cluster versions below 9. Every server must apply a command in the same way, so this module
-//! must never change. From version 9, [`crate::deployments::rollback`] decides.
-
-pub(super) mod unit;
+//! The rollback decisions of cluster versions below 9. From version 9, [`crate::deployments::rollback`] decides.
 
 use std::collections::BTreeSet;
 
 use optimus_common::DeploymentId;
 
-use super::*;
+use super::units;
+use crate::apply::*;
 use crate::deployments::restore::{Kept, restored};
 use crate::deployments::rollback::{Initiator, follower_reason};
 
 impl Applier<'_> {
     /// Records that the newest releases of `members` form a unit, or rejoin that of the `unchanged` workloads.
-    pub(super) fn record_unit(&mut self, members: &[WorkloadKey], unchanged: &[WorkloadKey]) {
-        let index = unit::repeated(self.state, members, unchanged).unwrap_or(self.index);
+    pub(in crate::apply) fn record_unit(
+        &mut self,
+        members: &[WorkloadKey],
+        unchanged: &[WorkloadKey],
+    ) {
+        let index = units::repeated(self.state, members, unchanged).unwrap_or(self.index);
         for key in members {
             let newest = self.state.workload(key).map(|row| row.newest);
             if let Some(record) = newest.and_then(|newest| self.record_mut(key, newest)) {
@@ -24,12 +26,17 @@ impl Applier<'_> {
     }
 
     /// Rolls back the other members of the units that `releases` of the workload `failed` belong to.
-    pub(super) fn undo_units(&mut self, failed: &WorkloadKey, releases: &[u64], is_abort: bool) {
+    pub(in crate::apply) fn undo_units(
+        &mut self,
+        failed: &WorkloadKey,
+        releases: &[u64],
+        is_abort: bool,
+    ) {
         let unit_of = |release: &u64| self.state.release_record(failed, *release)?.unit;
         let units: BTreeSet<u64> = releases.iter().filter_map(unit_of).collect();
         let mut all_units = units.clone();
         if let Some(row) = self.state.workload(failed) {
-            all_units.extend(unit::superseded_units(
+            all_units.extend(units::superseded_units(
                 self.state,
                 failed,
                 releases,
@@ -40,11 +47,11 @@ impl Applier<'_> {
             return;
         }
         let unfinished =
-            unit::unfinished_units(self.state, failed, None, &units, Initiator::Failure);
+            units::unfinished_units(self.state, failed, None, &units, Initiator::Failure);
         all_units.extend(&unfinished);
         self.extend_rollback(failed, &(&unfinished - &units));
         let reason = follower_reason(failed, is_abort);
-        let members = unit::followers(self.state, failed, &units, &all_units, Initiator::Failure);
+        let members = units::followers(self.state, failed, &units, &all_units, Initiator::Failure);
         let members: Vec<_> = members
             .iter()
             .map(|member| (Workload::clone(member.workload), member.target))
@@ -63,7 +70,7 @@ impl Applier<'_> {
         let running = (self.running_deployment(&workload))
             .filter(|row| row.phase == DeploymentPhase::RollingBack)?;
         let reason = running.reason.clone()?;
-        let to = unit::target(self.state, &workload, unfinished, Initiator::Failure).ok()?;
+        let to = units::target(self.state, &workload, unfinished, Initiator::Failure).ok()?;
         self.leave_releases_since(&workload, to);
         let to = self.restore_release(&mut workload, to, Kept::LiveSettings)?;
         self.reverse_deployment(running.id, workload, to, reason)
@@ -77,14 +84,14 @@ impl Applier<'_> {
         reason: &Reason,
     ) {
         let held = self.state.held_deployment(workload).map(|row| row.release);
-        if held.is_some_and(|held| unit::is_in(self.state, &workload.key, held, units)) {
+        if held.is_some_and(|held| units::is_in(self.state, &workload.key, held, units)) {
             self.drop_held(workload, DeploymentPhase::Cancelled, reason.clone());
             self.put_workload(workload.clone());
         }
     }
 
     /// Rolls back a workload and the other members of its unit. Nothing changes if the workload itself cannot return.
-    pub(super) fn roll_back_unit(
+    pub(in crate::apply) fn roll_back_unit(
         &mut self,
         workload: Workload,
         kept: Kept,
@@ -92,12 +99,12 @@ impl Applier<'_> {
         id: DeploymentId,
     ) -> ApplyResult {
         let key = workload.key.clone();
-        let unit::DeployRollback {
+        let units::DeployRollback {
             units,
             to,
             others,
             has_returned,
-        } = unit::plan_rollback(self.state, &key);
+        } = units::plan_rollback(self.state, &key);
         let members: Vec<_> = others
             .iter()
             .map(|member| (Workload::clone(member.workload), member.target))
@@ -125,7 +132,11 @@ impl Applier<'_> {
     /// Returns the newest different release that was deployed successfully and is still stored. Rejected releases,
     /// and those that an automatic rollback has left, are skipped. So is one that was rolled back while its requests
     /// failed, unless the current release fails too.
-    pub(super) fn previous_good_release(&self, workload: &Workload, kept: Kept) -> Option<u64> {
+    pub(in crate::apply) fn previous_good_release(
+        &self,
+        workload: &Workload,
+        kept: Kept,
+    ) -> Option<u64> {
         let current = self.state.release(&workload.key, workload.release)?;
         let fails_too = self
             .state
@@ -165,7 +176,7 @@ impl Applier<'_> {
             .filter(succeeded)
             .collect();
         // A release that waited for its build ran after the edits that were requested in the meantime.
-        if self.state.supports(Feature::Overrides) {
+        if self.state.had(Feature::Overrides) {
             history.sort_by_key(|row| row.ended_at);
         }
         history.into_iter().rev().find_map(retained_release)

@@ -1,41 +1,17 @@
-//! How `apply` decides about backups below cluster version 9, and how the rows from then are converted. Older servers
-//! replay the same log, so this must not change.
+//! Reads the history of a backup row that was last written below cluster version 9, and so stores no epochs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::backup::{Finding, Findings};
-use optimus_common::{Name, Span, Timestamp};
+use optimus_common::Name;
+use optimus_common::backup::Finding;
 
 use super::{
-    BackupPhase, BackupRow, BackupTask, Epoch, EpochCause, FailedRead, Feature, RecoveryPoint,
-    Rewind, State,
+    BackupPhase, BackupRow, BackupTask, Epoch, EpochCause, FailedRead, RecoveryPoint, Rewind,
 };
 
-/// Number of in-place restores remembered per workload.
-const REWINDS_MAX: usize = 50;
-
-/// Returns what the message of a run shows. Some phrases count only at its start.
-pub(crate) fn findings(message: &str) -> Findings {
-    use Finding::{CorruptWal, NoDatabase, NoWalKey, WalGap};
-    let counts = |(finding, offset): &(Finding, usize)| {
-        *offset == 0 || ![NoDatabase, WalGap, NoWalKey, CorruptWal].contains(finding)
-    };
-    let found = Finding::in_message(message).filter(counts);
-    found.map(|(finding, _)| finding).collect()
-}
-
-/// Stores the history of a row, once every server can read it.
-pub(crate) fn upgrade(state: &State, row: &mut BackupRow) {
-    if row.epochs.is_none() && state.supports(Feature::DataHistory) {
-        row.epochs = Some(epochs(row));
-        row.failed_reads = failed_reads(row);
-        row.rewinds.clear();
-    }
-}
-
 /// Derives the history of a row that does not store it.
-pub(super) fn epochs(row: &BackupRow) -> Vec<Epoch> {
+pub(crate) fn epochs(row: &BackupRow) -> Vec<Epoch> {
     let restores = row.rewinds.iter().map(|rewind| infer_epoch(row, *rewind));
     let removals = (row.removed_volumes.iter())
         .map(|(volume, at)| Epoch::new(*at, vec![volume.clone()], EpochCause::Removed));
@@ -63,7 +39,7 @@ pub(crate) fn infer_epoch(row: &BackupRow, Rewind { to, at }: Rewind) -> Epoch {
     }
 }
 
-pub(super) fn failed_reads(row: &BackupRow) -> BTreeMap<String, FailedRead> {
+pub(crate) fn failed_reads(row: &BackupRow) -> BTreeMap<String, FailedRead> {
     let mut reads = BTreeMap::new();
     for run in &row.runs {
         let (BackupTask::Restore { snapshot, .. } | BackupTask::Drill { snapshot }) = &run.task
@@ -84,31 +60,6 @@ pub(super) fn failed_reads(row: &BackupRow) -> BTreeMap<String, FailedRead> {
         }
     }
     reads
-}
-
-/// Records that the workload has had the data of `point`, replayed to `until`, since `at`.
-pub(crate) fn record_rewind(
-    state: &State,
-    row: &mut BackupRow,
-    point: &RecoveryPoint,
-    until: Timestamp,
-    at: Timestamp,
-) {
-    // Recovery stops at the last commit, which may precede a backup that was reported after the request.
-    let skipped = (row.points.iter().map(|later| later.at))
-        .filter(|later| state.supports(Feature::FetchFirst) && point.at < *later);
-    let to = skipped.fold(until, |to, later| to.min(later - Span(1)));
-    row.rewinds.push(Rewind { to, at });
-    row.rewinds
-        .drain(..row.rewinds.len().saturating_sub(REWINDS_MAX));
-}
-
-pub(crate) fn import_rewinds(row: &mut BackupRow, rewinds: Vec<Rewind>) {
-    row.rewinds.extend(rewinds);
-    row.rewinds.sort_by_key(|rewind| rewind.at);
-    row.rewinds.dedup();
-    row.rewinds
-        .drain(..row.rewinds.len().saturating_sub(REWINDS_MAX));
 }
 
 pub(super) fn wal_base<'a>(

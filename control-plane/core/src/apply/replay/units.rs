@@ -78,7 +78,7 @@ pub(in crate::apply) fn superseded_units(
 ) -> BTreeSet<u64> {
     let mut units = BTreeSet::new();
     let restored = state.release(key, restored);
-    let Some(restored) = restored.filter(|_| state.supports(Feature::Verdicts)) else {
+    let Some(restored) = restored.filter(|_| state.had(Feature::Verdicts)) else {
         return units;
     };
     let restored_unit = unit_of(state, restored);

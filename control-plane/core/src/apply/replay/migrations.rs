@@ -1,0 +1,42 @@
+//! Converts the state when the cluster version rises. Every server does so at the same log entry.
+
+use std::sync::Arc;
+
+use optimus_common::WorkloadKey;
+
+use super::compose;
+use crate::apply::Applier;
+use crate::state::Feature;
+
+impl Applier<'_> {
+    /// Converts a state that was at version `from` to its present version.
+    pub(in crate::apply) fn migrate_state(&mut self, from: u32) {
+        let to = self.state.cluster_version();
+        let gains = |feature: Feature| (from + 1..=to).contains(&feature.level());
+        let keys: Vec<WorkloadKey> = self.state.workloads.keys().cloned().collect();
+        keys.iter().for_each(|key| self.ensure_environment(key));
+        if gains(Feature::Changes) {
+            for environment in self.state.environments.clone().keys() {
+                self.state.derive_changes(environment);
+            }
+        }
+        if gains(Feature::ComposeOrigins) {
+            compose::record_origins(self.state);
+        }
+        if gains(Feature::UniformDefaults) {
+            self.complete_preview_settings();
+        }
+    }
+
+    /// Turns on the preview options that a connection of release 0.4.0 or earlier has never set.
+    fn complete_preview_settings(&mut self) {
+        let repositories = &mut self.state.pipelines.repositories;
+        for (project, mut row) in repositories.clone() {
+            let previews = &mut Arc::make_mut(&mut row).settings.previews;
+            previews.inherit.get_or_insert(true);
+            previews.comment.get_or_insert(true);
+            previews.scale_to_zero.get_or_insert(true);
+            repositories.insert(project, row);
+        }
+    }
+}
