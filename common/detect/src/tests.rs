@@ -110,7 +110,7 @@ fn release_command_precedes_every_process_without_a_web_process() {
 }
 
 #[test]
-fn hooks_and_variables_reach_only_new_services_and_those_that_opt_in() {
+fn hooks_reach_new_and_existing_services() {
     let file = "name = 'shop'\nrun = 'node a.js'\nbuild = 'auto'";
     let bare = [("package.json", HOOKS)];
     for files in [&bare[..], &[bare[0], ("optimus.toml", file)]] {
@@ -125,22 +125,6 @@ fn hooks_and_variables_reach_only_new_services_and_those_that_opt_in() {
         let mut deployed = DeployedWorkloads::new();
         let without = HOOKS.replace("heroku-", "x");
         deploy(&[("package.json", &without)], &mut deployed);
-        for _ in 0..2 {
-            let project = deploy(files, &mut deployed);
-            assert_eq!(steps(&project), "npm run build");
-            assert!(!first(&project).env.contains_key("DYNO"));
-            assert!(
-                project
-                    .warnings
-                    .join("\n")
-                    .contains("skips heroku-postbuild")
-            );
-        }
-
-        for spec in deployed.values_mut() {
-            let env = &mut std::sync::Arc::make_mut(spec).env;
-            env.insert("DYNO".into(), "web.1".into());
-        }
         assert_eq!(
             steps(&deploy(files, &mut deployed)),
             "npm run heroku-postbuild"

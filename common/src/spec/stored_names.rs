@@ -76,7 +76,7 @@ mod tests {
         let expected = parse_toml("f", &current(), &context()).unwrap();
         assert_eq!(parse_stored_toml(STORED, &context()).unwrap(), expected);
         assert_eq!(parse_stored_toml(&current(), &context()).unwrap(), expected);
-        assert!(parse_stored_toml(&STORED.replace("= 3", "= 'x'"), &context()).is_err());
+        assert!(parse_stored_toml(&STORED.replace("= 5", "= 'x'"), &context()).is_err());
     }
 
     #[test]

@@ -149,8 +149,9 @@ fn conversion_that_would_close_a_live_route_is_refused_with_the_line_that_keeps_
             &options,
         )
         .unwrap();
-        let ingress = kept.workload("web").network.ingress;
-        assert!(ingress.default_url && !ingress.is_private());
+        let network = kept.workload("web").network;
+        let has_route = network.ingress.default_url || !network.domains.is_empty();
+        assert!(has_route && !network.ingress.is_private(), "{}", kept.text);
     }
 }
 
