@@ -277,10 +277,13 @@ impl Client {
                 if initialized && !has_audit_log(&process.store.state()) {
                     return None;
                 }
-                audit_context
-                    .scope(process.store.propose_idempotent(request, digest, command))
-                    .await
-                    .ok()
+                let proposal = process.store.propose_idempotent(request, digest, command);
+                // A server creates its cluster on behalf of no user.
+                match initialized {
+                    true => audit_context.scope(proposal).await,
+                    false => proposal.await,
+                }
+                .ok()
             },
         );
         call.await.flatten()

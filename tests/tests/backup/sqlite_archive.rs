@@ -276,7 +276,8 @@ fn copy_on_a_storage_node_does_not_hide_an_outage_from_the_preview() {
     wait_for("the replication", || {
         let overview = notes.run("backup --json").expect(0).json();
         let item = &overview["items"][0];
-        (item["secondary_destinations"][0]["missing"] == 0 && item["wal_destinations"][1]["up_to_date"] == true)
+        (item["secondary_destinations"][0]["missing"] == 0
+            && item["wal_destinations"][1]["up_to_date"] == true)
             .then_some(())
     });
     notes.stop_during_an_outage();

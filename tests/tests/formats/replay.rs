@@ -39,13 +39,18 @@ fn replay(release: &str) {
         if state.without_messages().digest() != recorded.without_messages().digest() {
             diverged.push(format!("{name}: {}", first_difference(&recorded, &state)));
         }
-        has_rollback |= (state.deployments.values()).any(|row| row.phase == DeploymentPhase::RolledBack);
+        has_rollback |=
+            (state.deployments.values()).any(|row| row.phase == DeploymentPhase::RolledBack);
         let mut runs = state.backups.values().flat_map(|row| &row.runs);
         has_restore |= runs.any(|run| matches!(run.task, BackupTask::Restore { .. }));
     }
     assert!(diverged.is_empty(), "{}", diverged.join("\n"));
     assert!(refusals > 0 && has_rollback);
-    assert_eq!(has_restore, release != "0.1.0", "only the first release has no scenario with a restore");
+    assert_eq!(
+        has_restore,
+        release != "0.1.0",
+        "only the first release has no scenario with a restore"
+    );
 }
 
 fn first_difference(recorded: &State, replayed: &State) -> String {

@@ -103,8 +103,11 @@ impl Cluster {
             let item = &self.run("backup --json").expect(0).json()["items"][0];
             let is_current = |index: usize| item["wal_destinations"][index]["up_to_date"] == true;
             let is_idle = item["last_run"]["ended_at"].is_string();
-            (is_idle && item["secondary_destinations"][0]["missing"] == 0 && is_current(0) && is_current(1))
-                .then_some(())
+            (is_idle
+                && item["secondary_destinations"][0]["missing"] == 0
+                && is_current(0)
+                && is_current(1))
+            .then_some(())
         });
     }
 

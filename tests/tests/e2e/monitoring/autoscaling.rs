@@ -85,7 +85,9 @@ fn idle_service_scales_to_zero_and_requests_wake_it() {
         "replicas = \"0..2\"\nautoscale = { request_rate = 1000, idle_after = \"10s\" }",
     );
     let is_idle = |web: Value| {
-        web["autoscaling"]["idle"] == true && web["replicas_running"] == 0 && web["phase"] == "ready"
+        web["autoscaling"]["idle"] == true
+            && web["replicas_running"] == 0
+            && web["phase"] == "ready"
     };
     wait_for("the service to become idle", || {
         is_idle(workload(&cluster)).then_some(())
