@@ -1,6 +1,6 @@
 //! Runs the journeys of a range of seeds with the fast driver.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use optimus_journeys::action::{Action, Deploy, Rollback};
 use optimus_journeys::checks::Violation;

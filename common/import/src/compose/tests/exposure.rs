@@ -129,7 +129,7 @@ fn conversion_that_would_close_a_live_route_is_refused_with_the_line_that_keeps_
         default_url: true,
     };
     (options.storage.open_routes).insert("web".parse().unwrap(), routes);
-    let bound = "services:\n  web:\n    image: app\n    ports: ['127.0.0.1:8080:80']\n".to_owned();
+    let bound = "services:\n  web:\n    image: app\n    ports: ['10.0.0.5:8080:80']\n".to_owned();
     for (file, line) in [
         (
             service("R.middlewares=sso@file", ""),
