@@ -52,7 +52,7 @@ fn values_for(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> BTreeMap
         state.had(Feature::FrameworkSettings)
             && (state.supports(Feature::UniformDefaults)
                 || spec.compiled_values().get(name) == Some(&*value)
-                || !crate::apply::replay::builds::was_always_built_without(state, key, name, value))
+                || !state.was_always_built_without(key, name, value))
     });
     values.append(&mut spec.build_values());
     values

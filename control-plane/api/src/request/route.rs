@@ -17,6 +17,9 @@ use crate::auth::Permission;
 use crate::listing::item_schema::{ItemSchema, SCHEMA_REF_PREFIX};
 use crate::problem::ApiError;
 
+/// The major and minor version of the oldest CLI that can read this server's responses.
+pub(crate) const CLI_MIN: (u32, u32) = (0, 6);
+
 /// A route handler. It runs after the permission check.
 pub(crate) type Handler =
     fn(Ctx) -> Pin<Box<dyn Future<Output = Result<Response, ApiError>> + Send>>;

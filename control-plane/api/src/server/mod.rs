@@ -7,7 +7,7 @@ mod audit_head;
 mod dispatch;
 mod error_pages;
 mod middleware_chain;
-pub(crate) mod versions;
+mod versions;
 
 use std::fs::{self, File, Permissions};
 use std::io;

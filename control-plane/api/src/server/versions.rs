@@ -6,10 +6,7 @@ use optimus_control_plane::store::Store;
 use optimus_core::state::LEVEL_MIN;
 
 use crate::problem::ApiError;
-use crate::request::route::Route;
-
-/// The major and minor version of the oldest CLI that can read this server's responses.
-pub(crate) const CLI_MIN: (u32, u32) = (0, 6);
+use crate::request::route::{CLI_MIN, Route};
 
 /// The routes that work while the cluster awaits an upgrade: those that show why, and that remove a dead server.
 const UPGRADE_PATHS: [&str; 8] = [

@@ -11,8 +11,7 @@ use super::ReadQuery;
 use super::problems::with_health;
 use crate::problem::{ApiError, RETRY_DEFAULT};
 use crate::request::context::Ctx;
-use crate::request::route::LATEST_VERSION;
-use crate::server::versions::CLI_MIN;
+use crate::request::route::{CLI_MIN, LATEST_VERSION};
 
 fn text_response(kind: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());

@@ -54,7 +54,7 @@ mod quotas;
 mod rehearsals;
 mod release_commits;
 mod release_watch;
-pub(crate) mod replay;
+mod replay;
 mod reports;
 mod rollbacks;
 mod secrets;

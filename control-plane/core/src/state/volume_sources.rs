@@ -17,9 +17,9 @@ pub(crate) fn has_extension(file: &str, extension: &str) -> bool {
 impl State {
     /// Returns whether a release was deployed from a Compose file.
     pub fn is_compose_release(&self, workload: &Workload, release: &Release) -> bool {
-        match self.supports(Feature::ComposeOrigins) {
+        match self.had(Feature::ComposeOrigins) {
             true => release.is_from_compose,
-            false => crate::apply::replay::compose::is_converted(self, workload, release),
+            false => self.has_compose_header(workload, release),
         }
     }
 

@@ -4,20 +4,23 @@ use std::sync::Arc;
 
 use crate::state::{Release, State, Workload, has_extension, is_project_file};
 
-/// An imported project file has the same text, so the workload's file decides for the text that was deployed last.
-pub(crate) fn is_converted(state: &State, workload: &Workload, release: &Release) -> bool {
-    let is_imported = || {
-        workload.file.as_deref().is_some_and(is_project_file)
-            && (state.release(&workload.key, workload.newest))
-                .is_some_and(|newest| newest.source == release.source)
-    };
-    release.source.as_deref().is_some_and(names_compose_file) && !is_imported()
+impl State {
+    /// An imported project file has the same text, so the workload's file decides for the text that was deployed last.
+    pub(crate) fn has_compose_header(&self, workload: &Workload, release: &Release) -> bool {
+        let is_imported = || {
+            workload.file.as_deref().is_some_and(is_project_file)
+                && (self.release(&workload.key, workload.newest))
+                    .is_some_and(|newest| newest.source == release.source)
+        };
+        release.source.as_deref().is_some_and(names_compose_file) && !is_imported()
+    }
 }
 
 /// Sets [`Release::is_from_compose`] in all releases.
 pub(super) fn record_origins(state: &mut State) {
     for (id, mut release) in state.releases.clone() {
-        if (state.workload(&release.key)).is_some_and(|row| is_converted(state, row, &release)) {
+        if (state.workload(&release.key)).is_some_and(|row| state.has_compose_header(row, &release))
+        {
             Arc::make_mut(&mut release).is_from_compose = true;
             state.releases.insert(id, release);
         }

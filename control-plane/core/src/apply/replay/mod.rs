@@ -5,10 +5,10 @@
 //!
 //! To change a behaviour without adding to this folder, let the proposer decide, or add a command.
 
-pub(crate) mod backups;
-pub(crate) mod builds;
+pub(super) mod backups;
+mod builds;
 mod changes;
-pub(crate) mod compose;
+mod compose;
 mod migrations;
 mod rollbacks;
 pub(super) mod units;
@@ -16,8 +16,7 @@ pub(super) mod units;
 use crate::state::{Feature, State};
 
 impl State {
-    /// Returns whether the cluster had `feature` when the current log entry was written. Only an entry from below
-    /// [`LEVEL_MIN`](crate::state::LEVEL_MIN) gets `false`.
+    /// Returns whether the cluster had `feature` when the current log entry was written.
     pub(crate) fn had(&self, feature: Feature) -> bool {
         self.cluster_version() >= feature.level()
     }
