@@ -97,7 +97,7 @@ impl WorkloadSpec {
     }
 
     /// Returns the number that the program listens on for a host port, if it is the same for every replica.
-    pub(super) fn listen_port(&self, port: &Port) -> Option<u16> {
+    pub fn listen_port(&self, port: &Port) -> Option<u16> {
         match &self.driver {
             Driver::Container(container) => container
                 .ports

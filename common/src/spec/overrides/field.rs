@@ -1,17 +1,18 @@
 //! Compares and copies the part of a spec that one field of the project file controls.
 //!
-//! A field is a top-level key such as `memory`, a key of `ingress`, or one entry: `env.NAME`, `labels.NAME`,
-//! `secrets.NAME` or `domain.ROUTE`. The names are stored, so they never change.
+//! A field is a top-level key such as `memory`, a key of `ingress` or of [another table](super::leaves), or one entry:
+//! `env.NAME`, `labels.NAME`, `secrets.NAME`, `volumes.NAME` or `domain.ROUTE`. The names are stored, so they never change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::leaves;
 use crate::spec::{Autoscale, Container, Driver, MIN_READY_UNCHECKED, UpdatePolicy, WorkloadSpec};
 use crate::time::Span;
 
 /// Defines the fields that correspond directly to members of the spec.
 macro_rules! plain_fields {
     ($($name:literal => $($($member:ident).+),+;)+) => {
-        const PLAIN: &[&str] = &[$($name),+];
+        pub(super) const PLAIN: &[&str] = &[$($name),+];
 
         fn same_plain(field: &str, a: &WorkloadSpec, b: &WorkloadSpec) -> bool {
             match field {
@@ -100,7 +101,7 @@ plain_fields! {
 }
 
 /// The fields that share a member of the spec with another field.
-const COMPOSITE: &[&str] = &[
+pub(super) const COMPOSITE: &[&str] = &[
     "replicas",
     "autoscale",
     "image",
@@ -140,7 +141,11 @@ pub fn same_field(field: &str, a: &WorkloadSpec, b: &WorkloadSpec) -> bool {
             .as_ref()
             .map(|policy| (policy.min, policy.max))
     };
+    if let Some(leaf) = leaves::find(field) {
+        return (leaf.same)(a, b);
+    }
     match field.split_once('.').unwrap_or((field, "")) {
+        ("volumes", name) if !name.is_empty() => leaves::same_volume(name, &a.placement, &b.placement),
         ("env", name) => a.env.get(name) == b.env.get(name),
         ("labels", name) => a.labels.get(name) == b.labels.get(name),
         ("secrets", name) => find(&a.secrets, name) == find(&b.secrets, name),
@@ -170,7 +175,11 @@ pub fn same_field(field: &str, a: &WorkloadSpec, b: &WorkloadSpec) -> bool {
 /// Gives `to` the value that `from` has for `field`. It has no effect if `to` cannot have the field: `autoscale` needs
 /// a range of replicas, and `image` needs a container that is not built from source.
 pub fn copy_field(field: &str, from: &WorkloadSpec, to: &mut WorkloadSpec) {
+    if let Some(leaf) = leaves::find(field) {
+        return (leaf.copy)(from, to);
+    }
     match field.split_once('.').unwrap_or((field, "")) {
+        ("volumes", name) if !name.is_empty() => leaves::copy_volume(name, &from.placement, &mut to.placement),
         ("env", name) => {
             copy_entry(name, &from.env, &mut to.env);
             copy_entry(
@@ -244,7 +253,7 @@ fn targets(spec: &WorkloadSpec, min: u32, max: u32) -> Autoscale {
     }
 }
 
-fn has_stop_signal(spec: &WorkloadSpec) -> bool {
+pub(super) fn has_stop_signal(spec: &WorkloadSpec) -> bool {
     spec.container()
         .is_some_and(|container| container.explicit_stop_signal)
 }

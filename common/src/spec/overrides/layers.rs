@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::field::min_ready_for;
-use super::{Cause, Change, Override, Overrides, copy_field, same_field};
+use super::{Cause, Change, Override, Overrides, copy_field, same_field, table_of};
 use crate::spec::WorkloadSpec;
 
 /// A spec and the record of how it differs from its project file.
@@ -135,18 +135,25 @@ impl Layers {
             ..
         } = &mut self.overrides;
         entries.retain(|field, _| !same_field(field, file, values));
+        // The override that adds a table covers its keys.
+        let tables: Vec<String> = (entries.keys().filter(|field| !field.contains('.')).cloned()).collect();
+        entries.retain(|field, _| table_of(field).is_none_or(|own| tables.iter().all(|table| table != own)));
         if values.autoscale.is_none() {
             entries.remove("autoscale");
         }
         if !entries.contains_key("replicas") {
             *replicas_before = None;
         }
-        if !entries.contains_key("update") {
+        if !entries.contains_key("update") && !entries.contains_key("update.min_ready") {
             let min_ready = min_ready_for(file, values);
             if self.spec.update.min_ready == values.update.min_ready {
                 self.spec.update.min_ready = min_ready;
             }
             values.update.min_ready = min_ready;
+        }
+        if entries.keys().any(|field| field.starts_with("volumes.")) {
+            sort_volumes(file, values);
+            sort_volumes(file, &mut self.spec);
         }
         // A list that was patched keeps its order.
         let same_secrets = self.spec.secrets == values.secrets;
@@ -173,4 +180,12 @@ fn sort_like<T: Ord + Clone>(file: &[T], list: &mut [T]) {
             (position.unwrap_or(file.len()), item.clone())
         });
     }
+}
+
+fn sort_volumes(file: &WorkloadSpec, spec: &mut WorkloadSpec) {
+    let placement = &mut spec.placement;
+    sort_like(&file.placement.volumes, &mut placement.volumes);
+    let position = |name: &_| placement.volumes.iter().position(|other| other == name);
+    placement.shared.sort_by_key(position);
+    placement.mounts.sort_by_key(|mount| position(&mount.volume));
 }

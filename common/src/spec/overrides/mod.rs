@@ -3,13 +3,17 @@
 //! The state machine runs the merge, so it only compares and copies typed values. It neither parses nor validates.
 
 mod field;
+mod kind;
 mod layers;
+mod leaves;
 mod removals;
 #[cfg(test)]
 mod tests;
 
 pub use field::{changed_fields, copy_field, same_field};
+pub use kind::{FieldKind, kind_of};
 pub use layers::Layers;
+pub use leaves::{changed_leaves, table_of};
 pub use removals::{Removal, removals};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +53,17 @@ pub struct Overrides {
 }
 
 impl Overrides {
+    /// Replaces each override of a whole table by overrides of the keys that differ from the file.
+    pub fn split_tables(&mut self) {
+        for (field, entry) in std::mem::take(&mut self.entries) {
+            let author = self.edited.remove(&field);
+            for key in leaves::split(field, &self.file, &self.values) {
+                self.edited.extend(author.clone().map(|by| (key.clone(), by)));
+                self.entries.insert(key, entry.clone());
+            }
+        }
+    }
+
     /// Returns `None` for a release that equals its file, which stores no overrides.
     pub fn if_needed(self) -> Option<Self> {
         (self.cause != Cause::File || !self.entries.is_empty() || !self.edited.is_empty())
@@ -78,8 +93,8 @@ pub struct Change {
 }
 
 impl Change {
-    /// Overrides each field in which `wanted` differs from `current`, and then resets the fields in `reset`. The caller
-    /// must validate the resulting spec.
+    /// Overrides each field in which `wanted` differs from `current`, and then resets the fields in `reset`, where a
+    /// table stands for all its keys. The caller must validate the resulting spec.
     ///
     /// # Errors
     /// Fails if a change needs the project's source files, or if a field in `reset` is not overridden.
@@ -95,17 +110,19 @@ impl Change {
             ));
         }
         let mut layers = Layers::new(current, overrides);
-        if let Some(field) = reset
-            .iter()
-            .find(|field| !layers.overrides.entries.contains_key(*field))
-        {
-            return Err(format!("`{}` is not overridden", printable(field)));
-        }
         let mut change = Change {
             spec: wanted.clone(),
-            set: changed_fields(current, wanted).into_iter().collect(),
-            reset: reset.iter().cloned().collect(),
+            set: changed_leaves(current, wanted).into_iter().collect(),
+            reset: BTreeSet::new(),
         };
+        for named in reset {
+            let is_named = |field: &&String| *field == named || table_of(field) == Some(named);
+            let mut fields = layers.overrides.entries.keys().filter(is_named).peekable();
+            if fields.peek().is_none() {
+                return Err(format!("`{}` is not overridden", printable(named)));
+            }
+            change.reset.extend(fields.cloned());
+        }
         // Only the spec of this trial is used, so it needs no real author.
         layers.edit(
             &change,

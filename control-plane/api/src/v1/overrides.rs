@@ -11,7 +11,7 @@ use optimus_api_types::v1::{
 };
 use optimus_common::reason::code;
 use optimus_common::security_policy::NON_ROOT_LABEL;
-use optimus_common::spec::overrides::{Change, changed_fields};
+use optimus_common::spec::overrides::{Change, changed_leaves, table_of};
 use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::state::command::CommandError;
@@ -341,12 +341,14 @@ fn prepare(
         .overrides
         .as_ref()
         .map_or(&*base.spec, |overrides| &overrides.values);
-    let temporary = changed_fields(lasting, &wanted).into_iter();
+    let temporary = changed_leaves(lasting, &wanted).into_iter();
     change.set.extend(temporary.filter(|field| {
         request
             .set
             .keys()
-            .any(|named| named == field || named.split('.').next() == Some(field.as_str()))
+            .any(|named| {
+                named == field || named.split('.').next() == Some(field.as_str()) || table_of(field) == Some(named)
+            })
     }));
     // Naming a variable rebuilds a release whose build has another value, even if the variable does not change.
     let stale = base

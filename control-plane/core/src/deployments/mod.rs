@@ -37,6 +37,7 @@ pub mod rehearsal;
 mod release_step;
 mod responses;
 pub(crate) mod restore;
+mod restored_ports;
 pub mod rollback;
 #[cfg(test)]
 mod simulation;

@@ -1,19 +1,23 @@
-//! Decides what a rollback restores. An earlier release comes back with the settings that must not go back in time.
+//! Decides what a rollback restores, by the [kind](FieldKind) of each field. It never restores a standing field.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use optimus_common::Name;
-use optimus_common::spec::overrides::{changed_fields, copy_field};
+use optimus_common::injected_bugs::is_injected;
+use optimus_common::model::deployments::DeploymentPhase;
+use optimus_common::spec::overrides::{FieldKind, changed_leaves, copy_field, kind_of};
 use optimus_common::spec::{CountOrPercent, Kind, WorkloadSpec};
 
-use crate::state::{Feature, Release, State, VolumeKey};
+use super::restored_ports;
+use crate::state::{Release, State, VolumeKey};
 
 /// What a rollback keeps of the current release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kept {
-    /// The login, password and address limits of its site, and the sharing of volumes that have other users.
+    /// Its standing fields.
     Protection,
-    /// Also its domains, and the secrets that were rotated successfully. No user is there to confirm losing them.
+    /// Also the secrets that were rotated successfully. No user is there to confirm losing them.
     LiveSettings,
     /// Everything but its code.
     Settings,
@@ -29,47 +33,82 @@ impl Kept {
     }
 }
 
-/// The fields that say how to start and reach one version of a program, and so return with its code.
-const CODE_FIELDS: [&str; 11] = [
-    "before",
-    "expose",
-    "health",
-    "image",
-    "ingress.port",
-    "ingress.ports",
-    "liveness",
-    "ports",
-    "publish",
-    "release_command",
-    "run",
-];
-
 /// Returns `old` with what is kept of `current`. The result still has the number of `old`.
 pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Kept) -> Release {
-    if !state.had(Feature::Verdicts) {
-        return old.clone();
+    if let Some(release) = state.restored_before_field_kinds(current, old, kept) {
+        return release;
     }
     // The settings of a database belong to its version.
-    if kept == Kept::Settings
-        && current.spec.database.is_none()
-        && current.spec.kind == old.spec.kind
-    {
-        return with_settings(old, current);
+    if kept == Kept::Settings && current.spec.database.is_none() {
+        let release = with_kind(old, current, FieldKind::Setting);
+        return with_secrets(with_standing(&release, current, current), current);
     }
-    let sharing = with_sharing(state, old, current);
-    let protected = with_fields(&sharing, current, &protection_fields(&current.spec));
-    if kept != Kept::LiveSettings {
-        return protected;
+    let release = with_standing(old, live_release(state, current), old);
+    // What a failed rollout has closed stays closed, and what it has shared may have other users by now.
+    let release = with_protection(&with_sharing(state, &release, current), current);
+    match kept {
+        Kept::LiveSettings => with_rotated_secrets(state, release, current),
+        Kept::Protection | Kept::Settings => release,
     }
-    let routed = with_fields(
-        &protected,
-        current,
-        &domain_fields(&current.spec, &old.spec),
-    );
-    let is_valid = crate::ingress::check_deploy(state, &[(&old.key, &*routed.spec)]).is_ok();
-    let base = if is_valid { routed } else { protected };
+}
+
+/// Returns the release whose standing fields are in force. A rollout that has not succeeded is undone as a whole, because a
+/// mount or a port that it added may be the cause of its failure.
+fn live_release<'s>(state: &'s State, current: &'s Release) -> &'s Release {
+    let key = &current.key;
+    let has_succeeded = (state.deployments_of(key)).any(|row| row.release == current.number && row.phase == DeploymentPhase::Succeeded);
+    let stable = state.workload(key).and_then(|row| state.release(key, row.stable?));
+    stable.filter(|_| !has_succeeded).map_or(current, |stable| stable)
+}
+
+/// Gives `old` the standing fields of `live`. Uploaded files are mounted too, but are settings, which come from `configured`.
+fn with_standing(old: &Release, live: &Release, configured: &Release) -> Release {
+    if is_injected("rollback-restores-standing-fields") || old.number == live.number {
+        return old.clone();
+    }
+    let mut release = with_kind(old, live, FieldKind::Standing);
+    if restored_ports::differ_in_reach(&old.spec, &live.spec) {
+        release = with_fields(&release, live, &restored_ports::FIELDS.map(str::to_owned));
+    }
+    let mut layers = release.layers();
+    for spec in [&mut layers.spec, &mut layers.overrides.values, &mut layers.overrides.file] {
+        restored_ports::fit_to_code(spec, &old.spec);
+        spec.use_uploaded_mounts_of(&configured.spec);
+    }
+    match layers.spec == *old.spec {
+        true => old.clone(),
+        false => release.with_layers(layers),
+    }
+}
+
+/// Gives `old` the values that `current` has in the fields of one kind.
+fn with_kind(old: &Release, current: &Release, kind: FieldKind) -> Release {
+    let mut fields = BTreeSet::from_iter(changed_leaves(&old.spec, &current.spec));
+    for release in [old, current] {
+        fields.extend(release.override_entries().keys().cloned());
+    }
+    fields.retain(|field| kind_of(field) == Some(kind));
+    // `autoscale` needs the range in `replicas`.
+    with_fields(old, current, &Vec::from_iter(fields.into_iter().rev()))
+}
+
+/// Gives `release` the secrets and references of `current`.
+pub(crate) fn with_secrets(mut release: Release, current: &Release) -> Release {
+    let spec = Arc::make_mut(&mut release.spec);
+    // A build of the same source with earlier variables is not earlier code.
+    if spec.is_rebuild_of(&current.spec) {
+        spec.use_build_of(&current.spec);
+    }
+    spec.secrets.clone_from(&current.spec.secrets);
+    spec.generated_secrets.clone_from(&current.spec.generated_secrets);
+    spec.bindings.clone_from(&current.spec.bindings);
+    release.secrets.clone_from(&current.secrets);
+    release
+}
+
+pub(crate) fn with_rotated_secrets(state: &State, base: Release, current: &Release) -> Release {
     let mut rotated = base.clone();
-    let versions = &state.verdicts_of(&old.key).rotated_secrets;
+    let versions = &state.verdicts_of(&base.key).rotated_secrets;
     for (name, version) in &mut rotated.secrets {
         let in_use = current.secrets.get(name).copied();
         let newer = versions.get(name).copied().min(in_use);
@@ -88,42 +127,8 @@ pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Ke
     }
 }
 
-/// Returns the code of `old` with the settings and secrets of `current`.
-fn with_settings(old: &Release, current: &Release) -> Release {
-    let mut fields = changed_fields(&old.spec, &current.spec);
-    for release in [old, current] {
-        fields.extend(
-            release
-                .overrides
-                .iter()
-                .flat_map(|row| row.entries.keys().cloned()),
-        );
-    }
-    fields.retain(|field| !CODE_FIELDS.contains(&field.as_str()));
-    // `autoscale` needs the range in `replicas`.
-    fields.sort_by(|a, b| b.cmp(a));
-    let mut release = with_fields(old, current, &fields);
-    let spec = Arc::make_mut(&mut release.spec);
-    // A build of the same source with earlier variables is not earlier code.
-    if spec.is_rebuild_of(&current.spec) {
-        spec.use_build_of(&current.spec);
-    }
-    spec.secrets.clone_from(&current.spec.secrets);
-    spec.generated_secrets
-        .clone_from(&current.spec.generated_secrets);
-    spec.bindings.clone_from(&current.spec.bindings);
-    spec.network
-        .domains
-        .clone_from(&current.spec.network.domains);
-    if spec.ports.is_empty() {
-        spec.network.domains.clear();
-    }
-    release.secrets.clone_from(&current.secrets);
-    release
-}
-
 /// Keeps sharing the volumes that `old` had to itself, where it would otherwise wait for their other users for ever.
-fn with_sharing(state: &State, old: &Release, current: &Release) -> Release {
+pub(crate) fn with_sharing(state: &State, old: &Release, current: &Release) -> Release {
     let names: Vec<Name> = VolumeKey::all_of(&old.key, &old.spec)
         .filter(|volume| {
             has_sole_use(&old.spec, &volume.name) && must_stay_shared(state, current, volume)
@@ -183,8 +188,9 @@ fn must_stay_shared(state: &State, current: &Release, volume: &VolumeKey) -> boo
     has_other_user && !is_still_sole
 }
 
-fn protection_fields(current: &WorkloadSpec) -> Vec<String> {
-    let ingress = &current.network.ingress;
+/// Gives `old` the login and the limits on clients that `current` has, but removes none.
+pub(crate) fn with_protection(old: &Release, current: &Release) -> Release {
+    let ingress = &current.spec.network.ingress;
     let mut fields = Vec::new();
     if !ingress.auth.is_none() || ingress.basic_auth.is_some() {
         fields.extend(["ingress.auth", "ingress.basic_auth", "ingress.auth_exempt"]);
@@ -195,21 +201,12 @@ fn protection_fields(current: &WorkloadSpec) -> Vec<String> {
     if !ingress.default_url {
         fields.push("ingress.default_url");
     }
-    fields.into_iter().map(str::to_owned).collect()
-}
-
-/// A release without ports has nothing that a domain could lead to.
-fn domain_fields(current: &WorkloadSpec, old: &WorkloadSpec) -> Vec<String> {
-    let routes = current
-        .network
-        .domains
-        .iter()
-        .filter(|_| !old.ports.is_empty());
-    routes.map(|route| format!("domain.{route}")).collect()
+    let fields: Vec<String> = fields.into_iter().map(str::to_owned).collect();
+    with_fields(old, current, &fields)
 }
 
 /// Copies fields in every layer, so that an override stays an override and the next deploy merges as usual.
-fn with_fields(old: &Release, current: &Release, fields: &[String]) -> Release {
+pub(crate) fn with_fields(old: &Release, current: &Release, fields: &[String]) -> Release {
     let from = current.layers();
     let mut layers = old.layers();
     for field in fields {

@@ -10,7 +10,7 @@ use optimus_common::Name;
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::model::pipelines::is_pipeline_job;
 use optimus_common::spec::network::IngressAuth;
-use optimus_common::spec::overrides::{copy_field, same_field};
+use optimus_common::spec::overrides::{copy_field, same_field, table_of};
 use optimus_common::spec::{Autoscale, InheritedFields, Kind, ProjectSpec, WorkloadSpec};
 
 use crate::followers;
@@ -152,7 +152,7 @@ fn copy_settings(state: &State, original: &Release, spec: &mut WorkloadSpec, is_
     let fields: Vec<&String> = original.override_entries().keys().filter(is_kept).collect();
     for field in fields
         .iter()
-        .filter(|field| STRUCTURE.contains(&field.as_str()))
+        .filter(|field| STRUCTURE.contains(&table_of(field).unwrap_or(field)))
     {
         copy_field(field, &original.spec, spec);
     }

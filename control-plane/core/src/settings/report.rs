@@ -73,17 +73,30 @@ fn value_of(table: &Map<String, Value>, field: &str) -> Option<String> {
             let items = table.get(list)?.as_array()?;
             items.iter().find(|listed| listed.as_str() == Some(item))
         }
-        _ => get(table, written_key(table, field)),
+        Some((list @ "volumes", name)) => {
+            let names = |entry: &str| entry.trim_start_matches("shared ").split(' ').next() == Some(name);
+            let entries = table.get(list)?.as_array()?;
+            entries.iter().find(|entry| entry.as_str().is_some_and(names))
+        }
+        _ => (written_keys(table, field).iter()).find_map(|key| get(table, key)),
     };
     value.map(inline)
 }
 
-fn written_key<'f>(table: &Map<String, Value>, field: &'f str) -> &'f str {
-    if field == "ports" && table.contains_key("port") {
-        "port"
-    } else {
-        field
+/// Returns the keys of the project file that set a field. If none is written, the first stands for them.
+fn written_keys(table: &Map<String, Value>, field: &str) -> Vec<String> {
+    let (parent, keys): (&str, &[&str]) = match field.split_once('.') {
+        Some((probe @ ("health" | "liveness"), "check")) => (probe, &["http", "https", "tcp", "grpc", "command"]),
+        Some((policy @ "backup", "schedule")) => (policy, &["schedule", "timezone", "jitter", "missed"]),
+        None if field == "ports" && table.contains_key("port") => return vec!["port".to_owned()],
+        _ => return vec![field.to_owned()],
+    };
+    let mut keys: Vec<String> = keys.iter().map(|key| format!("{parent}.{key}")).collect();
+    match keys.iter().any(|key| get(table, key).is_some()) {
+        true => keys.retain(|key| get(table, key).is_some()),
+        false => keys.truncate(1),
     }
+    keys
 }
 
 /// Returns the lines that give a project file the values of a release's overrides. They have no section header, so
@@ -96,12 +109,13 @@ pub fn overrides_toml(release: &Release) -> String {
     let merged = values(&release.spec);
     let mut table = Map::new();
     let mut removed = BTreeSet::new();
-    for field in overrides.entries.keys() {
+    let keys_of = |field: &String| match field.split_once('.') {
         // A file cannot add one entry to a list, so it needs the whole list.
-        let (field, source) = match field.split_once('.') {
-            Some((list @ ("domain" | "secrets"), _)) => (list, &merged),
-            _ => (written_key(&overridden, field), &overridden),
-        };
+        Some((list @ ("domain" | "secrets" | "volumes"), _)) => vec![(list.to_owned(), &merged)],
+        _ => (written_keys(&overridden, field).into_iter()).map(|key| (key, &overridden)).collect(),
+    };
+    for (field, source) in overrides.entries.keys().flat_map(keys_of) {
+        let field = field.as_str();
         match (get(source, field), field.split_once('.')) {
             (None, _) => {
                 removed.insert(format!("# Remove `{field}`.\n"));

@@ -244,6 +244,10 @@ features! {
     ComposeOrigins = 10;
     /// Services and git connections from earlier releases get the same defaults as new ones.
     UniformDefaults = 10;
+    /// An override holds one key of a table, and a rollback keeps the standing fields.
+    FieldKinds = 10;
+    /// A change is one command with its secrets and records, has hazards and a backup gate, and records its commit and first visit.
+    Admission = 10;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

@@ -26,6 +26,19 @@ impl Applier<'_> {
         if gains(Feature::UniformDefaults) {
             self.complete_preview_settings();
         }
+        if gains(Feature::FieldKinds) {
+            self.split_overridden_tables();
+        }
+    }
+
+    fn split_overridden_tables(&mut self) {
+        for (key, mut release) in self.state.releases.clone() {
+            if release.overrides.is_some() {
+                let overrides = Arc::make_mut(&mut release).overrides.iter_mut();
+                overrides.for_each(|overrides| Arc::make_mut(overrides).split_tables());
+                self.state.releases.insert(key, release);
+            }
+        }
     }
 
     /// Turns on the preview options that a connection of release 0.4.0 or earlier has never set.

@@ -10,6 +10,7 @@ mod builds;
 mod changes;
 mod compose;
 mod migrations;
+mod restore;
 mod rollbacks;
 pub(super) mod units;
 

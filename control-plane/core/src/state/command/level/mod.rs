@@ -12,6 +12,7 @@ mod changes;
 
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::overrides::table_of;
 
 use super::{Command, DeployItem, DeploymentStep, NewLimits, Plan};
 use crate::state::{Feature, required_features};
@@ -118,7 +119,11 @@ impl Gated for Command {
             Self::PurgeLogs { .. } => Feature::LogPurges,
             Self::FlushEvents { .. } => Feature::EventRepeats,
             Self::SetSecurityPolicy { .. } => Feature::SecurityPolicies,
-            Self::Override { .. } => Feature::Overrides,
+            Self::Override { change, .. } => {
+                let mut fields = change.set.iter().chain(&change.reset);
+                let has_leaves = fields.any(|field| table_of(field).is_some());
+                newest_used(Feature::Overrides, [(Feature::FieldKinds, has_leaves)])
+            }
             Self::SetMaintenance { .. } => Feature::SiteSettings,
             Self::StartOneOff { .. } => Feature::OneOffs,
             Self::GenerateSecret { .. } => Feature::Databases,
