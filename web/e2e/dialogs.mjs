@@ -38,7 +38,6 @@ export async function checkDialogs(page, origin, shots) {
   await dialog.getByText("18 of its 20 requests failed").waitFor();
   await dialog.getByText("Release 3 is marked as rejected").waitFor();
   await dialog.getByText("Secret DATABASE_URL will change from version 3 to version 2.").waitFor();
-  await dialog.getByText("Domain old.example.com will be added.").waitFor();
   await inspect("rollback-settings", "optimus rollback shop/prod/web --to 3");
 
   await page.goto(`${origin}/environments?project=search&from=staging&to=prod`);

@@ -49,17 +49,12 @@ async function updateAndReturn(world) {
   const notices = () => JSON.parse(run(world, "api", "/v1/problems")).notices.map(({ code }) => code);
   await until("the engine", () => run(world, "nodes", "--json").includes("driver.container"));
   mkdirSync(join(dir, "shop"));
-  writeFileSync(join(dir, "shop/compose.yaml"), COMPOSE.replace(/^x-optimus.*\n/, ""));
+  writeFileSync(join(dir, "shop/compose.yaml"), COMPOSE);
   run(world, "deploy", join(dir, "shop"));
   assert.ok(!notices().includes("image_outdated"));
 
   await publish("two");
   await until("the notice", () => notices().includes("image_outdated"));
-  // A policy that arrives with the new image could not protect the data from it.
-  writeFileSync(join(dir, "shop/compose.yaml"), COMPOSE);
-  const refused = world.cli("deploy", join(dir, "shop"), "--pull");
-  assert.equal(refused.status, 1, refused.stderr);
-  run(world, ...refused.stderr.match(/`optimus (set) (\S+) ([^`]+)`/).slice(1).map((word) => word.replaceAll("'", "")));
   assert.equal(read("/version"), "one");
   run(world, "exec", "shop/dev/web", "--", "sh", "-c", "echo order >> /data/starts");
   const { page } = await open(world);
@@ -67,7 +62,7 @@ async function updateAndReturn(world) {
   await page.getByText("the registry has a newer image").first().waitFor();
   await page.getByRole("button", { name: "Update images", exact: true }).first().click();
   const dialog = page.getByRole("dialog");
-  await dialog.getByText("The data of web will be backed up first").waitFor();
+  await dialog.getByText("data will be backed up first").waitFor();
   await noViolations(page, "the update of images");
   await dialog.getByRole("button", { name: "Update images", exact: true }).click();
   await dialog.getByText("Deploying newer images of web").waitFor();

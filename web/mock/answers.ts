@@ -134,7 +134,10 @@ export class Answers {
       const operation = operations[method.toLowerCase()];
       const names: string[] = [];
       // A verb is of the path as it is written; what stands for a name has none.
-      const pattern = template.replace(/[.*+?^$()|[\]\\]/g, "\\$&").replace(/\{(\w+)\}/g, (_, name: string) => (names.push(name), "([^/:]+)"));
+      const pattern = template.replace(/[.*+?^$()|[\]\\]/g, "\\$&").replace(/\{(\w+)\}/g, (_, name: string) => {
+        names.push(name);
+        return "([^/:]+)";
+      });
       const found = operation && new RegExp(`^${pattern}$`).exec(asked);
       if (!found) continue;
       const [status, response] = Object.entries(operation.responses).find(([code]) => code.startsWith("2")) ?? ["204", {}];
@@ -205,6 +208,8 @@ export class Answers {
       if (field === "next_page_token") continue;
       // A plan with an unmet need would keep the forms from being submitted.
       if (field === "unmet_need") continue;
+      // Hazards and refused visits are rare, and would hide the usual state of every deployment.
+      if (field === "hazards" || field === "first_visit") continue;
       // Few nodes of a list are drained.
       if (field === "drain" && depth > 1 && (n % 3 !== 2 || this.#usual(n))) continue;
       // Only the workload `db` is a database.

@@ -15,7 +15,7 @@ export const sampleRelease = (n: number) => ({ current: false, deployed_with: []
 export const sampleChange = (n: number) => ({ summary: n % 2 === 0 ? "New code" : "Changed env.LOG_LEVEL, memory", code_changed: n % 2 === 0, fields: [], current: n === 0, verdict: sampleRelease(n).verdict });
 
 const CODE = [{ field: "artifact", from: '"3f9c01d2a7b4"', to: '"b71e4a09c3d2"' }];
-const SETTINGS = [...REPORT.changes, { field: "domain", from: '["shop.example.com"]', to: '["shop.example.com", "old.example.com"]' }, { field: "secrets.DATABASE_URL", from: "version 3", to: "version 2" }];
+const SETTINGS = [...REPORT.changes.filter(({ field }) => !field.startsWith("backup.")), { field: "secrets.DATABASE_URL", from: "version 3", to: "version 2" }];
 
 export interface MockRequest {
   to?: number;
@@ -26,7 +26,7 @@ export interface MockRequest {
 
 /** Returns the fields of a rollback's response that depend on its request. */
 export function sampleRollback({ to = 2, code_only, whole_deploy }: MockRequest, scope: object) {
-  const report = code_only ? { changes: CODE, overrides: [], replaced: [], removals: [], restored_from: to } : { ...REPORT, changes: [...CODE, ...SETTINGS], restored_from: to };
+  const report = code_only ? { changes: CODE, overrides: [], replaced: [], removals: [], restored_from: to } : { ...REPORT, removals: [], changes: [...CODE, ...SETTINGS], restored_from: to };
   const others = [
     { key: { ...scope, workload: "orders" }, release: 4, to: 5, report },
     { key: { ...scope, workload: "db" }, release: 1, left_alone: "it is a database" },

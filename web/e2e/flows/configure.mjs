@@ -137,7 +137,8 @@ export async function settingsSurvivePush(world, page) {
     assert.deepEqual(await withSettings.boundingBox(), position);
     await withSettings.check();
     await dialog.getByLabel("Target release").selectOption("1");
-    for (const removed of ["backup policy", host, "notes-data"]) await dialog.getByRole("list", { name: "Removals" }).getByText(removed).waitFor();
+    await dialog.getByText("notes will return to release 1").waitFor();
+    for (const kept of ["backup policy", host, "notes-data"]) assert.equal(await dialog.getByRole("list", { name: "Removals" }).getByText(kept).count(), 0);
     await inspect(page, "rollback");
     await click("Cancel");
   } finally {

@@ -227,8 +227,13 @@ export async function newFromImage(world, page) {
     await field(page, "Service name").fill("other");
     await field(page, "Project").fill("wiki");
     await field(page, "Access").selectOption("private");
+    await field(page, "Secrets").fill("TOKEN=another-value");
     await button(page, "Deploy image").click();
-    await page.getByText("Secret TOKEN already exists").waitFor();
+    const held = page.getByRole("dialog", { name: "Change held" });
+    await held.getByRole("button", { name: "Accept replaced-secret" }).waitFor();
+    await noViolations(page, "a held change");
+    await held.getByRole("button", { name: "Cancel" }).click();
+    await page.getByRole("alert").getByText("would replace the stored TOKEN").waitFor();
 
     const { spec } = JSON.parse(run(world, "api", "/v1/projects/wiki/envs/prod/workloads/wiki"));
     assert.equal(spec.env.TITLE, 'Our "wiki"');

@@ -1,8 +1,10 @@
 import type { ReactNode } from "react";
 import { ApiError, type Retrying } from "../api/client";
+import { hazardsOf } from "../api/hazards";
 import type { Tone } from "../lib/phases";
 import { Button } from "./button";
 import { Code, Message } from "./code";
+import { HazardList } from "./hazard-list";
 import { Icon, type IconName } from "./icons";
 
 const STYLES: Record<Tone, { box: string; colour: string; icon: IconName }> = {
@@ -59,6 +61,14 @@ export function ErrorBanner({ error, onRetry, className }: { error: unknown; onR
     return (
       <Banner className={className} title="Your roles do not allow you to view this">
         <Message>{problem.detail}</Message>
+      </Banner>
+    );
+  }
+  const hazards = hazardsOf(error);
+  if (hazards.length > 0) {
+    return (
+      <Banner tone="warn" role="alert" className={className} title="The change was held, and has not been made">
+        <HazardList hazards={hazards} />
       </Banner>
     );
   }

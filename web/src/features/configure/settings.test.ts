@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 import { healthDraft, healthValue } from "./health";
-import { type Change, changeRequest, changeTo, conflicts, domainRoute, joinRange, type Settings, splitRange, type Values } from "./settings";
+import { type Change, changeRequest, changeTo, conflicts, domainRoute, joinRange, overridesOf, type Settings, splitRange, type Values } from "./settings";
 import { variablesChange } from "./variables";
 
 const settings = (values: Values): Settings => ({ release: 1, held: false, values, toml: JSON.stringify(values), overrides: [], overrides_toml: "", dns_records: [] });
@@ -42,4 +42,10 @@ test("a health check keeps the settings that its form does not show", () => {
   expect(healthValue(http, { ...healthDraft(http), type: "tcp" })).toEqual({ tcp: true, port: "admin", healthy_after: 2 });
   const command = { command: ["test", "-e", "$a b"] };
   expect(healthValue(command, { ...healthDraft(command), failures: "5" })).toEqual({ ...command, unhealthy_after: 5 });
+});
+
+test("a table has the overrides of its keys, and an entry only its own", () => {
+  const overrides = ["health.check", "volumes.data", "domain.example.com", "domain.example.com.au"].map((field) => ({ field, author: "user ana", at: "2026-03-02T09:30:00Z" }));
+  const fields = (name: string) => overridesOf({ ...settings({}), overrides }, name).map(({ field }) => field);
+  expect(["health", "volumes", "domain.example.com"].map(fields)).toEqual([["health.check"], ["volumes.data"], ["domain.example.com"]]);
 });

@@ -112,7 +112,8 @@ export function conflicts(base: Settings, latest: Settings, change: Change): boo
   return fieldsOf(change).some((field) => !isSame(settingAt(base.values, field), settingAt(latest.values, field)));
 }
 
-export const overridesOf = ({ overrides }: Settings, ...fields: string[]): Override[] => overrides.filter(({ field }) => fields.includes(field));
+/** Returns the overrides of `fields`. A table such as `health` includes its keys, such as `health.check`. */
+export const overridesOf = ({ overrides }: Settings, ...fields: string[]): Override[] => overrides.filter(({ field }) => fields.includes(field) || fields.includes(field.split(".", 1)[0] ?? ""));
 
 export const changeRequest = (workload: Key, change: Change, release: number): ActionRequest => ({ path: settingsPath(workload), body: { ...change, if_release: release }, cli: commandOf(workload, change, release) });
 

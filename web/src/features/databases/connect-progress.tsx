@@ -2,8 +2,10 @@
 import { useMutation } from "@tanstack/react-query";
 import { useEffect } from "react";
 import { send, workloadPath } from "../../api/client";
+import { sendAccepting } from "../../api/hazards";
 import type { Deployment, Key, SettingsAnswer, Workload } from "../../api/types";
 import type { ActionRequest } from "../../ui/action";
+import { confirmHazards } from "../../ui/action/hazard-prompt";
 import { Banner, ErrorBanner } from "../../ui/banner";
 import { Card } from "../../ui/card";
 import { PageHeader } from "../../ui/page-header";
@@ -23,7 +25,7 @@ export function ConnectProgress({ deployment, client, request }: PendingConnecti
   const newest = useGet<Workload>(workloadPath(deployment), {}, POLL_MS).data?.deployment;
   // A retry counts too, but not the cached deployment of a deleted database with the same name.
   const isDeployed = newest?.phase === "done" && Date.parse(newest.created_at) >= Date.parse(deployment.created_at);
-  const { mutate, isIdle, data, error } = useMutation({ mutationFn: () => send<SettingsAnswer>(request), networkMode: "always" });
+  const { mutate, isIdle, data, error } = useMutation({ mutationFn: () => sendAccepting(request, send<SettingsAnswer>, confirmHazards), networkMode: "always" });
   useEffect(() => {
     if (isDeployed && isIdle) mutate();
   }, [isDeployed, isIdle, mutate]);

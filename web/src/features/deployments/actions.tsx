@@ -1,24 +1,27 @@
 /** The actions that control a deployment. Each is hidden unless the server would accept it. */
 import { address, optimus, workloadPath } from "../../api/client";
+import { hazardNames } from "../../api/hazards";
 import type { Deployment, Page, Workload } from "../../api/types";
 import { any, is } from "../../lib/filter";
 import { took } from "../../lib/format";
 import type { Action } from "../../ui/action";
 import { Banner } from "../../ui/banner";
 import { formText } from "../../ui/form";
+import { HazardList } from "../../ui/hazard-list";
 import { PreventSubmit } from "../../ui/prevent-submit";
 import { useGet } from "../../ui/query";
 import { useNow } from "../../ui/time";
 import { ReleaseChanges } from "./change-table";
 import { isRollingOut, isWaitingToStart } from "./deployment";
-import { usePreviousRelease } from "./history";
+import { useHistory, usePreviousRelease } from "./history";
 import { canarySteps } from "./progress";
 import { ReasonField } from "./reason-field";
 import { stepName } from "./stepper";
 
 /** These commands address the workload, so Retry needs `workload` to confirm that this is its latest deployment. */
 export function deploymentActions(deployment: Deployment, workload?: Workload) {
-  const { phase, release, paused, promoted } = deployment;
+  const { phase, release, paused, promoted, hazards = [] } = deployment;
+  const accept = hazardNames(hazards);
   const name = address(deployment);
   const rollingOut = isRollingOut(deployment);
   const command = (verb: string, label: string, success: string): Action => ({
@@ -52,15 +55,10 @@ export function deploymentActions(deployment: Deployment, workload?: Workload) {
     accept: {
       ...command("retry", "Deploy anyway", "Deploying"),
       title: `Deploy release ${release} of ${name} anyway`,
-      request: () => ({ path: `${workloadPath(deployment)}:retry`, body: { accept_breaking: true }, cli: optimus("retry", name, "--accept-breaking") }),
+      request: () => ({ path: `${workloadPath(deployment)}:retry`, body: { accept }, cli: optimus("retry", name, ["--accept", accept.join(",")]) }),
       danger: true,
-      hidden: phase !== "failed" || !["breaks_current_release", "drops_data"].includes(deployment.rehearsal?.fault ?? ""),
-      dialog:
-        deployment.rehearsal?.fault === "drops_data" ? (
-          <p>This will rehearse and run the migration. A rollback will not bring back the tables and columns that it drops.</p>
-        ) : (
-          <p>This will rehearse and run the migration. The current release will fail some requests until it is replaced, and there will be no automatic rollback to it.</p>
-        ),
+      hidden: hazards.length === 0,
+      dialog: <AcceptSummary deployment={deployment} />,
     },
     retry: { ...command("retry", "Retry", "Retrying"), icon: "restart", hidden: workload?.deployment?.id !== deployment.id || !["failed", "rolled_back", "cancelled"].includes(phase) },
     pause: { ...command("pause", "Pause", "Paused"), icon: "pause", hidden: !rollingOut || paused, dialog: confirm("This will pause the rollout, its bake time and its deadline. Failed replicas will still be replaced.") },
@@ -79,6 +77,25 @@ export function primaryAndMenu(deployment: Deployment, workload?: Workload): { p
   const { pause, abort, ...candidates } = deploymentActions(deployment, workload);
   const [primary, ...rest] = Object.values<Action>(candidates).filter((action) => !action.hidden);
   return { primary, menu: [...rest, pause, abort] };
+}
+
+/** A retry repeats the workload's newest request, so it must not be sent for an older one. */
+function AcceptSummary({ deployment }: { deployment: Deployment }) {
+  const { id, release, hazards = [] } = deployment;
+  const newest = useHistory(deployment).find((entry) => entry.release >= release);
+  const names = hazardNames(hazards);
+  return (
+    <>
+      <HazardList hazards={hazards} />
+      <p>
+        This will accept {names.join(", ")} and repeat the deploy.
+        {names.includes("no-backup") && " The new image will start without a backup."}
+        {names.includes("data-change") && " A rollback will not bring back the data that the migration removes."}
+        {names.includes("breaking-schema") && " The current release will fail some requests until it is replaced, and there will be no automatic rollback to it."}
+      </p>
+      {newest && newest.id !== id && <PreventSubmit reason={`Release ${newest.release} has a newer deployment.`} />}
+    </>
+  );
 }
 
 function ApproveSummary({ deployment }: { deployment: Deployment }) {

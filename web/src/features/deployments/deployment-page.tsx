@@ -10,6 +10,7 @@ import { Card, DescriptionList } from "../../ui/card";
 import { Message } from "../../ui/code";
 import { EmptyState } from "../../ui/empty-state";
 import { Select } from "../../ui/form";
+import { HazardList } from "../../ui/hazard-list";
 import { NotifyButton } from "../../ui/notify-button";
 import { PageHeader, useDocumentTitle } from "../../ui/page-header";
 import { Loaded, useGet } from "../../ui/query";
@@ -21,7 +22,7 @@ import { useRelease } from "../releases/releases";
 import { VerdictDetails } from "../releases/verdict";
 import { rollbackAction, rollbackDeployAction } from "../rollback/actions";
 import { WorkloadLink, workloadLink } from "../workloads/links";
-import { VisitBanner } from "../workloads/visit-banner";
+import { RefusedVisit, VisitBanner } from "../workloads/visit-banner";
 import { pastCause } from "../events/events";
 import { primaryAndMenu } from "./actions";
 import { ReleaseChanges } from "./change-table";
@@ -64,6 +65,7 @@ export function DeploymentPage() {
         {(loaded) => (
           <div className="space-y-4">
             <ReasonBanner deployment={loaded} />
+            <RefusedVisit deployment={loaded} />
             {loaded.phase === "done" && workload?.release === loaded.release && <VisitBanner workload={workload} />}
             <LowTrafficWarning deployment={loaded} />
             {loaded.rehearsal && <RehearsalCard rehearsal={loaded.rehearsal} />}
@@ -87,7 +89,14 @@ export function DeploymentPage() {
 }
 
 export function ReasonBanner({ deployment }: { deployment: Deployment }) {
-  const { reason, phase } = deployment;
+  const { reason, phase, hazards } = deployment;
+  if (hazards?.length) {
+    return (
+      <Banner tone="warn" title="The deploy was held before it started">
+        <HazardList hazards={hazards} />
+      </Banner>
+    );
+  }
   // The stages already show the remaining bake time.
   if (!reason || (typeof reason.detail === "object" && reason.detail && "baking" in reason.detail)) return null;
   const title = (

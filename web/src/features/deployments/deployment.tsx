@@ -8,12 +8,16 @@ import { StatusBadge } from "../../ui/badge";
 import { useGet } from "../../ui/query";
 
 const POLL_MS = 2000;
+/** The time after a deployment's end in which its first visit may still be recorded. */
+const FIRST_VISIT_MS = 15_000;
+
+const awaitsFirstVisit = ({ phase, ended_at, first_visit }: Deployment, now: number) => phase === "done" && !first_visit && !!ended_at && Math.abs(now - Date.parse(ended_at)) < FIRST_VISIT_MS;
 
 /** Loads a deployment, and polls it until it ends: phase changes and router metrics emit no events. */
 export function useDeployment(id?: string) {
   const [running, setRunning] = useState(false);
   const query = useGet<Deployment>(id && `/v1/deployments/${encodeURIComponent(id)}`, {}, running ? POLL_MS : undefined);
-  if (running !== (query.isSuccess && !isOver(query.data.phase))) setRunning(!running);
+  if (running !== (query.isSuccess && (!isOver(query.data.phase) || awaitsFirstVisit(query.data, query.dataUpdatedAt)))) setRunning(!running);
   return query;
 }
 

@@ -20,9 +20,9 @@ const STATES: Record<ProgressState, { label: string; bar: string; text: string; 
 
 const STAGE_NAMES: Record<string, string> = { held: "Approval", preparing: "Prepare", placing: "Schedule", starting: "Start", health: "Health check", shifting: "Shift traffic", baking: "Bake", promoting: "Promote" };
 
-/** A deployment waits for its build and for its rehearsal in one phase. */
+/** A deployment waits for its build, its rehearsal and its backup in one phase. */
 function firstStageName({ build, rehearsal }: Deployment) {
-  if (!build) return "Rehearsal";
+  if (!build) return rehearsal ? "Rehearsal" : "Checks";
   return rehearsal ? "Build and rehearsal" : "Build";
 }
 

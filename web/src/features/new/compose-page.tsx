@@ -15,7 +15,6 @@ import { FileInput } from "../../ui/text-file-field";
 import { useDebounced } from "../../ui/use-debounced";
 import { AllLosses } from "../deployments/report";
 import { ScopeInput } from "../environments/name-input";
-import { secretPath } from "../secrets/actions";
 import { COMPOSE_FILE, type Files, readFiles, withFiles } from "./compose-files";
 import { NAME_INPUT, type Send, SourceForm } from "./source-form";
 import { progressLink } from "./sources";
@@ -26,18 +25,15 @@ const GRID = "grid grid-cols-1 gap-3 sm:grid-cols-2";
 const BACKUP = "x-optimus: {backup: daily}";
 const isName = (text: string) => new RegExp(`^${PATTERNS.name}$`).test(text);
 
-/** Stores the passwords and deploys. An existing secret is replaced only if its checkbox is selected. */
-async function deploy({ request, secrets = [] }: ReadFile, plan: Plan, form: FormData, send: Send) {
-  const { project, environment } = request;
-  const store = async (selected: typeof secrets) => {
-    for (const { name, value, exists } of selected) await send({ method: "PUT", path: secretPath({ project, environment, name }), body: { value }, createOnly: !exists });
-  };
-  await store(secrets.filter(({ exists }) => !exists));
-  const replaced = secrets.filter(({ name }) => form.getAll("replace_secret").includes(name));
-  // The server must accept the request before a stored password is replaced.
-  if (replaced.length > 0) await send({ path: "/v1/deploy?dry_run=true", body: request });
-  await store(replaced);
-  const { deployments } = await send<DeployAnswer>({ path: "/v1/deploy", body: { ...request, if_revision: plan.index } });
+/** Returns the secrets to send with the deploy: the new ones, and those that the user chose to replace. */
+function secretValues({ secrets = [] }: ReadFile, replaced: FormDataEntryValue[] = []) {
+  return Object.fromEntries(secrets.filter(({ name, exists }) => !exists || replaced.includes(name)).map(({ name, value }) => [name, value]));
+}
+
+async function deploy(converted: ReadFile, plan: Plan, form: FormData, send: Send) {
+  const { project, environment } = converted.request;
+  const body = { ...converted.request, secrets: secretValues(converted, form.getAll("replace_secret")), if_revision: plan.index };
+  const { deployments } = await send<DeployAnswer>({ path: "/v1/deploy", body });
   return deployments.length > 0 ? progressLink(deployments) : ({ to: "/services", search: { project, environment } } as const);
 }
 
@@ -71,7 +67,9 @@ function ComposeForm({ template, ...scope }: { template?: string; project?: stri
   const notes = read.data?.notes ?? [];
   const otherNotes = notes.filter(({ message }) => !(canAddBackup && message.includes(BACKUP)));
   const request = converted?.request;
-  const plan = useQuery({ queryKey: ["/v1/plan", request], queryFn: ({ signal }) => post<Plan>("/v1/plan", request, signal), enabled: !!request, ...options });
+  const secrets = converted ? secretValues(converted) : {};
+  // The key has only the secrets' names, because each conversion generates other passwords.
+  const plan = useQuery({ queryKey: ["/v1/plan", request, Object.keys(secrets)], queryFn: ({ signal }) => post<Plan>("/v1/plan", { ...request, secrets }, signal), enabled: !!request, ...options });
   const error = hasInput && (read.error ?? (converted && plan.error));
   const isCurrent = body === wanted && !read.isPlaceholderData && !plan.isPlaceholderData && !!plan.data;
   const disabledReason = (!hasInput && (template ? "Enter a project" : "Enter a Compose file and a project")) || denied || (!!error && "The stack has errors") || (!!read.data && !converted && "Enter the required variables") || (!isCurrent && "The plan is loading");
@@ -202,8 +200,8 @@ function Summary({ converted: { request, secrets = [], source }, plan }: { conve
   const names = (selected: Plan["workloads"]) => selected.map(({ workload }) => workload).join(", ");
   const replaced = plan.workloads.filter(({ action }) => !["create", "unchanged"].includes(action));
   const added = secrets.filter(({ exists }) => !exists).map(({ name }) => name);
-  // The plan does not know that the secrets will be stored first, and a wait for a dependency is not a cause.
-  const isObstacle = (reason: string) => !reason.includes(" to be ready") && !added.some((name) => reason.includes(`secret ${name} `));
+  // A wait for a dependency is not a cause.
+  const isObstacle = (reason: string) => !reason.includes(" to be ready");
   const obstacles = plan.workloads.flatMap(({ unplaced = [], unmet_need: need }) => (need ? `${need.message}; ${need.hint}` : (unplaced.find(isObstacle) ?? [])));
   return (
     <>

@@ -53,7 +53,7 @@ export function GitPage() {
         await send(grantRequest(host.name, project, [...granted, repository]));
       }
     }
-    await storeSecrets(send, { project, environment: formText(form, "environment"), secrets, own: ownSecrets.current, reuseHint: () => "remove it from this form" });
+    await storeSecrets(send, { project, environment: formText(form, "environment"), secrets, own: ownSecrets.current });
     const { path, body } = connectRequest(form);
     const initial = plain.length > 0 && variableFields(plain);
     lastConnection.set(await send<ConnectRepositoryResponse>({ path, body: { ...(body as object), ...initial, deploy_now: true } }));

@@ -1,4 +1,4 @@
-import { useRef, useState } from "react";
+import { useState } from "react";
 import { post } from "../../api/client";
 import type { DeployAnswer, Plan, ReadFile } from "../../api/types";
 import { useScope } from "../../app/scope";
@@ -11,7 +11,6 @@ import { READ_PATH } from "../deploy/project-editor";
 import { type Access, imageFile, imageName } from "./image-file";
 import { NAME_INPUT, type Send, SourceForm } from "./source-form";
 import { progressLink } from "./sources";
-import { storeSecrets } from "./store-secrets";
 
 const GRID = "grid grid-cols-1 gap-3 sm:grid-cols-3";
 
@@ -21,7 +20,7 @@ function entriesOf(form: FormData, field: string) {
   return entries;
 }
 
-async function deployImage(form: FormData, send: Send, ownSecrets: Set<string>) {
+async function deployImage(form: FormData, send: Send) {
   const [image = "", name = "", project = "", environment = "", health, memory, directory, authSecret] = ["image", "name", "project", "environment", "health", "memory", "directory", "auth_secret"].map((field) => optionalText(form, field));
   const secrets = entriesOf(form, "secrets");
   const access = formText(form, "access") as Access;
@@ -30,9 +29,10 @@ async function deployImage(form: FormData, send: Send, ownSecrets: Set<string>) 
   const plan = await post<Plan>("/v1/plan", request);
   if (plan.workloads.some(({ action }) => action !== "create")) throw new Error(`${project}/${environment}/${name} already exists. Choose another name, or change that service on its own page.`);
 
-  await storeSecrets(send, { project, environment, secrets, own: ownSecrets, reuseHint: (secret) => `write \`${secret}=\`` });
+  // A secret without a value refers to a stored one.
+  const provided = Object.fromEntries(secrets.filter(({ value }) => value !== "").map((secret) => [secret.name, secret.value]));
   // The server refuses the deploy if a workload of this name has been created since the plan.
-  const { deployments } = await send<DeployAnswer>({ path: "/v1/deploy", body: { ...request, if_revision: plan.index } });
+  const { deployments } = await send<DeployAnswer>({ path: "/v1/deploy", body: { ...request, secrets: provided, if_revision: plan.index } });
   return progressLink(deployments);
 }
 
@@ -50,14 +50,13 @@ function EnvFileField({ name, label, hint }: { name: string; label: string; hint
 
 export function ImagePage() {
   const scope = useScope();
-  const ownSecrets = useRef(new Set<string>());
   const [image, setImage] = useState("");
   const [name = imageName(image), setName] = useState<string>();
   const [project = name, setProject] = useState(scope.project);
   const [environment, setEnvironment] = useState(scope.environment ?? "prod");
   const [access, setAccess] = useState<Access>("web");
   return (
-    <SourceForm title="Image" description="The service will run on a node that has Docker or Podman." submitLabel="Deploy image" submit={(form, send) => deployImage(form, send, ownSecrets.current)}>
+    <SourceForm title="Image" description="The service will run on a node that has Docker or Podman." submitLabel="Deploy image" submit={deployImage}>
       <Field label="Image">
         <Input name="image" required value={image} onChange={(event) => setImage(event.target.value)} placeholder="nginx:1.28-alpine" className="font-mono" />
       </Field>

@@ -2,6 +2,9 @@ import { useMutation, useQueryClient } from "@tanstack/react-query";
 import { type LinkOptions, useNavigate } from "@tanstack/react-router";
 import { type ReactNode, useEffect, useRef, useState } from "react";
 import { type Call, type Retrying, sendSurely } from "../../api/client";
+import { sendAccepting } from "../../api/hazards";
+import type { Hazard } from "../../api/types";
+import { confirmHazards } from "../../ui/action/hazard-prompt";
 import { ErrorBanner, RetryBanner } from "../../ui/banner";
 import { Button } from "../../ui/button";
 import { Card } from "../../ui/card";
@@ -13,7 +16,7 @@ import { NEW_BREADCRUMB } from "./sources";
 /** The attributes of an input for the name of a project, environment or workload. */
 export const NAME_INPUT = { required: true, pattern: PATTERNS.name, title: "Lowercase letters, digits and hyphens, starting with a letter" };
 
-/** Sends a change, and retries it while no server is available and the user stays on the page. */
+/** Sends a change, and retries it while no server is available and the user stays on the page. If the change is held, the user is asked. */
 export type Send = <T>(call: Call) => Promise<T>;
 
 interface SourceFormProps {
@@ -38,7 +41,11 @@ export function SourceForm({ title, description, submitLabel, disabledReason, su
     mutationFn: (form: FormData) => {
       attempt.current = new AbortController();
       const { signal } = attempt.current;
-      return submit(form, (call) => sendSurely(call, signal, setRetrying));
+      const confirm = async (hazards: Hazard[]) => {
+        setRetrying(undefined);
+        return !signal.aborted && confirmHazards(hazards);
+      };
+      return submit(form, (call) => sendAccepting(call, (next) => sendSurely(next, signal, setRetrying), confirm));
     },
     networkMode: "always",
     onSettled: () => {

@@ -19,7 +19,7 @@ import { deleteAction } from "../workloads/actions";
 import { isUnschedulable } from "../workloads/health";
 import { HealthBadge } from "../workloads/health-badge";
 import { workloadLink } from "../workloads/links";
-import { VisitBanner } from "../workloads/visit-banner";
+import { RefusedVisit, VisitBanner } from "../workloads/visit-banner";
 
 export const POLL_MS = 2000;
 
@@ -58,6 +58,7 @@ function Outcome({ workload, deployment, isCurrent }: { workload: Workload; depl
       <Card title={address(workload)} description={`Release ${deployment.release}`} actions={<span role="status">{done ? <HealthBadge workload={workload} /> : <DeploymentBadge deployment={deployment} />}</span>}>
         <div className="space-y-4">
           {done ? <WorkloadProblems workload={workload} /> : <ReasonBanner deployment={deployment} />}
+          <RefusedVisit deployment={deployment} />
           {done && isCurrent && <VisitBanner workload={workload} />}
           {!done && <StageStepper deployment={deployment} />}
           <div className="flex flex-wrap gap-2">

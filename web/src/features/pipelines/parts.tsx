@@ -5,9 +5,10 @@ import { statusLabel } from "../../lib/phases";
 import { StatusBadge } from "../../ui/badge";
 import { useNow } from "../../ui/time";
 import { withoutScheme } from "../workloads/network";
-import { pendingApproval, statusTone, wasRolledBack } from "./runs";
+import { heldStage, pendingApproval, statusTone, wasRolledBack } from "./runs";
 
 export function runStatusLabel(run: PipelineRun) {
+  if (heldStage(run.stages)) return "Held";
   if (run.status === "waiting" && pendingApproval(run.stages)) return "Awaiting approval";
   return statusLabel(wasRolledBack(run) ? "rolled_back" : run.status);
 }

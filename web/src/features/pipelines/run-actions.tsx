@@ -1,13 +1,15 @@
 /** The actions that start and control a run. */
 import { useState } from "react";
 import { optimus } from "../../api/client";
-import type { PipelineRun, PipelineRunResponse, Repository } from "../../api/types";
+import { hazardNames } from "../../api/hazards";
+import type { Hazard, PipelineRun, PipelineRunResponse, Repository } from "../../api/types";
 import type { Action } from "../../ui/action";
 import { Banner } from "../../ui/banner";
 import { Field, formText, Input, optionalText, Select } from "../../ui/form";
+import { HazardList } from "../../ui/hazard-list";
 import { Commit } from "../deployments/commit";
 import { ReasonField } from "../deployments/reason-field";
-import { isLive, pendingApproval, projectPath, retryableStages, runName, runPath } from "./runs";
+import { heldStage, isLive, pendingApproval, projectPath, retryableStages, runName, runPath } from "./runs";
 
 function StartFields({ repositories }: { repositories: Repository[] }) {
   const [project, setProject] = useState(repositories[0]?.project);
@@ -83,6 +85,19 @@ function ApprovalFields(props: { run: PipelineRun }) {
   );
 }
 
+function AcceptFields(props: { hazards: Hazard[] }) {
+  // The run may be held for other hazards while the dialog is open. The user accepts only those that they have read about.
+  const [hazards] = useState(props.hazards);
+  const names = hazardNames(hazards);
+  return (
+    <>
+      <input type="hidden" name="accept" value={names.join(",")} />
+      <HazardList hazards={hazards} />
+      <p>This will accept {names.join(", ")} and continue the run. It does not replace an approval.</p>
+    </>
+  );
+}
+
 function RetryFields({ run }: { run: PipelineRun }) {
   const stages = retryableStages(run.stages);
   return (
@@ -102,6 +117,7 @@ function RetryFields({ run }: { run: PipelineRun }) {
 /** Each action is hidden unless it applies to the run's status. */
 export function runActions(run: PipelineRun) {
   const name = runName(run);
+  const held = heldStage(run.stages);
   const command = (verb: string, label: string, success: string): Action => ({
     label: `${label} run`,
     title: `${label} run ${name}`,
@@ -114,6 +130,19 @@ export function runActions(run: PipelineRun) {
   });
   return {
     approve: { ...command("approve", "Approve", "Approved"), icon: "check", hidden: !pendingApproval(run.stages), dialog: <ApprovalFields run={run} /> },
+    accept: {
+      label: "Accept hazards",
+      title: `Accept the hazards of run ${name}`,
+      danger: true,
+      hidden: !held,
+      needs: ["deploy", { project: run.project, environment: held?.environment ?? undefined }],
+      dialog: <AcceptFields hazards={held?.hazards ?? []} />,
+      request: (form) => {
+        const names = formText(form, "accept");
+        return { path: `${runPath(run.project, run.number)}:accept`, body: { accept: names.split(",") }, cli: optimus("pipelines", "accept", name, names) };
+      },
+      success: `Continuing run ${name}.`,
+    },
     retry: { ...command("retry", "Retry", "Retrying"), icon: "restart", hidden: run.status !== "failed" && run.status !== "cancelled", dialog: <RetryFields run={run} /> },
     cancel: {
       ...command("cancel", "Cancel", "Cancelled"),

@@ -4,9 +4,11 @@ import { optimus } from "../../api/client";
 import type { PipelineRun } from "../../api/types";
 import { useSetSearch } from "../../app/scope";
 import { person } from "../../lib/format";
+import { ActionButton } from "../../ui/action";
 import { Tag } from "../../ui/badge";
 import { Banner } from "../../ui/banner";
 import { Card, DescriptionList } from "../../ui/card";
+import { HazardList } from "../../ui/hazard-list";
 import { NotifyButton } from "../../ui/notify-button";
 import { PageHeader, useDocumentTitle } from "../../ui/page-header";
 import { Loaded, useGet } from "../../ui/query";
@@ -17,7 +19,7 @@ import { HostLink } from "./host-link";
 import { MissingVariable } from "./missing-variable";
 import { AppLink, Elapsed, RunBadge, runStatusLabel } from "./parts";
 import { runActions } from "./run-actions";
-import { currentStage, isLive, refLabel, runPath, statusTone } from "./runs";
+import { currentStage, heldStage, isLive, refLabel, runPath, statusTone } from "./runs";
 import { StageDetails } from "./stage-details";
 import { StageGraph } from "./stage-graph";
 import { sharedVariablesAction } from "./variables-action";
@@ -73,10 +75,17 @@ function ReasonBanner({ status, reason }: { status: PipelineRun["status"]; reaso
   );
 }
 
-export function RunBanners({ run: { status, reason, warnings } }: { run: PipelineRun }) {
+export function RunBanners({ run }: { run: PipelineRun }) {
+  const { status, reason, warnings } = run;
+  const held = heldStage(run.stages);
   return (
     <>
-      {reason && <ReasonBanner status={status} reason={reason} />}
+      {held?.hazards && (
+        <Banner tone="warn" title={`Stage ${held.name} is held`} actions={<ActionButton action={runActions(run).accept} />}>
+          <HazardList hazards={held.hazards} />
+        </Banner>
+      )}
+      {reason && !held && <ReasonBanner status={status} reason={reason} />}
       {warnings && (
         <Banner tone="warn" title="The run is incomplete">
           {warnings.map((warning) => <p key={warning} className="wrap-anywhere"><bdi>{capitalize(warning)}</bdi></p>)}

@@ -37,6 +37,9 @@ export const statusTone = (status: string): Tone => TONES[status] ?? "idle";
 
 export const pendingApproval = <S extends Stage>(stages: S[]) => stages.find(({ kind, status }) => kind === "approve" && status === "waiting");
 
+/** Returns the stage whose change waits for a user to accept its hazards. */
+export const heldStage = (stages: PipelineStage[]) => stages.find(({ status, hazards }) => status === "waiting" && !!hazards?.length);
+
 /** Returns the stage that is active or that ended the run. Between stages, and after a success, it is the last one that ran. */
 export function currentStage<S extends Stage>(stages: S[]): S | undefined {
   return stages.findLast(({ status }) => status !== "pending" && status !== "skipped") ?? stages[0];

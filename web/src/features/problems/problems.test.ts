@@ -30,6 +30,7 @@ test.each([
   ["client_failing", "optimus rollback shop/prod/web", "View deployments"],
   ["secret_rolled_back", "set it again", "View secrets"],
   ["new_error", "optimus errors shop/prod/web", "View errors"],
+  ["pipeline_held", "free memory; or run `optimus pipelines accept shop/12 downtime`", "View run"],
   ["recovering", "none", "View alert"],
 ])("%s with the step `%s` links to %s", (code, next_step, label) => {
   expect(nextPage({ ...PROBLEMS[0], code, next_step } as HealthProblem).label).toBe(label);

@@ -5,6 +5,7 @@ import type { Needs } from "../../api/me";
 import type { HealthProblem, Key, ProblemList } from "../../api/types";
 import type { Scope } from "../../app/scope";
 import { statusLabel } from "../../lib/phases";
+import { runLink } from "../pipelines/runs";
 import { type WorkloadTab, workloadLink } from "../workloads/links";
 
 /** The entries of one workload, the most severe first. */
@@ -38,6 +39,7 @@ const LABELS: Record<string, string> = {
   wal_large: "Large WAL archive",
   local_data_not_tied: "Data not pinned",
   local_data_split: "Data is split",
+  pipeline_held: "Deploy held",
   replicas_not_ready: "Degraded",
   volume_node_down: "Volume offline",
   volume_not_kept: "Data not kept",
@@ -84,7 +86,9 @@ export function nextPage(problem: HealthProblem): Destination {
   if (code === "auth_secret_missing" || code === "secret_rolled_back") return { label: "View secrets", link: { to: "/secrets" } };
   if (code.startsWith("certificate_")) return { label: "View domain", link: { to: "/domains", search: { host: /domains show (\S+)$/.exec(step)?.[1] } } };
   const [, number, project] = /^optimus pipelines show (\d+) -p (\S+)$/.exec(step) ?? [];
-  if (number && project) return { label: "View run", link: { to: "/pipelines/$project/$number", params: { project, number } } };
+  if (number && project) return { label: "View run", link: runLink({ project, number: Number(number) }) };
+  const [, heldProject, heldNumber] = /`optimus pipelines accept ([\w-]+)\/(\d+) \S+`$/.exec(step) ?? [];
+  if (heldProject) return { label: "View run", link: runLink({ project: heldProject, number: Number(heldNumber) }) };
   const key = workloadOf(problem);
   if (!key) return subjectPage(problem);
   const openTab = (label: string, tab: WorkloadTab) => ({ label, tab, link: workloadLink(key, { tab }) });

@@ -82,7 +82,7 @@ function Choices({ workload, initial }: Props) {
       <fieldset className="space-y-2">
         <legend className="mb-1.5 text-sm font-medium">Restore</legend>
         <Checkbox type="radio" name="restore" checked={codeOnly} onChange={() => choose({ code_only: true })} label="Only the code" hint="Keeps the current variables, secrets, domains and other settings." />
-        <Checkbox type="radio" name="restore" checked={!codeOnly} onChange={() => choose({ code_only: false })} label="Code and settings" hint="Restores the release with its variables, other settings and secret versions. A site keeps its protection." />
+        <Checkbox type="radio" name="restore" checked={!codeOnly} onChange={() => choose({ code_only: false })} label="Code and settings" hint="Restores the release with its variables, other settings and secret versions. Volumes, backups, domains and access stay as they are." />
       </fieldset>
       {(deployedWith.length > 0 || choice.whole_deploy) && (
         <Checkbox checked={!!choice.whole_deploy} onChange={(event) => choose({ whole_deploy: event.target.checked || undefined, to: undefined })} label="Roll back the whole deploy" hint={deployedWith.length > 0 && `${workload.workload} was deployed with ${deployedWith.join(", ")}${choice.whole_deploy ? "" : ", which will not be rolled back"}.`} />

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 import type { ActionResponse } from "../../api/types";
-import { planDigest, rollbackPlan, secretAndDomainChanges, withCommits } from "./plan";
+import { planDigest, rollbackPlan, secretChanges, withCommits } from "./plan";
 
 const key = (workload: string) => ({ project: "shop", environment: "prod", workload });
 const plan = (response: object) => rollbackPlan(key("web"), response as ActionResponse);
@@ -32,15 +32,13 @@ test("the digest changes with the effect, and not with the deployment's id", () 
   expect(new Set([digest("a", 2, "x"), digest("a", 3, "x"), digest("a", 2, "y")]).size).toBe(3);
 });
 
-test("each changed secret and added domain is named", () => {
+test("each changed secret is named", () => {
   const changes = [
-    { field: "domain", from: '["a.example.com"]', to: '["a.example.com", "b.example.com/api"]' },
     { field: "env.NAME", from: '"one"', to: '"two"' },
     { field: "secrets", from: '["KEY", "NEW"]', to: '["KEY", "OLD"]' },
     { field: "secrets.KEY", from: "version 3", to: "version 2" },
   ];
-  expect(secretAndDomainChanges(changes)).toEqual([
-    "Domain `b.example.com/api` will be added.",
+  expect(secretChanges(changes)).toEqual([
     "Secret `OLD` will be added.",
     "Secret `NEW` will no longer be passed.",
     "Secret `KEY` will change from version 3 to version 2.",
@@ -51,5 +49,7 @@ test("commits take the place of digests", () => {
   const changes = [{ field: "artifact", from: "ab12", to: "cd34" }, { field: "memory", from: "1G", to: "2G" }];
   const commit = (sha: string, message: string) => ({ sha, message, author: "Ben" });
   expect(withCommits(changes, commit("7a63ff4aaa", "Paginate"), commit("1b2c3d4eee", "First"))).toEqual([{ field: "commit", from: "7a63ff4 Paginate", to: "1b2c3d4 First" }, changes[1]]);
+  const first = commit("1b2c3d4eee", "First");
+  expect(withCommits([], { ...first, working_tree: "modified" }, first)).toEqual([{ field: "commit", from: "1b2c3d4 (modified) First", to: "1b2c3d4 First" }]);
   expect(withCommits(changes)).toEqual([changes[1]]);
 });

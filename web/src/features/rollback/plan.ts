@@ -1,5 +1,6 @@
 /** Reads the dry run of a rollback. */
 import type { ActionResponse, ChangeReport, CommitInfo, Deployment, Key } from "../../api/types";
+import { commitLabel } from "../deployments/commit";
 
 /** A workload that a rollback changes. */
 export interface Step {
@@ -38,21 +39,20 @@ export const planDigest = ({ steps }: RollbackPlan) => JSON.stringify(steps.map(
 
 /** Replaces the digests of two uploads with their commits. Without commits, the heading has already said that the code changes. */
 export function withCommits(changes: ChangeReport["changes"], from?: CommitInfo | null, to?: CommitInfo | null): ChangeReport["changes"] {
-  const label = (commit?: CommitInfo | null) => commit && `${commit.sha.slice(0, 7)} ${commit.message}`;
-  const commits = from?.sha === to?.sha ? [] : [{ field: "commit", from: label(from), to: label(to) }];
+  const label = (commit?: CommitInfo | null) => commit && `${commitLabel(commit)} ${commit.message}`;
+  const commits = label(from) === label(to) ? [] : [{ field: "commit", from: label(from), to: label(to) }];
   return [...commits, ...changes.filter(({ field }) => field !== "artifact")];
 }
 
 const tomlStrings = (value?: string | null) => [...(value ?? "").matchAll(/"([^"]*)"/g)].map(([, text]) => text);
 
-/** Returns a sentence for each secret and domain that changes. Removed domains are among the report's `removals`. */
-export function secretAndDomainChanges(changes: ChangeReport["changes"]): string[] {
+/** Returns a sentence for each secret that changes. */
+export function secretChanges(changes: ChangeReport["changes"]): string[] {
   return changes.flatMap(({ field, from, to }) => {
     if (field.startsWith("secrets.")) return [`Secret \`${field.slice("secrets.".length)}\` will change from ${from} to ${to}.`];
+    if (field !== "secrets") return [];
     const [before, after] = [tomlStrings(from), tomlStrings(to)];
     const added = after.filter((name) => !before.includes(name));
-    if (field === "domain") return added.map((name) => `Domain \`${name}\` will be added.`);
-    if (field !== "secrets") return [];
     const removed = before.filter((name) => !after.includes(name));
     return [...added.map((name) => `Secret \`${name}\` will be added.`), ...removed.map((name) => `Secret \`${name}\` will no longer be passed.`)];
   });

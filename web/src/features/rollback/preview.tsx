@@ -10,7 +10,7 @@ import { Commit } from "../deployments/commit";
 import { Losses } from "../deployments/report";
 import { describeVerdict, useReleases } from "../releases/releases";
 import { VerdictDetails, VerdictReason } from "../releases/verdict";
-import { type RollbackPlan, type Step, secretAndDomainChanges, withCommits } from "./plan";
+import { type RollbackPlan, type Step, secretChanges, withCommits } from "./plan";
 
 export function RollbackPreview({ workload, plan: { steps, leftAlone }, codeOnly }: { workload: Key; plan: RollbackPlan; codeOnly: boolean }) {
   const { project, environment } = workload;
@@ -45,7 +45,7 @@ function StepPreview({ workload, step: { target, isHeld, report }, codeOnly }: {
   const changes = report?.changes ?? [];
   // The dialog has a checkbox for what this warning advises.
   const removals = report?.removals.filter((removal) => !removal.endsWith(" --all`")) ?? [];
-  const notable = secretAndDomainChanges(changes);
+  const notable = secretChanges(changes);
   return (
     <section aria-label={`Rollback of ${name}`} className="space-y-2 border-t border-line pt-4">
       <h3 className="font-semibold">
@@ -70,7 +70,7 @@ function StepPreview({ workload, step: { target, isHeld, report }, codeOnly }: {
       {isHeld && <Banner tone="busy" title="This rollback will wait until it is approved" />}
       <Losses workload={name} report={report && { ...report, removals }} />
       {notable.length > 0 && (
-        <Banner tone="warn" title={`This changes secrets or domains of ${name}`}>
+        <Banner tone="warn" title={`This changes secrets of ${name}`}>
           <Lines lines={notable} />
         </Banner>
       )}

@@ -1,7 +1,9 @@
 import { useMutation, useQueryClient } from "@tanstack/react-query";
 import { useLocation } from "@tanstack/react-router";
 import { useEffect, useId, useRef, useState } from "react";
-import { curl, type Retrying, sendSurely } from "../../api/client";
+import { type Call, curl, type Retrying, sendSurely } from "../../api/client";
+import { hazardsOf, sendAccepting } from "../../api/hazards";
+import type { Hazard } from "../../api/types";
 import { ErrorBanner, RetryBanner } from "../banner";
 import { Button } from "../button";
 import { CodeBlock } from "../code";
@@ -9,6 +11,7 @@ import { Dialog } from "../dialog";
 import { Disclosure } from "../form";
 import { SubmitBlocker } from "../prevent-submit";
 import { toast } from "../toast";
+import { confirmHazards, declineHazards, HazardPrompt } from "./hazard-prompt";
 import { endRun, type Run, runs } from "./runs";
 import type { Action, ActionRequest } from "./types";
 
@@ -16,8 +19,20 @@ import type { Action, ActionRequest } from "./types";
 export function ActionHost() {
   const pathname = useLocation({ select: (location) => location.pathname });
   // biome-ignore lint/correctness/useExhaustiveDependencies: The cleanup must run whenever the path changes.
-  useEffect(() => () => runs.set([]), [pathname]);
-  return runs.useValue().map((run) => <ActionRun key={run.key} run={run} />);
+  useEffect(() => closeDialogs, [pathname]);
+  return (
+    <>
+      {runs.useValue().map((run) => (
+        <ActionRun key={run.key} run={run} />
+      ))}
+      <HazardPrompt />
+    </>
+  );
+}
+
+function closeDialogs() {
+  runs.set([]);
+  declineHazards();
 }
 
 const requestsOf = (action: Action, form: FormData) => [action.request?.(form) ?? []].flat();
@@ -38,12 +53,20 @@ function useSubmit({ key, action, restoreFocus }: Run) {
   const isActive = () => runs.get().some((run) => run.restoreFocus === restoreFocus);
   const mutation = useMutation({
     mutationFn: async (form: FormData) => {
+      const send = (call: Call) => sendSurely(call, controller.signal, (cause) => (isActive() ? setRetrying(cause) : controller.abort()));
+      const confirm = async (hazards: Hazard[]) => {
+        setRetrying(undefined);
+        if (!isActive() || !(await confirmHazards(hazards))) return false;
+        // The cluster may have changed while the question was open.
+        await action.precheck?.(form);
+        return true;
+      };
       await action.precheck?.(form);
       let response: unknown;
       for (const [index, request] of requestsOf(action, form).entries()) {
         if (completed.current[index] === JSON.stringify(request)) continue;
         completed.current.length = index;
-        response = await sendSurely(request, controller.signal, (cause) => (isActive() ? setRetrying(cause) : controller.abort()));
+        response = await sendAccepting(request, send, confirm);
         completed.current.push(JSON.stringify(request));
       }
       return response;
@@ -65,6 +88,8 @@ function useSubmit({ key, action, restoreFocus }: Run) {
     },
     onError: (error) => {
       if (!isActive() && !controller.signal.aborted) toast(`${action.title ?? action.label} failed: ${error.message}`, { error: true });
+      // The user has just declined these hazards, so no dialog opens to repeat them.
+      if (isActive() && !action.dialog && hazardsOf(error).length > 0) endRun(key);
     },
   });
   // Closing the dialog or leaving the page stops the retries, so no change is applied unobserved.
