@@ -81,9 +81,8 @@ pub async fn keep_in_init(
     let answer = tokio::time::timeout(INIT_TIMEOUT, read).await;
     match answer {
         Ok(Ok((workloads, secrets))) => {
-            detected.keep_deployed(application, &environment, &workloads);
             // A syntax error is among the notes that `init` prints.
-            let _ = detected.app.fit(&environment, &workloads, &secrets);
+            let _ = detected.adapt(application, &environment, &workloads, &secrets);
             detected.app.is_labelled = false;
         }
         _ => terminal.note("note: the cluster did not answer; if this project is deployed, check that the file has its service names"),

@@ -1,5 +1,6 @@
 //! Finds, reads and validates project files (`optimus.toml`).
 
+pub mod checkout;
 pub mod compose;
 mod identity;
 pub mod remote_source;
@@ -230,10 +231,8 @@ impl ProjectFile {
         let mut file = self.clone();
         file.deployed.clone_from(deployed);
         if let (Some(found), Some(name)) = (&mut file.detected, application_name(&self.base_dir)) {
-            found.keep_deployed(&name, environment, deployed);
             found
-                .app
-                .fit(environment, deployed, secrets)
+                .adapt(&name, environment, deployed, secrets)
                 .map_err(|error| Failure::usage(error.message).hint(error.hint))?;
             file.text = detect::project_file(&name, found);
         }
@@ -283,12 +282,17 @@ impl ProjectFile {
         let mut parsed = self.parse_declared(environment, project)?;
         parsed.warnings.extend(self.warnings.iter().cloned());
         self.read_templates(&mut parsed)?;
-        if let (Some(found), Some(name)) = (&self.detected, application_name(&self.base_dir)) {
-            found.label_services(&name, &mut parsed.spec);
-            found.mark_defaults(&name, &mut parsed.inherited);
-        }
+        let application = application_name(&self.base_dir);
+        let generated = application.as_ref().zip(self.detected.as_ref());
         let open = |source: &spec::BuildSource| Directory(source.dir.clone());
-        let completed = detect::complete_builds(&mut parsed, self.containers, &self.deployed, open);
+        let completed = detect::complete_project(
+            &mut parsed,
+            generated,
+            &self.base_dir,
+            self.containers,
+            &self.deployed,
+            open,
+        );
         if let Err((name, error)) = completed {
             let dir = parsed.sources[&name].dir.display();
             return Err(
@@ -297,7 +301,6 @@ impl ProjectFile {
                     .hint(error.hint),
             );
         }
-        detect::require_runtimes(&mut parsed, &self.base_dir);
         // A deploy shows the notes of a detected project anyway.
         if let Some(found) = &self.detected {
             parsed.warnings.retain(|text| !found.notes.contains(text));

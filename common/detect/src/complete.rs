@@ -1,5 +1,7 @@
 //! Merges a detection result with the build settings of a project file.
 
+use std::path::Path;
+
 use optimus_common::Name;
 use optimus_common::spec::build::toolchains::PHP_EXTENSIONS_VARIABLE;
 use optimus_common::spec::build::{
@@ -20,7 +22,7 @@ fn is_script(command: &str) -> bool {
     program.contains('/') || ["sh", "bash", "make", "just"].contains(&program)
 }
 
-/// Returns whether [`complete_builds`] may give another result once it knows the deployed workloads.
+/// Returns whether [`complete_project`] may give another result once it knows the deployed workloads.
 pub fn depends_on_deployed(project: &ParsedProject) -> bool {
     let mut built = project
         .spec
@@ -30,11 +32,30 @@ pub fn depends_on_deployed(project: &ParsedProject) -> bool {
     built.any(volumes::mounts_sqlite_dir)
 }
 
-/// Completes each workload whose build the project file leaves to detection. `open` returns a source's directory.
+/// Turns a parsed project file into what is deployed. `generated` is the application's name and the detection result, if
+/// the file was generated from one. `open` returns a source's directory.
 ///
 /// # Errors
 /// Returns the first workload whose build cannot be detected.
-pub fn complete_builds<L: Listing>(
+pub fn complete_project<L: Listing>(
+    project: &mut ParsedProject,
+    generated: Option<(&Name, &Detected)>,
+    base_dir: &Path,
+    containers: bool,
+    deployed: &DeployedWorkloads,
+    open: impl Fn(&BuildSource) -> L,
+) -> Result<(), (Name, DetectError)> {
+    if let Some((application, found)) = generated {
+        found.label_services(application, &mut project.spec);
+        found.mark_defaults(application, &mut project.inherited);
+    }
+    complete_builds(project, containers, deployed, open)?;
+    runtimes::require_runtimes(project, base_dir);
+    Ok(())
+}
+
+/// Completes each workload whose build the project file leaves to detection.
+pub(crate) fn complete_builds<L: Listing>(
     project: &mut ParsedProject,
     containers: bool,
     deployed: &DeployedWorkloads,

@@ -1,9 +1,11 @@
 //! Keeps the names and the data of an application that is already deployed.
 
+use std::collections::BTreeSet;
+
 use optimus_common::Name;
 use optimus_common::spec::WorkloadSpec;
 
-use super::{DeployedWorkloads, Detected};
+use super::{DeployedWorkloads, DetectError, Detected};
 
 /// Returns the deployed workloads with these `names`. An environment that has none follows the others, because they
 /// share builds and promotions.
@@ -24,9 +26,24 @@ pub(super) fn namesakes<'d>(
 }
 
 impl Detected {
+    /// Adapts the result to an environment, whose service names, volumes, databases and `secrets` it keeps.
+    ///
+    /// # Errors
+    /// If `app.json` applies and is not valid.
+    pub fn adapt(
+        &mut self,
+        application: &Name,
+        environment: &Name,
+        deployed: &DeployedWorkloads,
+        secrets: &BTreeSet<String>,
+    ) -> Result<(), DetectError> {
+        self.keep_deployed(application, environment, deployed);
+        self.app.fit(environment, deployed, secrets)
+    }
+
     /// Adapts the result to the project's workloads. Its services keep their names, and gain no volume that could
     /// hide their files.
-    pub fn keep_deployed(
+    pub(crate) fn keep_deployed(
         &mut self,
         application: &Name,
         environment: &Name,

@@ -58,14 +58,13 @@ use optimus_common::spec::{BuildSource, CommandLine};
 use serde::Serialize;
 
 pub use app_json::AppManifest;
-pub use complete::{complete, complete_builds, depends_on_deployed};
+pub use complete::{complete, complete_project, depends_on_deployed};
 pub use databases::DatabaseProposal;
 pub use dockerfile::{ImageFiles, detect_declared, image_files};
 pub use explain::explain;
 pub use heroku::Heroku;
 pub use ports::Port;
 pub use project_toml::project_file;
-pub use runtimes::require_runtimes;
 pub use service_names::DeployedWorkloads;
 use tree::SourceTree;
 pub use tree::{Directory, Entry, Listing};

@@ -147,7 +147,7 @@ pub(super) fn constraints(tools: &[Tool]) -> impl Iterator<Item = Constraint> {
 /// about development servers. Call it after [`complete`](super::complete).
 ///
 /// A process in a directory of its node is left alone, because a node provides toolchains only to uploaded sources.
-pub fn require_runtimes(project: &mut ParsedProject, base_dir: &Path) {
+pub(crate) fn require_runtimes(project: &mut ParsedProject, base_dir: &Path) {
     let mut has_development_server = false;
     for spec in project.spec.workloads.values_mut() {
         let is_uploaded = |dir: &String| Path::new(dir).starts_with(base_dir);

@@ -97,7 +97,7 @@ impl Detected {
     }
 
     /// Marks the memory ranges that detection chose, so that an environment's maximum lowers them.
-    pub fn mark_defaults(
+    pub(crate) fn mark_defaults(
         &self,
         application: &Name,
         inherited: &mut BTreeMap<Name, InheritedFields>,
@@ -115,7 +115,7 @@ impl Detected {
     }
 
     /// Records in each service which process it runs.
-    pub fn label_services(&self, application: &Name, project: &mut ProjectSpec) {
+    pub(crate) fn label_services(&self, application: &Name, project: &mut ProjectSpec) {
         for (name, spec) in &mut project.workloads {
             let process = self
                 .processes

@@ -45,7 +45,7 @@ fn deploy(files: &Files<'_>, deployed: &mut DeployedWorkloads) -> ParsedProject 
             parsed
         }
     };
-    complete_builds(&mut parsed, true, deployed, |_| listing.clone()).unwrap();
+    complete::complete_builds(&mut parsed, true, deployed, |_| listing.clone()).unwrap();
     for (workload, spec) in &parsed.spec.workloads {
         let key = WorkloadKey {
             project: name("shop"),

@@ -152,7 +152,7 @@ impl SourceAnalyzer for UploadedSourceReader {
             deployed: &existing.workloads,
         };
         if !request.source.trim().is_empty() {
-            return upload.parse(request.source.clone(), None);
+            return upload.parse(request.source.clone(), None, None);
         }
         let root = UploadedDir {
             files: &files,
@@ -173,15 +173,19 @@ impl SourceAnalyzer for UploadedSourceReader {
         ) {
             (Ok(mut found), _) => {
                 let target = request.volumes_of.as_ref().unwrap_or(&request.environment);
-                found.keep_deployed(&request.project, target, &existing.workloads);
                 found
-                    .app
-                    .fit(target, &existing.workloads, &existing.secrets)
+                    .adapt(
+                        &request.project,
+                        target,
+                        &existing.workloads,
+                        &existing.secrets,
+                    )
                     .map_err(|error| unreadable(error.message, error.hint))?;
-                let mut analysis =
-                    upload.parse(detect::project_file(&request.project, &found), None)?;
-                found.label_services(&request.project, &mut analysis.response.request.spec);
-                found.mark_defaults(&request.project, &mut analysis.response.request.unsaid);
+                let mut analysis = upload.parse(
+                    detect::project_file(&request.project, &found),
+                    None,
+                    Some(&found),
+                )?;
                 let unused = |name| {
                     format!(
                         "{name} is not used, because the directory is built as {}; to deploy its services, run `optimus import {name}` and keep the resulting optimus.toml",
@@ -307,7 +311,7 @@ impl SourceAnalyzer for UploadedSourceReader {
 
 impl Upload<'_> {
     fn parse_converted(&self, converted: Converted) -> Result<SourceAnalysis, SourceAnalysisError> {
-        let mut analysis = self.parse(converted.text, Some(&converted.origins))?;
+        let mut analysis = self.parse(converted.text, Some(&converted.origins), None)?;
         let response = &mut analysis.response;
         response.request.volume_sources = Some(converted.volume_sources);
         response.warnings.splice(0..0, converted.warnings);
@@ -321,6 +325,7 @@ impl Upload<'_> {
         &self,
         text: String,
         origins: Option<&Origins>,
+        detected: Option<&detect::Detected>,
     ) -> Result<SourceAnalysis, SourceAnalysisError> {
         let context = ParseContext {
             default_project: Some(self.project.clone()),
@@ -344,12 +349,19 @@ impl Upload<'_> {
                 .unwrap_or_default()
                 .to_owned(),
         };
-        let completed = detect::complete_builds(&mut parsed, self.containers, self.deployed, open);
+        let generated = detected.map(|found| (self.project, found));
+        let completed = detect::complete_project(
+            &mut parsed,
+            generated,
+            Path::new(BASE),
+            self.containers,
+            self.deployed,
+            open,
+        );
         completed.map_err(|(name, error)| {
             let detail = format!("cannot detect how to build {name}: {}", error.message);
             unreadable(detail, error.hint)
         })?;
-        detect::require_runtimes(&mut parsed, Path::new(BASE));
         let ParsedProject {
             spec: mut project,
             warnings,
@@ -365,14 +377,9 @@ impl Upload<'_> {
             })?;
         }
         let request = DeployRequest {
-            spec: project,
             source: Some(text.clone()),
-            if_revision: None,
-            if_plan: None,
-            file: None,
-            volume_sources: None,
-            compose: None,
             unsaid: inherited_fields,
+            ..DeployRequest::new(project)
         };
         Ok(SourceAnalysis {
             response: ReadFileResponse {
