@@ -69,7 +69,12 @@ pub enum AttachRequest {
     },
     /// Returns a JSON list of the [files that a process has written](crate::model::unsaved_files) below `dir`, its working
     /// directory in the artifact.
-    UnsavedFiles { dir: String },
+    UnsavedFiles {
+        dir: String,
+        /// Limits the list to evident data that was written after this time. A container can be searched only for that.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        data_since: Option<crate::time::Timestamp>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,6 +22,21 @@ pub struct FirstRequest {
     pub refuses_errors: bool,
 }
 
+/// What a deployed site has answered to its own host name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Visit {
+    /// No replica answered in time, which proves nothing.
+    Unanswered,
+    Answered {
+        status: u16,
+    },
+    /// The page says that the program does not accept the host name.
+    Refused {
+        status: u16,
+    },
+}
+
 /// The kind of HTTP response with which a replica became ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -1,6 +1,6 @@
 //! Deliberately injected bugs, which show that the simulator can find bugs.
 //!
-//! They exist only in builds with debug assertions. The simulator, and nothing else, selects one at runtime with
+//! They exist only in builds with debug assertions. Only the simulator and the journeys select one at runtime with
 //! [`inject_bug`]. In a release build, [`is_injected`] is constant `false` and the code that it guards is compiled out.
 //! `tests/simulation/planted.txt` lists each bug with the seed that finds it.
 

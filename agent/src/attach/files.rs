@@ -87,9 +87,10 @@ pub(super) async fn upload(
 pub(super) async fn list_unsaved(
     run: Arc<dyn Run>,
     dir: String,
+    data_since: Option<optimus_common::Timestamp>,
     channels: AttachChannels,
 ) -> Result<(), String> {
-    let scan = tokio::task::spawn_blocking(move || run.unsaved_files(&dir));
+    let scan = tokio::task::spawn_blocking(move || run.unsaved_files(&dir, data_since));
     let paths = scan.await.map_err(|error| error.to_string())?;
     let json = serde_json::to_vec(&paths).map_err(|error| error.to_string())?;
     for chunk in json.chunks(STREAM_CHUNK_MAX) {

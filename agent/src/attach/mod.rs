@@ -77,7 +77,9 @@ pub async fn serve(
             Err("health check results are not served through an attach session".to_owned())
         }
         AttachRequest::Download { path } => files::download(&*run, path, channels).await,
-        AttachRequest::UnsavedFiles { dir } => files::list_unsaved(run, dir, channels).await,
+        AttachRequest::UnsavedFiles { dir, data_since } => {
+            files::list_unsaved(run, dir, data_since, channels).await
+        }
         AttachRequest::Upload { path } => files::upload(&*run, path, channels).await,
     };
     match done {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use optimus_common::commit::COMMIT_LABEL;
+use optimus_common::commit::{COMMIT_LABEL, COMMIT_VARIABLE};
 use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT, RELEASE_SLOT};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::processes::DYNO;
@@ -154,7 +154,7 @@ pub fn limit_jvm_memory(env: &mut BTreeMap<String, String>, version: &str, limit
 /// Returns `OPTIMUS_COMMIT`, if the release comes from a commit.
 pub fn commit_variable(spec: &WorkloadSpec) -> Option<(String, String)> {
     let commit = spec.labels.get(COMMIT_LABEL)?;
-    Some(("OPTIMUS_COMMIT".to_owned(), commit.clone()))
+    Some((COMMIT_VARIABLE.to_owned(), commit.clone()))
 }
 
 /// Returns `PORT` and one `PORT_NAME` for each port that the program must listen on.

@@ -14,6 +14,7 @@ mod pause;
 pub mod process;
 pub mod registry;
 pub mod script;
+mod unsaved_files;
 pub mod users;
 
 use std::collections::BTreeSet;
@@ -261,8 +262,9 @@ pub trait Run: Send + Sync + 'static {
     fn disk_used(&self) -> Option<Bytes> {
         None
     }
-    /// Returns the files that the run has written below `dir`, a directory of its artifact. Blocking.
-    fn unsaved_files(&self, _dir: &str) -> Vec<UnsavedPath> {
+    /// Returns the files that the run has written below `dir`, a directory of its artifact, or else only the evident
+    /// data since a time. Blocking.
+    fn unsaved_files(&self, _dir: &str, _data_since: Option<Timestamp>) -> Vec<UnsavedPath> {
         Vec::new()
     }
     /// Number of log lines dropped so far because the disk was full.

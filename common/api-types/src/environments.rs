@@ -137,6 +137,10 @@ pub struct PromoteRequest {
     /// Promote a release even if it was rejected or is failing in the source environment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// The hashes of the deployed commit and its ancestors: the newest 2,000, with at least 12 digits each. Omit this if the history
+    /// is incomplete, as in a shallow clone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]

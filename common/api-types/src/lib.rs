@@ -12,7 +12,6 @@ pub mod batch;
 pub mod council;
 pub mod diagnosis;
 pub mod environments;
-pub mod first_visit;
 pub mod git_hosts;
 pub mod history;
 pub mod log_filter;

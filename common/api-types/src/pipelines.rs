@@ -166,6 +166,15 @@ pub struct PipelineRun {
 }
 
 impl PipelineRun {
+    /// Returns the hazards that hold the run.
+    pub fn hazards(&self) -> &[crate::v1::Hazard] {
+        let waiting = self
+            .stages
+            .iter()
+            .find(|stage| stage.status == StageStatus::Waiting);
+        waiting.map_or(&[], |stage| &stage.hazards)
+    }
+
     /// Returns the `approve` stage that waits for a decision, if any.
     pub fn pending_approval(&self) -> Option<&PipelineStage> {
         self.stages.iter().find(|stage| {

@@ -47,6 +47,9 @@ pub struct SharedVariablesResponse {
     /// A sentence for each workload that keeps a value of its own, or was not updated.
     pub warnings: Vec<String>,
     pub index: u64,
+    /// In a dry run, the hazards that would hold the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<crate::v1::Hazard>,
 }
 
 /// The request to copy a secret's newest value from another environment of the project.

@@ -14,6 +14,7 @@ mod council_snapshot;
 pub mod deployments;
 pub mod diagnosis;
 pub mod disk;
+pub mod hazard;
 pub mod log_purge;
 pub mod notifications;
 pub mod otlp;

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::hazard::{Hazard, HazardNames};
 use super::quotas::QuotaLimits;
 use crate::artifact::Digest;
 use crate::ids::{BuildId, DeploymentId, Name, WorkloadKey};
@@ -192,7 +193,7 @@ pub enum PipelineStatus {
     /// No stage has started yet.
     Queued,
     Running,
-    /// Waiting for approval, or for a protected or frozen environment.
+    /// Waiting for approval, for the acceptance of a hazard, or for a protected or frozen environment.
     Waiting,
     Succeeded,
     Failed,
@@ -232,7 +233,7 @@ impl PipelineStatus {
 pub enum StageStatus {
     Pending,
     Running,
-    /// Waiting for approval, or for a protected or frozen environment.
+    /// Waiting for approval, for the acceptance of a hazard, or for a protected or frozen environment.
     Waiting,
     Succeeded,
     Failed,
@@ -322,6 +323,13 @@ pub struct PipelineStage {
     /// The principal that approved an `approve` stage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approved_by: Option<String>,
+    /// The hazards that hold the stage's change, until a user accepts them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<Hazard>,
+    /// The hazards that a user has accepted for this attempt at the stage.
+    #[serde(default, skip_serializing_if = "HazardNames::is_empty")]
+    #[schema(value_type = Vec<super::hazard::HazardName>)]
+    pub accepted: HazardNames,
     /// The stage's own log: the newest 20 lines. Its builds and jobs have separate logs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<StageNote>,

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::hazard::{Hazard, HazardName, HazardNames};
 pub use crate::reason::RehearsalFault;
 use crate::text::counted;
 use crate::time::{Span, Timestamp};
@@ -111,8 +112,30 @@ impl RehearsalReport {
         !(self.dropped.is_empty() && self.required.is_empty())
     }
 
-    /// Returns the first fault that `mode` does not accept.
-    pub fn fault(&self, mode: RehearsalMode) -> Option<RehearsalFault> {
+    /// Returns the findings that a user can accept.
+    pub fn hazards(&self) -> Vec<Hazard> {
+        let breaks = self.breaks_current_release().then(|| {
+            Hazard::new(
+                HazardName::BreakingSchema,
+                "the current release fails on the new schema, and would do so until the rollout ends",
+                "first deploy code that works with both schemas",
+            )
+        });
+        let drops = (!self.dropped.is_empty()).then(|| {
+            Hazard::new(
+                HazardName::DataChange,
+                format!(
+                    "the release command drops or renames {}",
+                    self.dropped.join(", ")
+                ),
+                "keep them if any code or report still uses them",
+            )
+        });
+        breaks.into_iter().chain(drops).collect()
+    }
+
+    /// Returns the first fault that is not `accepted`.
+    pub fn fault(&self, accepted: &HazardNames) -> Option<RehearsalFault> {
         let is_long = |lock: &TableLock| lock.held > self.lock_limit;
         if self.error.is_some() {
             Some(RehearsalFault::NotRun)
@@ -120,12 +143,11 @@ impl RehearsalReport {
             Some(RehearsalFault::CommandFailed)
         } else if self.longest_lock.as_ref().is_some_and(is_long) {
             Some(RehearsalFault::LongLock)
-        } else if mode == RehearsalMode::AcceptBreaking {
-            None
-        } else if self.breaks_current_release() {
+        } else if self.breaks_current_release() && !accepted.contains(&HazardName::BreakingSchema) {
             Some(RehearsalFault::BreaksCurrentRelease)
         } else {
-            (!self.dropped.is_empty()).then_some(RehearsalFault::DropsData)
+            let drops = !self.dropped.is_empty() && !accepted.contains(&HazardName::DataChange);
+            drops.then_some(RehearsalFault::DropsData)
         }
     }
 
@@ -196,10 +218,10 @@ mod tests {
             compatibility: Compatibility::Works { paths: 1 },
             ..RehearsalReport::default()
         };
-        for mode in [RehearsalMode::Deploy, RehearsalMode::Only] {
-            assert_eq!(report.fault(mode), Some(RehearsalFault::DropsData));
+        for accepted in [[].into(), [HazardName::BreakingSchema].into()] {
+            assert_eq!(report.fault(&accepted), Some(RehearsalFault::DropsData));
         }
-        assert_eq!(report.fault(RehearsalMode::AcceptBreaking), None);
+        assert_eq!(report.fault(&HazardName::OF_REHEARSALS.into()), None);
     }
 
     #[test]
@@ -212,9 +234,9 @@ mod tests {
             },
             ..RehearsalReport::default()
         };
-        let accepted = |report: &RehearsalReport| report.fault(RehearsalMode::AcceptBreaking);
+        let accepted = |report: &RehearsalReport| report.fault(&HazardName::OF_REHEARSALS.into());
         assert_eq!(
-            report.fault(RehearsalMode::Deploy),
+            report.fault(&[].into()),
             Some(RehearsalFault::BreaksCurrentRelease)
         );
         assert_eq!(accepted(&report), None);

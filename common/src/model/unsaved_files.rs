@@ -15,4 +15,8 @@ pub struct UnsavedPath {
     pub is_directory: bool,
     /// The number of files that were found. A large directory may have more.
     pub files: u32,
+    /// Set in the answer to a search for evident data. An agent that cannot make that search never sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(ignore)]
+    pub is_data: bool,
 }

@@ -148,6 +148,11 @@ codes! {
         "The release command runs on a copy of the database first. Nothing changes until that has finished.";
     REHEARSAL_STOPPED = "OPT-2524", "the rehearsal stopped the deploy",
         "The release command ran only on a copy of the data, so nothing was changed. The deployment's report has the details.";
+    BACKING_UP = "OPT-2525", "backing up before the update",
+        "A new image may change the data so that the old one cannot read it. Nothing changes until the backup has succeeded.";
+    CHANGE_HELD = "OPT-2526", "the change is held",
+        "The change has a harmful side effect that the request did not ask for, so nothing was changed. Remove the cause, or \
+         repeat the request with `--accept` and the hazard's name.";
     RUN_TIMED_OUT = "OPT-2601", "the run timed out",
         "An attempt of the job run was stopped because it exceeded `timeout`. Raise `timeout`, or check the logs to see what it was \
          waiting for.";

@@ -418,6 +418,15 @@ pub enum Reason {
     RehearsalStopped {
         fault: RehearsalFault,
     },
+    // The backup before an update.
+    /// The deploy waits for the backup of this workload.
+    BackingUp {
+        workload: String,
+    },
+    /// The deploy has ended before it started, because the backup of this workload did not succeed.
+    NotBackedUp {
+        workload: String,
+    },
 }
 
 impl Reason {
@@ -496,6 +505,8 @@ impl Reason {
             Backups { .. } => &code::BACKUPS_NEED_ATTENTION,
             Rehearsing { .. } => &code::REHEARSING,
             RehearsalStopped { .. } => &code::REHEARSAL_STOPPED,
+            BackingUp { .. } => &code::BACKING_UP,
+            NotBackedUp { .. } => &code::CHANGE_HELD,
             ReleaseCommandRunning { .. } => &code::RELEASE_COMMAND_RUNNING,
             LastLine { reason, .. } => reason.code(),
             Building { .. } => &code::BUILDING,
@@ -541,6 +552,7 @@ impl Reason {
                 | Reason::RunActive { .. }
                 | Reason::ReleaseCommandRunning { .. }
                 | Reason::Rehearsing { .. }
+                | Reason::BackingUp { .. }
                 | Reason::Building { .. }
                 | Reason::Drained { .. }
                 | Reason::DaemonNodeMismatch { .. }
@@ -902,6 +914,13 @@ impl fmt::Display for Reason {
                 "rehearsing the release command of {workload} on a copy of the data"
             ),
             RehearsalStopped { fault } => write!(f, "{fault}"),
+            BackingUp { workload } => {
+                write!(f, "backing up {workload} before the new image starts")
+            }
+            NotBackedUp { workload } => write!(
+                f,
+                "the backup of {workload} before the new image did not succeed"
+            ),
             Building { node: None, .. } => write!(f, "queued for a build"),
             Building {
                 node: Some(node),

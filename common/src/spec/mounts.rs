@@ -71,17 +71,24 @@ impl Container {
 impl WorkloadSpec {
     /// Replaces the mounts of uploaded files by those of `other`, except where another kind of mount has their target.
     pub fn use_uploaded_mounts_of(&mut self, other: &WorkloadSpec) {
-        let (super::Driver::Container(own), Some(other)) = (&mut self.driver, other.container()) else {
+        let (super::Driver::Container(own), Some(other)) = (&mut self.driver, other.container())
+        else {
             return;
         };
         let is_upload = |mount: &&Mount| matches!(mount.source, MountSource::Upload(_));
-        if own.mounts.iter().filter(is_upload).eq(other.mounts.iter().filter(is_upload)) {
+        if own
+            .mounts
+            .iter()
+            .filter(is_upload)
+            .eq(other.mounts.iter().filter(is_upload))
+        {
             return;
         }
         own.mounts.retain(|mount| !is_upload(&mount));
         for (position, mount) in other.mounts.iter().enumerate() {
             if is_upload(&mount) && own.mounts.iter().all(|kept| kept.target != mount.target) {
-                own.mounts.insert(position.min(own.mounts.len()), mount.clone());
+                own.mounts
+                    .insert(position.min(own.mounts.len()), mount.clone());
             }
         }
     }

@@ -212,6 +212,14 @@ impl ReleaseStep {
 }
 
 impl WorkloadSpec {
+    /// Returns whether the workload waits for the workload `name` of its environment, or may connect to it.
+    pub fn refers_to(&self, name: &Name) -> bool {
+        self.update.after.contains(name)
+            || self.bindings.databases.contains_key(name)
+            || self.network_owner() == Some(name)
+            || self.mentions_host(name.as_str())
+    }
+
     /// Returns whether the value of a variable contains `name` as a whole label of a host name.
     pub fn mentions_host(&self, name: &str) -> bool {
         let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '-';

@@ -175,7 +175,9 @@ impl Simulation {
                 self.state.pretend_built(&key, release);
             }
             if let Some(row) = self.state.deployments.get_mut(&id) {
-                std::sync::Arc::make_mut(row).rehearsal = None;
+                let row = Arc::make_mut(row);
+                row.rehearsal = None;
+                row.backup = None;
             }
             let deployments = vec![DeploymentStep::Admit { id }];
             self.apply(Command::Plan(crate::state::Plan {

@@ -17,6 +17,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod access;
+pub mod admission;
 pub mod alert_text;
 pub mod apply;
 pub mod autoscaler;

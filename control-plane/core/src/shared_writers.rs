@@ -12,7 +12,7 @@ use optimus_common::spec::{
 };
 use optimus_common::{Name, Timestamp, WorkloadKey};
 
-use crate::state::{ApplyResult, Command, DeployItem, Proposal, State, Workload};
+use crate::state::{ApplyResult, Command, DeployItem, State, Workload};
 
 /// Separates the identifier of a file from the workloads that it declares, but that a Compose profile leaves out.
 pub const SKIP_MARKER: &str = "#skip=";
@@ -33,7 +33,7 @@ pub struct SecondWriter {
 /// # Errors
 /// Fails if a directory would gain a second writer by accident.
 pub fn check(before: &State, command: &Command, at: Timestamp) -> Result<(), Box<SecondWriter>> {
-    let keys = affected(command);
+    let keys = command.workloads();
     let Some(first) = keys.first() else {
         return Ok(());
     };
@@ -42,11 +42,12 @@ pub fn check(before: &State, command: &Command, at: Timestamp) -> Result<(), Box
             .releases_of(key)
             .any(|release| !written(key, &release.spec).is_empty())
     };
-    let may_conflict = match command {
+    let parts = command.parts();
+    let may_conflict = match parts[..] {
         // A promotion can bring both writers into an empty environment.
-        Command::Promote { .. } => true,
+        [Command::Promote { .. }] => true,
         // Scaling creates no release, so the rest of the environment need not be read.
-        Command::Scale { key, .. } => has_storage(key),
+        [Command::Scale { key, .. }] => has_storage(key),
         _ => before
             .workloads_in(&first.project, &first.environment)
             .any(|row| has_storage(&row.key)),
@@ -55,17 +56,11 @@ pub fn check(before: &State, command: &Command, at: Timestamp) -> Result<(), Box
         return Ok(());
     }
     let mut after = before.clone();
-    after.assume_generated_secrets(command, at);
-    let proposal = Proposal {
-        at,
-        request: None,
-        command: command.clone(),
-    };
-    if let ApplyResult::Refused(_) = after.apply(before.index + 1, proposal) {
+    if let ApplyResult::Refused(_) = after.simulate(command.clone(), at) {
         return Ok(()); // The commit reports this refusal.
     }
-    let deployed: &[DeployItem] = match command {
-        Command::Deploy { items } | Command::DeployIf { items, .. } => items,
+    let deployed: &[DeployItem] = match parts[..] {
+        [Command::Deploy { items } | Command::DeployIf { items, .. }] => items,
         _ => &[],
     };
     let writers: Vec<Writer<'_>> = after
@@ -111,23 +106,6 @@ fn hint(state: &State, other: &WorkloadKey, starts_too: bool) -> String {
         format!("run `optimus stop {other}`")
     };
     format!("{step}, then try again; to run both, declare both in one file")
-}
-
-/// Returns the workloads that a command may start or change. They are all in one environment.
-fn affected(command: &Command) -> Vec<&WorkloadKey> {
-    match command {
-        Command::Deploy { items }
-        | Command::DeployIf { items, .. }
-        | Command::Promote { items, .. } => items.iter().map(|item| &item.key).collect(),
-        Command::Patch { item } => vec![&item.key],
-        Command::Restart { key, .. }
-        | Command::Scale { key, .. }
-        | Command::Resize { key, .. }
-        | Command::Override { key, .. }
-        | Command::ControlDeployment { key, .. } => vec![key],
-        Command::Batch(commands) => commands.iter().flat_map(affected).collect(),
-        _ => Vec::new(),
-    }
 }
 
 struct Writer<'a> {

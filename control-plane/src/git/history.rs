@@ -1,4 +1,4 @@
-//! Reads a ref's recent history, to find out whether a run's commit has been dropped or reverted.
+//! Reads a ref's recent history, to find out whether a run's commit has been dropped or reverted, or lacks a live one.
 
 use std::time::Duration;
 
@@ -67,22 +67,6 @@ impl Git {
         head: &str,
         directory: Option<&str>,
     ) -> Result<Vec<HistoryCommit>, GitError> {
-        let _permit = self.fetches.acquire().await;
-        let workspace = self.workspace(remote).await?;
-        let mut init = vec!["init", "--quiet", "--bare", "--template="];
-        init.extend((head.len() == 64).then_some("--object-format=sha256"));
-        workspace.run_local(&init).await?;
-        let depth = format!("--depth={HISTORY_DEPTH}");
-        let fetch = [
-            "fetch",
-            "--quiet",
-            &depth,
-            "--no-tags",
-            "--no-recurse-submodules",
-            "--",
-            &workspace.url,
-            head,
-        ];
         // The oldest fetched commit has no parent here, so it would seem to add every file.
         let log = [
             "-c",
@@ -98,15 +82,51 @@ impl Git {
             "FETCH_HEAD",
             "--",
         ];
-        let output = match workspace.run_remote(&fetch, HISTORY_TIMEOUT).await {
-            Ok(_) => workspace.run_local(&log).await,
-            failed => failed,
-        };
-        match output {
+        match self
+            .read_commits(remote, head, &[&format!("--depth={HISTORY_DEPTH}")], &log)
+            .await
+        {
             Ok(output) => Ok(parse_log(&String::from_utf8_lossy(&output), directory)),
             Err(GitError::Invalid(_)) => Ok(Vec::new()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the hashes of the commit `head` and of its ancestors up to `depth`, newest first.
+    pub async fn ancestors(
+        &self,
+        remote: &Remote,
+        head: &str,
+        depth: usize,
+    ) -> Result<Vec<String>, GitError> {
+        // A host without filters ignores this one.
+        let options = [&format!("--depth={depth}"), "--filter=tree:0"];
+        let output =
+            (self.read_commits(remote, head, &options, &["rev-list", "FETCH_HEAD", "--"])).await?;
+        Ok(String::from_utf8_lossy(&output)
+            .lines()
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// Fetches `head` with these options into an empty repository, and returns the output of the git command `query`.
+    async fn read_commits(
+        &self,
+        remote: &Remote,
+        head: &str,
+        options: &[&str],
+        query: &[&str],
+    ) -> Result<Vec<u8>, GitError> {
+        let _permit = self.fetches.acquire().await;
+        let workspace = self.workspace(remote).await?;
+        let mut init = vec!["init", "--quiet", "--bare", "--template="];
+        init.extend((head.len() == 64).then_some("--object-format=sha256"));
+        workspace.run_local(&init).await?;
+        let mut fetch = vec!["fetch", "--quiet", "--no-tags", "--no-recurse-submodules"];
+        fetch.extend(options);
+        fetch.extend(["--", &workspace.url, head]);
+        workspace.run_remote(&fetch, HISTORY_TIMEOUT).await?;
+        workspace.run_local(query).await
     }
 }
 

@@ -275,6 +275,12 @@ async fn stream_updates(
         .values()
         .flat_map(|server| [server.address.clone(), server.api.clone()])
         .collect();
+    let mut plan = plan.for_node();
+    // The commit is not part of the stored plan, so that a commit which changes no source reuses the build.
+    if let Some(commit) = store.state().commit_of_build(build) {
+        let name = optimus_common::commit::COMMIT_VARIABLE.to_owned();
+        plan.env.insert(name, commit.to_owned());
+    }
     let base_images =
         base_image_pull(&store.state(), secrets, build).map_err(AgentCallError::Refused)?;
     let job = BuildJob {
@@ -282,7 +288,7 @@ async fn stream_updates(
         key: key.clone(),
         source: *source,
         dir: dir.clone(),
-        plan: plan.for_node(),
+        plan,
         servers,
         base_images,
         kept_tools: store.state().kept_tools(build),

@@ -18,6 +18,7 @@ mod dns_provider;
 mod dns_records;
 pub mod driver;
 mod exports;
+mod first_visits;
 mod http_client;
 mod image_checks;
 pub mod membership;
@@ -112,6 +113,9 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
         }),
         LeaderLoop::new(deps, |d| {
             rehearsals::RehearsalTask::new(d.agents.clone(), d.backup_keys.clone())
+        }),
+        LeaderLoop::new(deps, |d| first_visits::FirstVisitTask {
+            agents: d.agents.clone(),
         }),
         LeaderLoop::new(deps, |_| database_upgrades::UpgradeTask),
         LeaderLoop::new(deps, |d| {

@@ -17,7 +17,6 @@ use futures_util::future::BoxFuture;
 use optimus_common::env::Env;
 use optimus_common::ids::RequestId;
 use optimus_common::{Bytes, Span};
-use optimus_core::state::command::DeployItem;
 use optimus_core::state::{Actor, ApplyResult, Command, Proposal, State};
 use tokio::sync::watch;
 
@@ -169,8 +168,9 @@ impl Store {
     }
 
     /// Commits a command that has no idempotency key.
-    pub async fn propose(&self, command: Command) -> Result<ApplyResult, ProposeError> {
-        let command = with_actor(compacted(command));
+    pub async fn propose(&self, mut command: Command) -> Result<ApplyResult, ProposeError> {
+        command.compact_sources();
+        let command = with_actor(command);
         self.submit(command, None, Consensus::propose).await
     }
 
@@ -185,9 +185,10 @@ impl Store {
         &self,
         request: RequestId,
         digest: Vec<u8>,
-        command: Command,
+        mut command: Command,
     ) -> Result<ApplyResult, ProposeError> {
-        let command = with_actor(compacted(command));
+        command.compact_sources();
+        let command = with_actor(command);
         self.submit(command, Some((request, digest)), Consensus::propose)
             .await
     }
@@ -256,17 +257,6 @@ impl Store {
     pub fn leader(&self) -> Option<u64> {
         self.consensus.leader()
     }
-}
-
-/// Keeps one copy of a deploy's project file.
-fn compacted(mut command: Command) -> Command {
-    if let Command::Deploy { items }
-    | Command::DeployIf { items, .. }
-    | Command::Promote { items, .. } = &mut command
-    {
-        DeployItem::compact_sources(items);
-    }
-    command
 }
 
 /// Wraps the command with the current task's actor, for the audit log.

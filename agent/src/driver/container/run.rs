@@ -16,6 +16,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::Env;
+use optimus_common::model::unsaved_files::UnsavedPath;
 use optimus_common::reason::Reason;
 use optimus_common::spec::ResolvedImage;
 use optimus_common::time::{Span, Timestamp};
@@ -35,6 +36,7 @@ use super::output::{LineEnd, OutputStore};
 use super::record::{self, END_FILE, EndRecord};
 use super::{cgroup, exec, exit_status};
 use crate::driver::command::{Command, CommandExit};
+use crate::driver::unsaved_files::{self, Wanted};
 use crate::driver::{Run, RunEnd, RunError, Stats};
 use crate::isolation::{ControlGroup, cgroup_of};
 use crate::metrics::group::CgroupStatFiles;
@@ -619,6 +621,20 @@ impl Run for ContainerHandle {
     }
     fn degraded_reason(&self) -> Option<Reason> {
         self.0.degraded.lock().clone()
+    }
+    fn unsaved_files(&self, _dir: &str, data_since: Option<Timestamp>) -> Vec<UnsavedPath> {
+        let mounts =
+            std::fs::read_to_string(format!("/proc/{}/mountinfo", self.0.pid)).unwrap_or_default();
+        let Some((since, layer)) = data_since.zip(unsaved_files::writable_layer(&mounts)) else {
+            return Vec::new();
+        };
+        unsaved_files::scan(
+            layer,
+            "",
+            Wanted::Data,
+            since.max(self.0.started_at),
+            &self.masker(),
+        )
     }
     fn masker(&self) -> Masker {
         self.0.masks.masker()

@@ -12,7 +12,6 @@ pub mod prepare;
 mod run;
 pub(crate) mod sandbox;
 pub mod supervisor;
-mod unsaved_files;
 
 use std::collections::BTreeSet;
 use std::io;

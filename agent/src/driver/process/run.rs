@@ -19,8 +19,9 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::supervisor::{self, RunnerHandle};
-use super::{exec, prepare, unsaved_files};
+use super::{exec, prepare};
 use crate::driver::command::{Command, CommandExit};
+use crate::driver::unsaved_files::{self, Wanted};
 use crate::driver::{Run, RunEnd, RunError, Stats};
 use crate::isolation::ControlGroup;
 use crate::metrics::group::CgroupStatFiles;
@@ -222,10 +223,11 @@ impl Run for ProcessRun {
     fn bind_address(&self) -> Option<std::net::IpAddr> {
         None
     }
-    fn unsaved_files(&self, dir: &str) -> Vec<UnsavedPath> {
+    fn unsaved_files(&self, dir: &str, data_since: Option<Timestamp>) -> Vec<UnsavedPath> {
         let app = self.run_dir.join(prepare::APP);
-        let started = std::time::UNIX_EPOCH + Duration::from_millis(self.started_at.0);
-        unsaved_files::scan(&app, dir, started, &self.masker())
+        let wanted = data_since.map_or(Wanted::All, |_| Wanted::Data);
+        let since = self.started_at.max(data_since.unwrap_or_default());
+        unsaved_files::scan(&app, dir, wanted, since, &self.masker())
     }
     fn masker(&self) -> Masker {
         self.masker.lock().clone()

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use optimus_common::commit::CommitInfo;
 use optimus_common::ids::{Name, WorkloadKey};
+use optimus_common::secret::SecretValue;
 use optimus_common::spec::{ComposeSource, InheritedFields, ProjectSpec, VolumeSource};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -42,6 +44,40 @@ pub struct DeployRequest {
     /// The files of a converted Compose project, which the environment remembers for the next deploy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compose: Option<ComposeSource>,
+    /// Secrets to store with the deploy, which needs the `secrets` permission. Replacing another value is a hazard.
+    #[serde(
+        default,
+        skip_serializing_if = "BTreeMap::is_empty",
+        serialize_with = "optimus_common::secret::sent"
+    )]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub secrets: BTreeMap<String, SecretValue>,
+    /// The commit of the checkout that is deployed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<CommitInfo>,
+    /// The hashes of the deployed commit and its ancestors: the newest 2,000, with at least 12 digits each. Omit this if the history
+    /// is incomplete, as in a shallow clone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<String>,
+}
+
+impl DeployRequest {
+    /// Returns the request for a spec that has no file.
+    pub fn new(spec: ProjectSpec) -> Self {
+        DeployRequest {
+            spec,
+            source: None,
+            if_revision: None,
+            if_plan: None,
+            unsaid: BTreeMap::new(),
+            file: None,
+            volume_sources: None,
+            compose: None,
+            secrets: BTreeMap::new(),
+            commit: None,
+            history: vec![],
+        }
+    }
 }
 
 /// The body of `POST /v1/project-files:read`: a project file to parse, optionally with its directory.
@@ -91,7 +127,7 @@ pub struct DeployResponse {
     /// The changes from the previous release, for each changed workload.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub changes: BTreeMap<Name, Vec<SpecChange>>,
-    /// Workloads that the project file used to declare and no longer does. They keep running until they are removed.
+    /// Workloads that the project file used to declare and no longer does. They are stopped once the deploy has succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropped: Vec<WorkloadKey>,
     /// The changed settings, overrides and removals of each workload that existed before.
@@ -101,4 +137,24 @@ pub struct DeployResponse {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub updated_images: Vec<Name>,
     pub index: u64,
+    /// In a dry run, the hazards that would hold the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<super::Hazard>,
+    /// The request's secrets that did not exist, and those that had another value.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stored_secrets: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_secrets: Vec<String>,
+    /// Those of `dropped` that keep running, because they are databases or another workload refers to them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_running: Vec<Name>,
+}
+
+/// The body of any request that can create a release, with the hazards that it accepts.
+#[derive(Serialize)]
+pub struct Accepting<'a, T> {
+    #[serde(flatten)]
+    pub body: &'a T,
+    #[serde(skip_serializing_if = "super::HazardNames::is_empty")]
+    pub accept: &'a super::HazardNames,
 }

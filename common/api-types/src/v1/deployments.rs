@@ -73,7 +73,7 @@ pub struct Deployment {
     /// The release in another environment that is being promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_from: Option<ReleaseOrigin>,
-    /// The commit that a pipeline deployed.
+    /// The commit that was deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<CommitInfo>,
     /// Traffic statistics for the old and new release since the current step began.
@@ -91,6 +91,12 @@ pub struct Deployment {
     /// Set only in a list that was requested with `changes=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<Box<DeploymentChange>>,
+    /// The hazards that have ended the deployment before it started. A retry with their names in `accept` repeats its deploy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<super::Hazard>,
+    /// The server's request to the deployed site, with the host name that visitors send.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_visit: Option<Box<FirstVisit>>,
 }
 
 /// The change that a deployment made, and the verdict on its release.
@@ -107,6 +113,26 @@ pub struct DeploymentChange {
     pub verdict: Option<ReleaseVerdict>,
     /// Whether this deployment put the workload's current release in place.
     pub current: bool,
+}
+
+/// The result of requesting a deployed site. A health check can pass while the program refuses every visitor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "result", rename_all = "snake_case")]
+pub enum FirstVisit {
+    /// The server makes the request within seconds. Only the `deployment` of a workload has this result.
+    Pending,
+    /// The site gave no answer.
+    Unknown,
+    Answered {
+        status: u16,
+    },
+    /// The answer suggests that visitors cannot use the site.
+    Refused {
+        summary: String,
+        next_step: String,
+        /// Whether the deploy counts as failed. An older service without a domain may be used only through its name.
+        fails_deploy: bool,
+    },
 }
 
 impl Deployment {
@@ -279,6 +305,12 @@ pub struct PlanResponse {
     pub public: Vec<PublicAddress>,
     /// The planned spec, so that the plan can be deployed without the project file.
     pub spec: ProjectSpec,
+    /// Those of `dropped` that would keep running.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_running: Vec<optimus_common::Name>,
+    /// The hazards that would hold the change. Those of a rehearsal or a backup are found only by the deploy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<super::Hazard>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]

@@ -1,5 +1,6 @@
 //! The result of rehearsing a deployment's release command.
 
+pub use optimus_common::model::hazard::{Hazard, HazardName, HazardNames};
 pub use optimus_common::model::rehearsal::{
     Compatibility, RehearsalFault, RehearsalMode, RehearsalReport, TableLock,
 };
@@ -32,8 +33,8 @@ pub enum RehearsalResult {
 }
 
 impl Rehearsal {
-    pub fn new(report: &RehearsalReport, mode: RehearsalMode) -> Self {
-        let fault = report.fault(mode);
+    pub fn new(report: &RehearsalReport, accepted: &HazardNames) -> Self {
+        let fault = report.fault(accepted);
         let result = match report.compatibility {
             _ if fault.is_some() => RehearsalResult::Stopped,
             Compatibility::Works { .. } if report.may_break_writes() => RehearsalResult::Unknown,

@@ -64,6 +64,9 @@ pub struct Problem {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<FieldError>,
     pub retryable: bool,
+    /// The hazards that hold a change. To accept them, repeat the request with their names in `accept`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<super::Hazard>,
 }
 
 /// A reason, in both human-readable and structured form.
@@ -109,6 +112,9 @@ pub struct ActionResponse {
     /// For the rollback of a whole deploy, its other workloads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<super::OtherRollback>,
+    /// In a dry run, the hazards that would hold the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<super::Hazard>,
 }
 
 /// The response to removing a quota, a pool's settings or a volume.

@@ -71,4 +71,7 @@ pub struct SecretResponse {
     /// The deployments that roll the new version out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deployments: Vec<super::Deployment>,
+    /// In a dry run, the hazards that would hold the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<super::Hazard>,
 }

@@ -33,7 +33,7 @@ pub struct Stack {
     /// The routes without authentication or an allow-list, by workload. A conversion of Compose files keeps them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub open_routes: BTreeMap<Name, OpenRoutes>,
-    /// The workloads with a backup policy. Back them up before an update of images.
+    /// The workloads with a backup policy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub with_backups: Vec<Name>,
     /// The workloads with data that no backup policy covers.
@@ -137,6 +137,9 @@ pub struct StackActionResponse {
     /// A sentence for each rollout that a stop has cancelled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// In a dry run, the hazards that would hold the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<super::Hazard>,
 }
 
 /// The steps that together restore the data of a stack.

@@ -56,10 +56,6 @@ pub(super) fn apply(project: &mut Project<'_>, service: &mut Service<'_>) {
                     "a domain belongs to one service; move it to that service's `x-optimus`",
                 ),
                 "backup" if is_shared && service.kind != "service" => continue,
-                "backup" if value == json!(false) => {
-                    service.fields.remove("backup");
-                    continue;
-                }
                 "backup" => {
                     let named = SCHEDULES.iter().find(|(name, _)| value == *name);
                     value = named.map_or(value, |(_, schedule)| json!(schedule));

@@ -145,7 +145,9 @@ pub fn same_field(field: &str, a: &WorkloadSpec, b: &WorkloadSpec) -> bool {
         return (leaf.same)(a, b);
     }
     match field.split_once('.').unwrap_or((field, "")) {
-        ("volumes", name) if !name.is_empty() => leaves::same_volume(name, &a.placement, &b.placement),
+        ("volumes", name) if !name.is_empty() => {
+            leaves::same_volume(name, &a.placement, &b.placement)
+        }
         ("env", name) => a.env.get(name) == b.env.get(name),
         ("labels", name) => a.labels.get(name) == b.labels.get(name),
         ("secrets", name) => find(&a.secrets, name) == find(&b.secrets, name),
@@ -179,7 +181,9 @@ pub fn copy_field(field: &str, from: &WorkloadSpec, to: &mut WorkloadSpec) {
         return (leaf.copy)(from, to);
     }
     match field.split_once('.').unwrap_or((field, "")) {
-        ("volumes", name) if !name.is_empty() => leaves::copy_volume(name, &from.placement, &mut to.placement),
+        ("volumes", name) if !name.is_empty() => {
+            leaves::copy_volume(name, &from.placement, &mut to.placement)
+        }
         ("env", name) => {
             copy_entry(name, &from.env, &mut to.env);
             copy_entry(

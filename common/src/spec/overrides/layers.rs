@@ -136,8 +136,11 @@ impl Layers {
         } = &mut self.overrides;
         entries.retain(|field, _| !same_field(field, file, values));
         // The override that adds a table covers its keys.
-        let tables: Vec<String> = (entries.keys().filter(|field| !field.contains('.')).cloned()).collect();
-        entries.retain(|field, _| table_of(field).is_none_or(|own| tables.iter().all(|table| table != own)));
+        let tables: Vec<String> =
+            (entries.keys().filter(|field| !field.contains('.')).cloned()).collect();
+        entries.retain(|field, _| {
+            table_of(field).is_none_or(|own| tables.iter().all(|table| table != own))
+        });
         if values.autoscale.is_none() {
             entries.remove("autoscale");
         }
@@ -187,5 +190,7 @@ fn sort_volumes(file: &WorkloadSpec, spec: &mut WorkloadSpec) {
     sort_like(&file.placement.volumes, &mut placement.volumes);
     let position = |name: &_| placement.volumes.iter().position(|other| other == name);
     placement.shared.sort_by_key(position);
-    placement.mounts.sort_by_key(|mount| position(&mount.volume));
+    placement
+        .mounts
+        .sort_by_key(|mount| position(&mount.volume));
 }

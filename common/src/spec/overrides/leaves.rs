@@ -121,7 +121,9 @@ fn leaves() -> impl Iterator<Item = &'static Leaf> {
 
 pub(super) fn find(field: &str) -> Option<&'static Leaf> {
     // Most fields have no dot.
-    field.contains('.').then(|| leaves().find(|leaf| leaf.name == field))?
+    field
+        .contains('.')
+        .then(|| leaves().find(|leaf| leaf.name == field))?
 }
 
 /// Returns the table that has the key `field`, such as `backup` for `backup.to`.

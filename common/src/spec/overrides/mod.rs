@@ -58,7 +58,8 @@ impl Overrides {
         for (field, entry) in std::mem::take(&mut self.entries) {
             let author = self.edited.remove(&field);
             for key in leaves::split(field, &self.file, &self.values) {
-                self.edited.extend(author.clone().map(|by| (key.clone(), by)));
+                self.edited
+                    .extend(author.clone().map(|by| (key.clone(), by)));
                 self.entries.insert(key, entry.clone());
             }
         }

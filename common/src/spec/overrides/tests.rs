@@ -65,7 +65,10 @@ fn an_override_holds_one_key_of_a_table_that_the_file_has() {
     let base = "image = 'app'\nport = 'auto'\nvolumes = ['data']\nbackup.rto = '9h'\nliveness.tcp = true\nrelease_command.run = 'migrate'";
     let file = service(base);
     let mut tried = 0;
-    for field in fields::FIELDS.iter().filter(|field| field.name.contains('.')) {
+    for field in fields::FIELDS
+        .iter()
+        .filter(|field| field.name.contains('.'))
+    {
         let Some(wanted) = parse("service", &format!("{base}\n{}", field.example)) else {
             continue;
         };
@@ -84,19 +87,36 @@ fn an_override_holds_one_key_of_a_table_that_the_file_has() {
 #[test]
 fn an_override_outlasts_a_change_of_its_neighbour_in_the_file() {
     let file = |command: &str, volumes: &str, more: &str| {
-        service(&format!("run = 'app'\nvolumes = [{volumes}]\nrelease_command.run = '{command}'\n{more}"))
+        service(&format!(
+            "run = 'app'\nvolumes = [{volumes}]\nrelease_command.run = '{command}'\n{more}"
+        ))
     };
     let rehearse = "release_command.rehearse = true";
     let first = file("migrate", "'a'", "");
-    let change = Change::new(&first, None, &file("migrate", "'a', 'z at z'", rehearse), &[]).unwrap();
-    let author = Override { by: "ana".into(), at: Timestamp(1), release: 2 };
+    let change = Change::new(
+        &first,
+        None,
+        &file("migrate", "'a', 'z at z'", rehearse),
+        &[],
+    )
+    .unwrap();
+    let author = Override {
+        by: "ana".into(),
+        at: Timestamp(1),
+        release: 2,
+    };
     let mut layers = Layers::new(&first, None);
     layers.edit(&change, &author);
 
     let second = file("migrate --all", "'b', 'a'", "");
     let mut merged = Layers::new(&second, None);
-    merged.inherit(&layers.overrides, |field, _| same_field(field, &first, &second));
-    assert_eq!(merged.spec, file("migrate --all", "'b', 'a', 'z at z'", rehearse));
+    merged.inherit(&layers.overrides, |field, _| {
+        same_field(field, &first, &second)
+    });
+    assert_eq!(
+        merged.spec,
+        file("migrate --all", "'b', 'a', 'z at z'", rehearse)
+    );
 
     let tables = ["release_command".into(), "volumes".into()];
     let reset = Change::new(&merged.spec, Some(&merged.overrides), &merged.spec, &tables);
@@ -107,11 +127,25 @@ fn an_override_outlasts_a_change_of_its_neighbour_in_the_file() {
 fn stored_override_of_a_table_becomes_overrides_of_its_changed_keys() {
     let file = service("run = 'app'\nrelease_command.run = 'migrate'");
     let spec = service("run = 'app'\nrelease_command = { run = 'migrate', rehearse = true }");
-    let author = Override { by: "ana".into(), at: Timestamp(1), release: 2 };
+    let author = Override {
+        by: "ana".into(),
+        at: Timestamp(1),
+        release: 2,
+    };
     let mut layers = Layers::new(&file, None);
-    layers.edit(&Change { spec, set: ["release_command".to_owned()].into(), reset: [].into() }, &author);
+    layers.edit(
+        &Change {
+            spec,
+            set: ["release_command".to_owned()].into(),
+            reset: [].into(),
+        },
+        &author,
+    );
     layers.overrides.split_tables();
-    assert_eq!(layers.overrides.entries, [("release_command.rehearse".to_owned(), author)].into());
+    assert_eq!(
+        layers.overrides.entries,
+        [("release_command.rehearse".to_owned(), author)].into()
+    );
 }
 
 #[test]
@@ -120,7 +154,10 @@ fn every_field_has_a_kind() {
         assert!(kind_of(name).is_some(), "{name}");
     }
     assert_eq!(kind_of("release_command.run"), Some(FieldKind::Code));
-    assert_eq!(kind_of("release_command.rehearse"), Some(FieldKind::Standing));
+    assert_eq!(
+        kind_of("release_command.rehearse"),
+        Some(FieldKind::Standing)
+    );
     assert_eq!(kind_of("domain.example.com"), Some(FieldKind::Standing));
 }
 

@@ -103,6 +103,7 @@ const RULE_TEXT_MAX: usize = 100;
 fn audit_target(command: &Command) -> Option<AuditTarget> {
     Some(match command {
         Command::If { then, .. } => return audit_target(then),
+        Command::Admitted(admitted) => return audit_target(&admitted.command),
         Command::Batch(commands) => {
             let workloads = |command| match audit_target(command) {
                 Some(AuditTarget::Workloads(keys)) => keys,
@@ -214,6 +215,17 @@ fn audit_target(command: &Command) -> Option<AuditTarget> {
 fn audit_subject(command: &Command) -> Option<AuditSubject> {
     Some(match command {
         Command::If { then, .. } => return audit_subject(then),
+        Command::Admitted(admitted) if admitted.accepted.is_empty() => {
+            return audit_subject(&admitted.command);
+        }
+        Command::Admitted(admitted) => AuditSubject::Accepting(
+            admitted.accepted.clone(),
+            audit_subject(&admitted.command).map(Box::new),
+        ),
+        Command::Pipeline {
+            change: PipelineChange::Accept { names, .. },
+            ..
+        } => AuditSubject::Accepting(names.clone(), None),
         Command::Patch { item } => AuditSubject::Workloads(vec![item.key.clone()]),
         // A deployment that awaits approval has changed nothing that a snapshot would show.
         Command::Deploy { items }

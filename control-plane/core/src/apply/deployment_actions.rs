@@ -89,7 +89,11 @@ impl Applier<'_> {
                 }
                 return self.done();
             }
-            (DeploymentAction::AcceptBreaking, _) => return self.accept_breaking(key, id),
+            (DeploymentAction::AcceptBreaking, _) => {
+                self.rehearsal = optimus_common::model::rehearsal::RehearsalMode::AcceptBreaking;
+                return self.repeat_held(key, id);
+            }
+            (DeploymentAction::RepeatHeld, _) => return self.repeat_held(key, id),
             // An abort applies to the most recent request, which is the held deployment.
             (DeploymentAction::Abort, Some(_)) => {
                 self.drop_held(
@@ -121,7 +125,9 @@ impl Applier<'_> {
         };
         let forward = newest.phase.is_forward();
         match action {
-            DeploymentAction::Approve { .. } | DeploymentAction::AcceptBreaking => {
+            DeploymentAction::Approve { .. }
+            | DeploymentAction::AcceptBreaking
+            | DeploymentAction::RepeatHeld => {
                 return reject(DeploymentActionError::NotAwaitingApproval);
             }
             DeploymentAction::Promote => match self.check_promotable(&newest) {
@@ -345,7 +351,8 @@ impl Applier<'_> {
         let from = rollout_fallback(self.state, &workload);
         let from_copies = self.rollback_replicas(&workload);
         // Rolling back to a release that was never admitted must not bypass the environment's gates.
-        if row.held || self.needs_host_approval(&key, release) || retry && self.may_hold(&key) {
+        let has_gates = self.may_hold(&key) || self.backup.is_some();
+        if row.held || self.needs_host_approval(&key, release) || retry && has_gates {
             // Requesting the waiting release again keeps its edits pending, which those of a rollback are not.
             let pending = self.state.pending_release(&key);
             let has_edits =

@@ -118,6 +118,8 @@ impl Applier<'_> {
             phase_history: vec![],
             crashes: Default::default(),
             rehearsal: None,
+            backup: None,
+            visit: None,
             replaces: Some(workload.release)
                 .filter(|old| *old != release && self.state.had(Feature::Overrides)),
         };
@@ -349,6 +351,11 @@ impl Applier<'_> {
             DeploymentStep::Rehearsed { id, report } => {
                 return self.record_rehearsal(*id, Arc::clone(report));
             }
+            DeploymentStep::BackUp { id } => return self.back_up_before(*id),
+            DeploymentStep::Visited { id, visit } => {
+                let unvisited = self.deployment_mut(*id).filter(|row| row.visit.is_none());
+                return unvisited.map(|row| row.visit = Some(*visit)).is_some();
+            }
             DeploymentStep::Hold { .. }
             | DeploymentStep::Admit { .. }
             | DeploymentStep::Expire { .. }
@@ -389,6 +396,8 @@ impl Applier<'_> {
             | DeploymentStep::Expire { .. }
             | DeploymentStep::Build { .. }
             | DeploymentStep::Rehearsed { .. }
+            | DeploymentStep::BackUp { .. }
+            | DeploymentStep::Visited { .. }
             | DeploymentStep::Judge { .. } => {
                 return false;
             }
@@ -453,6 +462,7 @@ impl Applier<'_> {
                     ..workload
                 });
                 self.end_deployment(id, DeploymentPhase::Succeeded, None);
+                self.stop_dropped();
             }
             DeploymentStep::Fail { reason, .. } => {
                 if matches!(reason, Reason::DeadlinePassed { .. })

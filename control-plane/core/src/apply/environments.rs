@@ -9,7 +9,7 @@ use optimus_common::{BuildId, DeploymentId, Name};
 
 use super::deployments::DeploymentParams;
 use super::*;
-use crate::deployments::rehearsal;
+use crate::deployments::{rehearsal, update_backup};
 use crate::state::{
     Approval, ENVIRONMENTS_MAX, Environment, EnvironmentKey, LOG_PURGES_MAX, ObjectRef, SecretKey,
 };
@@ -236,7 +236,7 @@ impl Applier<'_> {
         self.mark_held(&workload.key, release, true);
         // The build runs even while the deployment is held, because it changes no replica, unless it uses secrets.
         let build = self.build_for(&workload.key, release, BuildId(id.0));
-        let phase = if build.is_some()
+        let phase = if (build.is_some() || self.backup.is_some())
             && !self.may_hold(&workload.key)
             && !self.needs_host_approval(&workload.key, release)
         {
@@ -246,6 +246,7 @@ impl Applier<'_> {
         };
         let row = Deployment {
             build,
+            backup: self.backup.clone(),
             ..self.new_deployment(&workload, params, phase)
         };
         self.record_change(&row, change);
@@ -288,7 +289,7 @@ impl Applier<'_> {
         true
     }
 
-    /// Moves a held deployment to `Building`, where it waits only for its build and its rehearsals.
+    /// Moves a held deployment to `Building`, where it waits only for its build, its rehearsals and its backups.
     pub(super) fn wait_for_build(&mut self, held: &Deployment, approval: Option<Approval>) {
         let at = self.at;
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
@@ -344,7 +345,9 @@ impl Applier<'_> {
         mut workload: Workload,
         approval: Option<Approval>,
     ) {
-        if rehearsal::verdict(self.state, held) != rehearsal::Verdict::Proceed {
+        let is_backed_up =
+            update_backup::verdict(self.state, held) == update_backup::Verdict::Proceed;
+        if !is_backed_up || rehearsal::verdict(self.state, held) != rehearsal::Verdict::Proceed {
             return self.wait_for_build(held, approval);
         }
         if let Some(mut rebased) = self.state.rebased_release(&held.key) {
@@ -410,6 +413,7 @@ impl Applier<'_> {
             row.triggered_by = held.triggered_by.clone();
             row.build = held.build;
             row.rehearsal.clone_from(&held.rehearsal);
+            row.backup.clone_from(&held.backup);
             row.phase_history
                 .splice(0..0, held.phase_history.iter().cloned());
         }
@@ -459,9 +463,9 @@ impl Applier<'_> {
             }
             DeploymentStep::Expire { reason, .. } => {
                 let phase = match reason {
-                    Reason::BuildFailed { .. } | Reason::RehearsalStopped { .. } => {
-                        DeploymentPhase::Failed
-                    }
+                    Reason::BuildFailed { .. }
+                    | Reason::RehearsalStopped { .. }
+                    | Reason::NotBackedUp { .. } => DeploymentPhase::Failed,
                     _ => DeploymentPhase::Cancelled,
                 };
                 // After a failed build the workload keeps its old release, as after a rollback.

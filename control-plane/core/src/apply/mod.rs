@@ -10,6 +10,7 @@ use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
 use optimus_common::{AllocId, NodeId, Reason, Span, Timestamp, WorkloadKey};
 
 mod access;
+mod admitted;
 mod alerts;
 mod artifacts;
 mod attach;
@@ -29,10 +30,12 @@ mod database_upgrades;
 mod databases;
 mod deployment_actions;
 mod deployments;
+mod dropped;
 mod endpoints;
 mod environments;
 mod event_repeats;
 mod eviction;
+mod gates;
 mod git_hosts;
 mod images;
 mod ingress;
@@ -119,9 +122,12 @@ impl State {
             actor: None,
             changes: Default::default(),
             rehearsal: Default::default(),
+            accepted: Default::default(),
+            backup: None,
+            may_be_repeated: false,
         };
         let answer = applier.dispatch(command);
-        if let Some((id, digest)) = request {
+        if let Some((id, digest)) = request.filter(|_| !applier.may_be_repeated) {
             self.store_result(
                 id,
                 IdempotencyRecord {
@@ -134,6 +140,19 @@ impl State {
             self.evict_results(at, None);
         }
         answer
+    }
+
+    /// Applies a command to a copy of the state that will be discarded. Secrets that it would generate are assumed to exist.
+    pub fn simulate(&mut self, command: Command, at: Timestamp) -> ApplyResult {
+        self.assume_generated_secrets(&command, at);
+        self.apply(
+            self.index + 1,
+            Proposal {
+                at,
+                request: None,
+                command,
+            },
+        )
     }
 }
 
@@ -148,6 +167,12 @@ struct Applier<'a> {
     changes: std::collections::BTreeMap<(EnvironmentKey, ChangeKind), u64>,
     /// What follows the rehearsals of the deployments that the command requests.
     rehearsal: optimus_common::model::rehearsal::RehearsalMode,
+    /// The hazards that the command accepts.
+    accepted: optimus_common::model::hazard::HazardNames,
+    /// The backups that the deployments of the command wait for.
+    backup: Option<Arc<BackupGate>>,
+    /// The command has lost a race that a repetition wins, so its result is not stored for its idempotency key.
+    may_be_repeated: bool,
 }
 
 impl Applier<'_> {
@@ -412,6 +437,7 @@ impl Applier<'_> {
             Command::Council(change) => self.change_council(change),
             Command::Alerts(change) => self.change_alerts(change),
             Command::Batch(commands) => self.batch(commands),
+            Command::Admitted(admitted) => self.apply_admitted(*admitted),
             Command::RecordVolumeSources {
                 environment,
                 sources,

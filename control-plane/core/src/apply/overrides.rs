@@ -162,7 +162,7 @@ impl Applier<'_> {
                 .any(|owner| self.state.is_protected_owner(owner));
         let is_blocked = if held.release == base.number {
             // Taking over a request would let its author approve it, or detach it from its pipeline run.
-            let is_from_pipeline = base.cause() == Cause::File && base.commit.is_some();
+            let is_from_pipeline = base.cause() == Cause::File && base.is_from_pipeline();
             is_from_pipeline || (needs_approval && held.triggered_by != self.actor)
         } else {
             // Once a job has run for the edit, it would not run for the held release, which has a lower number.

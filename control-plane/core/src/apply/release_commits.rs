@@ -36,6 +36,7 @@ impl Applier<'_> {
                 && item.spec.artifact == release.spec.artifact
         });
         self.pipeline_commit(&item.key)
+            .or_else(|| item.provenance.commit.clone())
             .or_else(|| patched?.commit.clone())
     }
 }

@@ -227,7 +227,13 @@ impl Applier<'_> {
         let current = self.state.release(&key, workload.release)?;
         let stored = self.state.release(&key, old)?.clone();
         let release = restored(self.state, current, &stored, kept);
-        if release.is_equivalent_to(&stored) && !self.has_replicas_with_old_password(&stored) {
+        // The next deploy merges with the file, so a value that is an override by now must stay one.
+        let has_same_file =
+            !self.state.had(Feature::FieldKinds) || release.file_spec() == stored.file_spec();
+        if release.is_equivalent_to(&stored)
+            && has_same_file
+            && !self.has_replicas_with_old_password(&stored)
+        {
             // A release that overtook a held one has the higher number, but must not run when it returns.
             if self.state.runs_count_from(&stored) < old {
                 self.skip_deploy_run(&key, old);

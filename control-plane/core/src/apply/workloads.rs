@@ -124,16 +124,20 @@ impl Applier<'_> {
             };
             resolved.push((item, lineage, uploaded));
         }
-        let is_rehearsed = (resolved.iter()).any(|(item, ..)| {
-            rehearsal::is_needed(self.state, &item.key, &item.spec, self.rehearsal)
-        });
+        let is_gated = self.backup.is_some()
+            || (resolved.iter()).any(|(item, ..)| {
+                rehearsal::is_needed(self.state, &item.key, &item.spec, self.rehearsal)
+            });
         for (item, lineage, uploaded) in resolved {
             let id = item.deployment;
             for artifact in uploaded.into_iter().chain(item.spec.artifact) {
                 self.touch_artifact(artifact);
             }
-            let has_changed = self.deploy_one(&item, lineage, is_rehearsed);
+            let has_changed = self.deploy_one(&item, lineage, is_gated);
             self.record_file(&item);
+            if is_deploy {
+                self.state.dropped.remove(&item.key);
+            }
             if has_changed {
                 deployments.push(id);
                 let is_image = self.state.had(Feature::Changes) && item.spec.container().is_some();
@@ -263,8 +267,9 @@ impl Applier<'_> {
         result
     }
 
-    /// Deploys one workload. Returns `false` if nothing changed. All workloads of a rehearsed deploy are held.
-    fn deploy_one(&mut self, item: &DeployItem, lineage: Lineage, is_rehearsed: bool) -> bool {
+    /// Deploys one workload. Returns `false` if nothing changed. All workloads of a deploy that `is_gated` by a rehearsal
+    /// or a backup are held.
+    fn deploy_one(&mut self, item: &DeployItem, lineage: Lineage, is_gated: bool) -> bool {
         let Lineage {
             overrides,
             edit_of,
@@ -296,8 +301,8 @@ impl Applier<'_> {
             let held = self
                 .state
                 .held_deployment(workload)
-                // The workloads of a rehearsed deploy wait for each other, so a later deploy replaces them all.
-                .filter(|d| d.rehearsal.is_none() && !is_rehearsed)
+                // The workloads of a gated deploy wait for each other, so a later deploy replaces them all.
+                .filter(|d| d.rehearsal.is_none() && d.backup.is_none() && !is_gated)
                 .and_then(|d| self.state.release(&item.key, d.release));
             if held.is_some_and(is_identical) {
                 return false;
@@ -369,7 +374,7 @@ impl Applier<'_> {
         self.state
             .releases
             .insert((item.key.clone(), number), Arc::new(release));
-        let holds = is_rehearsed
+        let holds = is_gated
             || self.may_hold(&item.key)
             || self.needs_host_approval(&item.key, number)
             || is_unbuilt(&item.spec);

@@ -26,6 +26,7 @@ pub mod blame;
 mod dependencies;
 mod error_watch;
 pub(crate) mod first_request;
+pub mod first_visit;
 pub mod gates;
 pub(crate) mod lapses;
 pub mod migrations;
@@ -43,6 +44,7 @@ pub mod rollback;
 mod simulation;
 pub mod startup;
 mod step;
+pub mod update_backup;
 pub mod watch;
 
 pub(crate) use dependencies::{awaited_dependency, has_dependency_outage};

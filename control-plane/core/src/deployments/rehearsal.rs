@@ -224,7 +224,7 @@ pub fn verdict(state: &State, held: &Deployment) -> Verdict {
         if gate.mode == RehearsalMode::Only {
             return cancel("only its rehearsal was requested".to_owned());
         }
-        if let Some(fault) = report.fault(gate.mode) {
+        if let Some(fault) = report.fault(&gate.accepted()) {
             return Verdict::Stop(Reason::RehearsalStopped { fault });
         }
     }
@@ -241,7 +241,7 @@ pub fn verdict(state: &State, held: &Deployment) -> Verdict {
             (state.release(&other.key, other.release)).is_some_and(|release| !release.held);
         let has_passed = other
             .rehearsal_report()
-            .is_some_and(|report| report.fault(gate.mode).is_none());
+            .is_some_and(|report| report.fault(&gate.accepted()).is_none());
         if other.phase.is_final() && !(has_started && has_passed) {
             return cancel(format!(
                 "{}, from the same deploy, was not deployed",

@@ -56,9 +56,14 @@ pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Ke
 /// mount or a port that it added may be the cause of its failure.
 fn live_release<'s>(state: &'s State, current: &'s Release) -> &'s Release {
     let key = &current.key;
-    let has_succeeded = (state.deployments_of(key)).any(|row| row.release == current.number && row.phase == DeploymentPhase::Succeeded);
-    let stable = state.workload(key).and_then(|row| state.release(key, row.stable?));
-    stable.filter(|_| !has_succeeded).map_or(current, |stable| stable)
+    let has_succeeded = (state.deployments_of(key))
+        .any(|row| row.release == current.number && row.phase == DeploymentPhase::Succeeded);
+    let stable = state
+        .workload(key)
+        .and_then(|row| state.release(key, row.stable?));
+    stable
+        .filter(|_| !has_succeeded)
+        .map_or(current, |stable| stable)
 }
 
 /// Gives `old` the standing fields of `live`. Uploaded files are mounted too, but are settings, which come from `configured`.
@@ -67,15 +72,30 @@ fn with_standing(old: &Release, live: &Release, configured: &Release) -> Release
         return old.clone();
     }
     let mut release = with_kind(old, live, FieldKind::Standing);
-    if restored_ports::differ_in_reach(&old.spec, &live.spec) {
-        release = with_fields(&release, live, &restored_ports::FIELDS.map(str::to_owned));
+    if restored_ports::differ_in_reach(&old.spec, &live.spec)
+        || restored_ports::differ_in_reach(old.file_spec(), live.file_spec())
+    {
+        release = copy_fields(&release, live, &restored_ports::FIELDS.map(str::to_owned));
     }
     let mut layers = release.layers();
-    for spec in [&mut layers.spec, &mut layers.overrides.values, &mut layers.overrides.file] {
+    // The old code has no release command, but the next deploy brings it back, and must find its overrides.
+    let is_rehearsal = |field: &String| {
+        field.starts_with("release_command.") && kind_of(field) == Some(FieldKind::Standing)
+    };
+    if old.spec.update.release.is_none() && live.override_entries().keys().any(is_rehearsal) {
+        let from = live.layers().overrides;
+        layers.overrides.file.update.release = from.file.update.release;
+        layers.overrides.values.update.release = from.values.update.release;
+    }
+    for spec in [
+        &mut layers.spec,
+        &mut layers.overrides.values,
+        &mut layers.overrides.file,
+    ] {
         restored_ports::fit_to_code(spec, &old.spec);
         spec.use_uploaded_mounts_of(&configured.spec);
     }
-    match layers.spec == *old.spec {
+    match layers == old.layers() {
         true => old.clone(),
         false => release.with_layers(layers),
     }
@@ -89,7 +109,7 @@ fn with_kind(old: &Release, current: &Release, kind: FieldKind) -> Release {
     }
     fields.retain(|field| kind_of(field) == Some(kind));
     // `autoscale` needs the range in `replicas`.
-    with_fields(old, current, &Vec::from_iter(fields.into_iter().rev()))
+    copy_fields(old, current, &Vec::from_iter(fields.into_iter().rev()))
 }
 
 /// Gives `release` the secrets and references of `current`.
@@ -100,7 +120,8 @@ pub(crate) fn with_secrets(mut release: Release, current: &Release) -> Release {
         spec.use_build_of(&current.spec);
     }
     spec.secrets.clone_from(&current.spec.secrets);
-    spec.generated_secrets.clone_from(&current.spec.generated_secrets);
+    spec.generated_secrets
+        .clone_from(&current.spec.generated_secrets);
     spec.bindings.clone_from(&current.spec.bindings);
     release.secrets.clone_from(&current.secrets);
     release
@@ -205,8 +226,18 @@ pub(crate) fn with_protection(old: &Release, current: &Release) -> Release {
     with_fields(old, current, &fields)
 }
 
-/// Copies fields in every layer, so that an override stays an override and the next deploy merges as usual.
+/// Like [`copy_fields`], but keeps `old` if its spec stays the same.
 pub(crate) fn with_fields(old: &Release, current: &Release, fields: &[String]) -> Release {
+    let release = copy_fields(old, current, fields);
+    if release.spec == old.spec {
+        old.clone()
+    } else {
+        release
+    }
+}
+
+/// Copies fields in every layer, so that an override stays an override and the next deploy merges as usual.
+fn copy_fields(old: &Release, current: &Release, fields: &[String]) -> Release {
     let from = current.layers();
     let mut layers = old.layers();
     for field in fields {
@@ -221,7 +252,7 @@ pub(crate) fn with_fields(old: &Release, current: &Release, fields: &[String]) -
             None => layers.overrides.entries.remove(field),
         };
     }
-    if layers.spec == *old.spec {
+    if layers == old.layers() {
         return old.clone();
     }
     old.with_layers(layers)

@@ -15,6 +15,8 @@ pub fn pending_stage(spec: StageSpec) -> PipelineStage {
         ended_at: None,
         reason: None,
         approved_by: None,
+        hazards: Vec::new(),
+        accepted: Default::default(),
         notes: Vec::new(),
         builds: Vec::new(),
         jobs: Vec::new(),

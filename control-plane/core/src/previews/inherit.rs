@@ -88,12 +88,12 @@ pub fn inherit(
             );
         }
     }
-    // A service that nothing mentions is of no use here, and could act for production, as a tunnel does. One with a
-    // commit was removed by the pull request.
+    // A service that nothing mentions is of no use here, and could act for production, as a tunnel does. One that a
+    // pipeline deployed was removed by the pull request.
     while let Some((name, original)) = originals.iter().find(|(name, original)| {
         !workloads.contains_key(**name)
             && original.spec.kind == Kind::Service
-            && original.commit.is_none()
+            && !original.is_from_pipeline()
             && original.spec.extends().is_none()
             && workloads
                 .values()

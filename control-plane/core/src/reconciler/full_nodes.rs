@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use optimus_common::NodeId;
 use optimus_common::gauge::{Gauge, Gauges};
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::{AllocId, Bytes, NodeId};
 
 use super::ReconcilePass;
+use super::target::UpdateBudget;
 use crate::observation::Observation;
-use crate::scheduler::{self, PlacementRequest};
-use crate::state::{Alloc, Feature, State, Workload};
+use crate::scheduler::{self, PlacementRequest, SchedulerView};
+use crate::state::{Alloc, Feature, Release, State, Workload};
 
 /// The share of a node's memory that an extra replica leaves free, as a divisor.
 const HEADROOM_DIVISOR: u64 = 20;
@@ -26,15 +28,50 @@ impl ReconcilePass<'_> {
             .filter(|_| state.supports(Feature::SurgeBeyondReservations))?;
         let old = (replaced.iter())
             .find(|old| old.is_ready() && !request.avoid_nodes.contains(&old.node))?;
-        // The new release will probably use as much as the old one.
-        let needed = used_by(state, usage, old).max(request.spec.resources.memory_request.0);
-        if needed > free_memory(state, usage, old.node)? {
+        if shortfall(state, usage, old, request.spec)? > 0 {
             return None;
         }
         let ports = self.view().place_beside(old, request)?;
         self.outcome.plan.share.push((request.alloc, old.id));
         Some((old.node, ports))
     }
+}
+
+/// Returns the memory that the host lacks, if that makes the update to `new` stop the only replica first. Reserves the new
+/// replica in `view`, because the updates of one change compete for capacity.
+pub(crate) fn memory_missing_for_overlap(
+    state: &State,
+    view: &mut SchedulerView<'_>,
+    usage: &Observation,
+    old: &Alloc,
+    new: &Release,
+) -> Option<Bytes> {
+    let workload = state.workload(&new.key)?;
+    let previous = state.release(&old.key, old.release)?;
+    let spec = &*new.spec;
+    let excludes_overlap = UpdateBudget::new(state, workload, new).surge == 0
+        || spec.ports.iter().any(|port| port.fixed.is_some())
+        || (spec.placement.volumes.iter()).any(|name| !spec.placement.shared.contains(name));
+    let request = PlacementRequest {
+        key: &new.key,
+        spec,
+        alloc: AllocId(uuid::Uuid::nil()),
+        avoid_nodes: &[],
+    };
+    if excludes_overlap || view.place(request).is_some() || !view.fits_instead(old, previous, spec)
+    {
+        return None;
+    }
+    shortfall(state, usage, old, spec)
+        .filter(|missing| *missing > 0)
+        .map(Bytes)
+}
+
+/// Returns the memory that a replica of `spec` lacks beside `old`, or `None` if the node was not measured.
+fn shortfall(state: &State, usage: &Observation, old: &Alloc, spec: &WorkloadSpec) -> Option<u64> {
+    // The new release will probably use as much as the old one.
+    let needed = used_by(state, usage, old).max(spec.resources.memory_request.0);
+    Some(needed.saturating_sub(free_memory(state, usage, old.node)?))
 }
 
 /// Returns the memory that neither the host nor the workloads use, or `None` if the node was not measured.

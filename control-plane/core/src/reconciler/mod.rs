@@ -30,6 +30,7 @@ mod target;
 
 pub use daemons::daemon_parallelism;
 pub use desired::{OpenSecret, agent_spec, desired_allocs, encode_desired};
+pub(crate) use full_nodes::memory_missing_for_overlap;
 pub use job_allocs::JOB_ENDED_ALLOCS_KEPT;
 pub use steady_state::WorkloadTracker;
 pub use target::replicas_for_step;

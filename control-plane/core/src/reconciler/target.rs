@@ -25,7 +25,7 @@ pub fn stops_before_moving(state: &State, workload: &Workload) -> bool {
 }
 
 impl UpdateBudget {
-    fn new(state: &State, workload: &Workload, release: &Release) -> UpdateBudget {
+    pub fn new(state: &State, workload: &Workload, release: &Release) -> UpdateBudget {
         let spec = &*release.spec;
         let replicas = workload.replicas;
         let update = &spec.update;

@@ -74,9 +74,12 @@ fn value_of(table: &Map<String, Value>, field: &str) -> Option<String> {
             items.iter().find(|listed| listed.as_str() == Some(item))
         }
         Some((list @ "volumes", name)) => {
-            let names = |entry: &str| entry.trim_start_matches("shared ").split(' ').next() == Some(name);
+            let names =
+                |entry: &str| entry.trim_start_matches("shared ").split(' ').next() == Some(name);
             let entries = table.get(list)?.as_array()?;
-            entries.iter().find(|entry| entry.as_str().is_some_and(names))
+            entries
+                .iter()
+                .find(|entry| entry.as_str().is_some_and(names))
         }
         _ => (written_keys(table, field).iter()).find_map(|key| get(table, key)),
     };
@@ -86,8 +89,12 @@ fn value_of(table: &Map<String, Value>, field: &str) -> Option<String> {
 /// Returns the keys of the project file that set a field. If none is written, the first stands for them.
 fn written_keys(table: &Map<String, Value>, field: &str) -> Vec<String> {
     let (parent, keys): (&str, &[&str]) = match field.split_once('.') {
-        Some((probe @ ("health" | "liveness"), "check")) => (probe, &["http", "https", "tcp", "grpc", "command"]),
-        Some((policy @ "backup", "schedule")) => (policy, &["schedule", "timezone", "jitter", "missed"]),
+        Some((probe @ ("health" | "liveness"), "check")) => {
+            (probe, &["http", "https", "tcp", "grpc", "command"])
+        }
+        Some((policy @ "backup", "schedule")) => {
+            (policy, &["schedule", "timezone", "jitter", "missed"])
+        }
         None if field == "ports" && table.contains_key("port") => return vec!["port".to_owned()],
         _ => return vec![field.to_owned()],
     };
@@ -112,7 +119,9 @@ pub fn overrides_toml(release: &Release) -> String {
     let keys_of = |field: &String| match field.split_once('.') {
         // A file cannot add one entry to a list, so it needs the whole list.
         Some((list @ ("domain" | "secrets" | "volumes"), _)) => vec![(list.to_owned(), &merged)],
-        _ => (written_keys(&overridden, field).into_iter()).map(|key| (key, &overridden)).collect(),
+        _ => (written_keys(&overridden, field).into_iter())
+            .map(|key| (key, &overridden))
+            .collect(),
     };
     for (field, source) in overrides.entries.keys().flat_map(keys_of) {
         let field = field.as_str();

@@ -88,6 +88,26 @@ impl SlotFailures {
 pub const FAILED_NODES_KEPT: usize = 32;
 
 impl Alloc {
+    /// Returns the number that a named port, or else the first, has inside the replica.
+    pub fn inner_port(
+        &self,
+        spec: &optimus_common::spec::WorkloadSpec,
+        name: Option<&str>,
+    ) -> Option<u16> {
+        let mut exposed = spec.network.expose.iter();
+        if let Some(port) = exposed
+            .find(|port| name.map_or(self.ports.is_empty(), |name| name == port.name.as_str()))
+        {
+            return Some(port.port);
+        }
+        let (name, host) =
+            (self.ports.iter()).find(|(own, _)| name.is_none_or(|name| name == own))?;
+        Some(
+            spec.container()
+                .map_or(*host, |found| found.inner_port(name, *host)),
+        )
+    }
+
     /// Returns whether the allocation should not run and has stopped, so that only its record remains.
     pub fn has_ended(&self) -> bool {
         !self.run && self.phase().is_terminal()

@@ -7,6 +7,7 @@ use std::fmt;
 
 use optimus_common::environment::{EnvironmentRules, ResourceDefaults, ResourceMaximum};
 use optimus_common::join_token::Role;
+use optimus_common::model::hazard::{HazardName, HazardNames};
 use optimus_common::model::notifications::ReceiverSettings;
 use optimus_common::model::webhooks::WebhookFormat;
 use optimus_common::{
@@ -35,6 +36,8 @@ pub enum AuditSubject {
         scope: Scope,
     },
     AcceptedInvitation(InvitationId),
+    /// The hazards that the request has accepted, and its other subject.
+    Accepting(HazardNames, Option<Box<AuditSubject>>),
 }
 
 impl fmt::Display for AuditSubject {
@@ -49,6 +52,12 @@ impl fmt::Display for AuditSubject {
                 write!(f, "invitation {id} for role {role} in {scope}")
             }
             AuditSubject::AcceptedInvitation(id) => write!(f, "invitation {id}"),
+            AuditSubject::Accepting(names, subject) => {
+                let subject = subject
+                    .as_ref()
+                    .map_or_default(|subject| format!("{subject}, "));
+                write!(f, "{subject}accepting {}", HazardName::join(names))
+            }
             AuditSubject::Issuer(url) => f.write_str(url),
             AuditSubject::Key { id, user } => write!(f, "{id} of {user}"),
         }

@@ -189,6 +189,15 @@ impl Build {
 }
 
 impl State {
+    /// Returns the commit whose source a build compiles.
+    pub fn commit_of_build(&self, build: &Build) -> Option<&str> {
+        let mut waiting =
+            (build.wanted_by.iter()).filter_map(|key| self.held_deployment(self.workload(key)?));
+        let held = waiting.find(|held| held.build == Some(build.id))?;
+        let commit = self.release(&held.key, held.release)?.commit.as_ref()?;
+        Some(&commit.sha)
+    }
+
     /// Returns an earlier build of the same source and plan whose output is still stored.
     pub(crate) fn cached_build(
         &self,

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use optimus_common::first_answer::Visit;
 use optimus_common::model::deployments::DeploymentPhase;
+use optimus_common::model::hazard::{HazardName, HazardNames};
 use optimus_common::model::rehearsal::{RehearsalMode, RehearsalReport};
 use optimus_common::spec::Strategy;
 use optimus_common::{AllocId, DeploymentId, Reason, Span, Timestamp, WorkloadKey};
@@ -96,6 +98,19 @@ pub struct Deployment {
     /// Set for every deployment of a deploy that is rehearsed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<Box<RehearsalGate>>,
+    /// Set for every deployment of a change that brings another image to data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Arc<BackupGate>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub visit: Option<Visit>,
+}
+
+/// The backups that must succeed before the deployments of one change start.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupGate {
+    /// A deployment of the change, from which the IDs of the backup runs are derived.
+    pub id: DeploymentId,
+    pub workloads: Vec<WorkloadKey>,
 }
 
 /// The rehearsals that must pass before a deployment starts.
@@ -106,6 +121,18 @@ pub struct RehearsalGate {
     pub awaits: Vec<DeploymentId>,
     /// The result of this deployment's own rehearsal.
     pub report: Option<Arc<RehearsalReport>>,
+    /// The hazards that the request has named. Read it with [`Self::accepted`].
+    #[serde(default, skip_serializing_if = "HazardNames::is_empty")]
+    pub named: HazardNames,
+}
+
+impl RehearsalGate {
+    pub fn accepted(&self) -> HazardNames {
+        match self.mode {
+            RehearsalMode::AcceptBreaking => HazardName::OF_REHEARSALS.into(),
+            RehearsalMode::Deploy | RehearsalMode::Only => self.named.clone(),
+        }
+    }
 }
 
 /// The cause of a deployment. The serialised names are part of the API and of events.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use optimus_common::Name;
 use optimus_common::artifact::Digest;
 use optimus_common::commit::CommitInfo;
+use optimus_common::model::hazard::{Hazard, HazardNames};
 use optimus_common::model::pipelines::{
     GitRef, PipelineTrigger, PullRequestInfo, RepositorySettings, StageBuild, StageJob,
     StageRelease,
@@ -114,13 +115,19 @@ pub enum PipelineChange {
         comment: PreviewComment,
         error: Option<String>,
     },
+    /// Accepts the hazards that hold a run, all of which must be named. Its stage then requests the change again.
+    Accept {
+        run: u64,
+        names: HazardNames,
+        by: String,
+    },
 }
 
 impl PipelineChange {
     /// Returns whether the change belongs in the audit log.
     pub fn is_user_action(&self) -> bool {
         use PipelineChange::{
-            Approve, Cancel, ClosePullRequest, Connect, Disconnect, Retry, Start,
+            Accept, Approve, Cancel, ClosePullRequest, Connect, Disconnect, Retry, Start,
         };
         matches!(
             self,
@@ -130,6 +137,7 @@ impl PipelineChange {
                 | Cancel { .. }
                 | Retry { .. }
                 | Approve { .. }
+                | Accept { .. }
                 | ClosePullRequest { .. }
         )
     }
@@ -186,6 +194,8 @@ pub enum StageStep {
         reason: String,
         head: Option<String>,
     },
+    /// Makes the stage wait until a user accepts these hazards.
+    Hazards(Vec<Hazard>),
 }
 
 /// Additions to a stage's record. Builds and releases replace those of the same workload, and jobs those with the same
@@ -243,4 +253,8 @@ pub enum PipelineError {
         "the project already has {0} previews; close a pull request or raise the connection's maximum"
     )]
     TooManyPreviews(u32),
+    #[error("pipeline run {0} is not held by a hazard")]
+    NotHeld(u64),
+    #[error("pipeline run {run} is held for {names}; accept it by naming that")]
+    OtherHazards { run: u64, names: String },
 }

@@ -289,6 +289,17 @@ impl PipelineRun {
             .filter(|_| !self.status.is_final())
     }
 
+    /// Returns the hazards that hold the run.
+    pub fn hazards(&self) -> &[optimus_common::model::hazard::Hazard] {
+        self.current_stage()
+            .map_or(&[], |(_, stage)| &stage.hazards)
+    }
+
+    /// Returns when the run has ended, or else when the stage that is held began.
+    pub fn stopped_at(&self) -> Option<Timestamp> {
+        self.ended_at.or_else(|| self.current_stage()?.1.started_at)
+    }
+
     /// Returns the warnings in the log of the `source` stage, which name missing files and stages that were left out.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
         self.stages

@@ -136,7 +136,10 @@ impl State {
             | Command::DeployIf { items, .. }
             | Command::Promote { items, .. } => items.as_slice(),
             Command::Patch { item } => std::slice::from_ref(item),
-            Command::If { then, .. } => return self.secrets_to_generate(then),
+            Command::If { then: inner, .. } | Command::Audited { command: inner, .. } => {
+                return self.secrets_to_generate(inner);
+            }
+            Command::Admitted(admitted) => return self.secrets_to_generate(&admitted.command),
             _ => &[],
         };
         let all = items.iter().flat_map(|item| {

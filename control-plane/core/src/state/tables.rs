@@ -157,6 +157,9 @@ pub struct State {
     /// The Compose files of each environment, and the last checks of its images.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub stack_records: OrdMap<super::EnvironmentKey, Arc<super::StackRecord>>,
+    /// The workloads that have left their project file, until it declares them again.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub dropped: OrdMap<WorkloadKey, Arc<super::Dropped>>,
     /// The nodes of each workload's host paths and engine volumes, including those of removed workloads.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub local_data: OrdMap<WorkloadKey, Arc<super::LocalData>>,

@@ -68,6 +68,14 @@ pub enum StopCause {
     StackRestore,
 }
 
+/// The stop of a workload that has left its project file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Dropped {
+    /// The workload stops once these releases of its environment's workloads are live.
+    Awaits(BTreeMap<Name, u64>),
+    Stopped,
+}
+
 /// A period in which the ingress answers a workload's requests with status 503.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
@@ -132,7 +140,7 @@ pub struct Release {
     /// The release of another environment from which this one was promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<ReleaseOriginRecord>,
-    /// The commit that a pipeline deployed.
+    /// The commit that was deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<Arc<CommitInfo>>,
     /// How the spec differs from the project file. Unset if the release came from the file alone.
@@ -144,6 +152,10 @@ pub struct Release {
 }
 
 impl Release {
+    pub fn is_from_pipeline(&self) -> bool {
+        (self.commit.as_ref()).is_some_and(|commit| commit.is_from_pipeline())
+    }
+
     /// Returns whether the release comes from a detected application, which has no project file of its own.
     pub fn has_generated_source(&self) -> bool {
         let header = optimus_common::spec::processes::GENERATED_HEADER;

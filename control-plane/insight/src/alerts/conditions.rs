@@ -74,7 +74,7 @@ impl<'a> Checker<'a> {
             .repository(project)
             .and_then(|row| failed_run(state, row));
         let failed_at = run
-            .and_then(|run| run.ended_at)
+            .and_then(|run| run.stopped_at())
             .filter(|at| *at <= self.health.now);
         let subject = AlertSubject::Repository(project.clone());
         match spec.condition {

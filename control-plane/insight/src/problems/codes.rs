@@ -53,6 +53,7 @@ pub const NO_REDUNDANCY: &str = "no_redundancy";
 pub const NO_SNAPSHOTS: &str = "no_snapshots";
 pub const OUT_OF_MEMORY: &str = "out_of_memory";
 pub const PIPELINE_FAILED: &str = "pipeline_failed";
+pub const PIPELINE_HELD: &str = "pipeline_held";
 pub const PREVIEW_COMMENT_FAILED: &str = "preview_comment_failed";
 pub const PRIMARY_DOWN: &str = "primary_down";
 pub const PRIMARY_ERROR: &str = "primary_error";

@@ -124,10 +124,12 @@ pub(crate) fn needs_alert(state: &State, deployment: &Deployment) -> bool {
     let record = state.release_record(&deployment.key, deployment.release);
     let is_rejected = record.is_some_and(|record| record.is_rejected());
     match &deployment.reason {
-        // A failed build or rehearsal changes nothing that runs, unless it takes other workloads along.
-        Some(Reason::BuildFailed { .. } | Reason::RehearsalStopped { .. }) => {
-            !rolled_back_with(state, deployment).is_empty()
-        }
+        // A failed build, rehearsal or backup changes nothing that runs, unless it takes other workloads along.
+        Some(
+            Reason::BuildFailed { .. }
+            | Reason::RehearsalStopped { .. }
+            | Reason::NotBackedUp { .. },
+        ) => !rolled_back_with(state, deployment).is_empty(),
         Some(Reason::Aborted { .. }) => is_rejected,
         // A failed scale has the alert of its missing replicas, but the watch period can also roll back in its row.
         _ => deployment.trigger != DeploymentTrigger::Scale || is_rejected,

@@ -1,7 +1,8 @@
-//! Detects failed pipeline runs of deployed branches, and git hosts that cannot be used.
+//! Detects failed and held pipeline runs of deployed branches, and git hosts that cannot be used.
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::Name;
+use optimus_common::model::hazard::{Hazard, HazardName};
 use optimus_common::model::pipelines::{GitRef, PipelineStatus};
 use optimus_core::state::{PipelineRun, Repository, State};
 
@@ -23,17 +24,27 @@ pub(super) fn problems(state: &State, repository: &Repository) -> Vec<Problem> {
         let commit = (run.commit.as_ref())
             .map(|commit| format!(" at {} by {}", commit.short(), commit.author))
             .unwrap_or_default();
-        let summary = format!(
-            "run {} of {} failed{commit}{cause}",
-            run.number, run.git_ref
-        );
-        let next_step = format!("optimus pipelines show {} -p {project}", run.number);
-        found.push(warning(
-            codes::PIPELINE_FAILED,
-            run.ended_at,
-            summary,
-            next_step,
-        ));
+        let (number, git_ref) = (run.number, &run.git_ref);
+        let (code, summary, next_step) = match run.hazards() {
+            [] => (
+                codes::PIPELINE_FAILED,
+                format!("run {number} of {git_ref} failed{commit}{cause}"),
+                format!("optimus pipelines show {number} -p {project}"),
+            ),
+            hazards => (
+                codes::PIPELINE_HELD,
+                format!(
+                    "run {number} of {git_ref}{commit} is held for {}",
+                    Hazard::describe(hazards)
+                ),
+                format!(
+                    "{}; or run `optimus pipelines accept {project}/{number} {}`",
+                    hazards[0].remedy,
+                    HazardName::join(&Hazard::names(hazards))
+                ),
+            ),
+        };
+        found.push(warning(code, run.stopped_at(), summary, next_step));
     }
     found.extend(
         repository
@@ -93,7 +104,7 @@ fn is_deployed(state: &State, run: &PipelineRun, environment: &Name) -> bool {
         })
 }
 
-/// Returns the newest failed run of a deployed ref that no later run or change has made up for. The deployed refs are the
+/// Returns the newest failed or held run of a deployed ref that no later run or change has made up for. The deployed refs are the
 /// connected branch and those that last deployed to an environment. All tags count as one ref.
 pub(crate) fn failed_run<'a>(state: &'a State, repository: &Repository) -> Option<&'a PipelineRun> {
     use PipelineStatus::{Failed, Succeeded, Waiting};
@@ -117,7 +128,10 @@ pub(crate) fn failed_run<'a>(state: &'a State, repository: &Repository) -> Optio
         decided.rfind(|run| run.git_ref == *git_ref || (is_tag(git_ref) && is_tag(&run.git_ref)))
     });
     latest
-        .filter(|run| run.status == Failed && !super::changes::is_made_up_for(state, run))
+        .filter(|run| {
+            (run.status == Failed || !run.hazards().is_empty())
+                && !super::changes::is_made_up_for(state, run)
+        })
         .max_by_key(|run| run.number)
         .map(|run| &**run)
 }

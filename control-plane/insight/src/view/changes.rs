@@ -75,11 +75,11 @@ fn summary(change: &Change, workloads: &[api::ChangedWorkload]) -> String {
         .unwrap_or_default();
     match (change.kind, change.delivered_commit()) {
         (ChangeKind::Rollback, Some(commit)) => {
-            format!("Rollback to {} {}", commit.short(), commit.message)
+            format!("Rollback to {} {}", commit.label(), commit.message)
         }
         (ChangeKind::Rollback, None) if workloads.len() > 1 => "Rollback".to_owned(),
         (ChangeKind::Deploy, Some(commit)) if change.run.is_some() => {
-            format!("{} {}", commit.short(), commit.message)
+            format!("{} {}", commit.label(), commit.message)
         }
         _ => lead,
     }

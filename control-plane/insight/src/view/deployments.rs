@@ -46,6 +46,8 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         crashes: _,
         replaces: _,
         rehearsal: _,
+        backup: _,
+        visit: _,
     } = row;
     let workload = state.workload(key);
     // During a rollback, count the replicas of the previous release.
@@ -95,6 +97,8 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         promoted: *promoted || !row.keeps_old(),
         release_step: *release_step,
         rehearsal: rehearsal(row),
+        hazards: deployments::gates::hazards(row),
+        first_visit: deployments::first_visit::describe(state, row).map(Box::new),
         way: phase_history.iter().map(history_entry).collect(),
         also_rolled_back: also_rolled_back(state, row),
         not_rolled_back: not_rolled_back(state, row),
@@ -118,11 +122,24 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
     }
 }
 
+/// Like [`deployment`], and also says whether the first visit is still to come.
+pub(super) fn deployment_at(
+    state: &State,
+    row: &Deployment,
+    now: optimus_common::Timestamp,
+) -> api::Deployment {
+    let mut view = deployment(state, row);
+    if deployments::first_visit::is_pending(state, row, now) {
+        view.first_visit = Some(Box::new(api::FirstVisit::Pending));
+    }
+    view
+}
+
 pub(super) fn rehearsal(row: &Deployment) -> Option<Box<api::Rehearsal>> {
     let gate = row.rehearsal.as_ref()?;
     Some(Box::new(api::Rehearsal::new(
         gate.report.as_ref()?,
-        gate.mode,
+        &gate.accepted(),
     )))
 }
 
@@ -262,7 +279,15 @@ pub(super) fn deployment_reason(state: &State, row: &Deployment) -> Option<Reaso
             let workload = key.workload.to_string();
             Some(Reason::Rehearsing { workload })
         }
-        _ => waiting_for(state, row),
+        _ => match deployments::update_backup::verdict(state, row) {
+            deployments::update_backup::Verdict::Wait(key)
+                if row.phase == DeploymentPhase::Building =>
+            {
+                let workload = key.workload.to_string();
+                Some(Reason::BackingUp { workload })
+            }
+            _ => waiting_for(state, row),
+        },
     })
 }
 

@@ -65,7 +65,7 @@ pub(super) fn describe(
     }
     match commit {
         Some(commit) if code_changed || is_new_commit => {
-            parts.push(format!("{} {}", commit.short(), commit.message))
+            parts.push(format!("{} {}", commit.label(), commit.message))
         }
         None if code_changed && parts.is_empty() => parts.push("New code".to_owned()),
         _ => {}

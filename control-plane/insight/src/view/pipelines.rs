@@ -72,6 +72,7 @@ pub fn pipeline_run(state: &State, row: &PipelineRun) -> api::PipelineRun {
             sha,
             author: String::new(),
             message: String::new(),
+            working_tree: None,
         })
     };
     let preview = pull_request

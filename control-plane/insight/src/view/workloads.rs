@@ -13,8 +13,9 @@ use optimus_core::state::{Alloc, State, Workload, is_node_reachable};
 
 use super::allocations::endpoint;
 use super::autoscaling::autoscale_status;
+use super::deployments::deployment_at;
+use super::fleet;
 use super::jobs::job_problem;
-use super::{deployment, fleet};
 use crate::problems::readiness::{allocation_reason, live_allocs, why_never_started};
 
 /// Number of endpoints listed with a workload.
@@ -83,7 +84,9 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         revision: *revision,
         // A workload always has its release, because one command writes both.
         spec: current.map_or_else(|| Arc::new(missing_spec()), |r| r.spec.clone()),
-        deployment: state.newest_deployment(row).map(|d| deployment(state, d)),
+        deployment: state
+            .newest_deployment(row)
+            .map(|d| deployment_at(state, d, now)),
         reason: reason.as_ref().map(ReasonView::from),
         endpoints: allocs
             .iter()

@@ -84,6 +84,9 @@ impl Applier<'_> {
                 by,
                 reason,
             } => self.approve_stage(project, run, stage, by, reason),
+            PipelineChange::Accept { run, names, by } => {
+                self.accept_hazards(project, run, &names, &by)
+            }
             PipelineChange::JobsRemoved { run } => {
                 let mut run = self.pipeline_run_for_update(project, run)?;
                 run.has_jobs &= run.is_live();

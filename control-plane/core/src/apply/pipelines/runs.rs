@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use optimus_common::commit::is_commit_hash;
+use optimus_common::model::hazard::{Hazard, HazardName, HazardNames};
 use optimus_common::model::pipelines::{
     GitRef, PipelineStatus, PipelineTrigger, PullRequestInfo, StageStatus,
 };
@@ -10,7 +11,9 @@ use optimus_common::spec::pipeline::FORK_APPROVAL_STAGE;
 use optimus_common::spec::pipeline::{StageKind, StageSpec};
 
 use super::*;
-use crate::pipelines::transitions::{add_note, advance, end_run, end_stage, pending_stage};
+use crate::pipelines::transitions::{
+    add_note, advance, end_run, end_stage, hold_stage, pending_stage,
+};
 use crate::pipelines::{is_duplicate, retry_position};
 
 impl Applier<'_> {
@@ -208,6 +211,39 @@ impl Applier<'_> {
         add_note(stage, at, decision("approved", &by, reason));
         stage.approved_by = Some(by);
         end_stage(stage, at, StageStatus::Succeeded, None);
+        Ok(self.put_pipeline_run(run))
+    }
+
+    pub(super) fn accept_hazards(
+        &mut self,
+        project: &Name,
+        number: u64,
+        names: &HazardNames,
+        by: &str,
+    ) -> ChangeResult {
+        let mut run = self.pipeline_run_for_update(project, number)?;
+        let held = Hazard::names(run.hazards());
+        let Some((position, _)) = run.current_stage().filter(|_| !held.is_empty()) else {
+            return Err(PipelineError::NotHeld(number));
+        };
+        let listed = HazardName::join(&held);
+        if !held.is_subset(names) {
+            return Err(PipelineError::OtherHazards {
+                run: number,
+                names: listed,
+            });
+        }
+        let stage = &mut run.stages[position as usize];
+        add_note(
+            stage,
+            self.at,
+            decision(&format!("{listed} accepted"), by, None),
+        );
+        hold_stage(stage, self.at, None);
+        stage.accepted.extend(held);
+        stage.hazards.clear();
+        // These deployments have ended without starting.
+        stage.releases.clear();
         Ok(self.put_pipeline_run(run))
     }
 

@@ -3,6 +3,7 @@
 
 use optimus_common::artifact::Digest;
 use optimus_common::commit::CommitInfo;
+use optimus_common::model::hazard::Hazard;
 use optimus_common::model::pipelines::{PipelineStatus, PipelineTrigger, StageStatus};
 use optimus_common::spec::pipeline::STAGES_MAX;
 use optimus_common::spec::pipeline::{StageKind, StageSpec};
@@ -41,6 +42,12 @@ impl Applier<'_> {
             StageStep::Begin if !is_active => return Ok(self.begin_current_stage(run, position)),
             StageStep::Hold { reason } if is_active && kind != StageKind::Approve => {
                 hold_stage(stage, at, reason.as_deref().map(bounded))
+            }
+            StageStep::Hazards(hazards) if is_active && kind.deploys() => {
+                let reason = bounded(&format!("held for {}", Hazard::describe(&hazards)));
+                add_note(stage, at, reason.clone());
+                hold_stage(stage, at, Some(reason));
+                stage.hazards = hazards;
             }
             StageStep::Fetched {
                 commit,
@@ -326,6 +333,7 @@ fn sanitized(commit: CommitInfo) -> CommitInfo {
         sha: one_line(&commit.sha),
         author: one_line(&commit.author),
         message: one_line(&commit.message),
+        working_tree: None,
     }
 }
 

@@ -27,21 +27,33 @@ const CODE_FIELDS: [&str; 11] = [
 
 impl State {
     /// Returns `old` with what is kept of `current`, or `None` if the cluster has the kinds of field.
-    pub(crate) fn restored_before_field_kinds(&self, current: &Release, old: &Release, kept: Kept) -> Option<Release> {
+    pub(crate) fn restored_before_field_kinds(
+        &self,
+        current: &Release,
+        old: &Release,
+        kept: Kept,
+    ) -> Option<Release> {
         if self.had(Feature::FieldKinds) {
             return None;
         }
         if !self.had(Feature::Verdicts) {
             return Some(old.clone());
         }
-        if kept == Kept::Settings && current.spec.database.is_none() && current.spec.kind == old.spec.kind {
+        if kept == Kept::Settings
+            && current.spec.database.is_none()
+            && current.spec.kind == old.spec.kind
+        {
             return Some(with_settings(old, current));
         }
         let protected = with_protection(&with_sharing(self, old, current), current);
         if kept != Kept::LiveSettings {
             return Some(protected);
         }
-        let routed = with_fields(&protected, current, &domain_fields(&current.spec, &old.spec));
+        let routed = with_fields(
+            &protected,
+            current,
+            &domain_fields(&current.spec, &old.spec),
+        );
         let is_valid = crate::ingress::check_deploy(self, &[(&old.key, &*routed.spec)]).is_ok();
         let base = if is_valid { routed } else { protected };
         Some(with_rotated_secrets(self, base, current))
@@ -57,7 +69,9 @@ fn with_settings(old: &Release, current: &Release) -> Release {
     fields.sort_by(|a, b| b.cmp(a));
     let mut release = with_secrets(with_fields(old, current, &fields), current);
     let spec = Arc::make_mut(&mut release.spec);
-    spec.network.domains.clone_from(&current.spec.network.domains);
+    spec.network
+        .domains
+        .clone_from(&current.spec.network.domains);
     if spec.ports.is_empty() {
         spec.network.domains.clear();
     }

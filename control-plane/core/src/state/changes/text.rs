@@ -3,6 +3,7 @@
 use optimus_common::WorkloadKey;
 use optimus_common::commit::CommitInfo;
 use optimus_common::model::alerts::AlertedChange;
+use optimus_common::model::hazard::{Hazard, HazardName};
 
 use super::{Change, ChangeKind, MemberOutcome};
 use crate::state::audit::truncate_utf8;
@@ -21,7 +22,7 @@ fn quote(text: &str) -> String {
 }
 
 fn commit_label(commit: &CommitInfo) -> String {
-    format!("{} \"{}\"", commit.short(), quote(&commit.message))
+    format!("{} \"{}\"", commit.label(), quote(&commit.message))
 }
 
 impl Change {
@@ -101,14 +102,14 @@ impl State {
 }
 
 impl PipelineRun {
-    /// Describes a run that failed although none of its workloads did.
+    /// Describes a run that is held, or that failed although none of its workloads did.
     pub fn alerted_failure(&self, has_deployed: bool) -> Option<AlertedChange> {
         let commit = self.commit.as_ref()?;
         let (what, author) = (commit_label(commit), quote(&commit.author));
-        let outcome = if has_deployed {
-            "failed"
-        } else {
-            "failed, and nothing was deployed"
+        let outcome = match self.hazards() {
+            [] if has_deployed => "failed".to_owned(),
+            [] => "failed, and nothing was deployed".to_owned(),
+            hazards => format!("is held for {}", HazardName::join(&Hazard::names(hazards))),
         };
         Some(AlertedChange {
             id: format!("{}#{}", self.project, self.number),

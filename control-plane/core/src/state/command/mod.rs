@@ -2,12 +2,14 @@
 //!
 //! A command fixes every nondeterministic input: IDs, times, ports and resolved defaults.
 
+mod admitted;
 mod error;
 mod level;
 mod params;
 mod plan;
 mod result;
 
+pub use admitted::*;
 pub use error::*;
 pub use params::*;
 pub use plan::*;
@@ -488,6 +490,8 @@ pub enum Command {
         name: Name,
         change: super::GitHostChange,
     },
+    /// Applies a change with everything that belongs to it, or nothing if a part is refused.
+    Admitted(Box<Admitted>),
 }
 
 impl Command {

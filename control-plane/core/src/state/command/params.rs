@@ -45,6 +45,8 @@ pub enum DeploymentAction {
     },
     /// Requests the deploy again that a rehearsal has stopped because the current release breaks on its schema.
     AcceptBreaking,
+    /// Requests the deploy again that a hazard has ended, with the hazards that the command accepts.
+    RepeatHeld,
 }
 
 /// Requested resource limits. `None` keeps the current value.
@@ -217,6 +219,9 @@ pub struct DeployItem {
 pub struct Provenance {
     /// The spec was converted from a Compose file.
     pub is_from_compose: bool,
+    /// The commit of a client's checkout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<Arc<optimus_common::commit::CommitInfo>>,
 }
 
 impl Provenance {
@@ -224,6 +229,7 @@ impl Provenance {
     pub fn of(release: &crate::state::Release) -> Self {
         Provenance {
             is_from_compose: release.is_from_compose,
+            commit: None,
         }
     }
 

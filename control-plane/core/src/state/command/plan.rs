@@ -123,4 +123,13 @@ pub enum DeploymentStep {
         id: DeploymentId,
         report: std::sync::Arc<optimus_common::model::rehearsal::RehearsalReport>,
     },
+    /// Requests the backups that a held deployment waits for.
+    BackUp {
+        id: DeploymentId,
+    },
+    /// Records what the site of a deployment that has succeeded answers to its host name.
+    Visited {
+        id: DeploymentId,
+        visit: optimus_common::first_answer::Visit,
+    },
 }

@@ -25,6 +25,7 @@ impl Gated for DeploymentStep {
             | Self::Build { .. } => Feature::FirstRelease,
             Self::Judge { .. } => Feature::Verdicts,
             Self::Rehearsed { .. } => Feature::Rehearsals,
+            Self::BackUp { .. } | Self::Visited { .. } => Feature::Admission,
             Self::EnterPhase { excused, .. } => {
                 newest_used(Feature::Orchestration, [(Feature::FirstRelease, *excused)])
             }
@@ -43,6 +44,7 @@ impl Gated for DeploymentAction {
             | Self::RollBack { .. } => Feature::Orchestration,
             Self::Approve { .. } => Feature::Environments,
             Self::AcceptBreaking => Feature::Rehearsals,
+            Self::RepeatHeld => Feature::Admission,
             Self::RollBackCode { .. } | Self::RollBackDeploy { .. } | Self::Reject { .. } => {
                 Feature::Verdicts
             }
@@ -398,6 +400,7 @@ impl Gated for PipelineChange {
             | Self::ExpirePreview { .. }
             | Self::ForgetPreview { .. } => Feature::Pipelines,
             Self::Commented { .. } => Feature::ConsoleProjects,
+            Self::Accept { .. } => Feature::Admission,
             Self::Connect { settings, .. } => {
                 let limits_trust =
                     !settings.allowed_refs.is_empty() || !settings.untrusted_authors.is_empty();
@@ -433,6 +436,7 @@ impl Gated for StageStep {
             | Self::TimeOut
             | Self::Aborted => Feature::Pipelines,
             Self::Withdraw { .. } => Feature::PipelineTrust,
+            Self::Hazards(_) => Feature::Admission,
         }
     }
 }

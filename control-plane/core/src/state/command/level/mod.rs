@@ -14,7 +14,7 @@ use optimus_common::environment::EnvironmentRules;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::overrides::table_of;
 
-use super::{Command, DeployItem, DeploymentStep, NewLimits, Plan};
+use super::{Command, DeployItem, DeploymentStep, NewLimits, Plan, Provenance};
 use crate::state::{Feature, required_features};
 
 impl Command {
@@ -149,6 +149,9 @@ impl Gated for Command {
             Self::If { then, .. } => newest(Feature::FirstRelease, [then.feature()]),
             Self::Audited { command, .. } => newest(Feature::Audit, [command.feature()]),
             Self::Batch(commands) => newest(Feature::Batches, commands.iter().map(Gated::feature)),
+            Self::Admitted(admitted) => {
+                newest(Feature::Admission, admitted.commands().map(Gated::feature))
+            }
             Self::RunSteps(steps) => {
                 newest(Feature::Orchestration, steps.iter().map(Gated::feature))
             }
@@ -190,13 +193,18 @@ impl Gated for DeployItem {
             source: _,
             deployment: _,
             file,
-            provenance,
+            provenance:
+                Provenance {
+                    is_from_compose,
+                    commit,
+                },
         } = self;
         newest_used(
             spec.feature(),
             [
                 (Feature::ProjectFiles, file.is_some()),
-                (Feature::ComposeOrigins, !provenance.is_default()),
+                (Feature::ComposeOrigins, *is_from_compose),
+                (Feature::Admission, commit.is_some()),
             ],
         )
     }

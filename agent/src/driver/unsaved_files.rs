@@ -1,12 +1,15 @@
-//! Finds the files that a process has written into its copy of the artifact, which is deleted with the run.
+//! Finds the files that a run has written into its copy of the artifact, or into its container's writable layer. Both are
+//! deleted with the run.
 //!
-//! The agent sees the copy without the run's mounts, so the files in volumes do not count.
+//! The agent sees them without the run's mounts, so the files in volumes do not count.
 
 use std::cmp::Reverse;
 use std::fs::Metadata;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use optimus_common::Timestamp;
 use optimus_common::model::unsaved_files::UnsavedPath;
 use optimus_host::safe_tar::ConfinedDir;
 use optimus_runner::Masker;
@@ -21,22 +24,54 @@ const PATHS_MAX: usize = 5;
 /// Directories of dependencies, generated files, logs and temporary files, matched against the end of a path. Those with
 /// `cache` in their name are skipped too.
 const DISPOSABLE_DIRS: &str = "node_modules site-packages vendor .venv .git .npm .next .nuxt .output .svelte-kit .astro \
-    .vite build dist target staticfiles storage/framework tmp temp .tmp log logs pids sockets";
+    .vite build dist target staticfiles storage/framework storage/debugbar tmp temp .tmp log logs pids sockets nssdb";
 /// Parts of a file name, between dots, that mark a disposable file, as in `error.log.1`.
 const DISPOSABLE_FILES: &str =
     "log pid sock lock tmp cache pyc tsbuildinfo celerybeat-schedule nohup";
 /// Directories that hold data even if the source has files in them.
-const DATA_DIRS: [&str; 5] = ["data", "media", "storage", "upload", "uploads"];
+const DATA_DIRS: [&str; 6] = [
+    "attachments",
+    "data",
+    "media",
+    "storage",
+    "upload",
+    "uploads",
+];
+const DATABASE_EXTENSIONS: [&str; 4] = ["db", "duckdb", "sqlite", "sqlite3"];
+const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    All,
+    /// Only databases, and files below one of the [`DATA_DIRS`].
+    Data,
+}
+
+/// Returns the directory with a container's own changes, from the text of its `mountinfo`. Only an overlay has one.
+pub(super) fn writable_layer(mounts: &str) -> Option<&Path> {
+    let root = (mounts.lines()).rfind(|line| line.split(' ').nth(4) == Some("/"))?;
+    let mut options = root.rsplit(' ').next()?.split(',');
+    options
+        .find_map(|option| option.strip_prefix("upperdir="))
+        .map(Path::new)
+}
 
 /// Returns the paths below `dir`, a directory of `app`, with files that were written after `since`. Blocking.
-pub(super) fn scan(app: &Path, dir: &str, since: SystemTime, masker: &Masker) -> Vec<UnsavedPath> {
+pub(super) fn scan(
+    app: &Path,
+    dir: &str,
+    wanted: Wanted,
+    since: Timestamp,
+    masker: &Masker,
+) -> Vec<UnsavedPath> {
     let Ok(root) = ConfinedDir::open(app) else {
         return Vec::new(); // The run has no artifact, or has ended.
     };
     let mut scan = Scan {
         root,
         base: Path::new(".").join(dir),
-        since,
+        wanted,
+        since: SystemTime::UNIX_EPOCH + Duration::from_millis(since.0),
         entries_left: ENTRIES_MAX,
         deadline: Instant::now() + DURATION_MAX,
     };
@@ -44,6 +79,7 @@ pub(super) fn scan(app: &Path, dir: &str, since: SystemTime, masker: &Masker) ->
         path: masker.mask_text(&written.path.to_string_lossy()).into(),
         is_directory: written.is_directory,
         files: written.files,
+        is_data: wanted == Wanted::Data,
     };
     let found = scan.directory(Path::new(""), 0).written;
     found.into_iter().map(to_unsaved).collect()
@@ -53,6 +89,7 @@ struct Scan {
     root: ConfinedDir,
     /// The working directory, relative to `root`.
     base: PathBuf,
+    wanted: Wanted,
     since: SystemTime,
     entries_left: u32,
     deadline: Instant,
@@ -86,10 +123,16 @@ impl Scan {
             let name = name.to_string_lossy();
             if meta.is_dir() && depth < DEPTH_MAX && !is_disposable_dir(&path, &name) {
                 let inner = self.directory(&path, depth + 1);
-                contents.add_directory(path, &name, inner);
+                let is_whole =
+                    is_data_dir(&name) || (self.wanted == Wanted::All && !inner.has_source);
+                contents.add_directory(path, is_whole, inner);
             } else if meta.is_file() && !self.is_written(&meta) {
                 contents.has_source |= !name.starts_with('.');
-            } else if meta.is_file() && !is_disposable_file(&name) {
+            } else if meta.is_file()
+                && !is_disposable_file(&name)
+                && let Some(path) = self.reported(path, &meta)
+                && contents.written.iter().all(|known| known.path != path)
+            {
                 contents.add(Written {
                     path,
                     is_directory: false,
@@ -101,6 +144,34 @@ impl Scan {
         contents
     }
 
+    /// Returns the path under which a written file is wanted. The journal of a database stands for the database.
+    fn reported(&self, path: PathBuf, meta: &Metadata) -> Option<PathBuf> {
+        if self.wanted == Wanted::All {
+            return Some(path);
+        }
+        let name = path.file_name()?.to_string_lossy();
+        // Opening a database writes its index, and creates an empty journal.
+        if meta.len() == 0 || name.ends_with("-shm") {
+            return None;
+        }
+        let file = path.with_file_name(name.strip_suffix("-wal").unwrap_or(&name));
+        let is_in_data_dir = (path.parent()?.iter()).any(|dir| is_data_dir(&dir.to_string_lossy()));
+        (is_in_data_dir || self.is_database(&file)).then_some(file)
+    }
+
+    fn is_database(&self, path: &Path) -> bool {
+        let has_header = || {
+            let mut header = [0; SQLITE_HEADER.len()];
+            let file = self.root.open_file(&self.base.join(path));
+            file.and_then(|mut file| file.read_exact(&mut header))
+                .is_ok()
+                && header == *SQLITE_HEADER
+        };
+        (path.extension())
+            .is_some_and(|found| DATABASE_EXTENSIONS.iter().any(|known| found == *known))
+            || has_header()
+    }
+
     /// The time of creation reveals a file that was unpacked or copied with its old time of modification.
     fn is_written(&self, meta: &Metadata) -> bool {
         let times = [meta.modified(), meta.created()];
@@ -109,11 +180,11 @@ impl Scan {
 }
 
 impl Contents {
-    /// Adds a subdirectory, as a whole if a volume can take its place.
-    fn add_directory(&mut self, path: PathBuf, name: &str, inner: Contents) {
+    /// Adds a subdirectory. `is_whole` says that a volume can take its place.
+    fn add_directory(&mut self, path: PathBuf, is_whole: bool, inner: Contents) {
         self.written_files += inner.written_files;
         self.has_source |= inner.has_source;
-        if inner.written_files > 0 && (!inner.has_source || DATA_DIRS.contains(&name)) {
+        if inner.written_files > 0 && is_whole {
             self.add(Written {
                 path,
                 is_directory: true,
@@ -133,6 +204,10 @@ impl Contents {
             .sort_by(|a, b| (rank(a), &a.path).cmp(&(rank(b), &b.path)));
         self.written.truncate(PATHS_MAX);
     }
+}
+
+fn is_data_dir(name: &str) -> bool {
+    DATA_DIRS.iter().any(|dir| name.eq_ignore_ascii_case(dir))
 }
 
 fn is_disposable_dir(path: &Path, name: &str) -> bool {
@@ -156,12 +231,23 @@ mod tests {
 
     /// Scans `dir` of an application with the files `source`, to which the files `written` were added after its start.
     fn found(dir: &str, source: &str, written: &str) -> Vec<String> {
+        search(Wanted::All, dir, source, written)
+    }
+
+    /// Each file contains its path, except `state`, which is a database, and `idle.db-wal`, which is empty.
+    fn search(wanted: Wanted, dir: &str, source: &str, written: &str) -> Vec<String> {
         let root = tempfile::tempdir().unwrap();
         let app = root.path().join("app");
         let started = SystemTime::now() + Duration::from_secs(3600);
         let create = |path: &str| {
             fs::create_dir_all(app.join(path).parent().unwrap()).unwrap();
-            File::create(app.join(path)).unwrap()
+            let contents = match path {
+                "state" => SQLITE_HEADER.as_slice(),
+                "idle.db-wal" => b"",
+                path => path.as_bytes(),
+            };
+            fs::write(app.join(path), contents).unwrap();
+            File::open(app.join(path)).unwrap()
         };
         for path in source.split_whitespace() {
             create(path);
@@ -175,7 +261,14 @@ mod tests {
             true => format!("{}/ {}", found.path.reveal(), found.files),
             false => found.path.reveal().to_owned(),
         };
-        let paths = scan(&app, dir, started, &Masker::default());
+        let since = started.duration_since(SystemTime::UNIX_EPOCH).unwrap();
+        let paths = scan(
+            &app,
+            dir,
+            wanted,
+            Timestamp(since.as_millis() as u64),
+            &Masker::default(),
+        );
         paths.iter().map(describe).collect()
     }
 
@@ -197,6 +290,26 @@ mod tests {
         let written = "shop/__pycache__/a.pyc .next/cache/a node_modules/.cache/a tmp/pids/a var/log/a \
             storage/framework/views/a error.log.1 gunicorn.pid celerybeat-schedule.db";
         assert_eq!(found("", "app.py", written), [""; 0]);
+    }
+
+    #[test]
+    fn evident_data_is_a_database_or_in_a_data_directory() {
+        let written = "app/public/Uploads/2027/a.jpg busy.sqlite3-wal busy.sqlite3-shm idle.db-wal idle.db-shm state \
+            translations/es/messages.mo report.csv storage/logs/app.txt data/cache/a";
+        assert_eq!(
+            search(Wanted::Data, "", "app.py busy.sqlite3 idle.db", written),
+            ["app/public/Uploads/ 1", "busy.sqlite3", "state"]
+        );
+    }
+
+    #[test]
+    fn writable_layer_is_the_upper_directory_of_the_root() {
+        let mounts = "1 0 0:5 / / rw - overlay overlay rw,lowerdir=/l,upperdir=/d/diff,workdir=/w\n2 1 0:6 / /proc rw - proc proc rw";
+        assert_eq!(writable_layer(mounts), Some(Path::new("/d/diff")));
+        assert_eq!(
+            writable_layer("1 0 8:1 /sub / rw - btrfs /dev/sda rw"),
+            None
+        );
     }
 
     #[test]

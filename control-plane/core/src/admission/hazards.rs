@@ -1,0 +1,106 @@
+//! The hazards that the state and the request show. [`super::lost_files`] and the gates find the others.
+
+use optimus_common::model::hazard::{Hazard, HazardName};
+use optimus_common::model::pipelines::DEFAULT_PIPELINE_ENVIRONMENT;
+
+use super::{Facts, Trial};
+use crate::reconciler::memory_missing_for_overlap;
+use crate::scheduler::SchedulerView;
+use crate::state::{BackupGate, DeploymentTrigger, SecretKey};
+
+/// Maximum number of hazards of one change. Further ones appear once these are accepted.
+pub(super) const LISTED_MAX: usize = 10;
+
+pub(super) fn replaced_secrets(keys: &[SecretKey]) -> Option<Hazard> {
+    let scope = &keys.first()?.scope;
+    let names = Vec::from_iter(keys.iter().map(|key| key.name.as_str())).join(", ");
+    Some(Hazard::new(
+        HazardName::ReplacedSecret,
+        format!(
+            "a value from a file would replace the stored {names} of {scope}, and a database keeps expecting its old password"
+        ),
+        "to keep the stored value, deploy without that line of the file",
+    ))
+}
+
+/// Finds a live commit of production that the deployed history lacks.
+pub(super) fn older_code(trial: &Trial<'_>, history: &[String]) -> Option<Hazard> {
+    if history.is_empty() {
+        return None;
+    }
+    let state = trial.before;
+    let deploys = trial
+        .started()
+        .filter(|(row, _)| row.trigger == DeploymentTrigger::Deploy);
+    let (key, live) = deploys.map(|(row, _)| &row.key).find_map(|key| {
+        let live = state.guarded_commit(key)?;
+        let is_known = history
+            .iter()
+            .any(|hash| live.sha.starts_with(hash.as_str()));
+        (!is_known).then_some((key, live))
+    })?;
+    Some(Hazard::new(
+        HazardName::OlderCode,
+        format!(
+            "{} runs commit {} \"{}\" by {}, which is not in the history of what is being deployed",
+            key.workload,
+            live.short(),
+            live.message,
+            live.author
+        ),
+        "pull or merge that commit first",
+    ))
+}
+
+impl crate::state::State {
+    /// Returns the live commit of a workload in `prod` or a protected environment.
+    pub fn guarded_commit(
+        &self,
+        key: &optimus_common::WorkloadKey,
+    ) -> Option<&optimus_common::commit::CommitInfo> {
+        let is_guarded =
+            key.environment.as_str() == DEFAULT_PIPELINE_ENVIRONMENT || self.is_protected(key);
+        let stable = self.workload(key).filter(|_| is_guarded)?.stable?;
+        self.release(key, stable)?.commit.as_deref()
+    }
+}
+
+/// Finds the services whose only replica must stop before its replacement starts, although their specs allow an overlap.
+pub(super) fn downtime(trial: &Trial<'_>, facts: &Facts) -> Vec<Hazard> {
+    let state = &trial.after;
+    let mut view = None;
+    let mut found = Vec::new();
+    for (_, new) in trial.started().filter(|(_, new)| new.spec.has_ports()) {
+        let is_alone = state
+            .workload(&new.key)
+            .is_some_and(|row| row.replicas == 1);
+        // A service that is down already has no availability to lose.
+        let old = trial
+            .replaced_by(new)
+            .find(|old| is_alone && old.is_ready());
+        let Some((old, usage)) = old.zip(facts.usage.as_deref()) else {
+            continue;
+        };
+        let view = view.get_or_insert_with(|| SchedulerView::new(state, trial.now));
+        found.extend(memory_missing_for_overlap(state, view, usage, old, new).map(|missing| {
+            Hazard::new(
+                HazardName::Downtime,
+                format!("{} would be down during this change, because {} lacks {} for a second replica", new.key.workload, state.volume_node_name(old.node), missing.human()),
+                "free memory or add a node; or set `update.max_surge = 0` to always stop first",
+            )
+        }));
+    }
+    found
+}
+
+/// A server of the previous release cannot hold a deployment for its backups.
+pub(super) fn no_gate_yet(gate: &BackupGate) -> Hazard {
+    let names = Vec::from_iter(gate.workloads.iter().map(|key| key.workload.as_str())).join(", ");
+    Hazard::new(
+        HazardName::NoBackup,
+        format!(
+            "{names} cannot be backed up before the new image while the servers run two versions"
+        ),
+        "finish the upgrade of the servers",
+    )
+}
