@@ -43,21 +43,23 @@ pub(crate) async fn body_bytes(
     if !optional && !is_json {
         return Err(ApiError::unsupported_media(kind));
     }
-    let bytes = match Limited::new(body, BODY_MAX).collect().await {
-        Ok(collected) => collected.to_bytes().to_vec(),
-        Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {
-            return Err(ApiError::too_large(BODY_MAX));
-        }
-        Err(error) => {
-            return Err(ApiError::bad_request(format!(
-                "failed to read the request body: {error}"
-            )));
-        }
-    };
+    let bytes = read_bounded(body).await?;
     if optional && !bytes.is_empty() && !is_json {
         return Err(ApiError::unsupported_media(kind));
     }
     Ok(bytes)
+}
+
+pub(crate) async fn read_bounded(body: Body) -> Result<Vec<u8>, ApiError> {
+    match Limited::new(body, BODY_MAX).collect().await {
+        Ok(collected) => Ok(collected.to_bytes().to_vec()),
+        Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {
+            Err(ApiError::too_large(BODY_MAX))
+        }
+        Err(error) => Err(ApiError::bad_request(format!(
+            "failed to read the request body: {error}"
+        ))),
+    }
 }
 
 /// Deserializes a body, rejecting unknown fields.

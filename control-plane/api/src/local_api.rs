@@ -11,8 +11,8 @@ use http::{Method, Request};
 use http_body_util::{BodyExt as _, Limited};
 use optimus_api_types::environments::PromoteRequest;
 use optimus_api_types::v1::{
-    Artifact, DeployRequest, DeploymentActionRequest, NeedsResponse, ReadFileRequest,
-    ReadFileResponse, RunRequest, RunResponse, SecretRequest, UnsavedFiles,
+    Accepting, Artifact, DeployRequest, DeployResponse, DeploymentActionRequest, NeedsResponse,
+    ReadFileRequest, ReadFileResponse, RunRequest, RunResponse, SecretRequest,
 };
 use optimus_common::artifact::Digest;
 use optimus_common::env::Env;
@@ -79,13 +79,8 @@ impl PipelineApi for LocalApi {
         parse_body(self.send_json(caller, Method::POST, "/v1/needs:check".into(), request))
     }
 
-    fn unsaved_files(&self, caller: Caller, workload: &WorkloadKey) -> Call<UnsavedFiles> {
-        let path = format!("{}/unsaved-files", workload_path(workload));
-        parse_body(self.send(caller, Method::GET, path, None))
-    }
-
-    fn deploy(&self, caller: Caller, request: &DeployRequest) -> Call<()> {
-        discard_body(self.send_json(caller, Method::POST, "/v1/deploy".into(), request))
+    fn deploy(&self, caller: Caller, request: &DeployRequest) -> Call<DeployResponse> {
+        parse_body(self.send_json(caller, Method::POST, "/v1/deploy".into(), request))
     }
 
     fn promote(&self, caller: Caller, to: &Name, request: &PromoteRequest) -> Call<Vec<String>> {
@@ -192,7 +187,11 @@ impl LocalApi {
         path: String,
         body: &impl Serialize,
     ) -> Call<Bytes> {
-        match serde_json::to_vec(body) {
+        let accepting = Accepting {
+            body,
+            accept: &caller.accepted,
+        };
+        match serde_json::to_vec(&accepting) {
             Ok(body) => self.send(
                 caller,
                 method,

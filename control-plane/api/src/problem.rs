@@ -13,6 +13,7 @@ use optimus_common::reason::{Code, code};
 use optimus_common::spec::FieldError;
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_control_plane::store::ProposeError;
+use optimus_core::admission::Refusal;
 use optimus_core::state::command::CommandError;
 use optimus_core::state::two_factor::TwoFactorError;
 use optimus_core::state::{AccessChangeError, IngressError, PipelineError};
@@ -45,6 +46,8 @@ pub struct ApiErrorInner {
     /// Overrides the error code's default hint.
     pub hint: Option<String>,
     pub errors: Vec<FieldError>,
+    /// The hazards that hold the change.
+    pub hazards: Vec<optimus_api_types::v1::Hazard>,
     pub retry_after: Option<Duration>,
     /// The `Allow` header of a 405 response.
     pub allow: Option<String>,
@@ -64,6 +67,7 @@ impl ApiError {
             detail: detail.into(),
             hint: None,
             errors: Vec::new(),
+            hazards: Vec::new(),
             retry_after: None,
             allow: None,
             upgrade: None,
@@ -195,6 +199,7 @@ impl ApiError {
                 .map(str::to_owned)
                 .collect(),
             errors: self.errors.clone(),
+            hazards: self.hazards.clone(),
             retryable,
         }
     }
@@ -253,6 +258,21 @@ impl Deref for ApiError {
 impl DerefMut for ApiError {
     fn deref_mut(&mut self) -> &mut ApiErrorInner {
         &mut self.0
+    }
+}
+
+impl From<Refusal> for ApiError {
+    fn from(refusal: Refusal) -> Self {
+        let (status, code) = match refusal {
+            Refusal::ForeignImage(_) => (StatusCode::FORBIDDEN, code::FORBIDDEN),
+            Refusal::MissingSecrets { .. } | Refusal::MissingVolumes { .. } => {
+                (StatusCode::CONFLICT, code::MISSING_DEPENDENCY)
+            }
+            Refusal::OverrideConflict { .. }
+            | Refusal::UnusablePassword(_)
+            | Refusal::SecondWriter(_) => (StatusCode::CONFLICT, code::CONFLICT),
+        };
+        ApiError::new(status, code, refusal.to_string()).hint(refusal.hint())
     }
 }
 

@@ -329,6 +329,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::pipeline_runs => start_pipeline_run, Deploy, Normal),
             route!(v1::pipeline_runs => cancel_pipeline_run, Deploy, Normal),
             route!(v1::pipeline_runs => retry_pipeline_run, Deploy, Normal),
+            route!(v1::pipeline_runs => accept_pipeline_run, Deploy, Normal),
             route!(v1::pipeline_runs => approve_pipeline_run, Approve, Normal),
             route!(v1::git_hooks => receive_git_hook, Public, Normal),
             route!(v1::tokens => create_join_token, Tokens, Normal),

@@ -5,8 +5,8 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use optimus_api_types::environments::PromoteRequest;
 use optimus_api_types::v1::{
-    Artifact, DeployRequest, DeploymentActionRequest, NeedsResponse, Problem, ReadFileRequest,
-    ReadFileResponse, SecretRequest, UnsavedFiles,
+    Artifact, DeployRequest, DeployResponse, DeploymentActionRequest, Hazard, HazardNames,
+    NeedsResponse, Problem, ReadFileRequest, ReadFileResponse, SecretRequest,
 };
 use optimus_common::artifact::Digest;
 use optimus_common::{Name, WorkloadKey};
@@ -38,11 +38,8 @@ pub trait PipelineApi: Send + Sync + 'static {
     /// Returns what a project needs and no node can provide.
     fn check_needs(&self, caller: Caller, request: &DeployRequest) -> Call<NeedsResponse>;
 
-    /// Returns the files that a workload's replicas have written outside their volumes.
-    fn unsaved_files(&self, caller: Caller, workload: &WorkloadKey) -> Call<UnsavedFiles>;
-
     /// Starts the deployments of a project.
-    fn deploy(&self, caller: Caller, request: &DeployRequest) -> Call<()>;
+    fn deploy(&self, caller: Caller, request: &DeployRequest) -> Call<DeployResponse>;
 
     /// Promotes releases to an environment of the caller's project, and returns the warnings.
     fn promote(&self, caller: Caller, to: &Name, request: &PromoteRequest) -> Call<Vec<String>>;
@@ -94,6 +91,8 @@ pub struct Caller {
     pub scopes: Vec<Scope>,
     /// Calls with the same key take effect once, and must have the same operation and arguments.
     pub idempotency_key: Option<String>,
+    /// The hazards that a user has accepted for this call.
+    pub accepted: HazardNames,
 }
 
 impl Caller {
@@ -103,6 +102,7 @@ impl Caller {
             permissions,
             scopes,
             idempotency_key: None,
+            accepted: HazardNames::new(),
         }
     }
 }
@@ -116,6 +116,8 @@ pub struct CallError {
     pub message: String,
     /// Whether the same call may succeed later, for example after an election.
     pub retryable: bool,
+    /// The hazards that hold the change.
+    pub hazards: Vec<Hazard>,
 }
 
 impl CallError {
@@ -125,6 +127,7 @@ impl CallError {
             status: StatusCode::INTERNAL_SERVER_ERROR,
             message: format!("internal API call failed: {cause}"),
             retryable: false,
+            hazards: vec![],
         }
     }
 
@@ -137,6 +140,7 @@ impl CallError {
             detail,
             errors,
             retryable,
+            hazards,
             ..
         } = problem;
         // A detail of several lines quotes the project file, and is unreadable as a run's one-line reason.
@@ -154,6 +158,7 @@ impl CallError {
             status,
             message,
             retryable,
+            hazards,
         }
     }
 

@@ -307,6 +307,7 @@ async fn propose_change(
         status: StatusCode::SERVICE_UNAVAILABLE,
         message,
         retryable: true,
+        hazards: vec![],
     };
     match store
         .propose_as_leader(Command::Pipeline {
@@ -332,6 +333,7 @@ fn conflict(message: String) -> CallError {
         status: StatusCode::CONFLICT,
         message,
         retryable: false,
+        hazards: vec![],
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_api_types::pipelines::{GitHostKind, GitRef, PipelineStatus, StageKind, StageStatus};
-use optimus_api_types::v1::{Rehearsal, RehearsalResult};
+use optimus_api_types::v1::{Hazard, HazardName, Rehearsal, RehearsalResult};
 use optimus_control_plane::git::hosts::{CommitState, CommitStatus};
 use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
@@ -192,7 +192,7 @@ fn rehearsal_result(state: &State, run: &PipelineRun) -> Option<RehearsalResult>
                 .rehearsal
                 .as_ref()
         })
-        .filter_map(|gate| Some(Rehearsal::new(gate.report.as_ref()?, gate.mode).result))
+        .filter_map(|gate| Some(Rehearsal::new(gate.report.as_ref()?, &gate.accepted()).result))
         .max()
 }
 
@@ -216,6 +216,10 @@ fn commit_status(state: &State, cluster_url: Option<&str>, run: &PipelineRun) ->
     let (state, outcome) = match run.status {
         PipelineStatus::Queued => (CommitState::Pending, "is queued".to_owned()),
         PipelineStatus::Running => (CommitState::Running, format!("is running stage {name}")),
+        PipelineStatus::Waiting if !run.hazards().is_empty() => {
+            let names = HazardName::join(&Hazard::names(run.hazards()));
+            (CommitState::Pending, format!("is held for {names}"))
+        }
         PipelineStatus::Waiting
             if stage.is_some_and(|stage| stage.spec.kind == StageKind::Approve) =>
         {

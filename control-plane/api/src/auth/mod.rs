@@ -186,6 +186,10 @@ impl Principal {
         &self.name
     }
 
+    pub fn is_pipeline(&self) -> bool {
+        matches!(self.kind(), PrincipalKind::Pipeline { .. })
+    }
+
     pub fn is_anonymous(&self) -> bool {
         self.kind == PrincipalKind::Anonymous
     }

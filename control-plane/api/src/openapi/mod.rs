@@ -111,6 +111,7 @@ pub fn document_json(version: u8) -> Bytes {
     {
         aliases::add_to_schema(name, schema);
     }
+    crate::request::accept::document(&mut document);
     add_unsigned_bounds(&mut document);
     let mut text = serde_json::to_string_pretty(&document)
         .expect("the OpenAPI document always serializes to JSON");

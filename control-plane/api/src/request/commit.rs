@@ -1,4 +1,4 @@
-//! The write path: commits a user's command once, or dry-runs it, and builds the response.
+//! The write path: admits a user's change, commits it once or dry-runs it, and builds the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,21 +6,19 @@ use std::time::Duration;
 use axum::response::Response;
 use http::HeaderValue;
 use http::header::LOCATION;
-use optimus_api_types::v1::RemoveResponse;
-use optimus_common::Timestamp;
-use optimus_core::shared_writers;
-use optimus_core::state::command::CommandError;
-use optimus_core::state::{ApplyResult, Command, Proposal, State};
+use optimus_api_types::v1::{Hazard, RemoveResponse};
+use optimus_core::admission::{Request, Verdict};
+use optimus_core::state::command::{Admitted, CommandError};
+use optimus_core::state::{ApplyResult, Command, Feature, ObjectRef, State};
 use optimus_insight::view::OperationRow;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 
 use super::access::actor;
+use super::admission;
 use super::context::Ctx;
-use super::host_access;
 use super::idempotency::{IDEMPOTENCY_REPLAYED, RequestFingerprint};
 use super::preconditions;
-use super::search_rules;
 use crate::problem::ApiError;
 
 /// Maximum time to wait for this server to catch up with the leader that committed the command.
@@ -44,9 +42,123 @@ pub(crate) struct Committed {
     pub replayed: bool,
     /// Whether this was a dry run, which changed nothing.
     is_dry_run: bool,
+    /// In a dry run, the hazards that would hold the change.
+    pub hazards: Vec<Hazard>,
+    /// In the dry run of a draft, the secret or volume that is missing.
+    pub missing: Option<String>,
+}
+
+/// What a handler asks for: a command, a change with more to it, or nothing.
+pub(crate) struct Prepared(Option<Request>);
+
+/// The log entries of a change. While a server of the previous release runs, they cannot be one.
+struct Proposals {
+    first: Vec<Command>,
+    main: Command,
+    last: Vec<Command>,
+}
+
+impl From<Command> for Prepared {
+    fn from(command: Command) -> Self {
+        Prepared(Some(command.into()))
+    }
+}
+
+impl From<Option<Command>> for Prepared {
+    fn from(command: Option<Command>) -> Self {
+        Prepared(command.map(Into::into))
+    }
+}
+
+impl From<Request> for Prepared {
+    fn from(request: Request) -> Self {
+        Prepared(Some(request))
+    }
+}
+
+impl From<Option<Request>> for Prepared {
+    fn from(request: Option<Request>) -> Self {
+        Prepared(request)
+    }
+}
+
+impl Proposals {
+    fn new(state: &State, change: Admitted, condition: Option<(ObjectRef, Option<u64>)>) -> Self {
+        let (first, main, last) = match state.supports(Feature::Admission) {
+            true => (vec![], change.into_command(), vec![]),
+            false => (change.secrets, change.command, change.then),
+        };
+        let main = match condition {
+            Some((object, etag)) => Command::If {
+                object,
+                etag,
+                then: Box::new(main),
+            },
+            None => main,
+        };
+        Proposals { first, main, last }
+    }
+
+    /// Runs the same `apply` as a commit does, on a clone of the state.
+    fn simulate(&self, ctx: &Ctx, state: &State) -> (ApplyResult, State) {
+        let (mut state, now) = (state.clone(), ctx.store().env.clock.now());
+        for command in &self.first {
+            state.simulate(command.clone(), now);
+        }
+        // The caller is the author of an edit, and may extend only their own held deployment.
+        let is_edit =
+            (self.main.parts().iter()).any(|part| matches!(part, Command::Override { .. }));
+        let main = if is_edit {
+            as_caller(ctx, self.main.clone())
+        } else {
+            self.main.clone()
+        };
+        (state.simulate(main, now), state)
+    }
+
+    async fn propose(
+        self,
+        ctx: &Ctx,
+        state: &State,
+        fingerprint: &RequestFingerprint,
+    ) -> Result<ApplyResult, ApiError> {
+        if !self.first.is_empty()
+            && let (refused @ ApplyResult::Refused(_), _) = self.simulate(ctx, state)
+        {
+            return Ok(refused);
+        }
+        let store = ctx.store();
+        for command in self.first {
+            if let refused @ ApplyResult::Refused(_) = store.propose(command).await? {
+                return Ok(refused);
+            }
+        }
+        let applied = store
+            .propose_idempotent(fingerprint.id, fingerprint.digest.clone(), self.main)
+            .await?;
+        for command in self
+            .last
+            .into_iter()
+            .filter(|_| index_of(&applied).is_some())
+        {
+            store.propose(command).await?;
+        }
+        Ok(applied)
+    }
 }
 
 impl Committed {
+    fn new(applied: ApplyResult, state: Arc<State>) -> Self {
+        Committed {
+            applied,
+            state,
+            replayed: false,
+            is_dry_run: false,
+            hazards: vec![],
+            missing: None,
+        }
+    }
+
     /// Returns the Raft log index of the change.
     pub fn index(&self) -> u64 {
         index_of(&self.applied).unwrap_or(self.state.index)
@@ -119,7 +231,7 @@ impl Committed {
 
 /// Commits a command, or returns the result of an earlier request with the same key. If `command` returns `None`, there
 /// is nothing to change.
-pub(crate) async fn commit<C: Into<Option<Command>>>(
+pub(crate) async fn commit<C: Into<Prepared>>(
     ctx: &Ctx,
     fingerprint: RequestFingerprint,
     query: &ChangeQuery,
@@ -129,8 +241,8 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
     if let Some(outcome) = replay(&before, &fingerprint) {
         return outcome;
     }
-    let command = command(&before)?.into();
-    Box::pin(submit(ctx, fingerprint, query, before, command)).await
+    let Prepared(request) = command(&before)?.into();
+    Box::pin(submit(ctx, fingerprint, query, before, request)).await
 }
 
 /// Returns the outcome of an earlier request with the same key, if there was one.
@@ -146,114 +258,102 @@ fn replay(
         return Some(Err(CommandError::RequestReused.into()));
     }
     Some(into_result(Committed {
-        applied: earlier.result.clone(),
-        state: Arc::clone(state),
         replayed: true,
-        is_dry_run: false,
+        ..Committed::new(earlier.result.clone(), Arc::clone(state))
     }))
 }
 
-/// Checks and commits a command that was built from `before`. It is not generic, so all handlers share its code.
+/// Admits and commits a change that was built from `before`. It is not generic, so all handlers share its code.
 async fn submit(
     ctx: &Ctx,
     fingerprint: RequestFingerprint,
     query: &ChangeQuery,
     before: Arc<State>,
-    command: Option<Command>,
+    request: Option<Request>,
 ) -> Result<Committed, ApiError> {
     let condition = preconditions::check(ctx, &before)?;
     let read_index = before.index;
-    let Some(command) = command else {
+    let Some(request) = request else {
+        let unchanged = ApplyResult::Unchanged { index: read_index };
         return Ok(Committed {
-            applied: ApplyResult::Unchanged { index: read_index },
-            state: before,
-            replayed: false,
             is_dry_run: query.dry_run,
+            ..Committed::new(unchanged, before)
         });
     };
-    search_rules::authorize(ctx, &before, &command)?;
-    let writers = shared_writers::check(&before, &command, ctx.store().env.clock.now());
-    let command = host_access::authorize(ctx, &before, command)?;
-    // A missing permission is reported first.
-    writers.map_err(|conflict| ApiError::conflict(conflict.to_string()).hint(conflict.hint))?;
-    let is_edit = matches!(command, Command::Override { .. });
-    let command = match condition {
-        Some((row, etag)) => Command::If {
-            object: row,
-            etag,
-            then: Box::new(command),
-        },
-        None => command,
-    };
+    let Verdict {
+        change,
+        hazards,
+        missing,
+    } = admission::decide(ctx, &before, request).await?;
     if query.dry_run {
-        let command = if is_edit {
-            as_caller(ctx, command)
-        } else {
-            command
-        };
-        let mut state = State::clone(&before);
-        let applied = dry_run(&mut state, ctx.store().env.clock.now(), command);
+        let (applied, state) = Proposals::new(&before, change, condition).simulate(ctx, &before);
+        let missing = missing.map(|refusal| refusal.to_string());
         return into_result(Committed {
-            applied,
-            state: Arc::new(state),
-            replayed: false,
             is_dry_run: true,
+            hazards,
+            missing,
+            ..Committed::new(applied, Arc::new(state))
         });
     }
-    generate_secrets(ctx, before, &command).await?;
-    let applied = ctx
-        .store()
-        .propose_idempotent(fingerprint.id, fingerprint.digest, command)
+    if !hazards.is_empty() {
+        // A refusal comes first, because accepting would not help.
+        let (applied, _) = Proposals::new(&before, change, condition).simulate(ctx, &before);
+        into_result(Committed::new(applied, before))?;
+        return Err(admission::held(hazards));
+    }
+    let proposals = |state: &State| {
+        let complete = with_generated_secrets(ctx, state, change.clone());
+        complete.map(|complete| Proposals::new(state, complete, condition.clone()))
+    };
+    let mut applied = proposals(&before)?
+        .propose(ctx, &before, &fingerprint)
         .await?;
+    // Another request has created the environment's data key first.
+    if matches!(
+        applied,
+        ApplyResult::Refused(CommandError::DataKeyChanged(_))
+    ) && change.secrets.is_empty()
+    {
+        let newer = ctx.store().read().await?;
+        applied = proposals(&newer)?
+            .propose(ctx, &newer, &fingerprint)
+            .await?;
+    }
     // Another request with the same key was committed first.
     let replayed = fingerprint.keyed && index_of(&applied).is_some_and(|index| index <= read_index);
     let state = state_at_index(ctx, index_of(&applied).unwrap_or(read_index)).await;
     into_result(Committed {
-        applied,
-        state,
         replayed,
-        is_dry_run: false,
+        ..Committed::new(applied, state)
     })
 }
 
-/// Creates the missing generated secrets of the workloads that a command deploys, unless the command would be refused.
-async fn generate_secrets(
+/// Adds the missing generated secrets of the workloads that a change deploys.
+fn with_generated_secrets(
     ctx: &Ctx,
-    mut state: Arc<State>,
-    command: &Command,
-) -> Result<(), ApiError> {
-    let missing = state.secrets_to_generate(command);
+    state: &State,
+    mut change: Admitted,
+) -> Result<Admitted, ApiError> {
+    let missing = state.secrets_to_generate(&change.command);
     let env = &ctx.store().env;
-    if !missing.is_empty()
-        && let ApplyResult::Refused(refusal) =
-            dry_run(&mut State::clone(&state), env.clock.now(), command.clone())
-    {
-        return Err(refusal.into());
+    // All secrets are sealed with one data key, which the first of them may create.
+    let mut state = state.clone();
+    for command in change.secrets.iter().filter(|_| !missing.is_empty()) {
+        state.simulate(command.clone(), env.clock.now());
     }
     for (key, generator) in missing {
         let value = generator.generate(|bytes| env.entropy.fill(bytes));
-        // Another request may create the environment's data key first.
-        for is_last_attempt in [false, true] {
-            let sealed = ctx.shared.deps.secrets.seal(&state, &key, &value);
-            let (sealed, data_key) =
-                sealed.map_err(|error| ApiError::conflict(error.to_string()))?;
-            let applied = ctx
-                .store()
-                .propose(Command::GenerateSecret {
-                    key: key.clone(),
-                    sealed,
-                    data_key,
-                })
-                .await?;
-            state = ctx.store().read().await?;
-            match applied {
-                ApplyResult::Refused(CommandError::DataKeyChanged(_)) if !is_last_attempt => {}
-                ApplyResult::Refused(refusal) => return Err(refusal.into()),
-                _ => break,
-            }
-        }
+        let sealed = ctx.shared.deps.secrets.seal(&state, &key, &value);
+        let (sealed, data_key) = sealed.map_err(|error| ApiError::conflict(error.to_string()))?;
+        let command = Command::GenerateSecret {
+            key,
+            sealed,
+            data_key,
+        };
+        state.simulate(command.clone(), env.clock.now());
+        change.secrets.push(command);
     }
-    Ok(())
+    Ok(change)
 }
 
 /// Attributes a command to the caller, who is then its author, and may extend only their own held deployment.
@@ -268,20 +368,6 @@ pub(crate) fn as_caller(ctx: &Ctx, command: Command) -> Command {
         actor: Box::new(caller),
         command: Box::new(command),
     }
-}
-
-/// Runs the same `apply` as a commit does, on a clone of the state.
-fn dry_run(state: &mut State, at: Timestamp, command: Command) -> ApplyResult {
-    let index = state.index + 1;
-    state.assume_generated_secrets(&command, at);
-    state.apply(
-        index,
-        Proposal {
-            at,
-            request: None,
-            command,
-        },
-    )
 }
 
 fn into_result(committed: Committed) -> Result<Committed, ApiError> {

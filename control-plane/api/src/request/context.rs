@@ -69,6 +69,8 @@ pub(crate) struct Ctx {
     /// Time at which the request arrived. Views use it as "now", so two renderings of one request differ only if the
     /// state has changed.
     pub received_at: Timestamp,
+    /// The hazards that the request [accepts](super::accept).
+    pub accepted: optimus_api_types::v1::HazardNames,
     list_options: ListOptions,
     params: Vec<(String, String)>,
     pub parts: Parts,
@@ -104,6 +106,7 @@ impl Ctx {
             authorized,
             version,
             received_at,
+            accepted: Default::default(),
             list_options,
             params,
             parts,
@@ -125,6 +128,7 @@ impl Ctx {
             authorized: self.authorized.clone(),
             version: self.version,
             received_at: self.received_at,
+            accepted: self.accepted.clone(),
             list_options: self.list_options.clone(),
             params: self.params.clone(),
             parts: self.parts.clone(),
@@ -225,9 +229,13 @@ impl Ctx {
         self.body.get_mut().take().unwrap_or_else(Body::empty)
     }
 
+    pub fn set_body(&mut self, body: Body) {
+        self.body = Mutex::new(Some(body));
+    }
+
     /// Replaces the body that the handler sees. `original` is still used to recognize a retry of the request.
     pub fn replace_body(&mut self, body: Vec<u8>, original: Vec<u8>) {
-        self.body = Mutex::new(Some(Body::from(body)));
+        self.set_body(Body::from(body));
         self.original_body = Some(original);
     }
 

@@ -4,7 +4,7 @@
 //! so the rule does not depend on the route that was called or on how the release is chosen.
 
 use optimus_common::WorkloadKey;
-use optimus_common::spec::{ProjectSpec, WorkloadSpec};
+use optimus_common::spec::WorkloadSpec;
 use optimus_core::state::host_owners::HostOwner;
 use optimus_core::state::{Command, DeploymentAction, ObjectRef, Proposal, State};
 
@@ -73,23 +73,6 @@ pub(crate) fn authorize(ctx: &Ctx, state: &State, command: Command) -> Result<Co
     after.apply(state.index + 1, proposal);
     require_deploy(ctx, &state.host_owners_of_new_deployments(&after))?;
     Ok(pin_revision(state, workload, command))
-}
-
-/// Refuses the plan of a deploy that [`authorize`] would refuse.
-pub(crate) fn authorize_plan(
-    ctx: &Ctx,
-    state: &State,
-    project: &ProjectSpec,
-) -> Result<(), ApiError> {
-    for (workload, spec) in &project.workloads {
-        let key = WorkloadKey {
-            project: project.project.clone(),
-            environment: project.environment.clone(),
-            workload: workload.clone(),
-        };
-        authorize_spec(ctx, state, &key, &state.merged_spec(&key, spec))?;
-    }
-    Ok(())
 }
 
 fn authorize_spec(

@@ -48,6 +48,10 @@ impl RequestFingerprint {
             digest.update((part.len() as u64).to_be_bytes());
             digest.update(part);
         }
+        // The body no longer has the field.
+        for name in &ctx.accepted {
+            digest.update(name.as_str());
+        }
         let digest = digest.finalize().to_vec();
         let mut keys = ctx.parts.headers.get_all(IDEMPOTENCY_KEY).iter();
         let (id, keyed) = match (keys.next(), keys.next()) {

@@ -1,6 +1,8 @@
 //! The building blocks of a handler: the request context, authorization, the write path and long-running responses.
 
+pub mod accept;
 pub mod access;
+pub mod admission;
 pub mod commit;
 pub mod context;
 pub mod host_access;

@@ -162,6 +162,11 @@ async fn dispatch(
     let audit = access::audit_context(&trace, &ctx.authorized, route, &ctx.parts);
     let log_access = ctx.log_access();
     let response: Pin<Box<dyn Future<Output = _> + Send>> = match wait {
+        None if crate::request::accept::is_field_of(route) => Box::pin(async move {
+            let mut ctx = ctx;
+            crate::request::accept::take(&mut ctx).await?;
+            (route.handler)(ctx).await
+        }),
         None => (route.handler)(ctx),
         Some(wait) => Box::pin(watch::poll_list(ctx, wait)),
     };

@@ -220,7 +220,12 @@ pub(super) async fn commit_workload_change(
         {
             whole_deploy = Some((key.clone(), state.clone(), *code_only));
         }
-        Ok(command)
+        let is_automatic =
+            ctx.principal().is_pipeline() && matches!(command, Command::ControlDeployment { .. });
+        Ok(optimus_core::admission::Request {
+            is_automatic,
+            ..command.into()
+        })
     })
     .await?;
     let state = &committed.state;
@@ -248,6 +253,7 @@ pub(super) async fn commit_workload_change(
             index,
             deployment: row.map(|row| view::deployment(state, row)),
             changed,
+            hazards: committed.hazards.clone(),
             report: before
                 .and_then(|before| settings::action_report(state, &before))
                 .or(stop_report),

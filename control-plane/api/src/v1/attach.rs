@@ -17,7 +17,7 @@ use optimus_common::attach::{
 };
 use optimus_common::protocol::{Attach, Blob, Message as Frame, Phase, StreamChunk};
 use optimus_common::reason::code;
-use optimus_common::spec::{Driver, WorkloadSpec};
+use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Name, Timestamp};
 use optimus_control_plane::agent_calls::{AttachStream, call_replica};
 use optimus_core::state::{Alloc, Command, State};
@@ -225,27 +225,12 @@ fn inner_port(alloc: &Alloc, spec: &WorkloadSpec, port: Option<&str>) -> Result<
     {
         return Ok(number);
     }
-    let exposed =
-        spec.network.expose.iter().find(|exposed| {
-            port.map_or(alloc.ports.is_empty(), |port| port == exposed.name.as_str())
-        });
-    if let Some(exposed) = exposed {
-        return Ok(exposed.port);
-    }
-    let found = alloc
-        .ports
-        .iter()
-        .find(|(name, _)| port.is_none_or(|port| port == name));
-    let (name, host) = found.ok_or_else(|| match port {
+    alloc.inner_port(spec, port).ok_or_else(|| match port {
         Some(port) => ApiError::not_found(format!("{} has no port `{port}`", alloc.key)),
         None => ApiError::bad_request(format!(
             "{} declares no ports; specify a port number",
             alloc.key
         )),
-    })?;
-    Ok(match &spec.driver {
-        Driver::Container(container) => container.inner_port(name, *host),
-        Driver::Process => *host,
     })
 }
 
@@ -325,6 +310,7 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
             index: committed.index(),
             deployment: None,
             changed: true,
+            hazards: vec![],
         },
     )
 }

@@ -240,6 +240,7 @@ async fn change_roles(
         changed: true,
         report: None,
         others: vec![],
+        hazards: vec![],
     };
     committed.respond(&ctx, &response)
 }

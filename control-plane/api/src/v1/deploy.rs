@@ -1,35 +1,38 @@
 //! Handlers for deploying a project file and patching a workload's spec.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_api_types::v1::{ChangeReport, DeployRequest, DeployResponse, RehearsalMode, Workload};
+use optimus_api_types::v1::{
+    ChangeReport, DeployRequest, DeployResponse, HazardName, RehearsalMode, Workload,
+};
+use optimus_common::commit::{
+    COMMIT_TEXT_MAX, CommitInfo, HISTORY_DIGITS, HISTORY_MAX, WorkingTree, is_commit_hash,
+};
 use optimus_common::reason::{Code, code};
 use optimus_common::spec::{self, FieldError, InheritedFields, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
-use optimus_core::shared_writers::SKIP_MARKER;
-use optimus_core::state::command::DeployItem;
-use optimus_core::state::command::Provenance;
+use optimus_core::admission::dropped::{self, Declaration, Undeclared};
+use optimus_core::state::command::{DeployItem, Provenance};
 use optimus_core::state::{
-    ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, StackChange,
-    State, VolumeKey,
+    ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretScope, StackChange, State,
 };
-use optimus_core::{settings, stack_updates, volume_continuity};
+use optimus_core::{admission, settings, stack_updates, volume_continuity};
 use optimus_insight::view::{self, OperationRow};
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 
 use super::image_declarations::Pulls;
-use super::patch;
 use super::plan::{build_plan, check_planned, differences};
 use super::workloads::find_workload;
+use super::{deploy_secrets, patch};
 use crate::auth::{Permission, Scope};
 use crate::json;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, Committed, commit};
-use crate::request::context::Ctx;
+use crate::request::context::{Ctx, Freshness};
 use crate::request::idempotency::RequestFingerprint;
 
 /// Maximum size of the project file text stored with a release.
@@ -40,6 +43,8 @@ const FILE_ID_MAX: usize = 1024;
 const DEPLOY_MAX: usize = 1 << 20;
 /// The approximate size of a workload's key and deployment id in a Raft entry.
 const ITEM_OVERHEAD: usize = 128;
+/// The approximate size of a secret's key and audit entry in a Raft entry.
+const SECRET_OVERHEAD: usize = 768;
 /// Maximum number of workloads in one deploy.
 pub const WORKLOADS_PER_DEPLOY_MAX: usize = 500;
 
@@ -64,8 +69,8 @@ pub(crate) struct DeployQuery {
 
 /// Deploy the workloads of a project file. A deployment starts for each workload that changed.
 ///
-/// The change is atomic. A retry with the same Idempotency-Key and body takes effect once and returns the same
-/// deployments.
+/// The change is atomic, with its secrets. It is held with status 409 if it has a hazard that `accept` does not name.
+/// A retry with the same Idempotency-Key and body takes effect once and returns the same deployments.
 #[utoipa::path(post, path = "/v1/deploy", tag = "workloads", operation_id = "deploy", params(DeployQuery),
     request_body = DeployRequest, responses((status = 200, body = DeployResponse)))]
 pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -83,7 +88,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query = ChangeQuery { dry_run };
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
-    let request: DeployRequest = json::parse(&bytes)?;
+    let mut request: DeployRequest = json::parse(&bytes)?;
     validate_request(&request)?;
     ctx.require(
         Permission::Deploy,
@@ -92,108 +97,212 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
             request.spec.environment.clone(),
         ),
     )?;
-    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let DeployRequest {
-        mut spec,
-        source,
-        if_revision,
-        if_plan,
-        unsaid: inherited,
-        file,
-        volume_sources,
-        compose,
-    } = request;
-    super::first_node::wait(&ctx, &spec).await;
-    super::image_declarations::record(&ctx, &mut spec, pulls).await?;
-    let declared = DeclaredWorkloads::new(&spec, file.as_deref());
-    let source: Option<Arc<str>> = source.map(Into::into);
-    let env = ctx.store().env.clone();
-    let now = env.clock.now();
+    if rehearsal == RehearsalMode::AcceptBreaking {
+        ctx.accepted.extend(HazardName::OF_REHEARSALS);
+    }
+    // The stored fingerprint must reveal nothing about a secret.
+    let fingerprint = match request.secrets.is_empty() {
+        true => RequestFingerprint::from_request(&ctx, &bytes)?,
+        false => {
+            RequestFingerprint::from_request(&ctx, &ctx.shared.deps.secrets.keyed_digest(&bytes))?
+        }
+    };
+    inspect_images(&ctx, &mut request, pulls).await?;
+    let mut effects = None;
     let committed = commit(&ctx, fingerprint, &query, |state| {
-        check_mounts(state, &spec, volume_sources.as_deref(), file.as_deref())?;
-        let spec = apply_environment_defaults(state, spec, &inherited)?;
-        check_dependencies(state, &with_overrides(state, &spec)?)?;
-        check_site_passwords(&ctx, state, &spec)?;
-        // With `if_plan`, the plan must still be the same, and nothing may change between this check and the commit.
-        let mut revision = if_revision;
-        if let Some(digest) = &if_plan {
-            check_planned(&build_plan(state, &spec, source.as_deref(), now)?, digest)?;
-            revision = Some(revision.map_or(state.index, |requested| requested.min(state.index)));
-        }
-        let is_converted = volume_sources.is_some();
-        let provenance = |key: &WorkloadKey| {
-            // Text that was edited without its file still describes the same service.
-            let edited =
-                (state.configured_release(key)).filter(|_| source.is_some() && file.is_none());
-            let is_from_compose =
-                is_converted || edited.is_some_and(|release| release.is_from_compose);
-            Provenance {
-                is_from_compose: is_from_compose && state.supports(Feature::ComposeOrigins),
-            }
-        };
-        let ProjectSpec {
-            project,
-            environment,
-            workloads,
-        } = spec;
-        let items = workloads.into_iter().map(|(workload, spec)| {
-            let key = WorkloadKey {
-                project: project.clone(),
-                environment: environment.clone(),
-                workload,
-            };
-            DeployItem {
-                provenance: provenance(&key),
-                key,
-                spec: Arc::new(spec),
-                source: source.clone(),
-                file: declared.file.clone(),
-                deployment: DeploymentId(env.new_id()),
-            }
-        });
-        let mut items: Vec<DeployItem> = items.collect();
-        items.extend(optimus_core::followers::of_deploy(state, &items, || {
-            DeploymentId(env.new_id())
-        }));
-        if rehearsal == RehearsalMode::Only {
-            items = super::rehearsals::select(state, items)?;
-        }
-        Ok(
-            match revision.or((!rehearsal.is_default()).then_some(u64::MAX)) {
-                Some(revision) => Command::DeployIf {
-                    items,
-                    revision,
-                    rehearsal,
-                },
-                None => Command::Deploy { items },
-            },
-        )
+        let prepared = prepare(&ctx, state, &request, rehearsal)?;
+        effects = Some(prepared.effects);
+        Ok(prepared.request)
     })
     .await?;
+    // A repeated request has prepared nothing.
+    let effects = effects.or_else(|| {
+        Some(
+            prepare(&ctx, &committed.state, &request, rehearsal)
+                .ok()?
+                .effects,
+        )
+    });
+    respond(&ctx, &committed, effects.unwrap_or_default(), newest).await
+}
+
+/// A deploy that is ready for admission.
+pub(super) struct PreparedDeploy {
+    pub request: admission::Request,
+    /// The specs with their environment's defaults.
+    pub spec: ProjectSpec,
+    /// The state with the deploy's secrets.
+    pub state: State,
+    /// The fields of the response that the result of the command does not give.
+    pub effects: DeployResponse,
+}
+
+/// Records in a request what the nodes know about its images. The login to a registry may be among its own secrets.
+pub(super) async fn inspect_images(
+    ctx: &Ctx,
+    request: &mut DeployRequest,
+    pulls: Pulls,
+) -> Result<(), ApiError> {
+    super::first_node::wait(ctx, &request.spec).await;
+    let state = ctx.read(Freshness::default()).await?;
+    let state = deploy_secrets::prepare(ctx, &state, request)?.state;
+    super::image_declarations::record(ctx, &state, &mut request.spec, pulls).await
+}
+
+pub(super) fn prepare(
+    ctx: &Ctx,
+    state: &State,
+    request: &DeployRequest,
+    rehearsal: RehearsalMode,
+) -> Result<PreparedDeploy, ApiError> {
+    let secrets = deploy_secrets::prepare(ctx, state, request)?;
+    let state = &secrets.state;
+    let file = request.file.as_deref();
+    check_mounts(
+        state,
+        &request.spec,
+        request.volume_sources.as_deref(),
+        file,
+    )?;
+    let spec = apply_environment_defaults(state, request.spec.clone(), &request.unsaid)?;
+    // With `if_plan`, the plan must still be the same, and nothing may change between this check and the commit.
+    let mut revision = request.if_revision;
+    if let Some(digest) = &request.if_plan {
+        let now = ctx.store().env.clock.now();
+        check_planned(
+            &build_plan(state, &spec, request.source.as_deref(), now)?,
+            digest,
+        )?;
+        revision = Some(revision.map_or(state.index, |requested| requested.min(state.index)));
+    }
+    let mut items = deploy_items(ctx, state, request, &spec);
+    let mut undeclared = Undeclared::default();
+    let mut records = Vec::new();
     if rehearsal == RehearsalMode::Only {
-        return respond(&ctx, &committed, vec![], newest).await;
-    }
-    let state = &committed.state;
-    if let Some(sources) = volume_sources.filter(|_| !query.dry_run) {
-        record_mounts(&ctx, state, declared.environment.clone(), sources).await?;
-    }
-    let origin =
-        stack_updates::origin_after(state, &declared.environment, file.as_deref(), compose);
-    if let Some(origin) = origin.filter(|_| !query.dry_run && !committed.replayed) {
-        let command = Command::RecordStack {
-            environment: declared.environment.clone(),
-            change: StackChange::Deployed(origin),
+        items = super::rehearsals::select(state, items)?;
+    } else {
+        let declaration = declaration(ctx, file.map(Declaration::File));
+        undeclared =
+            declaration.map_or_default(|declaration| dropped::find(state, declaration, &items));
+        let environment = EnvironmentKey {
+            project: spec.project.clone(),
+            environment: spec.environment.clone(),
         };
-        ctx.store().propose(command).await?;
+        records.extend(
+            request
+                .volume_sources
+                .clone()
+                .and_then(|sources| mount_record(&environment, sources)),
+        );
+        let origin =
+            stack_updates::origin_after(state, &environment, file, request.compose.clone());
+        records.extend(origin.map(|origin| Command::RecordStack {
+            environment,
+            change: StackChange::Deployed(origin),
+        }));
     }
-    respond(&ctx, &committed, declared.dropped(state), newest).await
+    let command = match revision.or((!rehearsal.is_default()).then_some(u64::MAX)) {
+        Some(revision) => Command::DeployIf {
+            items,
+            revision,
+            rehearsal,
+        },
+        None => Command::Deploy { items },
+    };
+    let effects = DeployResponse {
+        dropped: undeclared.all,
+        kept_running: undeclared.kept,
+        stored_secrets: secrets.added,
+        replaced_secrets: secrets
+            .replaced
+            .iter()
+            .map(|key| key.name.clone())
+            .collect(),
+        ..DeployResponse::default()
+    };
+    let mut admitted = admission::Request::from(command);
+    admitted.change.secrets = secrets.commands;
+    admitted.change.then = records;
+    admitted.change.dropped = undeclared.stopping;
+    admitted.replaced_secrets = secrets.replaced;
+    admitted.history.clone_from(&request.history);
+    Ok(PreparedDeploy {
+        request: admitted,
+        spec,
+        state: secrets.state,
+        effects,
+    })
+}
+
+/// Returns what declares the workloads of a change. A pipeline's always come from its repository.
+pub(super) fn declaration<'a>(
+    ctx: &Ctx,
+    named: Option<Declaration<'a>>,
+) -> Option<Declaration<'a>> {
+    ctx.principal()
+        .is_pipeline()
+        .then_some(Declaration::Repository)
+        .or(named)
+}
+
+/// Returns the workloads of a request, and their followers.
+fn deploy_items(
+    ctx: &Ctx,
+    state: &State,
+    request: &DeployRequest,
+    project: &ProjectSpec,
+) -> Vec<DeployItem> {
+    let new_id = || DeploymentId(ctx.store().env.new_id());
+    let source: Option<Arc<str>> = request.source.as_deref().map(Into::into);
+    let file: Option<Arc<str>> = request.file.as_deref().map(Into::into);
+    let items = project.workloads.iter().map(|(workload, spec)| {
+        let key = WorkloadKey {
+            project: project.project.clone(),
+            environment: project.environment.clone(),
+            workload: workload.clone(),
+        };
+        // Text that was edited without its file still describes the same service.
+        let edited =
+            (state.configured_release(&key)).filter(|_| source.is_some() && file.is_none());
+        let is_from_compose = request.volume_sources.is_some()
+            || edited.is_some_and(|release| release.is_from_compose);
+        DeployItem {
+            provenance: Provenance {
+                is_from_compose: is_from_compose && state.supports(Feature::ComposeOrigins),
+                commit: None,
+            },
+            key,
+            spec: Arc::new(spec.clone()),
+            source: source.clone(),
+            file: file.clone(),
+            deployment: new_id(),
+        }
+    });
+    let mut items: Vec<DeployItem> = items.collect();
+    items.extend(optimus_core::followers::of_deploy(state, &items, new_id));
+    let commit = (request
+        .commit
+        .clone()
+        .filter(|_| state.supports(Feature::Admission)))
+    .map(|commit| {
+        // Only a pipeline's commit has no working tree.
+        let working_tree = commit.working_tree.or(Some(WorkingTree::Clean));
+        Arc::new(CommitInfo {
+            working_tree,
+            ..commit
+        })
+    });
+    for item in &mut items {
+        item.provenance.commit.clone_from(&commit);
+    }
+    items
 }
 
 /// Describes a committed deploy. With `newest`, a changed tag counts as an updated image.
 pub(super) async fn respond(
     ctx: &Ctx,
     committed: &Committed,
-    dropped: Vec<WorkloadKey>,
+    effects: DeployResponse,
     newest: bool,
 ) -> Result<Response, ApiError> {
     let state = &committed.state;
@@ -251,9 +360,10 @@ pub(super) async fn respond(
             deployments,
             unchanged,
             changes: changes.collect(),
-            dropped,
             reports,
+            hazards: committed.hazards.clone(),
             index,
+            ..effects
         },
     )?;
     // With several deployments there is no single operation to link to.
@@ -264,24 +374,16 @@ pub(super) async fn respond(
     Ok(committed.with_operation_location(ctx, response, operation))
 }
 
-/// Records the volumes of a Compose file's mount sources, after its deploy or promotion has been committed.
-pub(super) async fn record_mounts(
-    ctx: &Ctx,
-    state: &State,
-    environment: EnvironmentKey,
+/// Returns the command that records the volumes of a Compose file's mount sources.
+pub(super) fn mount_record(
+    environment: &EnvironmentKey,
     sources: Vec<spec::VolumeSource>,
-) -> Result<(), ApiError> {
-    if state.with_volume_sources(&environment, &sources).is_none() {
-        return Ok(());
-    }
-    let command = Command::RecordVolumeSources {
+) -> Option<Command> {
+    let environment = environment.clone();
+    (!sources.is_empty()).then_some(Command::RecordVolumeSources {
         environment,
         sources,
-    };
-    match ctx.store().propose(command).await? {
-        ApplyResult::Refused(refusal) => Err(refusal.into()),
-        _ => Ok(()),
-    }
+    })
 }
 
 /// Refuses a conversion of a Compose file that would change the data behind a mount.
@@ -319,13 +421,7 @@ pub(super) fn with_overrides(
             environment: project.environment.clone(),
             workload: name.clone(),
         };
-        state.check_merged(&key, spec).map_err(|detail| {
-            ApiError::conflict(detail).hint(format!(
-                "change the file, or run `optimus overrides reset {key} FIELD`"
-            ))
-        })?;
-        let complete = state.with_declarations(&key, Arc::new(state.merged_spec(&key, spec)));
-        *spec = Arc::unwrap_or_clone(complete);
+        *spec = Arc::unwrap_or_clone(admission::merged_spec(state, &key, spec)?);
     }
     Ok(merged)
 }
@@ -370,56 +466,6 @@ pub(super) fn reports(state: &State, applied: &ApplyResult) -> BTreeMap<Name, Ch
         .collect()
 }
 
-/// The workloads that a project file declares for one environment.
-pub(super) struct DeclaredWorkloads {
-    file: Option<Arc<str>>,
-    environment: EnvironmentKey,
-    names: BTreeSet<Name>,
-}
-
-impl DeclaredWorkloads {
-    pub fn new(spec: &ProjectSpec, file: Option<&str>) -> Self {
-        let environment = EnvironmentKey {
-            project: spec.project.clone(),
-            environment: spec.environment.clone(),
-        };
-        DeclaredWorkloads {
-            file: file.map(Into::into),
-            environment,
-            names: spec.workloads.keys().cloned().collect(),
-        }
-    }
-
-    /// Returns the workloads that came from the same file but are no longer in it.
-    pub fn dropped(&self, state: &State) -> Vec<WorkloadKey> {
-        let rows = state.workloads_in(&self.environment.project, &self.environment.environment);
-        let Some(file) = self.file.as_deref() else {
-            return Vec::new();
-        };
-        let (path, skipped) = file.split_once(SKIP_MARKER).unwrap_or((file, ""));
-        let is_same = |other: &str| other == file || without_selection(other) == path;
-        rows.filter(|row| row.file.as_deref().is_some_and(is_same) && !row.removing)
-            .filter(|row| {
-                skipped
-                    .split(',')
-                    .all(|name| name != row.key.workload.as_str())
-            })
-            .filter(|row| !self.names.contains(&row.key.workload))
-            .map(|row| row.key.clone())
-            .collect()
-    }
-}
-
-/// Removes the skipped workloads from the identifier of a file. Identifiers stored by early releases have a hash of their names.
-fn without_selection(file: &str) -> &str {
-    let hashed = file
-        .rsplit_once('#')
-        .filter(|(_, hash)| hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    file.split_once(SKIP_MARKER)
-        .or(hashed)
-        .map_or(file, |(path, _)| path)
-}
-
 /// The settable fields of a workload.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct WorkloadSettings {
@@ -457,11 +503,11 @@ pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
         deployment,
         provenance: Default::default(),
     };
-    let committed = commit(&ctx, fingerprint, &query, |state| {
-        check_dependencies(state, &changed)?;
-        Ok(Command::Patch { item })
-    })
-    .await?;
+    let committed = commit(&ctx, fingerprint, &query, |_| Ok(Command::Patch { item })).await?;
+    // The response is the workload, which has no place for the hazards of a dry run.
+    if !committed.hazards.is_empty() {
+        return Err(crate::request::admission::held(committed.hazards));
+    }
     let state = &committed.state;
     committed.respond_with_object(
         &ctx,
@@ -516,6 +562,8 @@ pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> 
             spec::ComposeSource::PATH_MAX
         )));
     }
+    check_commit(request.commit.as_ref())?;
+    check_history(&request.history)?;
     let workloads = request.spec.workloads.len();
     if workloads == 0 || workloads > WORKLOADS_PER_DEPLOY_MAX {
         let message = format!(
@@ -535,12 +583,47 @@ pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> 
     check_spec(&request.spec)
 }
 
+fn check_commit(commit: Option<&CommitInfo>) -> Result<(), ApiError> {
+    let is_line = |text: &str| text.len() <= COMMIT_TEXT_MAX && !text.contains(char::is_control);
+    if commit.is_none_or(|commit| {
+        is_commit_hash(&commit.sha) && is_line(&commit.author) && is_line(&commit.message)
+    }) {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(format!(
+        "`commit` needs a full hash, and an author and a message of one line with at most {COMMIT_TEXT_MAX} bytes"
+    )))
+}
+
+pub(super) fn check_history(history: &[String]) -> Result<(), ApiError> {
+    let is_hash = |text: &String| {
+        (HISTORY_DIGITS..=64).contains(&text.len())
+            && text
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
+    if history.len() <= HISTORY_MAX && history.iter().all(is_hash) {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(format!(
+        "`history` can have at most {HISTORY_MAX} hashes, each with at least {HISTORY_DIGITS} lowercase digits"
+    )))
+}
+
 /// Refuses a deploy that would not fit into one Raft entry, so that a plan or dry run refuses it too.
 fn check_size(request: &DeployRequest) -> Result<(), ApiError> {
     let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-    let per_workload = ITEM_OVERHEAD + length(&request.file);
+    let commit = request
+        .commit
+        .as_ref()
+        .map_or(0, |commit| optimus_common::codec::to_msgpack(commit).len());
+    let per_workload = ITEM_OVERHEAD + length(&request.file) + commit;
+    let secrets: usize = (request.secrets.values())
+        .map(|value| SECRET_OVERHEAD + value.reveal().len())
+        .sum();
     let size = optimus_common::codec::to_msgpack(&request.spec).len()
         + length(&request.source)
+        + secrets
         + per_workload * request.spec.workloads.len();
     if size <= DEPLOY_MAX {
         return Ok(());
@@ -559,110 +642,6 @@ fn check_size(request: &DeployRequest) -> Result<(), ApiError> {
 /// Validates a spec, regardless of where it came from.
 pub(crate) fn check_spec(spec: &ProjectSpec) -> Result<(), ApiError> {
     reject_field_errors(code::INVALID_SPEC, "validation failed", spec::check(spec))
-}
-
-/// Rejects a deploy that refers to a missing secret or volume. Otherwise the failure would only show after a build and
-/// a missed deadline. A plan reports this next to its other results instead.
-pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<(), ApiError> {
-    super::built_images::check(state, spec)?;
-    let ProjectSpec {
-        project,
-        environment,
-        workloads,
-    } = spec;
-    let vault = SecretScope {
-        project: project.clone(),
-        environment: environment.clone(),
-    };
-    let is_secret = |name: &str| {
-        state.secrets.contains_key(&SecretKey {
-            scope: vault.clone(),
-            name: name.to_owned(),
-        })
-    };
-    // The command itself refuses a reference to a missing database.
-    let is_generated = |name: &str| {
-        spec::database::password_owner(name).is_some()
-            || workloads
-                .values()
-                .any(|workload| workload.generated_secrets.contains_key(name))
-    };
-    let secrets = workloads
-        .values()
-        .flat_map(WorkloadSpec::all_secrets)
-        .map(String::as_str)
-        .filter(|name| !is_secret(name) && !is_generated(name));
-    reject_missing("secret", &secrets.collect(), &vault, |name| {
-        format!("set it first: `optimus secret set {name} --project {project} --env {environment}`")
-    })?;
-    let volume = |name: &Name| VolumeKey {
-        project: project.clone(),
-        environment: environment.clone(),
-        name: name.clone(),
-    };
-    let volumes = workloads
-        .values()
-        .flat_map(|workload| &workload.placement.volumes)
-        .filter(|name| !state.volumes.contains_key(&volume(name)));
-    let volumes = volumes.filter(|_| !state.creates_volumes_on_use());
-    reject_missing(
-        "volume",
-        &volumes.map(Name::as_str).collect(),
-        &vault,
-        |name| {
-            format!(
-                "create the volume first: `optimus volume create {project}/{environment}/{name} --node NODE`"
-            )
-        },
-    )
-}
-
-/// Rejects a new `ingress.basic_auth` whose secret admits nobody, as when it has the hashes of an htpasswd file.
-fn check_site_passwords(ctx: &Ctx, state: &State, project: &ProjectSpec) -> Result<(), ApiError> {
-    let unusable = project.workloads.iter().find_map(|(workload, spec)| {
-        let name = spec.network.ingress.basic_auth.as_ref()?;
-        let key = WorkloadKey {
-            project: project.project.clone(),
-            environment: project.environment.clone(),
-            workload: workload.clone(),
-        };
-        let current = state
-            .configured_release(&key)
-            .and_then(|release| release.spec.network.ingress.basic_auth.as_ref());
-        let secret = SecretKey::for_workload(&key, name);
-        let version = state
-            .secrets
-            .get(&secret)?
-            .versions
-            .last()
-            .filter(|_| current != Some(name))?;
-        let value = ctx.shared.deps.secrets.open(state, &secret, version).ok()?;
-        optimus_common::gate::password_digests(&key, value.reveal())
-            .is_empty()
-            .then_some(name)
-    });
-    unusable.map_or(Ok(()), |name| {
-        let detail = format!("secret {name} has no plain USER:PASSWORD line, so `ingress.basic_auth` would admit nobody; htpasswd hashes are not supported");
-        let hint = format!("store the password itself: `optimus secret set {name} --project {} --env {}`", project.project, project.environment);
-        Err(ApiError::conflict(detail).hint(hint))
-    })
-}
-
-fn reject_missing(
-    kind: &str,
-    missing: &BTreeSet<&str>,
-    scope: &SecretScope,
-    hint: impl Fn(&str) -> String,
-) -> Result<(), ApiError> {
-    let Some(first) = missing.first() else {
-        return Ok(());
-    };
-    let names: Vec<&str> = missing.iter().copied().collect();
-    let detail = match names.as_slice() {
-        [one] => format!("{kind} {one} not found in {scope}"),
-        several => format!("{kind}s {} not found in {scope}", several.join(", ")),
-    };
-    Err(ApiError::new(StatusCode::CONFLICT, code::MISSING_DEPENDENCY, detail).hint(hint(first)))
 }
 
 /// Fills in the fields that each workload inherits from its environment.

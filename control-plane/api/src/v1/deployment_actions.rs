@@ -1,10 +1,11 @@
 //! Actions on a workload's deployment: promote, pause, resume, abort, retry, approve and roll back.
 
 use axum::response::Response;
-use optimus_api_types::v1::{ActionResponse, DeploymentActionRequest};
+use optimus_api_types::v1::{ActionResponse, DeploymentActionRequest, HazardName};
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use optimus_common::{DeploymentId, WorkloadKey};
+use optimus_core::deployments::gates;
 use optimus_core::state::{Command, DeploymentAction, State};
 
 use super::actions::commit_workload_change;
@@ -44,7 +45,7 @@ pub(crate) async fn abort(ctx: Ctx) -> Result<Response, ApiError> {
     commit_deployment_action(ctx, |_| DeploymentAction::Abort).await
 }
 
-/// Retry the release whose deployment failed.
+/// Retry the release whose deployment failed. If a hazard has ended it, its whole deploy is repeated.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:retry", tag = "deployments",
     operation_id = "retry", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn retry(ctx: Ctx) -> Result<Response, ApiError> {
@@ -70,7 +71,7 @@ pub(crate) async fn approve(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Roll back to the previous release that was not rejected, or to another retained release.
 ///
-/// The site keeps its protection. A dry run shows the target and what would change.
+/// Mounts, backups, domains and access stay as they are. A dry run shows the target and what would change.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:rollback", tag = "deployments",
     operation_id = "rollback", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn rollback(ctx: Ctx) -> Result<Response, ApiError> {
@@ -155,9 +156,18 @@ async fn commit_deployment_action(
     if let Some((_, pointer, message)) = unused.into_iter().find(|(is_set, ..)| *is_set) {
         return Err(field_error(pointer, message.into()));
     }
+    if action == DeploymentAction::AcceptBreaking {
+        ctx.accepted.extend(HazardName::OF_REHEARSALS);
+    }
     let deployment = DeploymentId(ctx.store().env.new_id());
     commit_workload_change(ctx, &bytes, Some((key.clone(), None)), |state| {
         check_reviewed(state, &key, reviewed)?;
+        let action = match action {
+            DeploymentAction::Retry if gates::ended_by_hazard(state, &key).is_some() => {
+                DeploymentAction::RepeatHeld
+            }
+            action => action,
+        };
         Ok(Command::ControlDeployment {
             key,
             action,

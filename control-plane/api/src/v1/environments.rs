@@ -14,6 +14,8 @@ use optimus_common::environment::EnvironmentRules;
 use optimus_common::reason::code;
 use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
+use optimus_core::admission;
+use optimus_core::admission::dropped::{self, Declaration};
 use optimus_core::deployments::migrations;
 use optimus_core::followers;
 use optimus_core::state::command::Provenance;
@@ -30,7 +32,6 @@ use crate::json;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
 use crate::request::context::{Ctx, Freshness};
-use crate::request::host_access;
 use crate::request::idempotency::RequestFingerprint;
 
 pub(super) fn environment_key(ctx: &Ctx) -> Result<EnvironmentKey, ApiError> {
@@ -334,13 +335,19 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         }),
     )?;
     let query: ChangeQuery = ctx.query()?;
-    let env = ctx.store().env.clone();
-    let now = env.clock.now();
+    deploy::check_history(&request.history)?;
+    let now = ctx.store().env.clock.now();
     if query.dry_run {
         let state = ctx.read(Freshness::default()).await?;
         let promotion = prepare_promotion(&state, &to, &request)?;
-        host_access::authorize_plan(&ctx, &state, &promotion.spec)?;
-        let plan = plan::build_plan(&state, &promotion.spec, None, now)?;
+        let draft = admission::Request {
+            is_draft: true,
+            ..promotion_request(&ctx, &state, &promotion, &request)
+        };
+        let verdict = crate::request::admission::decide(&ctx, &state, draft).await?;
+        let mut plan = plan::build_plan(&state, &promotion.spec, None, now)?;
+        plan.hazards = verdict.hazards;
+        plan.dropped = verdict.change.dropped;
         let response = PromoteResponse {
             releases: origins_to_api(&promotion.origins),
             deployments: vec![],
@@ -360,61 +367,22 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let mut promoted = BTreeMap::new();
     let mut warnings = vec![];
-    let mut mounted = vec![];
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let promotion = prepare_promotion(state, &to, &request)?;
-        mounted = promoted_volume_sources(state, &request.from, &promotion.spec);
-        deploy::check_dependencies(state, &deploy::with_overrides(state, &promotion.spec)?)?;
         if let Some(digest) = &request.if_plan {
             plan::check_planned(
                 &plan::build_plan(state, &promotion.spec, None, now)?,
                 digest,
             )?;
         }
-        let Promotion {
-            spec,
-            mut sources,
-            origins,
-            warnings: promotion_warnings,
-        } = promotion;
-        promoted = origins_to_api(&origins);
-        warnings = promotion_warnings;
-        let provenance = |workload: &Name| {
-            let origin = origins.get(workload)?;
-            let key = WorkloadKey {
-                project: to.project.clone(),
-                environment: origin.environment.clone(),
-                workload: workload.clone(),
-            };
-            state
-                .release(&key, origin.release)
-                .map(|release| Provenance::of(release))
-        };
-        let items = spec
-            .workloads
-            .into_iter()
-            .map(|(workload, spec)| DeployItem {
-                provenance: provenance(&workload).unwrap_or_default(),
-                file: None,
-                source: sources.remove(&workload).flatten(),
-                key: WorkloadKey {
-                    project: to.project.clone(),
-                    environment: to.environment.clone(),
-                    workload,
-                },
-                spec: Arc::new(spec),
-                deployment: DeploymentId(env.new_id()),
-            });
-        let mut items: Vec<DeployItem> = items.collect();
-        items.extend(followers::of_deploy(state, &items, || {
-            DeploymentId(env.new_id())
+        let change = promotion_request(&ctx, state, &promotion, &request);
+        promoted = origins_to_api(&promotion.origins);
+        warnings = promotion.warnings;
+        let stopping = change.change.dropped.iter().map(|key| &key.workload);
+        warnings.extend(stopping.map(|name| {
+            format!("{name} has left the project file, and stops once the promotion has succeeded")
         }));
-        // The state read here must be unchanged when the command is applied.
-        Ok(Command::Promote {
-            items,
-            origins,
-            revision: state.index,
-        })
+        Ok(change)
     })
     .await?;
     let ApplyResult::Deployed {
@@ -428,7 +396,6 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         ));
     };
     let state = &committed.state;
-    deploy::record_mounts(&ctx, state, to.clone(), mounted).await?;
     let deployments = deployments
         .iter()
         .filter_map(|id| state.deployments.get(id))
@@ -446,6 +413,65 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
             index,
         },
     )
+}
+
+fn promotion_request(
+    ctx: &Ctx,
+    state: &State,
+    promotion: &Promotion,
+    request: &PromoteRequest,
+) -> admission::Request {
+    let Promotion {
+        spec,
+        sources,
+        origins,
+        warnings: _,
+    } = promotion;
+    let new_id = || DeploymentId(ctx.store().env.new_id());
+    let key_in = |environment: &Name, workload: &Name| WorkloadKey {
+        project: spec.project.clone(),
+        environment: environment.clone(),
+        workload: workload.clone(),
+    };
+    let items = spec.workloads.iter().map(|(workload, promoted)| {
+        let origin = origins.get(workload).and_then(|origin| {
+            state.release(&key_in(&origin.environment, workload), origin.release)
+        });
+        DeployItem {
+            provenance: origin.map_or_default(|release| Provenance::of(release)),
+            file: None,
+            source: sources.get(workload).cloned().flatten(),
+            key: key_in(&spec.environment, workload),
+            spec: Arc::new(promoted.clone()),
+            deployment: new_id(),
+        }
+    });
+    let mut items: Vec<DeployItem> = items.collect();
+    items.extend(followers::of_deploy(state, &items, new_id));
+    let is_whole = request.workloads.is_empty() && request.releases.is_empty();
+    let declaration = deploy::declaration(
+        ctx,
+        is_whole.then_some(Declaration::Environment(&request.from)),
+    );
+    let stopping = declaration
+        .map_or_default(|declaration| dropped::find(state, declaration, &items).stopping);
+    let to = EnvironmentKey {
+        project: spec.project.clone(),
+        environment: spec.environment.clone(),
+    };
+    // The state read here must be unchanged when the command is applied.
+    let mut admitted = admission::Request::from(Command::Promote {
+        items,
+        origins: origins.clone(),
+        revision: state.index,
+    });
+    admitted.change.then.extend(deploy::mount_record(
+        &to,
+        promoted_volume_sources(state, &request.from, spec),
+    ));
+    admitted.change.dropped = stopping;
+    admitted.history.clone_from(&request.history);
+    admitted
 }
 
 fn origins_to_api(origins: &BTreeMap<Name, ReleaseOriginRecord>) -> BTreeMap<Name, ReleaseOrigin> {
@@ -481,6 +507,7 @@ fn prepare_promotion(
         releases,
         if_plan: _,
         force,
+        history: _,
     } = request;
     if !releases.is_empty() && (!workloads.is_empty() || requested_release.is_some()) {
         return Err(ApiError::bad_request(

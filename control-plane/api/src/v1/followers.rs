@@ -7,8 +7,8 @@ use optimus_api_types::project_setup::ExtendRequest;
 use optimus_api_types::v1::DeployResponse;
 use optimus_common::spec::{ProjectSpec, Schedule, parse_line};
 use optimus_common::{DeploymentId, WorkloadKey};
-use optimus_core::followers;
 use optimus_core::state::{ApplyResult, Command, DeployItem, State};
+use optimus_core::{admission, followers};
 use optimus_insight::view;
 
 use super::deploy;
@@ -95,7 +95,6 @@ fn new_follower(
         workloads: [(key.workload.clone(), spec.clone())].into(),
     };
     deploy::check_spec(&project)?;
-    deploy::check_dependencies(state, &project)?;
     Ok(DeployItem {
         key,
         spec: Arc::new(spec),
@@ -106,27 +105,27 @@ fn new_follower(
     })
 }
 
-/// Gives the followers of `bases` the edit that was committed in `state`. Returns a warning if that fails.
-pub(super) async fn follow_edit(ctx: &Ctx, state: &State, bases: &[WorkloadKey]) -> Option<String> {
-    let items = followers::of_edit(state, bases, || DeploymentId(ctx.store().env.new_id()));
+/// Adds to an edit of `bases` the deploy that gives it to their followers. Returns a warning if that would be refused.
+pub(super) fn follow_edit(
+    ctx: &Ctx,
+    state: &State,
+    edit: &mut admission::Request,
+    bases: &[WorkloadKey],
+) -> Option<String> {
+    let env = &ctx.store().env;
+    let mut edited = state.clone();
+    edited.simulate(as_caller(ctx, edit.change.command.clone()), env.clock.now());
+    let items = followers::of_edit(&edited, bases, || DeploymentId(env.new_id()));
     if items.is_empty() {
         return None;
     }
-    let names: Vec<String> = items
-        .iter()
-        .map(|item| item.key.workload.to_string())
-        .collect();
-    let cause = match ctx
-        .store()
-        .propose(as_caller(ctx, Command::Deploy { items }))
-        .await
-    {
-        Ok(ApplyResult::Refused(refusal)) => refusal.to_string(),
-        Ok(_) => return None,
-        Err(error) => error.to_string(),
-    };
-    Some(format!(
-        "{} will get this change only with the next deploy: {cause}",
-        names.join(", ")
-    ))
+    let names = Vec::from_iter(items.iter().map(|item| item.key.workload.as_str())).join(", ");
+    let command = as_caller(ctx, Command::Deploy { items });
+    if let ApplyResult::Refused(refusal) = edited.simulate(command.clone(), env.clock.now()) {
+        return Some(format!(
+            "{names} will get this change only with the next deploy: {refusal}"
+        ));
+    }
+    edit.change.then.push(command);
+    None
 }

@@ -20,7 +20,7 @@ use optimus_core::state::State;
 use optimus_insight::diagnosis::pull_fix;
 
 use crate::problem::ApiError;
-use crate::request::context::{Ctx, Freshness};
+use crate::request::context::Ctx;
 
 /// Maximum number of requests to agents at once.
 const REQUESTS_MAX: usize = 32;
@@ -47,6 +47,7 @@ pub(super) enum Pulls {
 /// Fails with a retryable error while an image is being pulled, and if an image that is always pulled cannot be.
 pub(super) async fn record(
     ctx: &Ctx,
+    state: &State,
     project: &mut ProjectSpec,
     pulls: Pulls,
 ) -> Result<(), ApiError> {
@@ -58,7 +59,6 @@ pub(super) async fn record(
     if !project.workloads.values().any(is_pulled) {
         return Ok(());
     }
-    let state = ctx.read(Freshness::default()).await?;
     let deadline = tokio::time::Instant::now() + DEADLINE;
     let mut requests = Vec::new();
     for (name, spec) in project.workloads.iter().filter(|(_, spec)| is_pulled(spec)) {
@@ -75,7 +75,7 @@ pub(super) async fn record(
             .is_some_and(|found| found.options.pull_on_deploy);
         let updates =
             may_pull && follows_tag(&merged) && (pulls == Pulls::Newest || pulls_on_deploy);
-        let records = updates || records_at_deploy(&state, &key, &merged);
+        let records = updates || records_at_deploy(state, &key, &merged);
         let declares = spec.container().is_some_and(Container::uses_declarations);
         // Without a pull, a node's tag says nothing about an image that is always pulled.
         let trusts_nodes = merged
@@ -85,7 +85,6 @@ pub(super) async fn record(
         if !is_needed {
             continue;
         }
-        let state = &state;
         requests.push(async move {
             // A deploy waits for a pull only if it needs the result.
             let image = merged

@@ -14,6 +14,7 @@ use optimus_common::security_policy::NON_ROOT_LABEL;
 use optimus_common::spec::overrides::{Change, changed_leaves, table_of};
 use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
+use optimus_core::admission;
 use optimus_core::state::command::CommandError;
 use optimus_core::state::{ApplyResult, Command, Release, State};
 use optimus_core::{dry_run, settings};
@@ -136,7 +137,6 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
     let env = ctx.store().env.clone();
     let mut response = UpdateSettingsResponse::default();
     let mut previous = None;
-    let mut concerns_followers = false;
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let base = edit_base(state, &key)?;
         let change = prepare(state, base, &request, &mut response.warnings)?;
@@ -146,11 +146,6 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
             workloads: [(key.workload.clone(), change.spec.clone())].into(),
         };
         deploy::check_spec(&project)?;
-        match deploy::check_dependencies(state, &project) {
-            // A form shows its preview before it stores its secrets.
-            Err(missing) if query.dry_run => response.warnings.push(missing.detail.clone()),
-            checked => checked?,
-        }
         let added = &public_hosts(&change.spec) - &public_hosts(&base.spec);
         response.dns_records = dns_records(state, &added);
         response.warnings.extend(side_effect(state, base));
@@ -159,7 +154,7 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
             base.clone(),
             count.filter(|_| change.set.contains("replicas")),
         ));
-        concerns_followers = change.set.iter().chain(&change.reset).any(|field| {
+        let concerns_followers = change.set.iter().chain(&change.reset).any(|field| {
             matches!(
                 field.split('.').next(),
                 Some("env" | "secrets" | "build_variables" | "image" | "user")
@@ -182,9 +177,21 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
                 &project,
             )?);
         }
-        Ok(command)
+        // A form shows its preview before it stores its secrets.
+        let mut edit = admission::Request {
+            is_draft: query.dry_run,
+            ..command.into()
+        };
+        if concerns_followers {
+            let bases = std::slice::from_ref(&key);
+            response
+                .warnings
+                .extend(super::followers::follow_edit(&ctx, state, &mut edit, bases));
+        }
+        Ok(edit)
     })
     .await?;
+    response.warnings.splice(..0, committed.missing.clone());
     let ApplyResult::Deployed {
         index,
         deployments,
@@ -196,12 +203,6 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
         ));
     };
     let state = &committed.state;
-    if concerns_followers && !query.dry_run {
-        let bases = std::slice::from_ref(&key);
-        response
-            .warnings
-            .extend(super::followers::follow_edit(&ctx, state, bases).await);
-    }
     let row = deployments.first().and_then(|id| state.deployments.get(id));
     let after = row.map_or_else(
         || state.edit_base(&key),
@@ -221,6 +222,7 @@ pub(crate) async fn update_workload_settings(mut ctx: Ctx) -> Result<Response, A
             .unwrap_or_default(),
     };
     if let Some(plan) = &mut response.plan {
+        plan.hazards.clone_from(&committed.hazards);
         plan.reports
             .insert(key.workload.clone(), response.report.clone());
     }
@@ -343,12 +345,11 @@ fn prepare(
         .map_or(&*base.spec, |overrides| &overrides.values);
     let temporary = changed_leaves(lasting, &wanted).into_iter();
     change.set.extend(temporary.filter(|field| {
-        request
-            .set
-            .keys()
-            .any(|named| {
-                named == field || named.split('.').next() == Some(field.as_str()) || table_of(field) == Some(named)
-            })
+        request.set.keys().any(|named| {
+            named == field
+                || named.split('.').next() == Some(field.as_str())
+                || table_of(field) == Some(named)
+        })
     }));
     // Naming a variable rebuilds a release whose build has another value, even if the variable does not change.
     let stale = base

@@ -190,10 +190,24 @@ pub(crate) async fn approve_pipeline_run(ctx: Ctx) -> Result<Response, ApiError>
     .await
 }
 
+/// Accept the hazards that hold a pipeline run, by naming all of them in `accept`. This does not replace an approval.
+#[utoipa::path(post, path = "/v1/projects/{project}/pipeline-runs/{number}:accept", tag = "pipelines",
+    operation_id = "accept_pipeline_run", params(ChangeQuery), responses((status = 200, body = PipelineRunResponse)))]
+pub(crate) async fn accept_pipeline_run(ctx: Ctx) -> Result<Response, ApiError> {
+    let names = ctx.accepted.clone();
+    commit_run_action(ctx, |run, by, request| {
+        match request == PipelineActionRequest::default() {
+            true => Ok(PipelineChange::Accept { run, names, by }),
+            false => Err(ApiError::bad_request("an acceptance has only `accept`")),
+        }
+    })
+    .await
+}
+
 /// Commits the change that `make_change` builds from the run's number, the caller's name and the request body.
 async fn commit_run_action(
     mut ctx: Ctx,
-    make_change: fn(u64, String, PipelineActionRequest) -> Result<PipelineChange, ApiError>,
+    make_change: impl FnOnce(u64, String, PipelineActionRequest) -> Result<PipelineChange, ApiError>,
 ) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let project = ctx.name("project")?;

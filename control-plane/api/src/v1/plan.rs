@@ -19,15 +19,13 @@ use optimus_insight::view;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::deploy::{
-    DeclaredWorkloads, apply_environment_defaults, validate_request, with_overrides,
-};
+use super::deploy::{self, validate_request, with_overrides};
 use crate::auth::{Permission, Scope};
 use crate::json::{self, to_json};
 use crate::listing::paging::run_blocking;
 use crate::problem::ApiError;
+use crate::request::admission;
 use crate::request::context::{Ctx, Freshness};
-use crate::request::host_access;
 
 /// Maximum number of moves listed per workload. The counts include all moves.
 const LISTED_MOVES_MAX: usize = 1000;
@@ -51,23 +49,25 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
             request.spec.environment.clone(),
         ),
     )?;
-    super::first_node::wait(&ctx, &request.spec).await;
-    super::image_declarations::record(
-        &ctx,
-        &mut request.spec,
-        super::image_declarations::Pulls::None,
-    )
-    .await?;
+    deploy::inspect_images(&ctx, &mut request, super::image_declarations::Pulls::None).await?;
+    // A plan describes the deploy, whatever it must match.
+    request.if_plan = None;
+    request.if_revision = None;
     let state = ctx.read(Freshness::default()).await?;
+    let mut prepared = deploy::prepare(&ctx, &state, &request, Default::default())?;
+    prepared.request.is_draft = true;
+    let verdict = admission::decide(&ctx, &state, prepared.request).await?;
     let now = ctx.store().env.clock.now();
-    let sources = request.volume_sources.as_deref();
-    super::deploy::check_mounts(&state, &request.spec, sources, request.file.as_deref())?;
-    let spec = apply_environment_defaults(&state, request.spec, &request.unsaid)?;
-    host_access::authorize_plan(&ctx, &state, &spec)?;
-    let dropped = DeclaredWorkloads::new(&spec, request.file.as_deref()).dropped(&state);
     let response = PlanResponse {
-        dropped,
-        ..build_plan(&state, &spec, request.source.as_deref(), now)?
+        dropped: prepared.effects.dropped,
+        kept_running: prepared.effects.kept_running,
+        hazards: verdict.hazards,
+        ..build_plan(
+            &prepared.state,
+            &prepared.spec,
+            request.source.as_deref(),
+            now,
+        )?
     };
     ctx.json(state.index, &response)
 }
@@ -184,6 +184,8 @@ pub(super) fn describe(
         truncated: plan.truncated,
         workloads,
         dropped: vec![],
+        kept_running: vec![],
+        hazards: vec![],
         reports: BTreeMap::new(),
         spec: spec.clone(),
     })

@@ -77,6 +77,9 @@ async fn parse_text_only(
         volume_sources: None,
         compose: None,
         unsaid: parsed.inherited,
+        commit: None,
+        history: vec![],
+        secrets: Default::default(),
     };
     Ok(ReadFileResponse {
         request,
@@ -117,8 +120,8 @@ async fn parse_with_files(
 
 /// Convert a Compose project or a template as `optimus deploy` does. Deploys nothing.
 ///
-/// Only the given files and variables are read. To deploy the result, store `project.secrets` as secrets, and then pass
-/// `project.request` to `POST /v1/deploy`.
+/// Only the given files and variables are read. To deploy the result, pass `project.request` to
+/// `POST /v1/deploy`, with the values of `project.secrets` in its `secrets`.
 #[utoipa::path(post, path = "/v1/compose-files:read", tag = "workloads", operation_id = "read_compose_files",
     request_body = ReadComposeRequest, responses((status = 200, body = ReadComposeResponse)))]
 pub(crate) async fn read_compose_files(mut ctx: Ctx) -> Result<Response, ApiError> {

@@ -205,6 +205,7 @@ async fn apply(mut ctx: Ctx, overrides: bool) -> Result<Response, ApiError> {
         index: committed.index(),
         deployment,
         changed: committed.has_changed(),
+        hazards: vec![],
     };
     committed.respond(
         &ctx,

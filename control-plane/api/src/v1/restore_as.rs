@@ -12,7 +12,7 @@ use optimus_core::backups::{drift, new_database, versions};
 use optimus_core::databases::{self, upgrade};
 use optimus_core::state::{BackupOrigin, BackupTask, CommandError, NewDatabase, State};
 
-use super::deploy::{apply_defaults_to_workload, check_dependencies, check_spec};
+use super::deploy::{apply_defaults_to_workload, check_spec};
 use crate::auth::{Permission, Scope};
 use crate::problem::ApiError;
 use crate::request::context::Ctx;
@@ -172,7 +172,7 @@ fn spec_like(
     apply_defaults_to_workload(state, key, spec, InheritedFields::default());
     let spec = spec.clone();
     check_spec(&project)?;
-    check_dependencies(state, &project)?;
+    optimus_core::admission::check_later_workload(state, key, &spec)?;
     Ok(spec)
 }
 

@@ -7,7 +7,8 @@ use optimus_api_types::v1::{self, Page, RemoveResponse, SecretRequest, SecretRes
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::database::password_owner;
 use optimus_common::text::counted;
-use optimus_common::{DeploymentId, Name};
+use optimus_common::{DeploymentId, Name, WorkloadKey};
+use optimus_core::admission;
 use optimus_core::state::{
     ApplyResult, Command, CommandError, Deployment, SecretKey, SecretScope, State,
 };
@@ -20,7 +21,7 @@ use super::{ReadQuery, ScopedQuery, actions};
 use crate::auth::{Permission, Scope};
 use crate::json;
 use crate::problem::ApiError;
-use crate::request::commit::{ChangeQuery, commit};
+use crate::request::commit::{ChangeQuery, as_caller, commit};
 use crate::request::context::Ctx;
 use crate::request::host_access;
 use crate::request::idempotency::RequestFingerprint;
@@ -51,7 +52,7 @@ fn unchecked_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
     Ok(SecretKey { scope, name })
 }
 
-fn check_name(key: SecretKey) -> Result<SecretKey, ApiError> {
+pub(super) fn check_name(key: SecretKey) -> Result<SecretKey, ApiError> {
     match optimus_common::spec::secret_name_error(&key.name) {
         None => Ok(key),
         Some(reason) => Err(ApiError::bad_request(reason)),
@@ -162,65 +163,46 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let secrets = ctx.shared.deps.secrets.clone();
     // The stored request fingerprint must reveal nothing about the value.
     let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
+    let mut rollout = Rollout::default();
+    let mut is_new_value = None;
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let newest = state.secrets.get(&key).and_then(|row| row.versions.last());
         // A value that was rolled back gets a new version, which is how a user asks for it again.
-        if !is_rolled_back(state, &key)
+        let is_stored = !is_rolled_back(state, &key)
             && newest.is_some_and(|version| {
                 secrets
                     .open(state, &key, version)
                     .is_ok_and(|stored| stored == value)
-            })
-        {
-            return Ok(None);
+            });
+        is_new_value = Some(!is_stored);
+        let mut commands = Vec::new();
+        if !is_stored {
+            let (sealed, data_key) = (secrets.seal(state, &key, &value))
+                .map_err(|e| ApiError::conflict(e.to_string()))?;
+            commands.push(Command::SetSecret {
+                key: key.clone(),
+                sealed,
+                data_key,
+            });
         }
-        let (sealed, data_key) = secrets
-            .seal(state, &key, &value)
-            .map_err(|e| ApiError::conflict(e.to_string()))?;
-        Ok(Some(Command::SetSecret {
-            key: key.clone(),
-            sealed,
-            data_key,
+        if restart && !query.dry_run {
+            rollout = Rollout::plan(&ctx, state, &key, &mut commands);
+        }
+        let mut commands = commands.into_iter();
+        Ok(commands.next().map(|first| {
+            let mut request = admission::Request::from(first);
+            request.change.then.extend(commands);
+            request
         }))
     })
     .await?;
     let mut secret = to_api(&committed.state, &key)?;
-    let mut restarted = Vec::new();
-    let mut refreshed = Vec::new();
-    let mut started = Vec::new();
-    let outdated = secret.readers.iter().filter(|reader| {
-        restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version)
-    });
-    for reader in outdated {
-        let project = key.scope.project.clone();
-        let environment = key.scope.environment.clone();
-        let workload = optimus_common::WorkloadKey {
-            project,
-            environment,
-            workload: reader.workload.clone(),
-        };
-        let deployment = DeploymentId(ctx.store().env.new_id());
-        let state = &committed.state;
-        let command = state.secret_rollout(workload, &key.name, deployment);
-        let updated = match command {
-            Command::Restart { .. } => &mut restarted,
-            _ => &mut refreshed,
-        };
-        let Ok(command) = host_access::authorize(&ctx, state, command) else {
-            continue;
-        };
-        match ctx
-            .store()
-            .propose(crate::request::commit::as_caller(&ctx, command))
-            .await?
-        {
-            // The workload was removed in the meantime.
-            ApplyResult::Refused(_) => {}
-            _ => updated.push(reader.workload.clone()),
-        }
-        started.push(deployment);
-    }
-    // A follower may not have applied the restarts yet.
+    let Rollout {
+        restarted,
+        refreshed,
+        started,
+    } = rollout;
+    // The restarts are separate log entries while a server of the previous release runs.
     let latest = match started.is_empty() {
         true => committed.state.clone(),
         false => ctx.store().read().await?,
@@ -246,7 +228,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
         secret.etag = None;
     }
     let index = committed.index();
-    let changed = committed.has_changed();
+    let changed = is_new_value.unwrap_or_else(|| committed.has_changed());
     committed.respond(
         &ctx,
         &SecretResponse {
@@ -256,8 +238,63 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
             restarted,
             refreshed,
             deployments,
+            hazards: committed.hazards.clone(),
         },
     )
+}
+
+/// The workloads that get a secret's newest version at once.
+#[derive(Default)]
+struct Rollout {
+    restarted: Vec<Name>,
+    refreshed: Vec<Name>,
+    started: Vec<DeploymentId>,
+}
+
+impl Rollout {
+    /// Adds to `commands` those that update the readers which are outdated after them. A reader that the caller may not
+    /// update, or that cannot be updated now, is left out.
+    fn plan(ctx: &Ctx, state: &State, key: &SecretKey, commands: &mut Vec<Command>) -> Rollout {
+        let env = &ctx.store().env;
+        let mut after = state.clone();
+        for command in commands.iter() {
+            after.simulate(command.clone(), env.clock.now());
+        }
+        let mut rollout = Rollout::default();
+        let Ok(secret) = to_api(&after, key) else {
+            return rollout;
+        };
+        for reader in (secret.readers.iter())
+            .filter(|reader| reader.version.is_some_and(|own| own < secret.version))
+        {
+            let (project, environment) = (key.scope.project.clone(), key.scope.environment.clone());
+            let workload = WorkloadKey {
+                project,
+                environment,
+                workload: reader.workload.clone(),
+            };
+            let deployment = DeploymentId(env.new_id());
+            let command = after.secret_rollout(workload, &key.name, deployment);
+            let updated = match command {
+                Command::Restart { .. } => &mut rollout.restarted,
+                _ => &mut rollout.refreshed,
+            };
+            let Ok(command) =
+                host_access::authorize(ctx, state, command).map(|command| as_caller(ctx, command))
+            else {
+                continue;
+            };
+            if !matches!(
+                after.simulate(command.clone(), env.clock.now()),
+                ApplyResult::Refused(_)
+            ) {
+                updated.push(reader.workload.clone());
+                rollout.started.push(deployment);
+                commands.push(command);
+            }
+        }
+        rollout
+    }
 }
 
 /// Returns the deployments that were `started`, and those of an earlier request that still roll out the newest version.

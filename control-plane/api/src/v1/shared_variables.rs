@@ -8,7 +8,7 @@ use optimus_common::spec::overrides::Change;
 use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::settings::shared;
-use optimus_core::state::{Command, Release, State};
+use optimus_core::state::{Command, Release};
 
 use super::environments::{check_rules, environment_key, environment_scope};
 use super::settings::read_body;
@@ -71,7 +71,7 @@ pub(crate) async fn update_shared_variables(mut ctx: Ctx) -> Result<Response, Ap
                     kept.join(", ")
                 ));
             }
-            let change = change_to(state, base, &wanted, &request.secrets)?;
+            let change = change_to(base, &wanted, &request.secrets)?;
             if !change.set.is_empty() {
                 changed.push(base.key.clone());
                 commands.push(Command::Override {
@@ -82,12 +82,11 @@ pub(crate) async fn update_shared_variables(mut ctx: Ctx) -> Result<Response, Ap
                 });
             }
         }
-        Ok(Command::Batch(commands))
+        let mut edit = optimus_core::admission::Request::from(Command::Batch(commands));
+        warnings.extend(followers::follow_edit(&ctx, state, &mut edit, &changed));
+        Ok(edit)
     })
     .await?;
-    if !query.dry_run {
-        warnings.extend(followers::follow_edit(&ctx, &committed.state, &changed).await);
-    }
     let workloads = changed.into_iter().map(|key| key.workload).collect();
     committed.respond(
         &ctx,
@@ -95,12 +94,12 @@ pub(crate) async fn update_shared_variables(mut ctx: Ctx) -> Result<Response, Ap
             workloads,
             warnings,
             index: committed.index(),
+            hazards: committed.hazards.clone(),
         },
     )
 }
 
 fn change_to(
-    state: &State,
     base: &Release,
     wanted: &WorkloadSpec,
     secrets: &[String],
@@ -118,6 +117,5 @@ fn change_to(
         workloads: [(base.key.workload.clone(), change.spec.clone())].into(),
     };
     deploy::check_spec(&project)?;
-    deploy::check_dependencies(state, &project)?;
     Ok(change)
 }

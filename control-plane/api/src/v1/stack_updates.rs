@@ -22,7 +22,7 @@ use crate::request::idempotency::RequestFingerprint;
 
 /// Pull the tags of an environment's images, and deploy those that have moved. All other settings stay.
 ///
-/// A dry run pulls too. If it lists `updated_images`, back up the stack's `with_backups` before the update.
+/// The stack's data is backed up before a newer image starts, unless `accept` has `no-backup`. A dry run pulls too.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/stack:update", tag = "environments", operation_id = "update_stack",
     params(ChangeQuery), responses((status = 200, body = DeployResponse)))]
 pub(crate) async fn update_stack(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -49,7 +49,7 @@ pub(crate) async fn update_stack(mut ctx: Ctx) -> Result<Response, ApiError> {
         environment: key.environment.clone(),
         workloads: BTreeMap::from_iter(specs),
     };
-    image_declarations::record(&ctx, &mut pulled, Pulls::Newest).await?;
+    image_declarations::record(&ctx, &state, &mut pulled, Pulls::Newest).await?;
     let items = releases.iter().filter_map(|release| {
         let spec = pulled.workloads.remove(&release.key.workload)?;
         let newest = spec.container()?.resolved.as_deref()?;
@@ -83,7 +83,7 @@ pub(crate) async fn update_stack(mut ctx: Ctx) -> Result<Response, ApiError> {
         }))
     })
     .await?;
-    deploy::respond(&ctx, &committed, vec![], true).await
+    deploy::respond(&ctx, &committed, DeployResponse::default(), true).await
 }
 
 reads! {

@@ -188,6 +188,7 @@ async fn act(mut ctx: Ctx, action: StackAction) -> Result<Response, ApiError> {
         .map(|row| view::deployment(state, row))
         .collect();
     let response = StackActionResponse {
+        hazards: committed.hazards.clone(),
         index,
         changed: committed.has_changed(),
         deployments,

@@ -1,24 +1,20 @@
 //! Queries a workload's replicas for the files that they would lose. Nothing is stored.
 
-use std::time::Duration;
-
 use axum::response::Response;
 use futures_util::future::join_all;
-use optimus_api_types::v1::{ReplicaFiles, UnsavedFiles, UnsavedPath};
+use optimus_api_types::v1::{ReplicaFiles, UnsavedFiles};
 use optimus_common::attach::AttachRequest;
 use optimus_common::protocol::Phase;
 use optimus_common::spec::{APP_VOLUMES_ATTRIBUTE, Driver, Kind};
 use optimus_core::state::{Alloc, State};
 
-use super::attach::call_agent;
 use super::workloads::find_workload;
 use crate::problem::ApiError;
+use crate::request::admission::search_files;
 use crate::request::context::{Ctx, Freshness};
 
 /// Maximum number of replicas that are queried.
 const REPLICAS_MAX: usize = 4;
-/// Maximum time by which a node can delay a deploy.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// List the files that a workload's processes have written into their working directories, outside any volume.
 ///
@@ -51,14 +47,13 @@ fn scan_request(state: &State, alloc: &Alloc) -> Option<AttachRequest> {
     (is_replica && has_own_directory && can_answer && alloc.phase() == Phase::Running).then(|| {
         AttachRequest::UnsavedFiles {
             dir: spec.dir.clone().unwrap_or_default(),
+            data_since: None,
         }
     })
 }
 
 async fn scan(ctx: &Ctx, alloc: &Alloc, request: AttachRequest) -> Option<ReplicaFiles> {
-    let reply = tokio::time::timeout(SCAN_TIMEOUT, call_agent(ctx, alloc, &request)).await;
-    let (_, bytes) = reply.ok()?.ok()?;
-    let paths: Vec<UnsavedPath> = serde_json::from_slice(&bytes).ok()?;
+    let paths = search_files(ctx, alloc, &request).await?;
     (!paths.is_empty()).then(|| ReplicaFiles {
         replica: alloc.name(),
         paths,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_api_types::pipelines::{CI_ENVIRONMENT, PipelineStage, StageStatus};
+use optimus_api_types::v1::Hazard;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_control_plane::store::Store;
 use optimus_core::access::Scope;
@@ -31,6 +32,9 @@ pub(crate) enum StageError {
     /// The stage fails with this reason.
     #[error("{0}")]
     Failed(String),
+    /// The stage waits until a user accepts these hazards.
+    #[error("held for {}", Hazard::describe(.0))]
+    Held(Vec<Hazard>),
 }
 
 pub(super) type StageResult<T = ()> = Result<T, StageError>;
@@ -39,6 +43,8 @@ impl From<CallError> for StageError {
     fn from(error: CallError) -> Self {
         if error.retryable {
             StageError::Transient(error.message)
+        } else if !error.hazards.is_empty() {
+            StageError::Held(error.hazards)
         } else {
             StageError::Failed(error.message)
         }

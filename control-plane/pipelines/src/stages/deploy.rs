@@ -2,9 +2,13 @@
 
 use optimus_api_types::environments::PromoteRequest;
 use optimus_api_types::pipelines::{StageBuild, StageKind, StageRelease};
-use optimus_api_types::v1::{DeploymentActionRequest, DeploymentPhase};
-use optimus_common::spec::{ProjectSpec, WorkloadSpec};
+use optimus_api_types::v1::{
+    DeployResponse, DeploymentActionRequest, DeploymentPhase, FirstVisit, Hazard,
+};
+use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Name, Reason, WorkloadKey};
+use optimus_control_plane::git::Git;
+use optimus_core::deployments::gates;
 use optimus_core::pipelines::outcome::late_failure;
 use optimus_core::state::{
     ApplyResult, Deployment, DeploymentTrigger, Release, SecretKey, StageRecord, StageStep, State,
@@ -13,10 +17,9 @@ use optimus_core::{ingress, settings};
 use optimus_insight::{problems, view};
 
 use super::context::{Stage, StageError, StageResult};
-use super::{deploy_jobs, first_visit, job_spec, rollback, source, unsaved_files};
+use super::{deploy_jobs, history, job_spec, rollback, source};
+use crate::api::Caller;
 
-/// The action that starts a stage's deployments.
-const START: &str = "deploy";
 /// Maximum number of warnings in a stage's log.
 const WARNINGS_MAX: usize = 8;
 /// Maximum number of lines about removals and overrides in a stage's log.
@@ -30,26 +33,46 @@ enum Rollout {
     Failed(String),
 }
 
+/// Returns the action that starts a stage's deployments. After an acceptance, it is another request.
+fn start_action(stage: &Stage) -> String {
+    let accepted = stage.record().accepted.iter().map(|name| name.as_str());
+    Vec::from_iter(["deploy"].into_iter().chain(accepted)).join(" ")
+}
+
+fn starting_caller(stage: &Stage) -> Caller {
+    Caller {
+        accepted: stage.record().accepted.clone(),
+        ..stage.idempotent_caller(&start_action(stage))
+    }
+}
+
 /// Returns whether the stage's next step will request its deployments.
 pub(super) fn is_about_to_start(stage: &Stage) -> bool {
     let record = stage.record();
     record.spec.kind.deploys()
         && record.status.is_active()
         && record.releases.is_empty()
-        && matches!(stage.result_of(&stage.state, START), Ok(None))
+        && record.hazards.is_empty()
+        && matches!(
+            stage.result_of(&stage.state, &start_action(stage)),
+            Ok(None)
+        )
 }
 
-pub(super) async fn advance(stage: &Stage) -> StageResult {
+pub(super) async fn advance(stage: &Stage, git: &Git) -> StageResult {
+    if !stage.record().hazards.is_empty() {
+        return Ok(());
+    }
     if !stage.record().releases.is_empty() {
         return follow(stage).await;
     }
     let mut warnings = match (
-        stage.result_of(&stage.state, START)?,
+        stage.result_of(&stage.state, &start_action(stage))?,
         stage.record().spec.kind,
     ) {
         (Some(_), _) => vec![],
-        (None, StageKind::Promote) => Box::pin(promote(stage)).await?,
-        (None, _) => Box::pin(deploy(stage)).await?,
+        (None, StageKind::Promote) => Box::pin(promote(stage, git)).await?,
+        (None, _) => Box::pin(deploy(stage, git)).await?,
     };
     let releases = started_releases(stage, &stage.deps.store.state())?;
     if releases.is_empty() {
@@ -117,7 +140,7 @@ fn setting_notes(stage: &Stage, releases: &[StageRelease]) -> StageResult<Vec<St
 }
 
 /// Deploys the run's project, and returns the warnings.
-async fn deploy(stage: &Stage) -> StageResult<Vec<String>> {
+async fn deploy(stage: &Stage, git: &Git) -> StageResult<Vec<String>> {
     let environment = stage.environment()?;
     let mut parsed = source::read_project(stage, environment).await?;
     // A fork's preview has only the secrets that a user has set in it.
@@ -152,38 +175,28 @@ async fn deploy(stage: &Stage) -> StageResult<Vec<String>> {
         }
         parsed.warnings.push(need.detail.to_string());
     }
-    let losses = unsaved_files::warnings(stage, &parsed.request.spec).await;
-    parsed.warnings.splice(..0, losses);
-    stage
+    parsed.request.history = history::of_run(stage, git, environment).await;
+    let call = stage
         .deps
         .api
-        .deploy(stage.idempotent_caller(START), &parsed.request)
-        .await?;
-    if parsed.found.is_some() {
-        parsed
-            .warnings
-            .extend(removed_processes(&stage.state, &parsed.request.spec));
-    }
+        .deploy(starting_caller(stage), &parsed.request);
+    let DeployResponse {
+        dropped,
+        kept_running,
+        ..
+    } = call.await?;
+    let is_running =
+        |key: &&WorkloadKey| (stage.state.workload(key)).is_some_and(|row| row.is_meant_to_run());
+    let notices = dropped.iter().filter(is_running).map(|key| match kept_running.contains(&key.workload) {
+        true => format!("{} has left the project, but keeps running as a database or because it is still referred to; remove it with `optimus rm {key}`", key.workload),
+        false => format!("{} has left the project, and stops once this deploy has succeeded", key.workload),
+    });
+    parsed.warnings.splice(..0, notices);
     Ok(parsed.warnings)
 }
 
-/// Returns a warning for each running service whose process the detected project no longer has.
-fn removed_processes(state: &State, project: &ProjectSpec) -> Vec<String> {
-    state
-        .workloads_in(&project.project, &project.environment)
-        .filter(|row| !row.stopped && !row.removing && !project.workloads.contains_key(&row.key.workload))
-        .filter_map(|row| {
-            let key = &row.key;
-            let (application, process) = state.release(key, row.release)?.spec.detected_process()?;
-            (application == project.project.as_str()).then(|| {
-                format!("process {process} is no longer in the Procfile, but still runs its old code; remove it with `optimus rm {key}`")
-            })
-        })
-        .collect()
-}
-
 /// Promotes the releases of the previous `deploy` or `promote` stage, and returns the warnings.
-async fn promote(stage: &Stage) -> StageResult<Vec<String>> {
+async fn promote(stage: &Stage, git: &Git) -> StageResult<Vec<String>> {
     let previous = stage
         .run
         .deploy_before(stage.position)
@@ -221,6 +234,7 @@ async fn promote(stage: &Stage) -> StageResult<Vec<String>> {
         .iter()
         .map(|release| (release.workload.clone(), release.release))
         .collect();
+    let to = stage.environment()?;
     let request = PromoteRequest {
         from,
         workloads: vec![],
@@ -228,12 +242,12 @@ async fn promote(stage: &Stage) -> StageResult<Vec<String>> {
         releases,
         if_plan: None,
         force: false,
+        history: history::of_run(stage, git, to).await,
     };
-    let to = stage.environment()?;
     Ok(stage
         .deps
         .api
-        .promote(stage.idempotent_caller(START), to, &request)
+        .promote(starting_caller(stage), to, &request)
         .await?)
 }
 
@@ -243,7 +257,7 @@ fn started_releases(stage: &Stage, state: &State) -> StageResult<Vec<StageReleas
         deployments,
         unchanged,
         ..
-    }) = stage.result_of(state, START)?
+    }) = stage.result_of(state, &start_action(stage))?
     else {
         return Ok(vec![]);
     };
@@ -445,7 +459,16 @@ async fn follow(stage: &Stage) -> StageResult {
         let reason = deployment_of(stage, release).and_then(|row| row.reason.as_ref());
         matches!(reason, Some(Reason::Aborted { .. }))
     });
+    let deployments =
+        (stage.record().releases.iter()).filter_map(|release| deployment_of(stage, release));
+    let mut hazards: Vec<Hazard> = deployments.flat_map(gates::hazards).collect();
+    hazards.dedup();
     match (is_over, failure) {
+        (true, _) if !hazards.is_empty() => {
+            // The rest of the deploy is requested again after the acceptance.
+            Box::pin(abort(stage)).await?;
+            Err(StageError::Held(hazards))
+        }
         (true, Some((release, reason))) => {
             // The held part of a failed stage must not be approved later.
             Box::pin(abort(stage)).await?;
@@ -506,21 +529,27 @@ async fn finish(stage: &Stage, environment: &Name) -> StageResult {
                 false => unhealthy.push((release, reason)),
             }
         }
-        if release.deployment.is_some()
-            && let Some(refusal) = first_visit::refusal(&workload).await
-        {
-            let text = format!(
-                "{key}: {}; next step: {}",
-                refusal.summary, refusal.next_step
-            );
-            match refusal.is_fatal {
-                true => refused = Some(text),
-                false => notes.push(text),
-            }
-        }
         let deployment = workload
             .deployment
             .filter(|row| Some(row.id) == release.deployment);
+        match deployment
+            .as_ref()
+            .and_then(|row| row.first_visit.as_deref())
+        {
+            Some(FirstVisit::Pending) => return stage.set_hold(None).await,
+            Some(FirstVisit::Refused {
+                summary,
+                next_step,
+                fails_deploy,
+            }) => {
+                let text = format!("{key}: {summary}; next step: {next_step}");
+                match fails_deploy {
+                    true => refused = Some(text),
+                    false => notes.push(text),
+                }
+            }
+            Some(FirstVisit::Unknown | FirstVisit::Answered { .. }) | None => {}
+        }
         let analysis_warning = deployment.and_then(|row| row.analysis_warning());
         let warnings = analysis_warning.into_iter().chain(workload.url_warning);
         notes.extend(warnings.map(|warning| format!("{key}: {warning}")));
@@ -545,11 +574,7 @@ async fn finish(stage: &Stage, environment: &Name) -> StageResult {
 fn uses_changed(stage: &Stage, spec: &WorkloadSpec) -> bool {
     let releases = stage.record().releases.iter();
     let mut changed = releases.filter_map(|release| release.deployment.map(|_| &release.workload));
-    changed.any(|name| {
-        spec.update.after.contains(name)
-            || spec.bindings.databases.contains_key(name)
-            || spec.mentions_host(name.as_str())
-    })
+    changed.any(|name| spec.refers_to(name))
 }
 
 /// Aborts the stage's deployments that have not ended. Their workloads keep or return to the previous release.

@@ -6,9 +6,8 @@ use optimus_core::state::RunPhase;
 
 use super::context::{Stage, StageResult};
 
-/// Maximum time that a job delays its stage. If the job fails later, the pipeline run fails then.
-const WATCHED_FOR: Span = Span::secs(60);
-/// The watch ends this long before the stage's deadline, so that a slow job does not time the stage out.
+/// The watch ends this long before the stage's deadline, so that a slow job does not time the stage out. If the
+/// job fails later, the pipeline run fails then.
 const DEADLINE_MARGIN: Span = Span::secs(5);
 
 pub(super) enum Progress {
@@ -34,13 +33,13 @@ pub(super) async fn follow(stage: &Stage, environment: &Name) -> StageResult<Pro
             continue;
         };
         let failure = job_failure(state, release);
-        let Some(deployment) = deployed
+        if deployed
             .deployment
-            .and_then(|id| state.deployments.get(&id))
-        else {
+            .is_none_or(|id| !state.deployments.contains_key(&id))
+        {
             warnings.extend(failure);
             continue;
-        };
+        }
         if state.workload(&key).is_none_or(|row| row.stopped) {
             warnings.push(format!("job {key} is stopped, so it did not run"));
             continue;
@@ -59,10 +58,8 @@ pub(super) async fn follow(stage: &Stage, environment: &Name) -> StageResult<Pro
         let is_due = state
             .job(&key)
             .is_none_or(|row| row.ran_release < release.number);
-        let since = deployment.ended_at.max(record.started_at);
-        let is_watched = has_time && since.is_some_and(|since| now < since + WATCHED_FOR);
         let is_unfinished = run.map_or(is_due, |run| !run.phase.is_final());
-        if is_unfinished && is_watched {
+        if is_unfinished && has_time {
             is_running = true;
         } else if is_unfinished {
             warnings.push(format!(

@@ -308,11 +308,9 @@ async fn create(
     if stage.record().jobs.is_empty() {
         stage.add(record).await?;
     }
-    Ok(stage
-        .deps
-        .api
-        .deploy(stage.idempotent_caller(CREATE), &request)
-        .await?)
+    let caller = stage.idempotent_caller(CREATE);
+    stage.deps.api.deploy(caller, &request).await?;
+    Ok(())
 }
 
 /// Records the builds of the stage's jobs. Returns whether all jobs are built.

@@ -6,8 +6,8 @@
 mod context;
 mod deploy;
 mod deploy_jobs;
-mod first_visit;
 mod guard;
+mod history;
 mod job_spec;
 mod jobs;
 mod rollback;
@@ -16,13 +16,12 @@ mod site_access;
 mod source;
 #[cfg(test)]
 mod tests;
-mod unsaved_files;
 
 use optimus_api_types::pipelines::{StageKind, StageStatus};
 use optimus_common::Span;
 use optimus_control_plane::git::Git;
 use optimus_core::pipelines::{StageGate, stage_gate};
-use optimus_core::state::StageStep;
+use optimus_core::state::{Feature, StageStep};
 
 pub(super) use context::Stage;
 use context::{StageError, StageResult};
@@ -53,6 +52,13 @@ async fn work(stage: &Stage, git: &Git, failures: u32) -> Result<(), String> {
     let result = match stage.run.aborting {
         Some(_) => Box::pin(abort(stage)).await,
         None => match Box::pin(advance(stage, git, failures)).await {
+            Err(StageError::Held(hazards))
+                if stage.record().spec.kind.deploys()
+                    && stage.state.supports(Feature::Admission) =>
+            {
+                stage.propose(StageStep::Hazards(hazards)).await
+            }
+            Err(error @ StageError::Held(_)) => Box::pin(fail(stage, error.to_string())).await,
             Err(StageError::Failed(reason)) => Box::pin(fail(stage, reason)).await,
             result => result,
         },
@@ -90,7 +96,7 @@ async fn advance(stage: &Stage, git: &Git, failures: u32) -> StageResult {
             None => Ok(()),
         },
         (StageKind::Test | StageKind::Check, _) => Box::pin(jobs::advance_command(stage)).await,
-        (StageKind::Deploy | StageKind::Promote, _) => Box::pin(deploy::advance(stage)).await,
+        (StageKind::Deploy | StageKind::Promote, _) => Box::pin(deploy::advance(stage, git)).await,
         (StageKind::Approve, _) => Ok(()),
     }
 }

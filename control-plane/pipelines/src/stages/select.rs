@@ -212,6 +212,7 @@ pub(super) fn commit_info(checkout: &Checkout) -> CommitInfo {
         sha: fetched.id,
         author: fetched.author,
         message: fetched.subject,
+        working_tree: None,
     }
 }
 

@@ -331,6 +331,7 @@ mod tests {
                 status: StatusCode::UNPROCESSABLE_ENTITY,
                 message: "no project found".into(),
                 retryable: false,
+                hazards: vec![],
             };
             explain_parse_error(error, &Name::new("shop").unwrap(), has_file).to_string()
         };

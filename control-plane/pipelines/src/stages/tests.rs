@@ -12,8 +12,8 @@ use optimus_api_types::pipelines::{
     RepositorySettings,
 };
 use optimus_api_types::v1::{
-    Artifact, DeployRequest, DeploymentActionRequest, NeedView, NeedsResponse, ReadFileRequest,
-    ReadFileResponse, ReplicaFiles, SecretRequest, UnsavedFiles, UnsavedPath,
+    Artifact, DeployRequest, DeployResponse, DeploymentActionRequest, NeedView, NeedsResponse,
+    ReadFileRequest, ReadFileResponse, SecretRequest,
 };
 use optimus_common::artifact::Digest;
 use optimus_common::reason::{NeedFix, UnmetNeed};
@@ -47,7 +47,6 @@ struct FakeApi {
     /// The error of the next recorded call.
     error: Mutex<Option<CallError>>,
     unmet: Mutex<Vec<NeedView>>,
-    unsaved: Mutex<Vec<ReplicaFiles>>,
 }
 
 impl FakeApi {
@@ -88,13 +87,8 @@ impl PipelineApi for FakeApi {
         Box::pin(ready(Ok(NeedsResponse { unmet })))
     }
 
-    fn unsaved_files(&self, _: Caller, _: &WorkloadKey) -> Call<UnsavedFiles> {
-        let replicas = self.unsaved.lock().clone();
-        Box::pin(ready(Ok(UnsavedFiles { replicas })))
-    }
-
     /// A retryable error is returned after the commit, like a lost response.
-    fn deploy(&self, caller: Caller, request: &DeployRequest) -> Call<()> {
+    fn deploy(&self, caller: Caller, request: &DeployRequest) -> Call<DeployResponse> {
         let store = self.store.clone();
         let id = idempotent_request_id("pipeline:shop", &caller.idempotency_key.unwrap());
         let (workload, spec) = request.spec.workloads.iter().next().unwrap();
@@ -110,7 +104,7 @@ impl PipelineApi for FakeApi {
             deployment: DeploymentId(store.env.new_id()),
             provenance: Default::default(),
         };
-        let response = self.record(format!("deploy {}", item.key), ());
+        let response = self.record(format!("deploy {}", item.key), DeployResponse::default());
         Box::pin(async move {
             let response = response.await;
             if response.as_ref().err().is_none_or(|error| error.retryable) {
@@ -256,6 +250,7 @@ fn setup_commands(id: ClusterId, stage: &str) -> Vec<Command> {
         sha: "a".repeat(40),
         author: "Ana".into(),
         message: "Add search".into(),
+        working_tree: None,
     };
     let stages = read_pipeline(&format!("[pipeline]\nstages = [{stage}]"))
         .unwrap()
@@ -321,7 +316,6 @@ impl Fixture {
             calls: Mutex::default(),
             error: Mutex::default(),
             unmet: Mutex::default(),
-            unsaved: Mutex::default(),
         });
         let deps = PipelineDeps {
             api: api.clone(),
@@ -361,6 +355,7 @@ impl Fixture {
             status,
             message: message.into(),
             retryable: status.is_server_error(),
+            hazards: vec![],
         });
     }
 
@@ -405,23 +400,6 @@ async fn unmet_need_fails_the_run_before_the_deploy_only_if_it_blocks() {
         assert_eq!(fixture.calls().is_empty(), blocks);
         assert!(format!("{:?}", run.stages[1]).contains(&need.to_string()));
     }
-}
-
-#[tokio::test]
-async fn deploy_warns_of_unsaved_files_without_storing_their_paths() {
-    let fixture = Fixture::at(DEPLOY).await;
-    *fixture.api.unsaved.lock() = vec![ReplicaFiles {
-        replica: "web-0".into(),
-        paths: vec![UnsavedPath {
-            path: "passport-scans".into(),
-            is_directory: true,
-            files: 1,
-        }],
-    }];
-    fixture.step().await.unwrap();
-    let stored = format!("{:?}", fixture.run());
-    assert!(stored.contains("files that web-0 wrote"), "{stored}");
-    assert!(!stored.contains("passport"), "{stored}");
 }
 
 #[tokio::test]
