@@ -4,6 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
+use optimus_api_types::v1::HazardName;
 use optimus_common::{Name, Span};
 
 use crate::project::Scope;
@@ -35,6 +36,15 @@ pub struct GlobalArgs {
         hide_possible_values = true
     )]
     pub color: ColorChoice,
+    /// Go ahead with a change that is held for these hazards, such as lost-files
+    #[arg(
+        long,
+        global = true,
+        value_name = "HAZARD",
+        value_delimiter = ',',
+        hide_short_help = true
+    )]
+    pub accept: Vec<HazardName>,
 }
 
 impl GlobalArgs {

@@ -27,8 +27,10 @@ inputs:
     description: Maximum time to wait for the deployment
     default: 30m
   until-live:
-    description: Whether to also wait for approvals, promotions, freezes and jobs. With false, the step can succeed before the release is live
+    description: Whether to also wait for approvals, promotions and freezes. With false, the step can succeed before the release is live
     default: true
+  accept:
+    description: Hazards to accept, separated by commas. Set it for one run only, such as from an input of workflow_dispatch
 outputs:
   url:
     description: The first URL of the deployed workloads, or empty if they have none
@@ -48,5 +50,6 @@ runs:
         INPUT_PATH: ${{ inputs.path }}
         INPUT_PROJECT: ${{ inputs.project }}
         INPUT_ENVIRONMENT: ${{ inputs.environment }}
+        INPUT_ACCEPT: ${{ inputs.accept }}
         INPUT_TIMEOUT: ${{ inputs.timeout }}
         INPUT_UNTIL_LIVE: ${{ inputs.until-live }}

@@ -20,6 +20,7 @@ echo "::stop-commands::$resume"
 trap 'optimus logout 2>&1 || true; echo "::$resume::"' EXIT
 
 options=(--timeout="$INPUT_TIMEOUT" ${INPUT_PROJECT:+"--project=$INPUT_PROJECT"} ${INPUT_ENVIRONMENT:+"--env=$INPUT_ENVIRONMENT"})
+options+=(${INPUT_ACCEPT:+"--accept=$INPUT_ACCEPT"})
 [ "$INPUT_UNTIL_LIVE" = false ] || options+=(--until-live)
 exec 3>&1
 optimus deploy "${options[@]}" -- "$INPUT_PATH" 2>&3 | tee "$work/output"

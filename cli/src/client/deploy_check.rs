@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use optimus_api_types::problems::{Problem, ProblemList};
 use optimus_api_types::releases::Release;
-use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase, Workload, WorkloadPhase};
+use optimus_api_types::v1::{
+    Allocation, Deployment, DeploymentPhase, FirstVisit, Workload, WorkloadPhase,
+};
 use optimus_common::spec::Kind;
 use optimus_common::{DeploymentId, Reason, Timestamp, WorkloadKey};
 use tokio::time::Instant;
 
 use super::deploy_failure::{self, FailedDeployment};
-use super::{Session, deploy_jobs, first_visit, follow, target};
+use super::{Session, deploy_jobs, follow, target};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::next_step::NextStep;
 use crate::ui::progress::Progress;
@@ -31,6 +33,8 @@ const REJOIN_MAX: Duration = Duration::from_secs(90);
 const REJOIN_POLL: Duration = Duration::from_secs(2);
 /// Maximum time to follow the rollback of a deployment that was waiting for a user.
 const ROLLBACK_MAX: Duration = Duration::from_secs(60);
+/// Interval of checks for the first visit. The server limits how long that can be pending.
+const VISIT_POLL: Duration = Duration::from_millis(25);
 const HEADLINE: &str = "cannot check the result of the deployment";
 
 /// Updates the deployments that were waiting for a user when another one failed, because they may have returned with it.
@@ -87,7 +91,7 @@ pub async fn check_workload(session: &Session, progress: &mut Progress) -> Resul
             None => {
                 check_problems(session, &workload, Change::Deployed).await?;
                 if progress.deployment.trigger == "deploy" {
-                    Box::pin(first_visit::check(session, &workload)).await?;
+                    Box::pin(check_first_visit(session, &workload)).await?;
                 }
             }
         }
@@ -113,10 +117,7 @@ pub async fn check_unchanged(
     let spec = &workload.spec;
     let is_used = |deployment: &&Deployment| {
         let name = &deployment.key.workload;
-        deployment.phase == DeploymentPhase::Succeeded
-            && (spec.update.after.contains(name)
-                || spec.bindings.databases.contains_key(name)
-                || spec.mentions_host(name.as_str()))
+        deployment.phase == DeploymentPhase::Succeeded && spec.refers_to(name)
     };
     let change = match deployed.iter().find(is_used) {
         Some(deployment) => Change::Dependency(deployment.created_at),
@@ -128,7 +129,49 @@ pub async fn check_unchanged(
         None => workload,
     };
     check_problems(session, &workload, change).await?;
-    Box::pin(first_visit::check(session, &workload)).await
+    Box::pin(check_first_visit(session, &workload)).await
+}
+
+/// Waits for the server's visit to a deployed site, and fails or warns if the site has refused it.
+async fn check_first_visit(session: &Session, workload: &Workload) -> Result<(), Failure> {
+    let key = &workload.key;
+    let visit_of = |workload: &Workload| {
+        workload
+            .deployment
+            .as_ref()?
+            .first_visit
+            .as_deref()
+            .cloned()
+    };
+    let (mut visit, mut pause) = (visit_of(workload), VISIT_POLL);
+    while visit == Some(FirstVisit::Pending) {
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(VISIT_POLL * 20);
+        visit = fetch_workload(session, key)
+            .await?
+            .as_ref()
+            .and_then(visit_of);
+    }
+    let Some(FirstVisit::Refused {
+        summary,
+        next_step,
+        fails_deploy,
+    }) = visit
+    else {
+        return Ok(());
+    };
+    if fails_deploy {
+        let failure = Failure::new(
+            Exit::DeploymentFailed,
+            format!("{key} was deployed, but visitors cannot use it"),
+        );
+        return Err(failure.because(summary).hint(next_step));
+    }
+    let text = format!("{summary}; next step: {next_step}");
+    if session.is_new_warning(&key.to_string(), &text) {
+        warn(session, key, &text);
+    }
+    Ok(())
 }
 
 /// Waits for a workload that restarts because the owner of its network was replaced, and returns its newest state.

@@ -77,6 +77,11 @@ impl FailedDeployment {
                 let more = format!("optimus deployments show {}", short_id(deployment.id));
                 (rehearsal_log(deployment), more, None)
             }
+            Reason::NotBackedUp { workload } => {
+                let (project, environment) = (&key.project, &key.environment);
+                let more = format!("optimus backup ls {project}/{environment}/{workload}");
+                (vec![], more, None)
+            }
             root if exit_of(deployment) == Exit::Conflict
                 || matches!(root, Reason::Aborted { .. }) =>
             {

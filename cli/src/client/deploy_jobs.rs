@@ -12,8 +12,6 @@ use crate::ui::remote_text::reason_text;
 use crate::ui::wait::WaitNotice;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a deploy watches a run by default. Most jobs that cannot work fail within this time, with their retries.
-const WATCHED_FOR: Duration = Duration::from_secs(10);
 /// A run starts with its deployment. A release that has none after this time changed only settings, and starts none.
 const START_DELAY_MAX: Duration = Duration::from_secs(3);
 
@@ -23,16 +21,7 @@ pub fn runs_on_deploy(workload: &Workload) -> bool {
         && workload.spec.job_runs().on == RunOn::Deploy
 }
 
-/// Returns when a command stops waiting for its jobs. They run at the same time, so they share the limit.
-pub fn watch_deadline(session: &Session, deadline: Instant) -> Instant {
-    match session.waits_for_jobs() {
-        true => deadline,
-        false => deadline.min(Instant::now() + WATCHED_FOR),
-    }
-}
-
-/// Fails if the newest run of the job's release fails. Unless the session waits for jobs, the run of a release that
-/// `is_new` is watched until the `deadline`, and that of another release is only checked.
+/// Waits for the newest run of the job's release, and fails if it does. `is_new` says whether this command made the release.
 pub async fn wait_for_run(
     session: &Session,
     job: &Workload,
@@ -53,14 +42,11 @@ pub async fn wait_for_run(
         let of_release = runs.items.iter().filter(|run| run.release == job.release);
         let newest = of_release.max_by_key(|run| run.number);
         let cause = newest.and_then(|run| run.reason.as_ref()).map(reason_text);
-        let has_watched = !is_new || Instant::now() >= deadline;
         match newest {
             None if !is_new || began.elapsed() >= START_DELAY_MAX => return Ok(()),
             Some(run) if run.phase == RunPhase::Succeeded => return Ok(()),
             // A user cancelled the run of an earlier deploy, which says nothing about this one.
-            Some(run)
-                if run.phase == RunPhase::Cancelled && !is_new && !session.waits_for_jobs() =>
-            {
+            Some(run) if run.phase == RunPhase::Cancelled && !is_new => {
                 return Ok(());
             }
             Some(run) if run.phase.is_final() => {
@@ -73,18 +59,11 @@ pub async fn wait_for_run(
             }
             _ => {}
         }
-        if has_watched && !session.waits_for_jobs() {
-            let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
-            session.terminal.note(&format!(
-                "{key} is a job that may still be running{cause}; `optimus jobs` shows its result"
-            ));
-            return Ok(());
-        }
         if Instant::now() >= deadline {
-            return Err(
-                Failure::new(Exit::TimedOut, format!("timed out; {key} has not finished"))
-                    .hint("`optimus jobs` shows its result"),
-            );
+            let mut failure =
+                Failure::new(Exit::TimedOut, format!("timed out; {key} has not finished"));
+            failure.causes.extend(cause);
+            return Err(failure.hint("`optimus jobs` shows its result"));
         }
         notice.report(&format!("waiting for the job {key}"));
         tokio::select! {

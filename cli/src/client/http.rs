@@ -359,7 +359,7 @@ impl Client {
             .await
     }
 
-    async fn update<T: DeserializeOwned>(
+    pub(super) async fn update<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,

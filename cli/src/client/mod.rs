@@ -1,14 +1,14 @@
 //! The connection to a cluster. A [`context`] names the cluster and the credential, a [`Client`] sends requests, and a
 //! [`Session`] adds the terminal and the scope of one command.
 
+pub mod change;
 pub mod context;
 pub mod deploy_check;
 pub mod deploy_failure;
 pub mod deploy_jobs;
-pub mod deploy_request;
+pub mod deploy_wait;
 pub mod existing_stack;
 mod failover;
-mod first_visit;
 pub mod follow;
 mod http;
 pub mod imported_secrets;
@@ -17,6 +17,7 @@ pub mod last_deploy;
 pub mod log_resume;
 pub mod needs;
 pub mod process_names;
+pub mod project_request;
 pub mod public;
 pub mod rollouts;
 mod server_list;
@@ -26,7 +27,6 @@ pub mod site_warnings;
 pub mod socket;
 pub mod target;
 mod token_refresh;
-pub mod unsaved_files;
 pub mod upload;
 
 pub use self::http::*;

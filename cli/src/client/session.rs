@@ -7,14 +7,14 @@
 use std::time::Duration;
 
 use optimus_api_types::v1::{
-    ActionResponse, Allocation, ClusterStatus, DatabaseRole, Deployment, Page,
+    ActionResponse, Allocation, ClusterStatus, DatabaseRole, Deployment, HazardNames, Page,
 };
 use optimus_common::protocol::Phase;
 use serde_json::Value;
 
 use super::context::{self, Context, ContextStore};
 use super::known_warnings::KnownWarnings;
-use super::{Client, MCP_VAR, deploy_check, deploy_jobs, follow, target};
+use super::{Client, MCP_VAR, deploy_check, follow, target};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{self, Scope};
 use crate::ui::error::{Exit, Failure};
@@ -36,6 +36,8 @@ pub struct Session {
     pub defaults: Scope,
     /// Keeps following a deployment that waits for a user, such as for an approval.
     pub until_live: bool,
+    /// The hazards that the command line accepts.
+    pub accepted: HazardNames,
     /// The command restores a stack, so the steps that it has yet to take are no problem to report.
     pub is_restoring: bool,
     /// The warnings that an earlier deploy has printed. Only `deploy` omits them.
@@ -64,7 +66,10 @@ impl Session {
             );
             terminal.note(&format!("warning: OPTIMUS_TOKEN is set but empty, so this command uses {credential}; set it to an API key, or unset it"));
         }
-        Session::from_context(context, scope.scope(), terminal)
+        Ok(Session {
+            accepted: global.accept.iter().copied().collect(),
+            ..Session::from_context(context, scope.scope(), terminal)?
+        })
     }
 
     /// Returns whether to print a warning about `subject`, because no earlier deploy has printed it.
@@ -103,6 +108,7 @@ impl Session {
         let defaults = defaults.or(&compose.unwrap_or_default());
         Ok(Session {
             until_live: false,
+            accepted: HazardNames::new(),
             is_restoring: false,
             known_warnings: None,
             terminal,
@@ -214,10 +220,6 @@ impl Session {
         Ok((format!("{}/allocations/{name}", target::path(&key)), name))
     }
 
-    pub fn waits_for_jobs(&self) -> bool {
-        self.until_live || is_via_mcp()
-    }
-
     /// Returns the result of a command whose change is accepted but has not taken effect. That is a success, but
     /// `optimus mcp` must tell it from a finished change.
     pub fn unfinished(&self) -> Result<(), Failure> {
@@ -290,7 +292,6 @@ impl Session {
             }
             // A rollback or a scale starts no run, and the earlier runs of its release are not its result.
             if !matches!(deployment.trigger.as_str(), "rollback" | "scale") {
-                let deadline = deploy_jobs::watch_deadline(self, deadline);
                 deploy_check::check_job(self, &deployment.key, true, deadline).await?;
             }
         }

@@ -167,30 +167,9 @@ async fn source_options(session: &Session, dir: &Path) -> PackOptions {
 }
 
 async fn tracked_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let output = tokio::process::Command::new("git")
-        // A repository's configuration could name any program as its monitor.
-        .args([
-            "-c",
-            "core.fsmonitor=",
-            "ls-files",
-            "-z",
-            "--recurse-submodules",
-        ])
-        .current_dir(dir)
-        // In a git hook, these refer to the hook's repository.
-        .env_remove("GIT_DIR")
-        .env_remove("GIT_WORK_TREE")
-        .env_remove("GIT_INDEX_FILE")
-        .output()
-        .await?;
-    if !output.status.success() {
-        let message = String::from_utf8_lossy(&output.stderr);
-        return Err(std::io::Error::other(
-            message.lines().next().unwrap_or_default(),
-        ));
-    }
+    let output =
+        crate::project::checkout::git(dir, &["ls-files", "-z", "--recurse-submodules"]).await?;
     let paths = output
-        .stdout
         .split(|byte| *byte == 0)
         .filter(|path| !path.is_empty());
     Ok(paths.map(|path| OsStr::from_bytes(path).into()).collect())

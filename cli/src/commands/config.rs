@@ -12,7 +12,7 @@ use optimus_common::spec::config_template::{
 use optimus_common::spec::{Driver, WorkloadSpec};
 
 use crate::client::Session;
-use crate::commands::deploy;
+use crate::client::project_request::build_request;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
@@ -62,7 +62,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         file: wanted,
         scope,
     } = &args.what;
-    let (request, _) = deploy::build_request(path, scope, None, &terminal).await?;
+    let (request, _) = build_request(path, scope, None, &terminal).await?;
     let spec = &request.spec;
     let with_files = spec
         .workloads

@@ -10,13 +10,24 @@ use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
 use serde_json::Value;
 
+use crate::client::change::Change;
 use crate::client::{Session, deploy_check, target};
 use crate::commands::prune;
-use crate::ui::change_report;
 use crate::ui::error::{Exit, Failure};
+use crate::ui::{change_report, hazards};
 
 /// Maximum number of differences per workload that `--dry-run` lists.
 const DIFFERENCES_MAX: usize = 30;
+
+/// Asks the server what a deploy would do. It runs the same checks as for a real one, on a copy of its state.
+pub(super) async fn request(
+    session: &Session,
+    request: &DeployRequest,
+) -> Result<DeployResponse, Failure> {
+    let query = [("dry_run", "true".to_owned())];
+    let change = Change::post(super::deploy::PATH, "cannot preview the deploy").query(&query);
+    Ok(change.send(session, request).await?.value)
+}
 
 /// Prints what the server would do, and the fields in which the file differs from the deployed spec.
 pub(super) async fn dry_run(
@@ -25,13 +36,8 @@ pub(super) async fn dry_run(
     prunes: bool,
 ) -> Result<(), Failure> {
     let headline = "cannot preview the deploy";
-    // The server runs the same checks as for a real deploy, on a copy of its state.
-    let query = [("dry_run", "true".to_owned())];
-    let response = session
-        .client
-        .post_query::<DeployResponse>("/v1/deploy", &query, request, headline)
-        .await?
-        .value;
+    let response = self::request(session, request).await?;
+    hazards::announce(&session.terminal, &response.hazards);
     // The preview is useful without the plan, so a failed request is ignored.
     let planned = session
         .client
@@ -92,8 +98,6 @@ pub(super) async fn dry_run(
             // The workload may have been scaled since. A file without `copies` keeps the current count.
             spec.replicas = Some(deployed.replicas_desired);
             wanted.replicas = wanted.replicas.or(spec.replicas);
-            // A preview also declares generators for the secrets that a deploy would store.
-            wanted.generated_secrets.clone_from(&spec.generated_secrets);
             spec.set_recorded_image(None);
             diff_json("", &json(&spec)?, &json(&wanted)?, &mut changes);
         }
@@ -114,7 +118,7 @@ pub(super) async fn dry_run(
             })
             .collect();
         session.terminal.json_document(
-            &serde_json::json!({ "items": items, "dropped": response.dropped, "reports": reports }),
+            &serde_json::json!({ "items": items, "dropped": response.dropped, "reports": reports, "hazards": response.hazards }),
         )?;
         return Ok(());
     }
@@ -150,7 +154,7 @@ pub(super) async fn dry_run(
             ))?;
         }
     } else {
-        prune::warn(&session.terminal, &response.dropped);
+        prune::announce(&session.terminal, &response.dropped, &response.kept_running);
     }
     session.terminal.note("dry run: nothing was deployed");
     Ok(())

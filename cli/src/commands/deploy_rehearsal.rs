@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use optimus_api_types::v1::{DeployRequest, DeploymentPhase};
+use optimus_api_types::v1::{DeployRequest, DeployResponse, DeploymentPhase};
 use optimus_common::reason::code;
 
+use crate::client::change::Change;
 use crate::client::deploy_failure::{self, FailedDeployment};
-use crate::client::{Session, deploy_request, follow};
+use crate::client::{Session, follow};
 use crate::ui::error::{Exit, Failure, FollowUp};
 use crate::ui::rehearsal;
 
@@ -21,7 +22,9 @@ pub(super) async fn run(
         request.spec.project, request.spec.environment
     );
     let query = [("rehearsal", "only".to_owned())];
-    let mut response = deploy_request::send(session, &query, request, &headline)
+    let mut response = Change::post(super::deploy::PATH, &headline)
+        .query(&query)
+        .send::<DeployResponse>(session, request)
         .await?
         .value;
     let started = std::mem::take(&mut response.deployments);

@@ -158,7 +158,7 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
             row.extend(has_commits.then(|| {
                 d.commit
                     .as_ref()
-                    .map_or_else(|| "-".to_owned(), |commit| escaped_line(commit.short()))
+                    .map_or_else(|| "-".to_owned(), |commit| escaped_line(&commit.label()))
             }));
             row.push(d.reason.as_ref().map(reason_text).unwrap_or_default());
             row

@@ -31,8 +31,9 @@ Exit codes
   2    Invalid command line or project file
   3    Not found
   4    Missing or invalid credentials, or permission denied
-  5    Conflict: the current state does not allow the operation, a newer
-       deployment superseded this one, or a file already exists
+  5    Conflict: the current state does not allow the operation, the change
+       is held for a hazard, a newer deployment superseded this one, or a file
+       already exists
   6    The deployment failed or was rolled back
   7    --timeout expired; the operation continues
   8    The server is unreachable, or the cluster has no leader

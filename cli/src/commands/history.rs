@@ -169,7 +169,7 @@ fn details(change: &Change, paint: Paint) -> Vec<String> {
     ];
     lines.extend(
         (change.commit.iter())
-            .filter(|commit| !change.summary.contains(commit.short()))
+            .filter(|commit| !change.summary.contains(&commit.label()))
             .map(|commit| format!("  commit {}", commit_text(commit))),
     );
     lines.extend(

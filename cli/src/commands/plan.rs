@@ -6,16 +6,16 @@ use std::path::PathBuf;
 use optimus_api_types::v1::{ChangeReport, PlanResponse, PlannedWorkload, PublicAddress};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{
-    Session, existing_stack, imported_secrets, last_deploy, unsaved_files, upload,
-};
-use crate::commands::{deploy, env, prune};
+use crate::client::change::Change;
+use crate::client::project_request::build_request_from_source;
+use crate::client::{Session, existing_stack, imported_secrets, last_deploy, upload};
+use crate::commands::{env, prune};
 use crate::flags::{GlobalArgs, ScopeArgs};
-use crate::project::ComposeArgs;
-use crate::ui::change_report;
+use crate::project::{ComposeArgs, checkout};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, pluralize};
 use crate::ui::remote_text::{plain_text, reason_text};
+use crate::ui::{change_report, hazards};
 
 pub const EXAMPLES: &str = "Examples:
   optimus plan                      preview a deploy of this directory
@@ -41,6 +41,11 @@ pub struct PlanFile {
     /// The Compose files that were converted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compose: Option<optimus_common::spec::ComposeSource>,
+    /// The commit of the checkout, and its ancestors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<optimus_common::commit::CommitInfo>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -67,39 +72,28 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     ))
     .await?;
     let (mut request, sources) =
-        deploy::build_request_from_source(&source, &args.scope, cluster, &terminal, |_| {}).await?;
+        build_request_from_source(&source, &args.scope, cluster, &terminal, |_| {}).await?;
     let session = session?;
     upload::upload_sources(&session, &mut request.spec, &sources).await?;
+    checkout::describe(&sources.base, &mut request).await;
     // A saved plan has no values of secrets, so it must not assume any.
-    let declared = request.spec.clone();
     if args.out.is_none() {
-        imported_secrets::assume(&session, &mut request.spec, &sources.secrets).await;
+        imported_secrets::preview(&session, &mut request, &sources.secrets).await;
     }
     existing_stack::confirm(&session, &request, existing_stack::Step::Preview).await?;
-    Box::pin(unsaved_files::warn(&session, &request.spec)).await;
-    let mut plan = session
-        .client
-        .post_query::<PlanResponse>("/v1/plan", &[], &request, "cannot plan the deploy")
+    let plan = Change::post("/v1/plan", "cannot plan the deploy")
+        .query(&[])
+        .send::<PlanResponse>(&session, &request)
         .await?
         .value;
-    // Applying the output of --json must not generate the assumed secrets.
-    for (name, workload) in &mut plan.spec.workloads {
-        let is_declared = |secret: &String| {
-            declared
-                .workloads
-                .get(name)
-                .is_none_or(|own| own.generated_secrets.contains_key(secret))
-        };
-        workload
-            .generated_secrets
-            .retain(|secret, _| is_declared(secret));
-    }
     let file = PlanFile {
         plan,
         source: request.source,
         file: request.file,
         volume_sources: request.volume_sources,
         compose: request.compose,
+        commit: request.commit,
+        history: request.history,
     };
     if let Some(path) = &args.out {
         let failed = |cause: String| {
@@ -118,7 +112,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         return Ok(());
     }
     print_workloads(&plan, &terminal)?;
-    prune::warn(&terminal, &plan.dropped);
+    prune::announce(&terminal, &plan.dropped, &plan.kept_running);
     if plan.truncated {
         terminal.note("the plan is truncated; the deploy will make more changes than shown");
     }
@@ -139,6 +133,7 @@ pub fn print_workloads(plan: &PlanResponse, terminal: &Terminal) -> Result<(), F
     for workload in &plan.workloads {
         print_workload_plan(workload, plan.reports.get(&workload.key.workload), terminal)?;
     }
+    hazards::announce(terminal, &plan.hazards);
     print_public(&plan.public, terminal)
 }
 

@@ -5,7 +5,8 @@ use optimus_api_types::v1::DeployResponse;
 use optimus_common::Name;
 
 use crate::client::Session;
-use crate::commands::{deploy, plan, rollout};
+use crate::client::change::Change;
+use crate::commands::{plan, rollout};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
@@ -95,6 +96,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         releases: Default::default(),
         if_plan: None,
         force: *force,
+        history: vec![],
     };
     let path = format!("/v1/projects/{project}/envs/{to}:promote");
     let headline = format!("cannot promote from {from} to {to}");
@@ -103,9 +105,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     } else {
         vec![]
     };
-    let response = session
-        .client
-        .post_query::<PromoteResponse>(&path, &query, &request, &headline)
+    let response = Change::post(&path, &headline)
+        .query(&query)
+        .send::<PromoteResponse>(&session, &request)
         .await?;
     for warning in &response.value.warnings {
         terminal.note(&format!(
@@ -140,7 +142,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         index,
         ..DeployResponse::default()
     };
-    deploy::follow_and_report(
+    crate::client::deploy_wait::follow_and_report(
         &session,
         started,
         wait.limit(),

@@ -6,8 +6,8 @@ use optimus_api_types::v1::{
     ActionResponse, DeployRequest, DeployResponse, Deployment, DeploymentPhase, Workload,
     WorkloadSettings,
 };
-use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::{Name, WorkloadKey};
 
 use crate::client::{Session, target};
 use crate::commands::overrides::change::settings_path;
@@ -34,14 +34,24 @@ fn names(keys: &[WorkloadKey]) -> String {
         .join(", ")
 }
 
-/// Warns about dropped workloads that stay deployed.
-pub fn warn(terminal: &Terminal, dropped: &[WorkloadKey]) {
-    if !dropped.is_empty() {
-        let label = terminal.stderr_paint().busy("warning:");
+/// Says what becomes of the dropped workloads that are not removed. Those in `kept` keep running.
+pub fn announce(terminal: &Terminal, dropped: &[WorkloadKey], kept: &[Name]) {
+    let (running, stopped): (Vec<_>, Vec<_>) =
+        (dropped.iter().cloned()).partition(|key| kept.contains(&key.workload));
+    if !stopped.is_empty() {
         terminal.note(&format!(
-            "{label} no longer in the project file, but still deployed: {}",
-            names(dropped)
+            "no longer in the project file, so stopped once the deploy has succeeded: {}",
+            names(&stopped)
         ));
+    }
+    if !running.is_empty() {
+        let text = format!(
+            "no longer in the project file, but kept running as a database or because it is in use: {}",
+            names(&running)
+        );
+        change_report::warn(terminal, &text);
+    }
+    if !dropped.is_empty() {
         terminal.note(
             "  hint: `optimus deploy --prune` removes dropped workloads and keeps their volumes",
         );
@@ -118,7 +128,7 @@ pub async fn stop_blockers_during(
     };
     // A dropped workload may be the cause of the failure.
     if outcome.is_err() && confirmed.is_empty() {
-        warn(&session.terminal, &response.dropped);
+        announce(&session.terminal, &response.dropped, &response.kept_running);
     }
     let has_failed = outcome
         .as_ref()
@@ -253,7 +263,7 @@ pub async fn remove(
         .iter()
         .cloned()
         .partition(|key| confirmed.contains(key));
-    warn(&session.terminal, &kept);
+    announce(&session.terminal, &kept, &response.kept_running);
     if removed.is_empty() {
         return Ok(());
     }

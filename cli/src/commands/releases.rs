@@ -116,7 +116,7 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
         if let Some(commit) = &release.commit {
             row.extend(
                 [
-                    commit.short(),
+                    commit.label().as_str(),
                     commit.author.as_str(),
                     commit.message.as_str(),
                 ]

@@ -2,6 +2,7 @@
 
 use optimus_api_types::v1::ActionResponse;
 
+use crate::client::change::Change;
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
@@ -26,13 +27,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, "restart").await?;
     let path = format!("{}:restart", target::path(&key));
-    let response = session
-        .client
-        .post::<ActionResponse>(
-            &path,
-            &serde_json::json!({}),
-            &format!("cannot restart {key}"),
-        )
+    let response = Change::post(&path, &format!("cannot restart {key}"))
+        .send::<ActionResponse>(&session, &serde_json::json!({}))
         .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;

@@ -7,6 +7,7 @@ use optimus_common::WorkloadKey;
 
 use super::rollout;
 use super::scale::resolve_workload;
+use crate::client::change::Change;
 use crate::client::{Session, deploy_check, follow, target};
 use crate::flags::{GlobalArgs, WaitArgs};
 use crate::ui::change_report;
@@ -94,13 +95,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     if args.dry_run || (!args.yes && !terminal.json && is_interactive(&terminal)) {
         let query = [("dry_run", "true".to_owned())];
-        let preview = session
-            .client
-            .post_query::<ActionResponse>(&path, &query, &request, &failed)
+        let preview = Change::post(&path, &failed)
+            .query(&query)
+            .send::<ActionResponse>(&session, &request)
             .await?
             .value;
         if terminal.json {
             return Ok(terminal.json_document(&preview)?);
+        }
+        if args.dry_run {
+            crate::ui::hazards::announce(&terminal, &preview.hazards);
         }
         for step in steps(&key, &preview) {
             terminal.line(&format!("would roll back {}", step.describe()))?;
@@ -122,9 +126,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             &format!("This will roll back {}.", describe(&key, &preview)),
         )?;
     }
-    let response = session
-        .client
-        .post::<ActionResponse>(&path, &request, &failed)
+    let response = Change::post(&path, &failed)
+        .send::<ActionResponse>(&session, &request)
         .await?
         .value;
     if terminal.json {

@@ -2,6 +2,7 @@
 
 use optimus_api_types::v1::{ActionResponse, DeploymentActionRequest, DeploymentPhase};
 
+use crate::client::change::Change;
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
@@ -139,9 +140,8 @@ async fn send_action(
         reason: args.reason.clone(),
         ..request
     };
-    let response = session
-        .client
-        .post::<ActionResponse>(&path, &request, &format!("cannot {action} {key}"))
+    let response = Change::post(&path, &format!("cannot {action} {key}"))
+        .send::<ActionResponse>(&session, &request)
         .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;

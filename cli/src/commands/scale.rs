@@ -2,6 +2,7 @@
 
 use optimus_api_types::v1::{ActionResponse, ScaleRequest};
 
+use crate::client::change::Change;
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::error::{Exit, Failure};
@@ -51,9 +52,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         memory_limit,
     };
     let resizes = request.cpu.is_some() || memory_limit.is_some();
-    let response = session
-        .client
-        .post::<ActionResponse>(&path, &request, &format!("cannot scale {key}"))
+    let response = Change::post(&path, &format!("cannot scale {key}"))
+        .send::<ActionResponse>(&session, &request)
         .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;

@@ -16,7 +16,8 @@ use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
 use crate::client::Session;
-use crate::commands::{deploy, secret_import, secret_warning};
+use crate::client::change::Change;
+use crate::commands::{secret_import, secret_warning};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Failure, escape_control};
@@ -266,9 +267,8 @@ async fn set(
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
     let request = SecretRequest { value, restart };
-    let response = session
-        .client
-        .put::<SecretResponse>(path, &request, &format!("cannot set secret {name}"))
+    let response = Change::put(path, &format!("cannot set secret {name}"))
+        .send::<SecretResponse>(session, &request)
         .await?
         .value;
     print_set_result(session, &response)?;
@@ -296,7 +296,14 @@ pub(super) async fn follow_rollouts(
         session.print_resume_hint(&deployments);
         return Ok(());
     };
-    let waiting = deploy::wait_for_deployments(session, deployments, &[], index, limit, None);
+    let waiting = crate::client::deploy_wait::wait_for_deployments(
+        session,
+        deployments,
+        &[],
+        index,
+        limit,
+        None,
+    );
     let (last_seen, outcome) = Box::pin(waiting).await;
     for deployment in last_seen {
         if deployment.phase == DeploymentPhase::RolledBack {

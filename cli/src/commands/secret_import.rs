@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use super::secret_import_plain;
 use crate::client::Session;
+use crate::client::change::Change;
 use crate::flags::WaitArgs;
 use crate::project::compose;
 use crate::ui::change_report::warn;
@@ -89,9 +90,8 @@ pub async fn run(
             restart: false,
         };
         responses.push(
-            session
-                .client
-                .put::<SecretResponse>(&format!("{base}/{name}"), &request, &headline)
+            Change::put(&format!("{base}/{name}"), &headline)
+                .send::<SecretResponse>(session, &request)
                 .await?
                 .value,
         );
@@ -104,9 +104,8 @@ pub async fn run(
                 "the secrets were imported, but the workloads that use {name} could not be restarted"
             );
             let request = SecretRequest { value, restart };
-            let rolled_out = session
-                .client
-                .put::<SecretResponse>(&format!("{base}/{name}"), &request, &headline)
+            let rolled_out = Change::put(&format!("{base}/{name}"), &headline)
+                .send::<SecretResponse>(session, &request)
                 .await?
                 .value;
             *response = SecretResponse {

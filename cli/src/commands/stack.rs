@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::{stack_backup, stack_update};
 use crate::client::Session;
+use crate::client::change::Change;
 use crate::client::follow::UNREACHABLE_MAX;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ProjectFile, Scope};
@@ -240,10 +241,9 @@ impl Target {
 
     pub async fn post(&self, action: &str) -> Result<StackActionResponse, Failure> {
         let path = self.path(&format!("stack:{action}"));
-        let response = self
-            .session
-            .client
-            .post(&path, &json!({}), &format!("cannot {action} {self}"))
+        let headline = format!("cannot {action} {self}");
+        let response = Change::post(&path, &headline)
+            .send(&self.session, &json!({}))
             .await?;
         Ok(response.value)
     }
@@ -380,7 +380,13 @@ pub(super) fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
 
 async fn stop(target: &Target, wait: &WaitArgs) -> Result<(), Failure> {
     let terminal = target.session.terminal;
-    let response = target.post("stop").await?;
+    let (path, headline) = (target.path("stack:stop"), format!("cannot stop {target}"));
+    let stopped = target
+        .session
+        .client
+        .post(&path, &json!({}), &headline)
+        .await?;
+    let response: StackActionResponse = stopped.value;
     for warning in &response.warnings {
         warn(&terminal, &escape_control(warning));
     }
@@ -425,11 +431,9 @@ async fn start(target: &Target, action: &str, wait: &WaitArgs) -> Result<(), Fai
     };
     let document = |last: &DeployResponse| StackActionResponse {
         deployments: last.deployments.clone(),
-        suspended: response.suspended.clone(),
-        warnings: response.warnings.clone(),
-        ..response
+        ..response.clone()
     };
-    Box::pin(super::deploy::follow_with_document(
+    Box::pin(crate::client::deploy_wait::follow_with_document(
         &target.session,
         started,
         wait.limit(),

@@ -20,6 +20,7 @@ use super::backup::{
     warn_of_incomplete_restore,
 };
 use super::stack::{StackArgs, Target, check_reachable, join};
+use crate::client::change::Change;
 use crate::client::target::path;
 use crate::flags::GlobalArgs;
 use crate::ui::change_report::warn;
@@ -299,13 +300,11 @@ async fn start(target: &Target, workloads: &[&Name], limit: Duration) -> Result<
         return Ok(());
     }
     let headline = format!("restored {target}, but cannot start it");
-    let started = target
-        .session
-        .client
-        .post::<StackActionResponse>(&target.path("stack:start"), &request, &headline)
+    let started = Change::post(&target.path("stack:start"), &headline)
+        .send::<StackActionResponse>(&target.session, &request)
         .await?
         .value;
-    let (_, outcome) = Box::pin(super::deploy::wait_for_deployments(
+    let (_, outcome) = Box::pin(crate::client::deploy_wait::wait_for_deployments(
         &target.session,
         started.deployments,
         &[],

@@ -12,7 +12,7 @@ use optimus_common::Name;
 use optimus_common::text::counted;
 use optimus_import::ImportedSecret;
 
-use crate::client::{Session, imported_secrets};
+use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::project_name_from_dir;
 use crate::ui::confirm::confirm_required;
@@ -424,6 +424,7 @@ async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
         _ => {}
     }
     let mut secrets = BTreeMap::new();
+    let mut options = super::deploy::Options::default();
     for secret in &converted.secrets {
         let name = &secret.name;
         // A volume may depend on the stored password, so a template's default does not replace it.
@@ -431,20 +432,24 @@ async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
             terminal.note(&format!("kept the existing secret {name}"));
             continue;
         }
+        // The user has named this value on the command line.
+        (options.accept).extend(
+            secret
+                .exists
+                .then_some(optimus_api_types::v1::HazardName::ReplacedSecret),
+        );
         let imported = ImportedSecret {
             value: Some(secret.value.clone()),
             origin: "the template's variables".to_owned(),
         };
         secrets.insert(name.clone(), imported);
     }
-    super::deploy::preflight(session, &converted.request, &secrets, false).await?;
-    imported_secrets::store(session, &converted.request.spec, &secrets, true).await?;
     super::deploy::deploy(
         session,
-        &converted.request,
+        converted.request.clone(),
+        &secrets,
         args.wait.limit(),
-        &[],
-        Default::default(),
+        options,
     )
     .await
 }

@@ -2,6 +2,8 @@
 
 use std::io::{self, BufRead};
 
+use optimus_api_types::v1::HazardName;
+
 use super::error::{Exit, Failure, escape_control};
 use super::output::Terminal;
 
@@ -31,20 +33,37 @@ pub fn confirm_required(terminal: &Terminal, yes: bool, warning: &str) -> Result
     prompt(terminal, warning)
 }
 
+/// Asks whether to accept the hazards of a change that is held. Only a user at a terminal can, whatever `--yes` says.
+pub fn accepts(terminal: &Terminal, held: &Failure) -> Result<bool, Failure> {
+    if held.hazards.is_empty() || !is_interactive(terminal) {
+        return Ok(false);
+    }
+    held.print(terminal);
+    let names = HazardName::join(&held.hazards);
+    match ask(terminal, &format!("Accept {names}?"))? {
+        true => Ok(true),
+        false => Err(Failure::quiet(held.exit)),
+    }
+}
+
 pub fn is_interactive(terminal: &Terminal) -> bool {
     terminal.stdin_tty && terminal.stderr_tty
 }
 
 fn prompt(terminal: &Terminal, warning: &str) -> Result<(), Failure> {
     terminal.note_paragraph(&escape_control(warning));
-    terminal.note_raw("Continue? [y/N] ");
-    let mut answer = String::new();
-    io::stdin().lock().read_line(&mut answer)?;
-    if is_yes(&answer) {
+    if ask(terminal, "Continue?")? {
         Ok(())
     } else {
         Err(Failure::new(Exit::Failed, "cancelled; nothing was changed"))
     }
+}
+
+fn ask(terminal: &Terminal, question: &str) -> Result<bool, Failure> {
+    terminal.note_raw(&format!("{question} [y/N] "));
+    let mut answer = String::new();
+    io::stdin().lock().read_line(&mut answer)?;
+    Ok(is_yes(&answer))
 }
 
 fn is_yes(answer: &str) -> bool {

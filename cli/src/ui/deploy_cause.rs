@@ -97,6 +97,12 @@ impl Evidence<'_> {
                     None => statement(why, advice("correct the cause, then deploy again")),
                 }
             }
+            Reason::NotBackedUp { .. } => statement(
+                format!("held for no-backup: {}", plain_text(&root.to_string())),
+                advice(
+                    "repair the backup and repeat the command, or go ahead without one with `--accept no-backup`",
+                ),
+            ),
             Reason::RehearsalStopped { fault } => {
                 statement(fault.to_string(), super::rehearsal::next_step(*fault))
             }

@@ -5,7 +5,7 @@
 use std::fmt::Write as _;
 use std::io;
 
-use optimus_api_types::v1::Problem;
+use optimus_api_types::v1::{Hazard, HazardNames, Problem};
 use optimus_common::reason::{Code, code};
 
 use super::next_step::NextStep;
@@ -52,6 +52,8 @@ pub struct Failure {
     pub detail: Vec<String>,
     /// The parts that only the failure of a deployment has.
     pub follow_up: Option<Box<FollowUp>>,
+    /// The hazards that hold the change.
+    pub hazards: HazardNames,
     /// Exit status of a remote command, which this process then exits with.
     pub remote_status: Option<u8>,
 }
@@ -76,6 +78,7 @@ impl Failure {
             request_id: None,
             detail: Vec::new(),
             follow_up: None,
+            hazards: HazardNames::new(),
             remote_status: None,
         }
     }
@@ -163,6 +166,10 @@ impl Failure {
                 format!("{}: {}", field_error.pointer, field_error.message)
             });
         }
+        failure.hazards = Hazard::names(&problem.hazards);
+        failure
+            .detail
+            .extend(problem.hazards.iter().flat_map(super::hazards::evidence));
         let about = optimus_common::reason::CODES
             .iter()
             .find(|entry| entry.code == problem.code)

@@ -6,6 +6,7 @@ pub mod deploy_cause;
 pub mod endpoints;
 pub mod error;
 pub mod format;
+pub mod hazards;
 mod json;
 pub mod next_step;
 pub mod output;

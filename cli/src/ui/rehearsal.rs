@@ -41,9 +41,11 @@ pub fn next_step(fault: RehearsalFault) -> NextStep {
             "split the migration, or raise `release_command.lock_limit`; then deploy again"
         }
         RehearsalFault::BreaksCurrentRelease => {
-            "first deploy code that works with both schemas, or accept errors during the rollout with `--accept-breaking`"
+            "first deploy code that works with both schemas, or accept errors during the rollout with `--accept breaking-schema`"
         }
-        RehearsalFault::DropsData => "if no code uses them, deploy again with `--accept-breaking`",
+        RehearsalFault::DropsData => {
+            "if no code uses them, deploy again with `--accept data-change`"
+        }
     };
     NextStep::Advice(advice.to_owned())
 }

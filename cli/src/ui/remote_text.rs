@@ -71,13 +71,14 @@ pub fn commit_text(commit: &CommitInfo) -> String {
         sha: _,
         author,
         message,
+        ..
     } = commit;
     let details = if author.is_empty() && message.is_empty() {
         String::new()
     } else {
         format!(" by {author}: {message}")
     };
-    escaped_line(&format!("{}{details}", commit.short()))
+    escaped_line(&format!("{}{details}", commit.label()))
 }
 
 /// Returns the message of a reason on one line, with local times and without the colours of a quoted log line.

@@ -67,6 +67,7 @@ fn action(changed: bool) -> ActionResponse {
         index: 9,
         deployment: None,
         changed,
+        hazards: vec![],
     }
 }
 

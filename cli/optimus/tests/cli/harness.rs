@@ -291,6 +291,8 @@ pub fn deployment(n: u128, workload_key: &str, phase: DeploymentPhase, ready: u3
         also_rolled_back: vec![],
         not_rolled_back: vec![],
         rehearsal: None,
+        first_visit: None,
+        hazards: vec![],
     }
 }
 

@@ -28,6 +28,7 @@ fn setup(phase: DeploymentPhase) -> (FakeApi, TestEnv) {
                 index: 11,
                 deployment: None,
                 changed: true,
+                hazards: vec![],
             }),
             _ => Reply::problem(404, "OPT-1104", &request.target),
         },
@@ -116,6 +117,7 @@ fn renamed_workload_stops_only_when_its_successor_starts() {
                         index: 11,
                         deployment: None,
                         changed: true,
+                        hazards: vec![],
                     })
                 }
                 _ => Reply::problem(404, "OPT-1104", &request.target),

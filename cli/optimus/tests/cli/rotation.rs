@@ -53,6 +53,7 @@ fn cluster(views: Vec<ClusterView>) -> FakeApi {
                 index: 5,
                 deployment: None,
                 changed: true,
+                hazards: vec![],
             }),
             _ => Reply::problem(404, "OPT-1104", "no such thing"),
         },

@@ -4,8 +4,9 @@ use optimus_api_types::v1::{DeployRequest, DeployResponse, Workload};
 use optimus_common::spec::{self, ParseContext};
 use optimus_common::{Name, WorkloadKey};
 
+use crate::client::change::Change;
+use crate::client::deploy_wait::follow_and_report;
 use crate::client::{Session, needs, target};
-use crate::commands::deploy::follow_and_report;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
@@ -90,15 +91,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         .await
         .is_ok();
     let request = DeployRequest {
-        spec: parsed.spec,
         source: Some(source),
         // Any existing workload has a later revision.
         if_revision: Some(0),
-        if_plan: None,
         unsaid: parsed.inherited,
-        file: None,
-        volume_sources: None,
-        compose: None,
+        ..DeployRequest::new(parsed.spec)
     };
     if exists {
         // Only a deploy reports that a workload is being removed.
@@ -127,9 +124,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     let waits = args.wait.limit().is_some();
     Box::pin(needs::check(&session, &request, None, waits)).await?;
-    let response = session
-        .client
-        .post::<DeployResponse>("/v1/deploy", &request, &headline)
+    let response = Change::post("/v1/deploy", &headline)
+        .send::<DeployResponse>(&session, &request)
         .await?;
     follow_and_report(
         &session,

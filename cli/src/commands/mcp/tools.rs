@@ -132,6 +132,12 @@ const WAIT: Parameter = Parameter {
     )
 };
 
+const ACCEPT: Parameter = text(
+    "accept",
+    "--accept",
+    "Hazards to accept, separated by commas. Pass a name only after the change was held for it, and the user has agreed to the harm",
+);
+
 const fn read_only(
     name: &'static str,
     command: &'static [&'static str],
@@ -381,7 +387,7 @@ pub const TOOLS: &[Tool] = &[
     ),
     changing(
         &["deploy"],
-        &[DIRECTORY, PROJECT, ENVIRONMENT, WAIT],
+        &[DIRECTORY, PROJECT, ENVIRONMENT, ACCEPT, WAIT],
         "Changes workloads: deploy a project directory. Call `plan` first. In a protected environment, the deployment waits until another user approves it.",
     ),
     changing(
@@ -402,13 +408,14 @@ pub const TOOLS: &[Tool] = &[
                 "--memory",
                 "Memory per replica, such as 256M, or a request and a limit such as 64M..128M",
             ),
+            ACCEPT,
             WAIT,
         ],
         "Changes a workload: set its number of replicas, or their CPU or memory.",
     ),
     changing(
         &["restart"],
-        &[WORKLOAD, WAIT],
+        &[WORKLOAD, ACCEPT, WAIT],
         "Changes a workload: replace all its replicas in a rolling restart. It does not repair a broken release, so use `rollback` if the last deploy caused the problem.",
     ),
     changing(
@@ -424,6 +431,7 @@ pub const TOOLS: &[Tool] = &[
                 )
             },
             text("reason", "--reason", "Reason to record with the rollback"),
+            ACCEPT,
             WAIT,
         ],
         "Changes a workload: roll it back to an earlier release. Data in volumes and databases is not rolled back.",

@@ -7,10 +7,11 @@ use optimus_api_types::v1::{
 use optimus_common::WorkloadKey;
 
 use super::stored::StoredSecrets;
+use crate::client::change::Change;
 use crate::client::{Session, site_warnings, target};
+use crate::commands::plan;
 use crate::commands::scale::resolve_workload;
 use crate::commands::vars::INITIAL_VARIABLE_HINT;
-use crate::commands::{deploy, plan};
 use crate::flags::{ScopeArgs, WaitArgs};
 use crate::ui::change_report;
 use crate::ui::error::{Exit, Failure, escape_control};
@@ -45,9 +46,9 @@ pub async fn send(
 ) -> Result<(UpdateSettingsResponse, Option<String>), Failure> {
     let query = [("dry_run", dry_run.to_string())];
     let headline = format!("cannot change {key}");
-    let response = session
-        .client
-        .post_query(&settings_path(key), &query, request, &headline)
+    let response = Change::post(&settings_path(key), &headline)
+        .query(&query)
+        .send(session, request)
         .await?;
     Ok((response.value, response.request_id))
 }
@@ -143,7 +144,7 @@ impl ChangeArgs {
             deployments: latest.deployments.clone(),
             ..response
         };
-        Box::pin(deploy::follow_with_document(
+        Box::pin(crate::client::deploy_wait::follow_with_document(
             session,
             started,
             self.wait.limit(),

@@ -1,5 +1,6 @@
 //! The command line of `optimus pipelines`.
 
+use optimus_api_types::v1::HazardName;
 use optimus_common::{Name, Span};
 
 use super::select::RunArg;
@@ -111,6 +112,17 @@ pub(super) enum PipelinesCommand {
         /// Reason to record with the approval
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Accept the hazards that hold a run
+    #[command(after_help = "Examples:\n  optimus pipelines accept shop/12 lost-files")]
+    Accept {
+        /// `12` or `project/12`
+        run: RunArg,
+        /// The names of the hazards
+        #[arg(required = true, value_name = "HAZARD", value_delimiter = ',')]
+        hazards: Vec<HazardName>,
         #[command(flatten)]
         wait: WaitArgs,
     },

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use optimus_api_types::pipelines::{PipelineRun, PipelineStatus, StageKind, StageStatus};
+use optimus_common::reason::code;
 use tokio::time::Instant;
 
 use super::format::{approval_hint, current_stage, message_text, stage_detail, stage_status};
@@ -21,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FollowMode {
-    /// Follows until the run ends. `--json` prints the run after each change.
+    /// Follows until the run ends or is held for a hazard. `--json` prints the run after each change.
     Watch,
     /// Also stops when the run waits for approval, as `optimus deploy` does. `--json` prints only the last state.
     AfterAction,
@@ -55,6 +56,7 @@ pub(super) async fn follow(
             shown = Some(run.clone());
         }
         if run.status.is_final()
+            || !run.hazards().is_empty()
             || (mode == FollowMode::AfterAction && run.status == PipelineStatus::Waiting)
         {
             break Ok(());
@@ -154,7 +156,7 @@ fn progress_lines(shown: Option<&PipelineRun>, run: &PipelineRun, paint: Paint) 
                 stage_status(stage.status, paint),
                 detail.unwrap_or_default()
             ));
-            if stage.status == StageStatus::Waiting {
+            if stage.status == StageStatus::Waiting && stage.hazards.is_empty() {
                 lines.extend(approval_hint(run).map(|hint| format!("  hint: {hint}")));
             }
         }
@@ -170,6 +172,16 @@ fn report_outcome(run: &PipelineRun, terminal: Terminal) -> Result<(), Failure> 
         causes: Vec::from_iter(reason.clone()),
         ..Failure::new(exit, summary)
     };
+    if !run.hazards().is_empty() {
+        let mut held = Failure::new(Exit::Conflict, format!("pipeline run {id} is held"))
+            .with_code(&code::CHANGE_HELD);
+        held.causes
+            .extend(run.hazards().iter().map(ToString::to_string));
+        held.detail
+            .extend(run.hazards().iter().flat_map(crate::ui::hazards::evidence));
+        held.hint = approval_hint(run);
+        return Err(held);
+    }
     let summary = match run.status {
         PipelineStatus::Failed => {
             let stage = current_stage(run)

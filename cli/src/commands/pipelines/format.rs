@@ -5,6 +5,7 @@ use std::io;
 use optimus_api_types::pipelines::{
     GitRef, PipelineRun, PipelineStage, PipelineStatus, PipelineTrigger, Preview, StageStatus,
 };
+use optimus_api_types::v1::{Hazard, HazardName};
 
 use super::select::RunId;
 use crate::ui::format::{ago, local_time, short_id, with_local_times};
@@ -49,6 +50,16 @@ pub(super) fn current_stage(run: &PipelineRun) -> Option<&PipelineStage> {
 
 /// Returns the command that lets a waiting run continue.
 pub(super) fn approval_hint(run: &PipelineRun) -> Option<String> {
+    if let [first, ..] = run.hazards() {
+        let (remedy, names) = (
+            message_text(&first.remedy),
+            HazardName::join(&Hazard::names(run.hazards())),
+        );
+        return Some(format!(
+            "{remedy}; or go ahead with `optimus pipelines accept {} {names}`",
+            RunId::of(run)
+        ));
+    }
     if run.pending_approval().is_some() {
         return Some(format!(
             "continue with `optimus pipelines approve {}`",
@@ -190,6 +201,9 @@ pub(super) fn print_run(run: &PipelineRun, terminal: Terminal) -> io::Result<()>
         &["STAGE", "STATUS", "ENVIRONMENT", "DURATION", "DETAIL"],
         run.stages.iter().map(row).collect(),
     )?;
+    for line in run.hazards().iter().flat_map(crate::ui::hazards::evidence) {
+        terminal.line(&format!("  {line}"))?;
+    }
     if let Some(hint) = approval_hint(run) {
         terminal.note(&format!("  hint: {hint}"));
     }

@@ -115,6 +115,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             )
             .await
         }
+        PipelinesCommand::Accept { run, hazards, wait } => {
+            let id = run.resolve(session).await?;
+            let (path, headline) = (
+                format!("{}:accept", id.path()),
+                format!("cannot accept pipeline run {id}"),
+            );
+            let request = serde_json::json!({ "accept": hazards });
+            submit(session, &path, &request, &headline, wait.limit()).await
+        }
         PipelinesCommand::Approve {
             run,
             stage,

@@ -193,7 +193,10 @@ fn merge<'a>(
 fn deciding_build(deployment: &Deployment) -> Option<BuildId> {
     let reason = deployment.reason.as_ref().map(|reason| &reason.detail);
     let is_deciding = (deployment.phase == DeploymentPhase::Building
-        && !matches!(reason, Some(Reason::Rehearsing { .. })))
+        && !matches!(
+            reason,
+            Some(Reason::Rehearsing { .. } | Reason::BackingUp { .. })
+        ))
         || matches!(reason, Some(Reason::BuildFailed { .. }));
     deployment.build.filter(|_| is_deciding)
 }
@@ -512,6 +515,8 @@ mod tests {
             not_rolled_back: vec![],
             rehearsal: None,
             promoted: true,
+            first_visit: None,
+            hazards: vec![],
         }
     }
 
