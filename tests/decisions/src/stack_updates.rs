@@ -51,6 +51,7 @@ fn deploy(world: &mut World, file: &str, specs: Vec<(&str, WorkloadSpec)>) {
         deployment: DeploymentId(world.next_id()),
         provenance: optimus_core::state::command::Provenance {
             is_from_compose: !file.ends_with(".toml"),
+            commit: None,
         },
     });
     let items = items.collect();

@@ -148,6 +148,7 @@ fn deploy_converted(fleet: &mut Fleet, spec: WorkloadSpec, file: &str) {
                 && fleet
                     .state
                     .supports(optimus_core::state::Feature::ComposeOrigins),
+            commit: None,
         },
     };
     fleet.apply(Command::Deploy { items: vec![item] });

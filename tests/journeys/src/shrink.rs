@@ -4,7 +4,18 @@ use crate::action::{Action, Deploy};
 use crate::model::Flaw;
 
 /// Removes and simplifies actions for as long as `fails` holds.
-pub fn shrink(mut script: Vec<Action>, mut fails: impl FnMut(&[Action]) -> bool) -> Vec<Action> {
+pub fn shrink(script: Vec<Action>, mut fails: impl FnMut(&[Action]) -> bool) -> Vec<Action> {
+    let mut script = remove_steps(script, &mut fails);
+    for index in 0..script.len() {
+        while let Some(simpler) = simpler_scripts(&script, index).find(|script| fails(script)) {
+            script = simpler;
+        }
+    }
+    script
+}
+
+/// Removes steps for as long as `fails` holds.
+pub fn remove_steps<T: Clone>(mut script: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     for length in [8, 4, 2, 1, 1] {
         let mut start = 0;
         while start + length <= script.len() {
@@ -14,11 +25,6 @@ pub fn shrink(mut script: Vec<Action>, mut fails: impl FnMut(&[Action]) -> bool)
             } else {
                 start += length;
             }
-        }
-    }
-    for index in 0..script.len() {
-        while let Some(simpler) = simpler_scripts(&script, index).find(|script| fails(script)) {
-            script = simpler;
         }
     }
     script

@@ -1,11 +1,14 @@
 //! Runs the journeys of a range of seeds with the fast driver.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 
+use optimus_common::injected_bugs::inject_bug;
 use optimus_journeys::action::{Action, Deploy, Rollback};
 use optimus_journeys::checks::Violation;
 use optimus_journeys::driver::{Driver, Outcome};
 use optimus_journeys::fast::governance::{self, Step};
+use optimus_journeys::fast::standing::{self, Field};
 use optimus_journeys::fast::{Bug, FastDriver};
 use optimus_journeys::model::{App, Flaw};
 use optimus_journeys::pace::Pace;
@@ -549,4 +552,58 @@ fn governance_checks_find_the_faults_of_an_older_cluster_version() {
             "{old:?}"
         );
     }
+}
+
+#[test]
+fn journeys_change_only_the_standing_fields_that_they_name() {
+    let first = setting("JOURNEY_FIRST_SEED", 1);
+    for seed in first..first + setting("JOURNEY_SEEDS", SEEDS) {
+        let script = standing::script(seed, STEPS);
+        if standing::run(&script).is_err() {
+            let script = shrink::remove_steps(script, |script| standing::run(script).is_err());
+            panic!(
+                "{}\nreplay: JOURNEY_FIRST_SEED={seed} JOURNEY_SEEDS=1 scripts/test journeys",
+                standing::run(&script).expect_err("a journey is deterministic")
+            );
+        }
+    }
+}
+
+#[test]
+fn standing_check_finds_a_rollback_that_restores_standing_fields() {
+    use standing::Step::{Deploy, Other, Promote, Set};
+    // A bug in the product is planted for the whole process, so this test runs again in a process of its own.
+    const IS_CHILD: &str = "JOURNEY_PLANTS_BUG";
+    let is_planted = std::env::var_os(IS_CHILD).is_some();
+    assert!(!is_planted || inject_bug("rollback-restores-standing-fields"));
+    let finds_bug = |script: &[standing::Step]| match standing::run(script) {
+        Err(text) if text.starts_with("wrong-standing-field") => true,
+        Err(text) => panic!("{text}"),
+        Ok(()) => false,
+    };
+    let roll_back = |extent| Other(Action::RollBack(App::Web, extent));
+    for field in Field::ALL {
+        // The field is turned off, because even the bug keeps protection that was added.
+        let turn_on = Deploy(Some(field), Flaw::None);
+        for rest in [
+            vec![Deploy(Some(field), Flaw::CrashesLater)],
+            vec![Promote(Some(field)), roll_back(Rollback::Deploy)],
+            vec![turn_on.clone(), roll_back(Rollback::Code(None))],
+            vec![Set(field), roll_back(Rollback::Release(Some(2)))],
+        ] {
+            let script = [vec![turn_on.clone()], rest].concat();
+            assert_eq!(finds_bug(&script), is_planted, "{script:?}");
+        }
+    }
+    if is_planted {
+        assert!((1..=SEEDS).any(|seed| finds_bug(&standing::script(seed, STEPS))));
+        return;
+    }
+    let child = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", std::thread::current().name().unwrap()])
+        .env(IS_CHILD, "1")
+        .output()
+        .unwrap();
+    let output = String::from_utf8_lossy(&child.stdout);
+    assert!(output.contains("ok. 1 passed"), "{output}");
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use optimus_tests::harness::*;
 
+use crate::deploy_output::screen::run_typing;
+
 const WEB: &str =
     "project = 'shop'\n[service.web]\nrun = 'sleep 6000'\ncpu = 0.1\nupdate.min_ready = '100ms'\n";
 const MEDIA: &str = "volumes = ['media at ./public/media']\n";
@@ -54,8 +56,7 @@ impl Shop {
         self.exec("cd public/media && echo edited >>logo && rm logo migrated && echo x >photo");
 
         fs::write(self.dir.join("public/media/icon"), "").unwrap();
-        let output = self.submit("deploy", &settings);
-        assert!(!output.contains("will be lost"), "{output}");
+        self.submit("deploy", &settings);
         assert_eq!(self.media(), "migrated photo");
 
         let script = "rm public/media/migrated && cat $OPTIMUS_VOLUME_MEDIA/photo";
@@ -108,45 +109,66 @@ fn volume_that_moved_without_its_files_stays_empty() {
 }
 
 #[test]
-fn plan_and_deploy_name_the_files_that_will_be_lost() {
+fn change_that_would_lose_files_is_held_until_it_is_accepted() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let shop = Shop::new(sandbox);
+    let dir = shop.dir.to_str().unwrap();
     shop.submit("deploy", "");
     shop.exec("mkdir __pycache__ tmp && touch __pycache__/app.pyc tmp/session server.pid");
-    let output = shop.submit("plan", "");
-    assert!(!output.contains("will be lost"), "{output}");
+    shop.submit("deploy", "env.EDITION = '1'");
 
-    shop.exec("mkdir public/media/2027 && echo x >public/media/2027/photo");
+    let upload = "mkdir -p public/media/2027 && echo x >public/media/2027/photo";
+    shop.exec(upload);
+    let output = shop.submit("plan", "env.EDITION = '1'");
+    assert!(!output.contains("lost-files"), "{output}");
+    let output = shop.submit("plan", "env.EDITION = '2'");
+    for expected in [
+        "lost-files",
+        "written: public/media/",
+        r#"volumes = ["media at public/media"]"#,
+    ] {
+        assert!(output.contains(expected), "{output}");
+    }
+
     shop.run("access users add ci --no-password --role developer");
     let add_key = "access keys add ci --user ci --only view,deploy";
     let token = shop.sandbox.run(&add_key.split(' ').collect::<Vec<_>>());
-    let mut plan = shop.sandbox.command(&["plan", shop.dir.to_str().unwrap()]);
-    plan.env("OPTIMUS_TOKEN", token.expect(0).stdout.trim());
-    let without_logs = CliOutput::from_output(plan.output().unwrap());
-    let output = without_logs.expect(0).all();
-    assert!(output.contains("`logs`"), "{output}");
-    assert!(!output.contains("media"), "{output}");
+    let mut deploy = shop.sandbox.command(&["deploy", dir]);
+    deploy.env("OPTIMUS_TOKEN", token.expect(0).stdout.trim());
+    let without_logs = CliOutput::from_output(deploy.output().unwrap());
+    let output = without_logs.expect(5).all();
+    assert!(
+        output.contains("lost-files") && !output.contains("media"),
+        "{output}"
+    );
 
-    // On a terminal, the user can still save the files.
-    shop.submit("plan", "env.EDITION = '2'");
-    let deploy = shop
-        .sandbox
-        .command(&["deploy", shop.dir.to_str().unwrap()]);
-    let (code, screen) = crate::deploy_output::screen::run_typing(deploy, Some("n\n"));
-    assert_eq!(code, 1, "{screen:#?}");
-    assert_eq!(shop.exec("cat public/media/2027/photo"), "x\n");
-
-    for command in ["plan", "deploy"] {
-        let output = shop.submit(command, "env.EDITION = '2'");
-        let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
-        for expected in [
-            "web-0 wrote to public/media/ will be lost",
-            r#"`volumes = ["media at public/media"]`"#,
-        ] {
-            assert!(output.contains(expected), "{output}");
-        }
+    for line in [
+        &format!("deploy {dir} --yes"),
+        "set web LEVEL=debug",
+        "restart web",
+        "restart web --accept downtime",
+        "rollback web --yes",
+        "stack restart shop/dev",
+    ] {
+        let output = shop
+            .sandbox
+            .run(&Vec::from_iter(line.split(' ')))
+            .expect(5)
+            .all();
+        assert!(output.contains("--accept lost-files"), "{line}: {output}");
     }
+    let answer = |keys| run_typing(shop.sandbox.command(&["deploy", dir, "--yes"]), Some(keys));
+    let (code, screen) = answer("n\n");
+    assert_eq!(code, 5, "{screen:#?}");
+    assert_eq!(shop.media(), "2027 logo");
+
+    let (code, screen) = answer("y\n");
+    assert_eq!(code, 0, "{screen:#?}");
+    assert_eq!(shop.media(), "logo");
+    shop.exec(upload);
+    shop.run("restart web --accept lost-files");
+    assert_eq!(shop.media(), "logo");
 }
 
 #[test]

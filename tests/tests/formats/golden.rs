@@ -401,6 +401,32 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "admitted",
+            Command::Admitted(Box::new(optimus_core::state::command::Admitted {
+                accepted: [optimus_api_types::v1::HazardName::LostFiles].into(),
+                backup: Some(optimus_core::state::BackupGate {
+                    id: deployment,
+                    workloads: vec![key()],
+                }),
+                dropped: vec![key()],
+                ..Command::Deploy {
+                    items: vec![DeployItem {
+                        provenance: optimus_core::state::command::Provenance {
+                            commit: Some(Arc::new(optimus_common::commit::CommitInfo {
+                                sha: "a".repeat(40),
+                                author: "Ana".into(),
+                                message: "Add search".into(),
+                                working_tree: Some(optimus_common::commit::WorkingTree::Modified),
+                            })),
+                            ..Default::default()
+                        },
+                        ..item.clone()
+                    }],
+                }
+                .into()
+            })),
+        ),
+        (
             "deploy_if",
             Command::DeployIf {
                 items: vec![item.clone()],

@@ -630,6 +630,7 @@ fn deployments() -> Samples {
             ("steer_roll_back_deploy", RollBackDeploy { code_only: true }),
             ("steer_reject", Reject { release: 2 }),
             ("steer_accept_breaking", AcceptBreaking),
+            ("steer_repeat_held", RepeatHeld),
         ],
     );
     samples.extend(wrap(
@@ -638,6 +639,14 @@ fn deployments() -> Samples {
             ("plan_enter", enter(false)),
             ("plan_enter_excused", enter(true)),
             ("plan_promote", DeploymentStep::Promote { id }),
+            ("plan_back_up", DeploymentStep::BackUp { id }),
+            (
+                "plan_visited",
+                DeploymentStep::Visited {
+                    id,
+                    visit: optimus_common::first_answer::Visit::Refused { status: 400 },
+                },
+            ),
             ("plan_build", DeploymentStep::Build { id }),
             (
                 "plan_judge",

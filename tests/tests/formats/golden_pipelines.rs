@@ -7,7 +7,7 @@ use optimus_api_types::pipelines::{
     CommitInfo, GitHostKind, GitRef, PipelineTrigger, PreviewSettings, PullRequestInfo,
     RepositorySettings, StageBuild, StageJob, StageKind, StageRelease, StageSpec,
 };
-use optimus_api_types::v1::QuotaLimits;
+use optimus_api_types::v1::{Hazard, HazardName, QuotaLimits};
 use optimus_common::artifact::Digest;
 use optimus_common::{BuildId, DeploymentId, Name, Span, Timestamp, WorkloadKey};
 use optimus_core::state::{
@@ -25,6 +25,7 @@ fn commit() -> CommitInfo {
         sha: "a".repeat(40),
         author: "Ana".into(),
         message: "Add search".into(),
+        working_tree: None,
     }
 }
 
@@ -215,6 +216,25 @@ pub fn commands() -> impl Iterator<Item = (&'static str, Command)> {
         ),
         ("pipeline_start", PipelineChange::Start(start)),
         ("pipeline_begin", stage(StageStep::Begin)),
+        (
+            "pipeline_hazards",
+            stage(StageStep::Hazards(vec![Hazard {
+                evidence: vec!["written: data/".into()],
+                ..Hazard::new(
+                    HazardName::LostFiles,
+                    "web has written data",
+                    "add a volume",
+                )
+            }])),
+        ),
+        (
+            "pipeline_accept",
+            PipelineChange::Accept {
+                run: 7,
+                names: HazardName::ALL.into(),
+                by: "user:ana".into(),
+            },
+        ),
         ("pipeline_record", stage(StageStep::Record(record()))),
         (
             "pipeline_hold",

@@ -175,6 +175,24 @@ fn live_code_asks_only_about_features_that_the_previous_release_lacks() {
     }
 }
 
+/// `commit` admits every change. A handler that proposed one of these commands itself would skip the hazards and the gates.
+#[test]
+fn handlers_create_releases_only_through_admission() {
+    let src = repo_root().join("control-plane/api/src");
+    let files = production_code(&src, &src);
+    let commands = "Admitted ControlDeployment Deploy DeployIf Override Patch Promote RefreshSecrets Resize Restart Scale";
+    let creates_release = |code: &str| {
+        let mut named =
+            (code.split("Command::").skip(1)).filter_map(|rest| identifiers(rest).next());
+        named.any(|name| commands.split(' ').any(|command| command == name))
+    };
+    let proposers =
+        (files.iter()).filter(|(_, code)| code.contains(".propose") && creates_release(code));
+    let proposers = Vec::from_iter(proposers.map(|(name, _)| name));
+    assert_eq!(proposers, ["request/commit.rs"]);
+    assert!(files["request/commit.rs"].contains("admission::decide("));
+}
+
 /// A test that names a file of cgroup v1 tends to fail on v2. The isolation tests compare both on purpose.
 #[test]
 fn tests_read_cgroups_only_through_the_shared_helper() {

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::jobs_and_nodes::upgraded;
-use crate::support::{TestServer, key, project};
+use crate::leader::Cluster;
+use crate::support::{TestServer, WEB, key, project, read_project_file};
 
 async fn dropped(server: &TestServer, path: &str, file: &str, names: &[&str]) -> Value {
     let mut body = project(names);
@@ -64,6 +65,37 @@ async fn profile_exempts_only_the_workloads_that_it_skips() {
         );
     }
     server.stop().await;
+}
+
+#[tokio::test]
+async fn success_stops_dropped_workloads_except_databases_and_referenced_services() {
+    let cluster = Cluster::start().await;
+    let deploy = async |text: &str| {
+        let mut request = json!(read_project_file(text, "prod"));
+        request["file"] = json!("shop:optimus.toml");
+        post_expecting(&cluster.server, "/v1/deploy", &request, 200).await
+    };
+    let running = || {
+        let state = cluster.server.store.state();
+        let names = ["api", "db", "mailer", "web"].into_iter();
+        Vec::from_iter(names.filter(|name| state.allocs_of(&key(name)).any(|alloc| alloc.run)))
+    };
+    let web = "[service.web]\nimage = 'web:1'\nenv.API = '{{ services.api }}'\n";
+    let others = "[service.api]\nimage = 'api:1'\nport = 80\n[service.mailer]\nimage = 'mailer:1'\n\
+        [database.db]\nengine = 'postgres'\nversion = 17\n";
+    deploy(&format!("{web}{others}")).await;
+    cluster.settle().await;
+
+    let rest = web.replace("web:1", "web:2");
+    assert_eq!(deploy(&rest).await["kept_running"], json!(["api", "db"]));
+    post_expecting(&cluster.server, &format!("{WEB}:abort"), &json!({}), 200).await;
+    cluster.settle().await;
+    assert_eq!(running(), ["api", "db", "mailer", "web"]);
+
+    deploy(&rest).await;
+    cluster.settle().await;
+    assert_eq!(running(), ["api", "db", "web"]);
+    cluster.server.stop().await;
 }
 
 const PROD: &str = "/v1/projects/shop/envs/prod";

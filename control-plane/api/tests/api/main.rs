@@ -20,12 +20,14 @@ mod errors;
 mod fake_provider;
 mod first_node;
 mod gateway;
+mod hazards;
 mod history;
 mod host_owners;
 mod invitations;
 mod isolation;
 mod jobs_and_nodes;
 mod join_exchange;
+mod leader;
 mod limits;
 mod maintenance;
 #[path = "../../../../tests/support/doubles/memory_network.rs"]

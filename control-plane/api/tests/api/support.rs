@@ -11,18 +11,23 @@ use std::time::Duration;
 use optimus_api::auth::Auth;
 use optimus_api::auth::join_secret::{JoinSecret, JoinSecrets};
 use optimus_api::{Api, ApiConfig, ApiDeps, IngressKeys, Limits, RootSocket, SOCKET_FILE};
-use optimus_api_types::v1::JoinTokenResponse;
+use optimus_api_types::v1::{
+    DeployRequest, JoinTokenResponse, ReadComposeRequest, ReadComposeResponse, ReadFileRequest,
+    ReadFileResponse,
+};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
 use optimus_common::join_token::Role;
 use optimus_common::model::disk::DiskTask;
 use optimus_common::protocol::{
-    Attach, BuildLogRequest, BuildRequest, LogChunk, LogLine, LogRequest, NodeFingerprint,
-    VolumeDeleteRequest,
+    Attach, BuildLogRequest, BuildRequest, ImageInspection, LogChunk, LogLine, LogRequest,
+    NodeFingerprint, VolumeDeleteRequest,
 };
 use optimus_common::protocol::{Scrape, ScrapeRequest};
 use optimus_common::secret::SecretValue;
-use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::{
+    ImageDeclarations, ParseContext, ResolvedImage, WorkloadSpec, parse_toml,
+};
 use optimus_common::usage::HistoryRequest;
 use optimus_common::{
     AllocId, Bytes, ClusterId, Millicores, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey,
@@ -31,6 +36,10 @@ use optimus_control_plane::agent_calls::ScrapeCall;
 use optimus_control_plane::agent_calls::{
     AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, DiskCall, FetchCall,
     HistoryCall, LogCall, NoAgents, RequestCountersCall, UsagesCall,
+};
+use optimus_control_plane::artifacts::catalog::CatalogEntry;
+use optimus_control_plane::artifacts::sources::{
+    EnvironmentContents, SourceAnalysis, SourceAnalysisError, SourceAnalyzer, Sources,
 };
 use optimus_control_plane::artifacts::{ArtifactFiles, Artifacts};
 use optimus_control_plane::breakers::Breakers;
@@ -226,7 +235,12 @@ pub struct FakeAgents {
     pub scrape_requests: Mutex<Vec<ScrapeRequest>>,
     /// Backup downloads in progress. None finishes before the test does.
     pub archives: Mutex<Vec<mpsc::Sender<BackupEvent>>>,
+    pub attach: Mutex<Option<AttachHandler>>,
+    /// The ID of the image behind every tag.
+    pub image_id: Mutex<Option<&'static str>>,
 }
+
+pub type AttachHandler = Box<dyn Fn(Attach) -> AttachCall<'static> + Send>;
 
 pub fn chunk(lines: &[(u64, &str)]) -> LogChunk {
     LogChunk {
@@ -298,14 +312,30 @@ impl AgentCalls for FakeAgents {
         Box::pin(futures_util::stream::iter(self.scrapes.lock().clone()))
     }
     fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_> {
-        NoAgents.attach(node, request)
+        match &*self.attach.lock() {
+            Some(handler) => handler(request),
+            None => NoAgents.attach(node, request),
+        }
     }
     fn inspect_image(
         &self,
         node: NodeId,
         spec: &WorkloadSpec,
     ) -> optimus_control_plane::agent_calls::ImageCall<'_> {
-        NoAgents.inspect_image(node, spec)
+        let Some((id, tag)) = self.image_id.lock().zip(spec.image_tag()) else {
+            return NoAgents.inspect_image(node, spec);
+        };
+        let image = ResolvedImage {
+            reference: tag.to_owned(),
+            id: id.to_owned(),
+            digests: vec![id.to_owned()],
+            ..ResolvedImage::default()
+        };
+        let declarations = ImageDeclarations {
+            resolved: Some(Box::new(image)),
+            ..ImageDeclarations::default()
+        };
+        Box::pin(async { Ok(ImageInspection::Found(declarations)) })
     }
     fn prefetch(&self, node: NodeId, spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
         NoAgents.prefetch(node, spec)
@@ -324,6 +354,60 @@ impl AgentCalls for FakeAgents {
     }
     fn usages(&self, watch: bool) -> UsagesCall<'_> {
         NoAgents.usages(watch)
+    }
+}
+
+/// Reads only the project file of a folder, which is enough for workloads that run images.
+struct ProjectFileReader;
+
+impl SourceAnalyzer for ProjectFileReader {
+    fn read(
+        &self,
+        _: std::fs::File,
+        asked: &ReadFileRequest,
+        _: bool,
+        _: &EnvironmentContents,
+    ) -> Result<SourceAnalysis, SourceAnalysisError> {
+        let response = ReadFileResponse {
+            request: read_project_file(&asked.source, asked.environment.as_str()),
+            warnings: vec![],
+            source: None,
+            found: None,
+            secrets: vec![],
+        };
+        Ok(SourceAnalysis {
+            response,
+            bundles: BTreeMap::new(),
+        })
+    }
+    fn read_compose(
+        &self,
+        _: &ReadComposeRequest,
+        _: &EnvironmentContents,
+    ) -> Result<SourceAnalysis<ReadComposeResponse>, SourceAnalysisError> {
+        Err(SourceAnalysisError::default())
+    }
+    fn templates(
+        &self,
+        _: std::fs::File,
+        _: &str,
+    ) -> Result<Vec<CatalogEntry>, SourceAnalysisError> {
+        Ok(vec![])
+    }
+}
+
+/// Returns the request that deploys a project file to an environment of `shop`.
+pub fn read_project_file(text: &str, environment: &str) -> DeployRequest {
+    let context = ParseContext {
+        default_project: "shop".parse().ok(),
+        base_dir: "/shop".into(),
+        environment: environment.parse().ok(),
+    };
+    let parsed = parse_toml("optimus.toml", text, &context).unwrap();
+    DeployRequest {
+        source: Some(text.to_owned()),
+        unsaid: parsed.inherited,
+        ..DeployRequest::new(parsed.spec)
     }
 }
 
@@ -442,7 +526,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
         metrics: metrics.clone(),
         breakers: breakers.clone(),
         webhooks: WebhookSender::new(Arc::new(ReversingCipher), true),
-        sources: None,
+        sources: Some(Sources::new(ProjectFileReader)),
         telemetry: telemetry.clone(),
     };
     let shutdown = CancellationToken::new();

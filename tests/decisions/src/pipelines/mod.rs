@@ -33,6 +33,7 @@ fn commit(digit: char) -> CommitInfo {
         sha: digit.to_string().repeat(40),
         author: "Ana".into(),
         message: format!("change {digit}"),
+        working_tree: None,
     }
 }
 

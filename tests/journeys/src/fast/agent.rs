@@ -72,8 +72,11 @@ impl Agent {
             });
         }
         let release = state.release(&alloc.key, alloc.release)?;
-        let program = program(state, release);
-        let is_job = release.spec.kind == Kind::Job;
+        // A release command is a job that always succeeds.
+        let (program, is_job) = match alloc.is_release_step() {
+            true => (Program::default(), true),
+            false => (program(state, release), release.spec.kind == Kind::Job),
+        };
         if status.phase != Phase::Running {
             // A replica that has been told to stop still writes until its end is reported.
             let mut others = state.allocs_of(&alloc.key);

@@ -48,7 +48,7 @@ impl FastDriver {
         self.follow(&ids)
     }
 
-    fn follow(&mut self, ids: &[DeploymentId]) -> Outcome {
+    pub(super) fn follow(&mut self, ids: &[DeploymentId]) -> Outcome {
         for _ in 0..WAIT_MAX {
             let rows = ids.iter().filter_map(|id| self.state.deployments.get(id));
             if rows
@@ -124,14 +124,7 @@ impl FastDriver {
         };
         let project = parse_toml("optimus.toml", &text, &context)
             .unwrap_or_else(|errors| panic!("the project file is invalid: {errors}"));
-        // The digest stands in for the upload's content, so that `program` can read it back from any release.
-        let mut digest = [0; 32];
-        digest[28..].copy_from_slice(&serial.to_le_bytes());
-        for (app, flaw) in &deploy.parts {
-            digest[*app as usize] = *flaw as u8;
-        }
-        let digest = Digest(digest);
-        self.store_artifact(digest);
+        let digest = self.upload(&deploy.parts, serial);
         let mut items = Vec::new();
         for (app, _) in &deploy.parts {
             let key = key(*app);
@@ -151,7 +144,14 @@ impl FastDriver {
         Command::Deploy { items }
     }
 
-    fn store_artifact(&mut self, digest: Digest) {
+    /// Stores an upload. The digest stands in for its content, so that [`program`] can read it back from any release.
+    pub(super) fn upload(&mut self, parts: &[(App, Flaw)], serial: u32) -> Digest {
+        let mut digest = [0; 32];
+        digest[28..].copy_from_slice(&serial.to_le_bytes());
+        for (app, flaw) in parts {
+            digest[*app as usize] = *flaw as u8;
+        }
+        let digest = Digest(digest);
         let server = *self
             .state
             .servers
@@ -164,6 +164,7 @@ impl FastDriver {
             server,
             provenance: None,
         }));
+        digest
     }
 
     fn set_variable(&self, app: App, serial: u32, deployment: DeploymentId) -> Option<Command> {

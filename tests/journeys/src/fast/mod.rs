@@ -7,6 +7,7 @@ mod commands;
 pub mod governance;
 mod host;
 mod leader;
+pub mod standing;
 mod view;
 
 use optimus_common::join_token::Role;

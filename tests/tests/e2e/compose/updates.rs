@@ -150,11 +150,8 @@ fn pull_backs_up_first_and_a_slow_start_is_left_running() {
     fs::rename(&backups, &moved).unwrap();
     fs::write(&backups, "").unwrap();
     for line in ["deploy --pull", "deploy"] {
-        let output = run(line).expect(1).stderr;
-        assert!(
-            output.contains("was not updated, because its backup did not succeed"),
-            "{output}"
-        );
+        let output = run(line).expect(6).stderr;
+        assert!(output.contains("--accept no-backup"), "{output}");
     }
     assert_eq!(marks(), "one one");
     fs::remove_file(&backups).unwrap();
@@ -162,7 +159,7 @@ fn pull_backs_up_first_and_a_slow_start_is_left_running() {
 
     let output = run("deploy --pull --timeout 20s").expect(7).stderr;
     for text in [
-        "backed up shop/dev",
+        "backing up",
         "optimus deploy --resume",
         "optimus abort shop/dev/web",
     ] {
@@ -182,7 +179,7 @@ fn pull_backs_up_first_and_a_slow_start_is_left_running() {
     registry.push(&engine, "app:latest", "three");
     run("set worker LEVEL=debug").expect(0);
     let output = run("stack update --no-backup").expect(0).stderr;
-    assert!(!output.contains("backed up"), "{output}");
+    assert!(!output.contains("backing up"), "{output}");
     assert_eq!(marks(), "three three");
     assert_eq!(exec(&sandbox, "worker", "echo $LEVEL"), "debug\n");
     assert!(

@@ -7,6 +7,7 @@ mod failover;
 mod git_host;
 mod git_server;
 mod gitea;
+mod hazards;
 mod previews;
 mod private_sites;
 mod refs;

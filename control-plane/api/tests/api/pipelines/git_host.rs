@@ -1,5 +1,8 @@
 //! A stand-in for a Gitea server with one repository, `acme/shop`, whose default branch is `trunk`.
 
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use http_body_util::{BodyExt, Full};
@@ -24,6 +27,8 @@ pub struct HostState {
     pub pull_request: Value,
     /// Whether any request had an `Authorization` header.
     pub saw_credentials: bool,
+    /// A real repository, which `git` can fetch.
+    repository: Option<tempfile::TempDir>,
 }
 
 pub struct GitHost {
@@ -55,6 +60,22 @@ impl GitHost {
         host
     }
 
+    /// Starts a host whose repository has one commit, with this project file.
+    pub async fn with_project_file(text: &str) -> Self {
+        let host = Self::start().await;
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("optimus.toml"), text).unwrap();
+        for command in [
+            "init --initial-branch=trunk",
+            "add optimus.toml",
+            "-c user.name=ana -c user.email=ana@example.test commit --message=Start",
+        ] {
+            run_git(dir.path(), command, b"");
+        }
+        host.state().repository = Some(dir);
+        host
+    }
+
     pub fn url(&self) -> String {
         format!("{}/acme/shop.git", self.origin)
     }
@@ -77,6 +98,11 @@ async fn handle(
     }
     let mut state = state.lock();
     state.saw_credentials |= parts.headers.contains_key("authorization");
+    if let Some(dir) = &state.repository
+        && parts.uri.path().starts_with("/acme/shop.git/")
+    {
+        return Ok(upload_pack(dir.path(), is_git, &body));
+    }
     let (status, text) = match (
         parts.method.as_str(),
         parts
@@ -114,6 +140,41 @@ async fn handle(
         .header("content-type", content_type)
         .body(Full::new(Bytes::from(text)))
         .unwrap())
+}
+
+/// Answers a request of git's smart HTTP protocol.
+fn upload_pack(dir: &Path, lists_refs: bool, body: &[u8]) -> Response<Full<Bytes>> {
+    let (kind, command) = match lists_refs {
+        true => (
+            "advertisement",
+            "upload-pack --stateless-rpc --advertise-refs .",
+        ),
+        false => ("result", "upload-pack --stateless-rpc ."),
+    };
+    Response::builder()
+        .header(
+            "content-type",
+            format!("application/x-git-upload-pack-{kind}"),
+        )
+        .body(Full::new(run_git(dir, command, body).into()))
+        .unwrap()
+}
+
+fn run_git(dir: &Path, command: &str, input: &[u8]) -> Vec<u8> {
+    let mut child = Command::new("git")
+        .args(command.split(' '))
+        .current_dir(dir)
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap())
+        .envs([("GIT_CONFIG_NOSYSTEM", "1"), ("GIT_PROTOCOL", "version=2")])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("git must be installed");
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "git {command}");
+    output.stdout
 }
 
 /// Returns the list of refs in git's smart HTTP protocol.

@@ -1,9 +1,10 @@
 //! Repository connections, pipeline runs and git webhooks.
 //!
-//! The git host never completes a fetch, so runs stay in their first stage. The end-to-end tests cover later stages.
+//! The git host never completes a fetch here, so runs stay in their first stage. [`crate::hazards`] and the end-to-end tests
+//! cover later stages.
 
 mod authority;
-mod git_host;
+pub mod git_host;
 mod hooks;
 mod repositories;
 mod runs;
@@ -16,8 +17,8 @@ use crate::support::{TestResponse, TestServer};
 use crate::users::start_upgraded;
 use git_host::GitHost;
 
-const REPOSITORY: &str = "/v1/projects/shop/repository";
-const RUNS: &str = "/v1/projects/shop/pipeline-runs";
+pub const REPOSITORY: &str = "/v1/projects/shop/repository";
+pub const RUNS: &str = "/v1/projects/shop/pipeline-runs";
 const HOOK: &str = "/v1/git-hooks/shop";
 
 /// A server whose project `shop` is connected to a git host, with previews and a manually added webhook.
