@@ -37,13 +37,7 @@ pub struct GlobalArgs {
     )]
     pub color: ColorChoice,
     /// Go ahead with a change that is held for these hazards, such as lost-files
-    #[arg(
-        long,
-        global = true,
-        value_name = "HAZARD",
-        value_delimiter = ',',
-        hide_short_help = true
-    )]
+    #[arg(long, global = true, value_name = "HAZARD", value_delimiter = ',')]
     pub accept: Vec<HazardName>,
 }
 

@@ -229,7 +229,7 @@ fn published_port_belongs_to_one_workload() {
 }
 
 #[test]
-fn old_domain_is_kept_until_the_deployment_succeeds_and_rollback_is_checked() {
+fn old_domain_is_kept_until_the_deployment_succeeds_and_no_rollback_takes_it_back() {
     let mut world = World::new(1);
     deploy(&mut world, "shop", "web", web(&["old.test"])).unwrap();
     world.run(60);
@@ -247,11 +247,9 @@ fn old_domain_is_kept_until_the_deployment_succeeds_and_rollback_is_checked() {
         reason: None,
         deployment: DeploymentId(world.next_id()),
     };
-    assert!(
-        refusal(world.apply(rollback))
-            .unwrap_err()
-            .contains("another project")
-    );
+    world.apply(rollback);
+    world.run(60);
+    assert_eq!(routes(&world, "web"), ["new.test"]);
 }
 
 #[test]

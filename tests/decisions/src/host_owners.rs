@@ -95,7 +95,7 @@ fn owners_cover_paths_wildcards_and_default_urls() {
 }
 
 #[test]
-fn deploy_and_rollback_wait_for_the_protected_owner() {
+fn deploy_waits_for_the_protected_owner() {
     let mut world = World::new(1);
     roll_out(&mut world, prod(), &["shop.test"]);
     set_protected(&mut world, &prod(), true);
@@ -105,7 +105,7 @@ fn deploy_and_rollback_wait_for_the_protected_owner() {
     assert_eq!(routes(&world, "web"), ["shop.test/login"]);
 
     roll_out(&mut world, key("web"), &["dev.test"]);
-    act(&mut world, DeploymentAction::RollBack { to: Some(1) });
+    roll_out(&mut world, key("web"), &["shop.test/login"]);
     assert!(awaits_prod(&world));
     assert_eq!(routes(&world, "web"), ["dev.test"]);
     roll_out(&mut world, key("web"), &["newer.test"]);

@@ -371,20 +371,13 @@ fn admission_does_not_take_a_route_that_an_override_gave_up() {
     deploy(&mut world, "domain = 'a.test'\nenv.A = '1'");
     protect(&mut world, true);
     deploy(&mut world, "domain = 'a.test'\nenv.A = '2'");
-    let held = world.state.workload(&key("web")).unwrap().held.unwrap();
     assert!(act(
         &mut world,
         "ben",
         DeploymentAction::RollBack { to: Some(1) }
     ));
-    assert!(!approve(&mut world, "ben"));
-    protect(&mut world, false);
-    world.run(10);
-    assert_eq!(
-        world.state.deployments[&held].phase,
-        DeploymentPhase::Failed
-    );
-    assert_runs(&world, "");
+    assert!(approve(&mut world, "ben"));
+    assert_eq!(current(&world.state).spec.network.domains, []);
 }
 
 #[test]

@@ -355,32 +355,6 @@ fn rollback_keeps_sharing_a_volume_that_has_other_users() {
 }
 
 #[test]
-fn rollback_warns_of_a_volume_that_was_removed() {
-    let mut update = on_volume(2, false);
-    update.placement.volumes = vec![Name::new("new").unwrap()];
-    let mut fleet = Fleet::new(1);
-    for spec in [on_volume(1, false), update] {
-        fleet.deploy("web", spec);
-        fleet.advance(30);
-    }
-    let old = fleet.state.volumes.keys().next().unwrap().clone();
-    fleet.apply(Command::RemoveVolume {
-        key: old,
-        keeps_files: false,
-    });
-    let before = fleet.state.workloads[&key("web")].clone();
-    fleet.apply(Command::ControlDeployment {
-        key: key("web"),
-        action: DeploymentAction::RollBack { to: None },
-        reason: None,
-        deployment: DeploymentId(id(1 << 32)),
-    });
-    let report = optimus_core::settings::action_report(&fleet.state, &before).unwrap();
-    let warnings = report.removals.join("; ");
-    assert!(warnings.contains("data, which was removed"), "{warnings}");
-}
-
-#[test]
 fn rollback_does_not_wait_for_a_removed_dependency() {
     let mut fleet = Fleet::new(1);
     fleet.deploy("db", service(1));

@@ -599,11 +599,16 @@ fn standing_check_finds_a_rollback_that_restores_standing_fields() {
         assert!((1..=SEEDS).any(|seed| finds_bug(&standing::script(seed, STEPS))));
         return;
     }
-    let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", std::thread::current().name().unwrap()])
+    let child = Command::new(std::env::current_exe().expect("the test has a path"))
+        .args([
+            "--exact",
+            std::thread::current()
+                .name()
+                .expect("a test thread has a name"),
+        ])
         .env(IS_CHILD, "1")
         .output()
-        .unwrap();
+        .expect("the test can start itself");
     let output = String::from_utf8_lossy(&child.stdout);
     assert!(output.contains("ok. 1 passed"), "{output}");
 }

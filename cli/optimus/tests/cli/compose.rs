@@ -12,25 +12,21 @@ const SECRET: &str = "/v1/projects/shop/envs/dev/secrets/POSTGRES_PASSWORD";
 #[test]
 fn deploy_of_a_compose_directory_stores_its_passwords_as_secrets() {
     let fake = FakeApi::start(|request| match (request.method.as_str(), request.path()) {
-        ("POST", "/v1/deploy") => Reply::json(DeployResponse::default()),
-        ("PUT", SECRET) => {
-            let secret = json!({
-                "project": "shop", "environment": "dev", "name": "POSTGRES_PASSWORD", "version": 1,
-                "created_at": optimus_common::Timestamp(1), "versions": [], "readers": [],
-            });
-            Reply::json(json!({ "index": 1, "changed": true, "secret": secret, "restarted": [] }))
-        }
+        ("POST", "/v1/deploy") => Reply::json(DeployResponse {
+            stored_secrets: vec!["POSTGRES_PASSWORD".into()],
+            ..DeployResponse::default()
+        }),
         _ => Reply::problem(404, "OPT-1104", &request.target),
     });
     let cli = TestEnv::with(&fake);
     cli.write("work/compose.yaml", COMPOSE);
     cli.write("work/.env", "TAG=17\nPOSTGRES_PASSWORD=hunter2\n");
     cli.run(&["deploy", "compose.yaml", "--dry-run"]).expect(0);
-    assert!(fake.requests_to("PUT", SECRET).is_empty());
 
     let output = cli.run(&["deploy", "--no-wait"]).expect(0);
-    assert_eq!(fake.requests_to("PUT", SECRET)[0].body["value"], "hunter2");
-    let sent = fake.requests_to("POST", "/v1/deploy")[2].body.to_string();
+    let request = fake.requests_to("POST", "/v1/deploy").pop().unwrap().body;
+    assert_eq!(request["secrets"], json!({"POSTGRES_PASSWORD": "hunter2"}));
+    let sent = request["workloads"].to_string();
     assert!(
         sent.contains("postgres:17")
             && sent.contains("secret.POSTGRES_PASSWORD")
@@ -120,13 +116,8 @@ fn preview_names_the_secrets_to_store_and_unset_passwords_stay_optional() {
     );
     cli.run(&["deploy", "--no-wait"]).expect(0);
     let requests = fake.requests_to("POST", "/v1/deploy");
-    let web = |index: usize| &requests[index].body["workloads"]["web"];
-    assert!(
-        web(0)["generated_secrets"]["POSTGRES_PASSWORD"].is_object()
-            && web(2)["generated_secrets"].is_null()
-    );
     assert_eq!(
-        web(2)["env"],
+        requests.last().unwrap().body["workloads"]["web"]["env"],
         json!({ "POSTGRES_PASSWORD": "{{ secret.POSTGRES_PASSWORD }}", "STORED_TOKEN": "{{ secret.STORED_TOKEN }}" })
     );
 }
@@ -185,60 +176,6 @@ fn flag_selects_the_compose_files_beside_a_dockerfile() {
             .out
             .contains("base:3")
     );
-}
-
-#[test]
-fn refused_deploy_stores_no_secret() {
-    let fake = FakeApi::start(|request| match request.path() {
-        "/v1/deploy" if request.body.to_string().contains("postgres:16") => {
-            Reply::problem(409, "OPT-1109", "a secret is missing")
-        }
-        "/v1/deploy" => Reply::json(DeployResponse {
-            dropped: vec![key("shop/dev/old")],
-            ..DeployResponse::default()
-        }),
-        _ => Reply::problem(404, "OPT-1104", &request.target),
-    });
-    let cli = TestEnv::with(&fake);
-    cli.write("work/compose.yaml", COMPOSE);
-    for (tag, flag, message) in [
-        (16, "--no-wait", "a secret is missing"),
-        (17, "--prune", "confirmation required"),
-    ] {
-        cli.write(
-            "work/.env",
-            &format!("TAG={tag}\nPOSTGRES_PASSWORD=hunter2\n"),
-        );
-        let output = cli.run(&["deploy", flag]);
-        assert!(output.err.contains(message), "{output:?}");
-        assert!(fake.requests_to("PUT", SECRET).is_empty());
-    }
-}
-
-#[test]
-fn failed_pull_or_rejected_value_stores_no_secret() {
-    for cause in ["the pull failed", "the value is too long"] {
-        let fake = FakeApi::start(move |request| match request.path() {
-            "/v1/deploy" if cause.contains("pull") && request.target.contains("pull=true") => {
-                Reply::problem(409, "OPT-1109", cause)
-            }
-            "/v1/deploy" => Reply::json(DeployResponse::default()),
-            path if path.ends_with("/SMTP_PASSWORD") => Reply::problem(409, "OPT-1109", cause),
-            _ => Reply::problem(404, "OPT-1104", &request.target),
-        });
-        let cli = TestEnv::with(&fake);
-        cli.write(
-            "work/compose.yaml",
-            "name: shop\nservices: { web: { image: x, env_file: .env } }\n",
-        );
-        cli.write(
-            "work/.env",
-            "POSTGRES_PASSWORD=hunter2\nSMTP_PASSWORD=hunter3\n",
-        );
-        let output = cli.run(&["deploy", "--no-wait"]).expect(5);
-        assert!(output.err.contains(cause), "{output:?}");
-        assert!(fake.requests_to("PUT", SECRET).is_empty());
-    }
 }
 
 #[test]

@@ -46,7 +46,9 @@ fn dropped_workload_is_named_and_removed_only_with_a_confirmed_prune() {
     let (fake, cli) = setup(DeploymentPhase::Succeeded);
     let output = cli.run(&["deploy"]).expect(0);
     assert!(
-        output.err.contains("still deployed: shop/dev/mailer"),
+        output
+            .err
+            .contains("stopped once the deploy has succeeded: shop/dev/mailer"),
         "{}",
         output.err
     );
@@ -67,7 +69,11 @@ fn failed_deploy_prunes_nothing() {
     let output = cli.run(&["deploy", "--prune", "--yes"]);
     assert!(output.err.contains("rolled back"), "{}", output.err);
     let output = cli.run(&["deploy"]);
-    assert!(output.err.contains("still deployed"), "{}", output.err);
+    assert!(
+        output.err.contains("no longer in the project file"),
+        "{}",
+        output.err
+    );
     assert!(fake.requests_to("DELETE", MAILER).is_empty());
 }
 

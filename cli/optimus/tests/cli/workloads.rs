@@ -198,7 +198,7 @@ fn deploy_ends_with_every_workload_after_a_failure_and_a_timeout() {
         "work/optimus.toml",
         "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\n",
     );
-    let err = cli.run(&["deploy", "--timeout", "1s"]).expect(7).err;
+    let err = cli.run(&["deploy", "--timeout", "1s"]).expect(6).err;
     assert!(
         err.contains("shop/dev/api was not deployed") && err.contains("release 1 was restored"),
         "{err}"

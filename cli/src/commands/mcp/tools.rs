@@ -598,6 +598,7 @@ mod tests {
         for tool in TOOLS.iter().filter(|tool| tool.output != Output::Reference) {
             let example = |parameter: &Parameter| match (parameter.name, &parameter.kind) {
                 ("since" | "until", _) => json!("5m"),
+                ("accept", _) => json!("lost-files"),
                 ("level", _) => json!("warn"),
                 ("sort", _) => json!("p95"),
                 ("compare", _) => json!("1,2"),

@@ -77,7 +77,8 @@ fn an_override_holds_one_key_of_a_table_that_the_file_has() {
         };
         assert_eq!(change.spec, wanted, "{}", field.name);
         let table = field.name.split('.').next().unwrap();
-        let is_whole = ["io", "metrics", "disconnect", "autoscale", "runs"].contains(&table);
+        let is_whole =
+            ["io", "metrics", "disconnect", "autoscale", "runs", "files"].contains(&table);
         assert!(is_whole || !change.set.contains(table), "{}", field.name);
         tried += 1;
     }

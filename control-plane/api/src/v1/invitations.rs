@@ -283,6 +283,6 @@ pub(super) async fn sign_up(
         }));
         audit.scope(propose(ctx, change)).await
     };
-    throttled(ctx, attempt).await?;
+    throttled(ctx, Box::pin(attempt)).await?;
     Ok(user)
 }

@@ -88,8 +88,6 @@ async fn staging_cannot_add_a_route_to_the_production_host() {
             format!("{WEB}/settings"),
             json!({"add": {"domain": ["shop.test/login"]}}),
         ),
-        ("POST", format!("{WEB}:rollback"), json!({})),
-        ("POST", format!("{WEB}:rollback"), json!({"to": 1})),
         ("POST", format!("{STAGING}:promote"), json!({"from": "qa"})),
         (
             "POST",

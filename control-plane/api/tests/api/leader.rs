@@ -149,8 +149,10 @@ impl Cluster {
         let outcome = reconciler::reconcile(&state, now, &mut || AllocId(new_id()));
         let mut plan: Plan = outcome.plan;
         plan.deployments.extend(rehearsal::due(&state).map(|row| {
-            let is_prod = row.key.environment.as_str() == "prod";
-            let report = Arc::new(is_prod.then(|| self.rehearsal.clone()).unwrap_or_default());
+            let report = match row.key.environment.as_str() {
+                "prod" => Arc::new(self.rehearsal.clone()),
+                _ => Arc::default(),
+            };
             DeploymentStep::Rehearsed { id: row.id, report }
         }));
         let mut commands = outcome.commands;

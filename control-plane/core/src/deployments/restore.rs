@@ -43,7 +43,8 @@ pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Ke
         let release = with_kind(old, current, FieldKind::Setting);
         return with_secrets(with_standing(&release, current, current), current);
     }
-    let release = with_standing(old, live_release(state, current), old);
+    let release = with_sharing(state, old, current);
+    let release = with_standing(&release, live_release(state, current), old);
     // What a failed rollout has closed stays closed, and what it has shared may have other users by now.
     let release = with_protection(&with_sharing(state, &release, current), current);
     match kept {

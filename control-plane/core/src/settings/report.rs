@@ -13,7 +13,7 @@ use super::edit::get;
 use super::toml::{assignments, inline, lines};
 use super::{build_warnings, values};
 use crate::deployments::rollback;
-use crate::state::{Deployment, DeploymentTrigger, Release, State, VolumeKey, Workload};
+use crate::state::{Deployment, DeploymentTrigger, Release, State, Workload};
 
 /// Maximum number of changed fields in a report.
 const CHANGES_MAX: usize = 200;
@@ -347,7 +347,6 @@ pub fn action_report(state: &State, before: &Workload) -> Option<ChangeReport> {
     if new.number < old.number || restored_from.is_some() {
         let warning = crate::recorded_images::rollback_warning(state, old, new);
         report.removals.extend(warning);
-        report.removals.extend(deleted_volumes(state, old, new));
         if crate::deployments::rehearsal::breaks_on_schema(state, &new.key, new.number) {
             let warning = "returns to code that broke on the migrated schema in a rehearsal; a rollback does not undo the migration";
             report.removals.push(warning.to_owned());
@@ -367,20 +366,6 @@ pub fn action_report(state: &State, before: &Workload) -> Option<ChangeReport> {
         .removals
         .extend(outdated_retry(state, workload, new.number));
     Some(report)
-}
-
-/// Warns about each volume that a rollback mounts again after its removal.
-fn deleted_volumes(state: &State, from: &Release, to: &Release) -> Vec<String> {
-    VolumeKey::all_of(&to.key, &to.spec)
-        .filter(|volume| !from.spec.placement.volumes.contains(&volume.name))
-        .filter(|volume| !state.volumes.contains_key(volume))
-        .map(|volume| {
-            format!(
-                "mounts volume {}, which was removed and may start empty; add `--code-only` to keep the current mounts",
-                volume.name
-            )
-        })
-        .collect()
 }
 
 /// Warns about each workload in `after` that has been removed since a release ran.

@@ -280,6 +280,7 @@ async fn create(
     let inherited = std::mem::take(&mut request.unsaid);
     request.spec.workloads.clear();
     request.source = None;
+    request.commit.clone_from(&stage.run.commit);
     request.file = Some(owner_marker(&stage.run));
     let mut record = StageRecord {
         notes,

@@ -54,7 +54,7 @@ impl Field {
     /// Returns the lines of the project file that turn the field off and on.
     fn lines(self) -> [&'static str; 2] {
         match self {
-            Field::SecondMount => ["volumes = ['data']", "volumes = ['data', 'media at media']"],
+            Field::SecondMount => ["volumes = ['data']", "volumes = ['data', 'media']"],
             Field::Backup => ["", "backup = '0 3 29 2 *'"],
             Field::SecondDomain => [
                 "env.dev.domain = 'a.test'",

@@ -36,7 +36,9 @@ fn bare_deploy_repeats_the_files_of_the_last_one() {
     run("deploy -f base.yaml -f prod.yaml --env-file .env.prod").expect(0);
 
     fs::write(dir.join(".env.prod"), "MODE=live\nDB_PASSWORD=second\n").unwrap();
-    let output = run("deploy").expect(0).stderr;
+    let held = run("deploy").expect(5).stderr;
+    assert!(held.contains("--accept replaced-secret"), "{held}");
+    let output = run("deploy --accept replaced-secret").expect(0).stderr;
     assert!(
         output.contains("replaced secret DB_PASSWORD from .env.prod"),
         "{output}"
@@ -136,7 +138,7 @@ fn pull_backs_up_first_and_a_slow_start_is_left_running() {
     let output = run("deploy").expect(0).stderr;
     assert!(output.contains("the registry was not checked"), "{output}");
 
-    // A file in place of the repository makes the backup fail. The tag is then pulled, so a plain deploy must stop too.
+    // A file in place of the repository makes the backup fail. The tag is then pulled, but a plain deploy must not follow it.
     wait_for("the first backup", || {
         run("stack backup")
             .stderr
@@ -149,10 +151,9 @@ fn pull_backs_up_first_and_a_slow_start_is_left_running() {
     );
     fs::rename(&backups, &moved).unwrap();
     fs::write(&backups, "").unwrap();
-    for line in ["deploy --pull", "deploy"] {
-        let output = run(line).expect(6).stderr;
-        assert!(output.contains("--accept no-backup"), "{output}");
-    }
+    let output = run("deploy --pull").expect(6).stderr;
+    assert!(output.contains("--accept no-backup"), "{output}");
+    run("deploy").expect(0);
     assert_eq!(marks(), "one one");
     fs::remove_file(&backups).unwrap();
     fs::rename(&moved, &backups).unwrap();

@@ -196,7 +196,7 @@ fn bad_django_migrations_are_stopped_before_they_reach_production() {
             "dropped or renamed: shop_order.note",
             "1 of 2 paths failed",
             "GET /orders/2",
-            "--accept-breaking",
+            "--accept data-change,breaking-schema",
         ],
     );
     assert_eq!(
@@ -296,7 +296,7 @@ fn rehearsal_reaches_only_its_copy_and_is_removed_after_a_crash() {
         &[
             "unknown whether",
             "dropped or renamed: orders",
-            "--accept-breaking",
+            "--accept data-change",
         ],
     );
     mail.set_nonblocking(true).unwrap();

@@ -3,7 +3,6 @@
 use optimus_api_types::pipelines::PipelineStatus;
 use optimus_tests::harness::wait_for;
 
-use super::git_host::GitHost;
 use super::support::{Fixture, STAGING};
 
 const PROJECT: &str = "project = 'shop'\n";

@@ -49,7 +49,9 @@ async fn each_hazard_holds_every_way_in_until_it_is_accepted() {
     let mut failures = Vec::new();
     for hazard in HazardName::ALL {
         for way in ways(hazard) {
-            if let Err(panic) = tokio::spawn(check_held_until_accepted(hazard, way)).await {
+            let tasks = tokio::task::LocalSet::new();
+            let check = tasks.spawn_local(check_held_until_accepted(hazard, way));
+            if let Err(panic) = tasks.run_until(check).await {
                 failures.push(format!("{hazard} by {way:?}: {panic}"));
             }
         }

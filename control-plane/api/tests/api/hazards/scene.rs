@@ -295,11 +295,7 @@ impl Scene {
             .await
             .json();
         let hazards = names(&deployment);
-        let expected = if hazards.is_empty() {
-            "succeeded"
-        } else {
-            "failed"
-        };
+        let expected = if hazards.is_empty() { "done" } else { "failed" };
         assert_eq!(deployment["phase"], expected, "{deployment}");
         hazards
     }
