@@ -11,6 +11,7 @@ mod continuous;
 mod create;
 mod database_volume;
 mod directories;
+mod disk_space;
 mod drill;
 mod dump;
 mod external_data;
@@ -342,8 +343,8 @@ impl Backups {
         let task = match &request.task {
             BackupOperation::Backup { .. } => {
                 let spec = drill_target.and_then(|target| target.alloc.spec().ok());
-                return Box::pin(self.back_up(request, repository, spec.as_ref(), local, ctx))
-                    .await;
+                let backup = Box::pin(self.back_up(request, repository, spec.as_ref(), local, ctx));
+                return self.spare_disk(request, backup, requester_handle).await;
             }
             BackupOperation::Restore {
                 snapshot,

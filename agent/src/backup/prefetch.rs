@@ -24,6 +24,22 @@ fn is_running(event: &BackupEvent) -> bool {
     matches!(event, BackupEvent::Progress(_))
 }
 
+/// Runs `work` to its end. The result is an `Err` if it was cancelled because the disk `is_full`.
+pub(super) async fn cancel_when<T>(
+    is_full: impl Fn() -> bool,
+    work: impl Future<Output = T>,
+    requester: &Requester,
+) -> Result<T, T> {
+    tokio::pin!(work);
+    while !is_full() {
+        if let Ok(result) = tokio::time::timeout(SPACE_CHECK_INTERVAL, &mut work).await {
+            return Ok(result);
+        }
+    }
+    requester.cancel.cancel();
+    Err(work.await)
+}
+
 impl Backups {
     /// Returns the result of a restore's first step, if this agent has completed it.
     pub(super) async fn fetched(&self, request: &BackupRequest) -> Option<RestoreSummary> {
@@ -102,14 +118,7 @@ impl Backups {
         work: impl Future<Output = T>,
         requester: &Requester,
     ) -> Result<T, T> {
-        tokio::pin!(work);
-        while !self.is_short_of_space(0) {
-            if let Ok(result) = tokio::time::timeout(SPACE_CHECK_INTERVAL, &mut work).await {
-                return Ok(result);
-            }
-        }
-        requester.cancel.cancel();
-        Err(work.await)
+        cancel_when(|| self.is_short_of_space(0), work, requester).await
     }
 
     /// Removes the data that was fetched for the workload's failed or cancelled restores.

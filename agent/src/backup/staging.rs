@@ -564,6 +564,7 @@ pub(super) mod tests {
             must_reach: None,
             before: None,
             timeline: None,
+            spares_disk: None,
             has_moved_away: false,
             expected_wal: None,
             task: BackupOperation::Usage,

@@ -685,6 +685,7 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         must_reach: None,
         before: None,
         timeline: None,
+        spares_disk: None,
         has_moved_away: false,
         expected_wal: None,
         task,

@@ -28,7 +28,7 @@ pub const EXAMPLES: &str = "Examples:
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SOURCES: &str = "/v1/template-sources";
-/// The Compose setting that `--backup` adds, and that the converter's note about backups names.
+/// The Compose setting that `--backup` adds.
 const BACKUP: &str = "x-optimus: {backup: daily}";
 
 #[derive(Debug, clap::Args)]
@@ -65,7 +65,7 @@ struct InstallArgs {
     /// Set a variable (repeatable); without a value, it is read from the shell
     #[arg(long, value_name = "NAME[=VALUE]", value_parser = parse_variable)]
     set: Vec<(String, String)>,
-    /// Back up the volumes daily
+    /// Set a daily backup schedule, in place of the cluster's default
     #[arg(long)]
     backup: bool,
     /// Print the project file, variables and notes without deploying
@@ -328,9 +328,6 @@ fn print_notes(terminal: &Terminal, read: &ReadComposeResponse, all: bool) {
         }
     };
     for mut line in lines {
-        if line.contains(BACKUP) {
-            line = "the volumes are not backed up; add --backup".to_owned();
-        }
         // A template has no directory in which a user could put that file.
         line = line.replace("set it in .env", "set it with --set NAME=VALUE");
         terminal.note(&format!(

@@ -3,6 +3,7 @@
 //!
 //! The client-only CLI also builds on macOS, without the parts that are marked as Linux-only.
 
+pub mod backup_room;
 #[cfg(target_os = "linux")]
 pub mod bpf;
 pub mod bundle;

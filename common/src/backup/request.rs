@@ -103,6 +103,9 @@ pub struct BackupRequest {
     /// The preview of a replay also lists these transactions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Box<super::TimelineQuery>>,
+    /// Set if a backup must be skipped rather than fill the disk: the size of the data that its repository has already.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spares_disk: Option<u64>,
     pub task: BackupOperation,
 }
 

@@ -368,10 +368,10 @@ fields! {
     "identity", "a table of audiences", "none", "identity = { vault = \"https://vault.example.com\" }", true,
         "Workload identity: the audiences that a replica can authenticate to. For each audience, $OPTIMUS_IDENTITY_NAME is the path \
          of a file with a signed token. The token is valid for an hour and is rotated every 15 minutes, so read the file on each use.";
-    "backup", "a cron expression, a table or false", "hourly to the cluster's bucket, if it has one", "volumes = [\"data\"]\nbackup = \"0 3 * * *\"", true,
+    "backup", "a cron expression, a table or false", "daily, or hourly to the cluster's bucket if it has one", "volumes = [\"data\"]\nbackup = \"0 3 * * *\"", true,
         "Backs up the workload's volumes. Backups are encrypted, deduplicated and readable with plain restic. Use `optimus backup` \
          to list and restore them.";
-    "backup.schedule", "a five-field cron expression", "none: manual backups only", "volumes = [\"data\"]\nbackup = { schedule = \"0 */6 * * *\" }", true,
+    "backup.schedule", "a five-field cron expression", "daily, or hourly with the cluster's bucket; none with consistency = stopped", "volumes = [\"data\"]\nbackup = { schedule = \"0 */6 * * *\" }", true,
         "The cron schedule of automatic backups.";
     "backup.missed", "skip or run_once", "run_once", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", missed = \"skip\" }", true,
         "What to do with backups that missed their scheduled minute because the cluster had no leader: skip them, or run only the \

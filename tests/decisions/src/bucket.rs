@@ -10,7 +10,7 @@ use super::*;
 
 const BUCKET: &str = "s3://acme/optimus";
 
-fn set_bucket(world: &mut World, to: &str) {
+pub(super) fn set_bucket(world: &mut World, to: &str) {
     world.now = world.now + Span::secs(1);
     let change = BucketChange::Set {
         settings: Box::new(BucketSettings {

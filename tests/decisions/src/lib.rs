@@ -43,6 +43,7 @@ mod daemons_and_jobs;
 mod data_history;
 mod database_defaults;
 mod databases;
+mod default_backups;
 mod deployment_alerts;
 mod deployments;
 mod diagnosis;

@@ -41,7 +41,7 @@ fn volume_outside_every_policy_is_a_notice() {
     });
     assert!(is_reported(&world));
     change(&mut world, |spec| spec.backup = None);
-    assert!(is_reported(&world));
+    assert!(!is_reported(&world));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests that a volume without backups is reported, and that a schedule starts backups.
+//! Tests that a volume has a default schedule, and that a schedule starts backups.
 
 use optimus_tests::harness::{Sandbox, wait_for};
 
@@ -18,19 +18,18 @@ fn schedule_creates_a_restorable_backup() {
     let deployed = wait_for("the cluster to accept a volume", || {
         Some(sandbox.run(&deploy)).filter(|output| output.code == 0)
     });
-    let status = || sandbox.run(&["status", "--all"]).all();
-    let unprotected = "volume data is not backed up";
-    assert!(deployed.all().contains(unprotected), "{}", deployed.all());
-    assert!(
-        status().contains(unprotected) && status().contains("no cluster snapshots"),
-        "{}",
-        status()
+    assert!(!deployed.all().contains("warning"), "{}", deployed.all());
+    let status = sandbox.run(&["status", "--all"]).all();
+    assert!(status.contains("no cluster snapshots"), "{status}");
+    let backups = sandbox.run(&["backup", "--json"]).expect(0).json();
+    assert_eq!(
+        backups["items"][0]["policy"]["schedule"]["cron"],
+        "0 3 * * *"
     );
 
     sandbox
         .run(&["set", "shop/prod/db", "backup=* * * * *"])
         .expect(0);
-    assert!(!status().contains(unprotected), "{}", status());
     wait_for("a scheduled backup", || {
         let backups = sandbox
             .run(&["backup", "ls", "db", "--json"])

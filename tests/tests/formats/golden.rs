@@ -972,6 +972,12 @@ fn commands() -> Vec<(&'static str, Command)> {
             "backup_late",
             backup(BackupStep::SetOverdue { overdue: true }),
         ),
+        (
+            "backup_default_copy",
+            backup(BackupStep::SetDefaultCopy {
+                to: Some("node:host-2".into()),
+            }),
+        ),
         ("backup_wal_status", {
             let lag = Some(optimus_core::state::WalLag {
                 complete_until: Timestamp(7),

@@ -113,18 +113,30 @@ pub fn run_passes(
     let mut data = SnapshotData::first_pass(archive, before)?;
     let mut running = None;
     if let Some(freeze) = &request.freeze {
+        let mut skips_freeze = false;
+        let barely_fits = freeze.timeout.as_duration() / 2;
         for _ in 1..PASSES_MAX {
-            if pass_start.elapsed() < LONG_PASS {
+            if pass_start.elapsed() < LONG_PASS.min(barely_fits) {
                 break;
             }
-            pass_start = Instant::now();
             archive.settled_before = sync_sources(&request.sources)?;
-            let before = Some(data.pass.tree);
-            data.read(archive, before)?;
+            pass_start = Instant::now();
+            let before = data.pass.tree;
+            data.read(archive, Some(before))?;
+            // Two passes that agree show a single moment, so many files at rest need no long pause.
+            skips_freeze = data.pass.tree == before
+                && data.pass.skipped.changed.count == 0
+                && pass_start.elapsed() >= barely_fits;
+            if skips_freeze {
+                break;
+            }
         }
         // The set of running replicas may have changed since the backup began, or be empty.
         let current_targets =
             freeze::refresh_targets(freeze).map_err(|error| freeze_failure(error.into()))?;
+        if skips_freeze {
+            return Ok(data);
+        }
         running = Some(current_targets).filter(|current_targets| {
             current_targets
                 .switches

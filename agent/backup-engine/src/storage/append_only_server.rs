@@ -15,8 +15,6 @@ use super::wire::{self, ErrorCode, StorageRequest, StorageResponse};
 use super::{Kind, Storage};
 use crate::crypt::id_of;
 
-/// Disk space that clients may not use, or 2% of a small disk. Pruning needs it, because it writes before it removes.
-const RESERVED_MAX: u64 = 1 << 30;
 const LOCK_MAX: usize = 4 << 10;
 
 /// Serves one authorized client until the stream ends.
@@ -144,16 +142,8 @@ fn handle_request(
 }
 
 fn check_free_space(directory: &Path, needed: u64) -> io::Result<()> {
-    let disk = rustix::fs::statvfs(directory)?;
-    let free = disk.f_bavail * disk.f_frsize;
-    let total = disk.f_blocks * disk.f_frsize;
-    let reserved = RESERVED_MAX.min(total / 50);
-    if free < needed + reserved {
-        let message = format!(
-            "the disk is full: {} MiB free, {} MiB reserved for pruning old backups",
-            free >> 20,
-            reserved >> 20
-        );
+    if optimus_host::backup_room::backup_room(directory)? < needed {
+        let message = "the disk is full, apart from the space that backups leave free";
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }
     Ok(())

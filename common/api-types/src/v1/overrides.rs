@@ -19,6 +19,9 @@ pub struct WorkloadSettings {
     pub held: bool,
     /// The settings, shaped like the workload's table in a project file. Most defaults are omitted.
     pub values: BTreeMap<String, Value>,
+    /// The backup policy in force, including the defaults, shaped like the `backup` table. Unset if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_in_force: Option<Value>,
     /// The settings as a project file with only this workload.
     pub toml: String,
     pub overrides: Vec<Override>,

@@ -530,9 +530,6 @@ fn finish(project: Project<'_>, services: Vec<Service<'_>>) -> (Imported, Vec<St
         .secrets
         .users
         .warn_of_shared(&imported, &mut first);
-    if services.iter().any(volumes::lacks_backup) {
-        first.warn("volumes", "the data is not backed up; add `x-optimus: {backup: daily}` at the top of the Compose file");
-    }
     if !imported.generated.is_empty() {
         first.warn("secrets", "passwords are generated at the first deploy, and then kept; read one with `optimus exec SERVICE -- printenv VARIABLE`");
     }

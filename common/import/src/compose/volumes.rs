@@ -172,16 +172,6 @@ pub(super) fn convert<'s>(
     }
 }
 
-/// Returns whether a service is known to keep data, but has no backups.
-pub(super) fn lacks_backup(service: &Service<'_>) -> bool {
-    let has_data = service.fields.contains_key("volumes")
-        || known_images::lookup(service).1 == known_images::Size::Database;
-    let is_declined = service.node.peek()[super::extension::KEY]
-        .get("backup")
-        .is_some();
-    service.kind == "service" && has_data && !service.fields.contains_key("backup") && !is_declined
-}
-
 /// Returns whether a service can write files that the next start will not have.
 pub(super) fn discards_files(service: &Service<'_>) -> bool {
     let container = service.fields.get("container");

@@ -54,6 +54,8 @@ pub(crate) async fn get_workload_settings(ctx: Ctx) -> Result<Response, ApiError
             .is_some(),
         toml: settings::document(&key.workload, &base.spec, &settings::values(&base.spec)),
         values: values.into_iter().collect(),
+        backup_in_force: optimus_core::backups::policy(&state, &key)
+            .map(|(_, policy)| settings::backup_table(policy)),
         overrides: settings::overrides(base),
         overrides_toml: settings::overrides_toml(base),
         build_variables: spec

@@ -292,6 +292,11 @@ impl Applier<'_> {
                 self.event(EventKind::Backup, &key.to_string(), detail, None);
                 Some(())
             }
+            BackupStep::SetDefaultCopy { to } if to == row.default_copy => None,
+            BackupStep::SetDefaultCopy { to } => {
+                row.default_copy = to;
+                Some(())
+            }
             BackupStep::WalStatus { statuses } if statuses == row.wal => None,
             BackupStep::WalStatus { statuses } => {
                 row.wal = statuses;
@@ -333,6 +338,7 @@ impl Applier<'_> {
             || !self.state.had(Feature::Suspensions);
         let stops = may_stop && row.live().any(|run| run.phase == BackupPhase::Stopping);
         self.state.backups.insert(key.clone(), Arc::new(row));
+        self.state.index_completed_policy(&key);
         if had_deleted_backups && self.state.workload(&key).is_none() {
             self.forget_backups(&key);
         }

@@ -71,19 +71,29 @@ impl Applier<'_> {
             saved_at: None,
             error: None,
         };
+        let before = self.state.clone();
         self.state.replace_bucket(bucket, is_same_data);
-        for key in self.state.workloads.clone().keys() {
-            self.schedule_bucket_backups(key);
-            // A policy for manual backups has just got a schedule.
-            let is_covered = self.state.bucket_policy(key).is_some();
+        self.follow_backup_defaults(&before);
+        self.done()
+    }
+
+    /// Updates all policies after the defaults have changed, and makes the leader evaluate the schedules that are new.
+    pub(super) fn follow_backup_defaults(&mut self, before: &State) {
+        let schedule = |state: &State, key| {
+            state
+                .completed_policy(key)
+                .map(|policy| policy.schedule.clone())
+        };
+        for key in before.workloads.keys() {
+            self.schedule_default_backups(key);
+            let (old, new) = (schedule(before, key), schedule(self.state, key));
             if let Some(row) = self.state.backups.get_mut(key)
-                && is_covered
-                && row.next.is_none()
+                && new.is_some()
+                && (row.next.is_none() || (old.is_some() && old != new))
             {
                 Arc::make_mut(row).armed_release = 0;
             }
         }
-        self.done()
     }
 
     fn record_bucket_report(
@@ -129,12 +139,12 @@ impl Applier<'_> {
         self.done()
     }
 
-    /// Updates a workload's policy, and creates its backup row if the bucket covers it, so that its schedule is evaluated.
-    pub(super) fn schedule_bucket_backups(&mut self, key: &WorkloadKey) {
-        self.state.index_bucket_policy(key);
+    /// Updates a workload's policy, and creates its backup row if a default applies to it, so that its schedule is evaluated.
+    pub(super) fn schedule_default_backups(&mut self, key: &WorkloadKey) {
+        self.state.index_completed_policy(key);
         let is_removed = self.state.workload(key).is_none_or(|row| row.removing);
         if is_removed
-            || self.state.bucket_policy(key).is_none()
+            || self.state.completed_policy(key).is_none()
             || self.state.backups.contains_key(key)
         {
             return;

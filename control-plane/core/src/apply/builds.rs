@@ -56,7 +56,7 @@ impl Applier<'_> {
                 if let Some(row) = self.state.releases.get_mut(&(key.clone(), release)) {
                     Arc::make_mut(row).spec = built;
                 }
-                self.schedule_bucket_backups(key);
+                self.schedule_default_backups(key);
                 None
             }
         }
@@ -312,7 +312,7 @@ impl Applier<'_> {
                 Arc::make_mut(release).spec = spec;
             }
             // The image may have declared volumes.
-            self.schedule_bucket_backups(key);
+            self.schedule_default_backups(key);
         }
     }
 }

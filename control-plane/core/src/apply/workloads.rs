@@ -918,7 +918,7 @@ impl Applier<'_> {
         self.record_wal_pause(&workload);
         let key = workload.key.clone();
         self.state.insert_workload(workload);
-        self.schedule_bucket_backups(&key);
+        self.schedule_default_backups(&key);
     }
 
     /// Returns the replica count to roll back to. After several unfinished deployments in a row, the count before the

@@ -12,7 +12,7 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::pass::Pass;
 use super::wal::{base_backup, has_wal_gap, unbroken_since};
-use super::{destinations, partial_data, point_of, policy, schedule};
+use super::{defaults, destinations, partial_data, point_of, policy, schedule};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
     BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, Release, SecretKey, State, Trigger,
@@ -125,7 +125,9 @@ impl Pass<'_> {
         if policy.consistency == Consistency::Stopped {
             return None;
         }
-        let first = self.is_unproven(release, policy).then_some(now);
+        let first = self
+            .is_unproven(release, policy)
+            .then(|| defaults::first_daily_backup(state, key, now).unwrap_or(now));
         let base = self.base_backup_due(release, policy);
         let due = [first, base, retry_due(state, key, row, now)];
         let earliest = due.into_iter().flatten().min()?;

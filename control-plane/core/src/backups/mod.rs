@@ -8,6 +8,7 @@ pub mod alternatives;
 mod attached;
 mod catalog;
 pub mod corruption;
+mod defaults;
 mod deletion;
 mod destinations;
 pub mod drift;
@@ -47,6 +48,7 @@ pub use attached::{
     BackupPause, attach_command, attached_repositories, is_read_only_point, pause, read_only_pause,
 };
 pub use catalog::catalog_imports;
+pub use defaults::{awaits_volumes, freeze_limit};
 pub use deletion::{Deletion, PRUNE_GRACE_PERIOD, deletion_warnings};
 pub use destinations::{
     authorize_repository_access, is_lost, node_for_replay_preview, node_for_repository, node_named,
@@ -90,7 +92,7 @@ pub use wal_status::{
 /// A run fails after this long if its node is unreachable or its workload does not stop.
 pub const START_TIMEOUT: Span = Span::secs(3600);
 
-/// Returns the workload's current release and backup policy, which includes the cluster's bucket if that covers it.
+/// Returns the workload's current release and the backup policy in force, which includes the defaults.
 pub fn policy<'a>(
     state: &'a State,
     key: &WorkloadKey,
@@ -98,7 +100,7 @@ pub fn policy<'a>(
     let workload = state.workload(key).filter(|w| !w.removing)?;
     let release = state.release(key, workload.release)?;
     let own = release.spec.backup.as_deref();
-    Some((release, state.bucket_policy(key).or(own)?))
+    Some((release, state.completed_policy(key).or(own)?))
 }
 
 /// Returns whether a replica may be using the workload's data. One on the lost node that the volumes have left cannot, and

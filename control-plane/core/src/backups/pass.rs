@@ -9,7 +9,7 @@ use optimus_common::{DeploymentId, Span, Timestamp, WorkloadKey};
 use super::runs::Queue;
 use super::schedule::{BackupSchedule, policy_of};
 use super::verification::CheckedRepositories;
-use super::{deletion, pause, policy};
+use super::{awaits_volumes, deletion, pause, policy};
 use crate::future_timestamps::is_far_future;
 use crate::state::{
     BackupRow, BackupRun, BackupStep, BackupTask, State, Trigger, scheduled_run_id,
@@ -90,7 +90,7 @@ impl Pass<'_> {
         schedule: Option<&BackupSchedule<'_>>,
         checked: &mut CheckedRepositories,
     ) -> Vec<BackupStep> {
-        if let Some(step) = self.arm(schedule) {
+        if let Some(step) = self.arm(schedule).or_else(|| self.update_default_copy()) {
             return vec![step];
         }
         let is_paused = pause(self.state, self.key).is_some()
@@ -133,7 +133,8 @@ impl Pass<'_> {
                 return None;
             }
             let armed = state.release(self.key, row.armed_release);
-            let previous = armed.and_then(|armed| policy_of(state, &armed.spec)?.schedule.clone());
+            let previous =
+                armed.and_then(|armed| policy_of(state, self.key, &armed.spec)?.schedule.clone());
             if previous.is_none() || previous != schedule.policy.schedule {
                 decided = decided.max(self.now);
             }
@@ -165,7 +166,9 @@ impl Pass<'_> {
         }
         let (at, is_missed) = schedule.due(key, decided, next, now);
         let id = scheduled_run_id(key, at);
-        let start = !is_missed && row.backup_runs().all(|run| run.phase.is_final());
+        let start = !is_missed
+            && !awaits_volumes(self.state, key)
+            && row.backup_runs().all(|run| run.phase.is_final());
         if is_ahead {
             let (task, trigger) = (BackupTask::Backup, Trigger::Schedule);
             return start.then_some(BackupStep::Request { id, task, trigger });

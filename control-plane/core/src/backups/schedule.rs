@@ -97,7 +97,9 @@ pub fn next_start(
     if is_far_future(row.decided, now) {
         next = BackupSchedule::new(policy, now).next(now)?;
     }
-    Some(BackupSchedule::new(policy, next).start_time(key, next))
+    let start = BackupSchedule::new(policy, next).start_time(key, next);
+    let first = super::defaults::first_daily_backup(state, key, now).filter(|at| *at > now);
+    Some(first.map_or(start, |first| first.min(start)))
 }
 
 /// Returns since when a workload has had a schedule that backs up the data of `release` to its destination.
@@ -107,12 +109,12 @@ pub(super) fn scheduled_since(
     now: Timestamp,
 ) -> Option<Timestamp> {
     let key = &release.key;
-    let bucket = (state.bucket.as_ref()).filter(|_| state.bucket_policy(key).is_some());
+    let bucket = (state.bucket.as_ref()).filter(|_| state.is_covered_by_bucket(&release.spec));
     let covered_since = bucket.map_or(Timestamp(0), |bucket| zero_if_future(bucket.since, now));
     let first = (1..=release.number)
         .rev()
         .map_while(|number| state.release(key, number))
-        .take_while(|older| is_scheduled_alike(state, &older.spec, &release.spec))
+        .take_while(|older| is_scheduled_alike(state, key, &older.spec, &release.spec))
         .last()?;
     Some(zero_if_future(first.created_at, now).max(covered_since))
 }
@@ -120,15 +122,25 @@ pub(super) fn scheduled_since(
 /// Returns the policy that a workload has while `spec` is its target.
 pub(super) fn policy_of<'a>(
     state: &State,
+    key: &WorkloadKey,
     spec: &'a WorkloadSpec,
 ) -> Option<Cow<'a, BackupPolicy>> {
     let own = spec.backup.as_deref().map(Cow::Borrowed);
-    state.bucket_policy_for(spec).map(Cow::Owned).or(own)
+    state
+        .completed_policy_for(key, spec)
+        .map(Cow::Owned)
+        .or(own)
 }
 
 /// Returns whether `older` has a schedule whose backups also protect the data of `current`, at the same destination.
-fn is_scheduled_alike(state: &State, older: &WorkloadSpec, current: &WorkloadSpec) -> bool {
-    let Some((before, now)) = policy_of(state, older).zip(policy_of(state, current)) else {
+fn is_scheduled_alike(
+    state: &State,
+    key: &WorkloadKey,
+    older: &WorkloadSpec,
+    current: &WorkloadSpec,
+) -> bool {
+    let Some((before, now)) = policy_of(state, key, older).zip(policy_of(state, key, current))
+    else {
         return false;
     };
     let volumes = |spec: &WorkloadSpec, policy: &BackupPolicy| match policy.volumes.is_empty() {

@@ -18,4 +18,4 @@ pub use report::{
     overrides_toml, report, stop_report, unchanged_report,
 };
 pub use toml::document;
-pub use write::values;
+pub use write::{backup as backup_table, values};

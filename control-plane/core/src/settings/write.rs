@@ -381,7 +381,7 @@ fn schedule(schedule: &Schedule) -> Value {
 }
 
 /// `keep` is always written, so that changing one of its counts does not reset the others.
-fn backup(policy: &BackupPolicy) -> Value {
+pub fn backup(policy: &BackupPolicy) -> Value {
     let timing = policy.schedule.as_ref().map(schedule).unwrap_or_default();
     let no_counts = json!({ "hourly": 0, "daily": 0, "weekly": 0, "monthly": 0, "yearly": 0 });
     let restore_test = policy.restore_test.as_ref().map(|test| {

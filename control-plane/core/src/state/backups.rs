@@ -92,6 +92,9 @@ pub struct BackupRow {
     /// The status of the WAL at each destination that has a base backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wal: Vec<super::WalStatus>,
+    /// The node, as a destination, that gets copies of the backups while the policy names no destination.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_copy: Option<String>,
     /// The node from which the volumes were last moved with a backup, because it was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_node: Option<NodeId>,
@@ -598,6 +601,8 @@ pub enum BackupStep {
     Rescan(super::RescanStep),
     /// Records corruption that a read outside a run has found, such as a preview.
     RecordDamage { snapshot: String, damage: Damage },
+    /// Sets [`BackupRow::default_copy`].
+    SetDefaultCopy { to: Option<String> },
 }
 
 /// The part of a backup that is corrupt.

@@ -10,14 +10,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use optimus_common::artifact::Digest;
-use optimus_common::preview::PREVIEW_LABEL;
-use optimus_common::spec::backup::NO_BACKUP_LABEL;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::{BackupPolicy, Consistency, RetentionPolicy, Schedule, WorkloadSpec};
-use optimus_common::{RunId, Span, Timestamp, WorkloadKey};
+use optimus_common::{RunId, Span, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{State, WrappedDataKey};
+use super::{State, WrappedDataKey, is_exempt_from_backups};
 
 /// The schedule of a workload that has none.
 const HOURLY: &str = "0 * * * *";
@@ -87,24 +85,6 @@ pub enum BucketReport {
     Superseded,
 }
 
-/// Returns whether a workload is disposable, or has turned its backups off.
-pub fn is_exempt_from_backups(spec: &WorkloadSpec) -> bool {
-    let is_off = spec.database.is_some() || spec.labels.contains_key(NO_BACKUP_LABEL);
-    spec.labels.contains_key(PREVIEW_LABEL) || (spec.backup.is_none() && is_off)
-}
-
-impl State {
-    /// Returns whether a volume is in use, and only by workloads without a policy that are exempt from backups.
-    pub fn is_exempt_volume(&self, volume: &super::VolumeKey) -> bool {
-        let users = self.volume_workloads(volume);
-        let mut specs = users
-            .filter_map(|user| self.target_spec_of(&user.key))
-            .peekable();
-        specs.peek().is_some()
-            && specs.all(|spec| spec.backup.is_none() && is_exempt_from_backups(spec))
-    }
-}
-
 /// Returns the policy that a workload has with the bucket `to`, or `None` if the bucket does not cover it. An existing
 /// policy gets a secondary destination, because a change of the primary one would restart a database.
 pub fn policy_with_bucket(spec: &WorkloadSpec, to: &str) -> Option<BackupPolicy> {
@@ -142,40 +122,12 @@ pub fn policy_with_bucket(spec: &WorkloadSpec, to: &str) -> Option<BackupPolicy>
 }
 
 impl State {
-    /// Returns the policy that a spec has with the cluster's bucket, if that covers it.
-    pub fn bucket_policy_for(&self, spec: &WorkloadSpec) -> Option<BackupPolicy> {
-        policy_with_bucket(spec, &self.bucket.as_ref()?.settings.to)
-    }
-
-    /// Returns the current policy of a workload that the cluster's bucket covers.
-    pub fn bucket_policy(&self, key: &WorkloadKey) -> Option<&BackupPolicy> {
-        self.indexes.bucket_policies.get(key).map(Arc::as_ref)
-    }
-
-    /// Must be called whenever the bucket or the spec of a workload's target release changes.
-    pub(crate) fn index_bucket_policy(&mut self, key: &WorkloadKey) {
-        if self.bucket.is_none() {
-            return;
-        }
-        let release = (self.workload(key)).and_then(|row| self.release(key, row.release));
-        match release.and_then(|release| self.bucket_policy_for(&release.spec)) {
-            Some(policy) => (self.indexes.bucket_policies).insert(key.clone(), Arc::new(policy)),
-            None => self.indexes.bucket_policies.remove(key),
-        };
-    }
-
-    pub(crate) fn index_bucket_policies(&mut self) {
-        for key in self.workloads.clone().keys() {
-            self.index_bucket_policy(key);
-        }
-    }
-
     /// Sets the bucket. The recovery points in the previous one follow a change of its address if `is_same_data`, and
     /// are forgotten otherwise, because the cluster no longer has the credentials for them.
     pub fn replace_bucket(&mut self, bucket: ClusterBucket, is_same_data: bool) {
         let to = bucket.settings.to.clone();
         let previous = self.bucket.replace(Arc::new(bucket));
-        self.index_bucket_policies();
+        self.index_completed_policies();
         let old = previous.map(|previous| previous.settings.to.clone());
         let Some(old) = old.filter(|old| *old != to) else {
             return;

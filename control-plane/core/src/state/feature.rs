@@ -248,6 +248,8 @@ features! {
     FieldKinds = 10;
     /// A change is one command with its secrets and records, has hazards and a backup gate, and records its commit and first visit.
     Admission = 10;
+    /// Volumes are backed up daily without a policy, and copied to another node.
+    DefaultBackups = 10;
 
     // The scheduler reports missing capabilities in this order. A feature at level 1 needs nothing from the servers.
 

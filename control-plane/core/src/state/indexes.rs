@@ -46,8 +46,8 @@ pub(crate) struct Indexes {
     pub claims: ClaimIndex,
     /// Nodes whose proxy has an open ingress port.
     pub listening: OrdSet<NodeId>,
-    /// The backup policy of each workload that the cluster's bucket covers.
-    pub bucket_policies: OrdMap<WorkloadKey, Arc<optimus_common::spec::BackupPolicy>>,
+    /// The backup policy of each workload to whose own the defaults add something.
+    pub completed_policies: OrdMap<WorkloadKey, Arc<optimus_common::spec::BackupPolicy>>,
 }
 
 impl Indexes {
@@ -251,14 +251,14 @@ impl State {
                 .entry(EnvironmentKey::for_workload(&key))
                 .or_default() += 1;
         }
-        self.index_bucket_policy(&key);
+        self.index_completed_policy(&key);
     }
 
     pub(crate) fn remove_workload(&mut self, key: &WorkloadKey) {
         if self.workloads.remove(key).is_none() {
             return;
         }
-        self.index_bucket_policy(key);
+        self.index_completed_policy(key);
         self.verdicts.remove(key);
         self.remove_members(key, |_| true);
         self.pending_rollbacks.remove(key);
@@ -492,7 +492,7 @@ impl State {
             .iter()
             .for_each(|(id, row)| rebuilt.index_result(*id, row));
         self.indexes = rebuilt;
-        self.index_bucket_policies();
+        self.index_completed_policies();
     }
 }
 

@@ -94,7 +94,11 @@ impl<'a> Checker<'a> {
         match (spec.metric, spec.condition, reading) {
             (_, Some(BackupOverdue | RestoreTestFailed), _)
                 if workload_spec.backup.is_none()
-                    && self.health.state.bucket_policy(&workload.row.key).is_none() =>
+                    && self
+                        .health
+                        .state
+                        .completed_policy(&workload.row.key)
+                        .is_none() =>
             {
                 Reading::Inapplicable
             }

@@ -102,7 +102,7 @@ pub(super) fn of_workload(
             .cloned()
             .collect(),
         backups: match state.backups.get(key) {
-            _ if spec.backup.is_none() && state.bucket_policy_for(spec).is_none() => {
+            _ if optimus_core::backups::policy(state, key).is_none() => {
                 BackupCoverage::Unconfigured
             }
             Some(row) if row.overdue => BackupCoverage::Late,

@@ -27,7 +27,7 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
     let Some(row) = state.backups.get(key) else {
         return vec![];
     };
-    let Some((_, policy)) = backups::policy(state, key) else {
+    let Some((release, policy)) = backups::policy(state, key) else {
         return Vec::from_iter(corrupt(state, key, row));
     };
     if let Some(pause) = backups::pause(state, key) {
@@ -56,12 +56,13 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
     if found.is_empty() {
         found.extend(degraded(state, key, policy, row, now));
     }
-    if found.is_empty() {
+    if found.is_empty() && !backups::awaits_volumes(state, key) {
         found.extend(pending(key, policy, row));
     }
     found.extend(unread_repository(state, key));
     found.extend(unconfirmed_repository(state, key));
-    found.extend(empty(key, row));
+    // A volume that Optimus has added may stay empty for good.
+    found.extend(empty(key, row).filter(|_| release.spec.backup.is_some()));
     found.extend(unprotected(state, key, now));
     found.extend(large_wal(state, key, policy, row));
     found

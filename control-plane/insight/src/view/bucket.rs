@@ -96,7 +96,7 @@ fn coverage(spec: &WorkloadSpec, volume: &VolumeKey) -> BucketCoverage {
 
 /// Returns whether a workload's first backup to the bucket does not wait for a scheduled time.
 fn is_backed_up_at_once(state: &State, user: &Workload) -> bool {
-    let may_start = (state.bucket_policy(&user.key)).is_some_and(|policy| {
+    let may_start = (state.completed_policy(&user.key)).is_some_and(|policy| {
         policy.consistency != Consistency::Stopped && policy.window.is_none()
     });
     may_start

@@ -411,6 +411,7 @@ impl BackupKeys {
             must_reach: None,
             before: None,
             timeline: None,
+            spares_disk: None,
             has_moved_away: backups::is_sqlite_elsewhere(state, key, node),
             expected_wal: optimus_core::backups::expected_wal(state, key, to, &task),
             task,

@@ -71,7 +71,9 @@ pub fn request_for_run(
                 directories,
                 pre: argv(backup_policy.and_then(|policy| policy.pre.as_ref())),
                 post: argv(backup_policy.and_then(|policy| policy.post.as_ref())),
-                freeze: frozen.then_some(optimus_core::state::FREEZE_MAX),
+                freeze: row
+                    .filter(|_| frozen)
+                    .map(|row| backups::freeze_limit(state, key, row, run)),
                 continuous: backup_policy.is_some_and(|policy| policy.continuous.is_some()),
                 dump,
                 tolerate: backup_policy
@@ -274,8 +276,12 @@ pub fn request_for_run(
         BackupTask::Restore { before, .. } => before,
         _ => None,
     };
+    let is_automatic = run.task == BackupTask::Backup && run.trigger == Trigger::Schedule;
+    let newest = row.and_then(|row| row.newest_in(None));
+    let stored = newest.filter(|point| point.to.is_none() && point.node == node);
     Ok(BackupRequest {
         before,
+        spares_disk: (is_automatic && to.is_none()).then(|| stored.map_or(0, |point| point.bytes)),
         cancelled: run.cancelled,
         fetch_only: run.phase == BackupPhase::Fetching,
         new_database_volume: backups::new_database::volume_for_agent(run),

@@ -61,7 +61,11 @@ fn healthy_deploy_does_not_repeat_a_warning() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let deploy = |version: u32| {
-        let settings = ["run = 'sleep 3600'", "volumes = ['data at /srv/data']"];
+        let settings = [
+            "run = 'sleep 3600'",
+            "volumes = ['data at /srv/data', 'kept']",
+            "backup.volumes = ['kept']",
+        ];
         let file = cases::service("web", &settings) + &format!("env.VERSION = '{version}'\n");
         let dir = sandbox.project("shop", &[("optimus.toml", &file)]);
         let output = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);

@@ -31,8 +31,9 @@ const DEFAULT_KEEP: NonNullable<BackupTable["keep"]> = { last: 3, daily: 7, week
 /** The editor's fields, as typed. */
 export type Draft = Record<(typeof RETENTION_RULES)[number] | "cron" | "timezone" | "within" | "to" | "secondary", string> & { scheduled: boolean };
 
-export function draftOf(table: BackupTable = { schedule: DEFAULT_CRON }): Draft {
-  const { schedule, timezone = "UTC", keep = DEFAULT_KEEP, to = "", secondary_destinations = [] } = table;
+/** Returns the editor's first values. Default destinations are left out, because they also apply to the saved table. */
+export function draftOf(table?: BackupTable, inForce: BackupTable = table ?? { schedule: DEFAULT_CRON }): Draft {
+  const { schedule = inForce.schedule, timezone = "UTC", keep = inForce.keep ?? DEFAULT_KEEP, to = "", secondary_destinations = [] } = table ?? {};
   const counts = Object.fromEntries(RETENTION_RULES.map((rule) => [rule, String(keep[rule] ?? 0)])) as Record<(typeof RETENTION_RULES)[number], string>;
   return { ...counts, scheduled: !!schedule, cron: schedule ?? DEFAULT_CRON, timezone, within: keep.within ?? "", to, secondary: secondary_destinations.join("\n") };
 }
@@ -59,9 +60,10 @@ export function uncoveredMounts(mounts: string[] = [], table?: BackupTable): str
 
 export function describeSchedule(table?: BackupTable): string {
   if (!table) return "None";
-  const { schedule, timezone = "UTC", to } = table;
+  const { schedule, timezone = "UTC", to, secondary_destinations = [] } = table;
+  const places = [to ? `\`${to}\`` : "the same node", ...secondary_destinations.map((place) => `\`${place}\``)];
   const frequency = PRESETS.find(({ cron }) => cron === schedule)?.label ?? `Cron \`${schedule}\``;
-  return `${schedule ? `${frequency} (${timezone})` : "Manual only"}, to ${to ? `\`${to}\`` : "the same node"}`;
+  return `${schedule ? `${frequency} (${timezone})` : "Manual only"}, to ${places.join(" and ")}`;
 }
 
 export function describeRetention({ keep }: Policy): string {

@@ -11,7 +11,7 @@ import { DestinationFields, RetentionFields, ScheduleFields } from "./schedule-f
 function ScheduleForm({ edit }: FormProps) {
   const { container, engine, volumes: mounted } = edit.base.values;
   const backup = edit.base.values.backup || undefined;
-  const { draft, update } = useDraft(draftOf(backup));
+  const { draft, update } = useDraft(draftOf(backup, edit.base.backup_in_force));
   const { fields, volumes } = useNewVolume(edit);
   const needsVolume = !backup && !mounted?.length && !engine;
   const set = { backup: applyDraft(backup, draft) };
@@ -25,8 +25,8 @@ function ScheduleForm({ edit }: FormProps) {
           {fields}
         </fieldset>
       )}
-      {/* The policy of a database gets the default schedule if it has none. */}
-      <ScheduleFields draft={draft} onChange={update} policy={backup} needsSchedule={!!engine} />
+      {/* Any other policy gets the default schedule if it has none. */}
+      <ScheduleFields draft={draft} onChange={update} policy={backup} needsSchedule={!!engine || backup?.consistency !== "stopped"} />
       <RetentionFields draft={draft} onChange={update} />
       <DestinationFields draft={draft} onChange={update} />
       <ChangePreview edit={edit} change={needsVolume ? volumes && { set: { volumes, ...set } } : { set }} />
@@ -38,5 +38,5 @@ function ScheduleForm({ edit }: FormProps) {
 export const scheduleAction = (target: Key | Scope, exists = false) =>
   settingsAction(target, { title: "Backup schedule", ...(exists ? { label: "Edit schedule", icon: "edit" } : { label: "Schedule backups", icon: "backups" }) }, (edit) => <ScheduleForm edit={edit} />);
 
-export const removePolicyAction = (workload: Key, isDatabase: boolean) =>
-  confirmAction(workload, { label: "Remove backup policy", icon: "trash", danger: true }, `${workload.workload} will no longer be backed up. Its existing backups will be kept.`, isDatabase ? { set: { backup: false } } : { unset: ["backup"] });
+export const turnOffBackupsAction = (workload: Key) =>
+  confirmAction(workload, { label: "Turn off backups", icon: "trash", danger: true }, `${workload.workload} will no longer be backed up. Its existing backups will be kept.`, { set: { backup: false } });

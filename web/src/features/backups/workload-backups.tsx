@@ -43,7 +43,7 @@ function BackupsView({ backups, workload }: { backups: Backups; workload?: Workl
   );
   const actions = (
     <>
-      {workload && <ActionButton action={scheduleAction(key, !!workload.spec.backup)} />}
+      {workload && <ActionButton action={scheduleAction(key, !!backups.policy)} />}
       <ActionButton action={backUpAction(key, workload ? undefined : newest)} />
       <ActionMenu label="More backup actions" inPalette actions={newest ? [testRestoreAction(key, onStarted), verifyAction(key, onStarted), !workload && deleteBackupsAction(key, true)] : []} />
     </>

@@ -2,7 +2,7 @@ import type { ReactNode } from "react";
 import type { Workload } from "../../api/types";
 import { Card } from "../../ui/card";
 import { describeSchedule } from "../backups/policy";
-import { removePolicyAction, scheduleAction } from "../backups/schedule-action";
+import { scheduleAction, turnOffBackupsAction } from "../backups/schedule-action";
 import { editAction } from "../workloads/actions";
 import { type WorkloadTab, workloadLink } from "../workloads/links";
 import { DomainsCard } from "./domains";
@@ -26,7 +26,8 @@ function describeLimit(name: string, range?: string | number) {
 
 function Sections({ workload, settings }: { workload: Workload; settings: Settings }) {
   const { kind, build, database } = workload.spec;
-  const { image, run, replicas = workload.replicas_desired, cpu, memory, health, volumes = [], backup } = settings.values;
+  const { image, run, replicas = workload.replicas_desired, cpu, memory, health, volumes = [] } = settings.values;
+  const backup = settings.backup_in_force;
   const of = (...fields: string[]) => overridesOf(settings, ...fields);
   const form = (label: string, render: (edit: Edit) => ReactNode) => settingsAction(workload, { label, icon: "edit" }, render);
   const view = (label: string, tab: WorkloadTab) => ({ label, link: workloadLink(workload, { tab }) });
@@ -50,7 +51,7 @@ function Sections({ workload, settings }: { workload: Workload; settings: Settin
       <Card flush title="Storage">
         <ul className="divide-y divide-line">
           {!database && <Row title="Volumes" lines={volumes.length > 0 ? volumes.map((volume) => `\`${volume}\``) : ["None"]} overrides={of("volumes")} action={addVolumeAction(workload)} menu={volumes.map((volume) => unmountAction(workload, volume))} />}
-          <Row title="Backups" lines={[describeSchedule(backup || undefined)]} overrides={of("backup")} action={scheduleAction(workload, !!backup)} menu={[view("View backups", "backups"), backup && removePolicyAction(workload, !!database)]} />
+          <Row title="Backups" lines={[describeSchedule(backup)]} overrides={of("backup")} action={scheduleAction(workload, !!backup)} menu={[view("View backups", "backups"), backup && turnOffBackupsAction(workload)]} />
         </ul>
       </Card>
       <Card flush title="Advanced">

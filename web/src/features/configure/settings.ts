@@ -49,7 +49,7 @@ export interface Values extends Table {
   backup?: BackupTable | false;
 }
 
-export type Settings = Omit<WorkloadSettings, "values"> & { values: Values };
+export type Settings = Omit<WorkloadSettings, "values" | "backup_in_force"> & { values: Values; backup_in_force?: BackupTable };
 
 export interface Change {
   set?: Table;

@@ -21,8 +21,6 @@ import { progressLink } from "./sources";
 
 const READ_PATH = "/v1/compose-files:read";
 const GRID = "grid grid-cols-1 gap-3 sm:grid-cols-2";
-/** The Compose setting that schedules backups. The server's note about missing backups names it. */
-const BACKUP = "x-optimus: {backup: daily}";
 const isName = (text: string) => new RegExp(`^${PATTERNS.name}$`).test(text);
 
 /** Returns the secrets to send with the deploy: the new ones, and those that the user chose to replace. */
@@ -47,12 +45,10 @@ function ComposeForm({ template, ...scope }: { template?: string; project?: stri
   const [project, setProject] = useState(template ? projectOf(template.split("/")[1] ?? "") : (scope.project ?? ""));
   const [environment, setEnvironment] = useState(scope.environment ?? "prod");
   const [answers, setAnswers] = useState<Record<string, string>>({});
-  const [backup, setBackup] = useState(false);
-  const canAddBackup = !Object.keys(files).some((name) => name.includes("compose.override."));
   const wanted = useMemo(() => {
     const variables = Object.fromEntries(Object.entries(answers).filter(([, value]) => value !== ""));
-    return JSON.stringify({ project, environment, variables, template, files: backup && canAddBackup ? { ...files, "compose.override.yaml": BACKUP } : files });
-  }, [project, environment, answers, template, files, backup, canAddBackup]);
+    return JSON.stringify({ project, environment, variables, template, files });
+  }, [project, environment, answers, template, files]);
   const body = useDebounced(wanted);
   const hasInput = isName(project) && isName(environment) && (!!template || !!files[COMPOSE_FILE]?.trim());
   const denied = useDenied(["deploy", { project, environment }]);
@@ -65,7 +61,6 @@ function ComposeForm({ template, ...scope }: { template?: string; project?: stri
   if (read.data && read.data.variables !== variables) setVariables(read.data.variables);
   const converted = hasInput ? (read.data?.project ?? undefined) : undefined;
   const notes = read.data?.notes ?? [];
-  const otherNotes = notes.filter(({ message }) => !(canAddBackup && message.includes(BACKUP)));
   const request = converted?.request;
   const secrets = converted ? secretValues(converted) : {};
   // The key has only the secrets' names, because each conversion generates other passwords.
@@ -94,8 +89,7 @@ function ComposeForm({ template, ...scope }: { template?: string; project?: stri
       {hasInput && <VariableFields variables={variables} answers={answers} onChange={setAnswers} />}
       {hasInput && denied && <Banner tone="warn" title="You cannot deploy to this environment">{denied}.</Banner>}
       {error && <ErrorBanner error={error} />}
-      {converted && <Notes notes={otherNotes} />}
-      {canAddBackup && (backup || otherNotes.length < notes.length) && <Checkbox label="Back up the volumes daily" hint="Otherwise the stack's data will have no backups." checked={backup} onChange={(event) => setBackup(event.target.checked)} />}
+      {converted && <Notes notes={notes} />}
       {converted && plan.data && <Summary converted={converted} plan={plan.data} />}
     </SourceForm>
   );

@@ -22,12 +22,12 @@ interface Step {
 }
 
 function useSteps(status: Status) {
-  const backups = useGet<Page<unknown>>("/v1/backups", { page_size: 1 });
+  const backups = useGet<{ bucket?: unknown }>("/v1/backups/bucket");
   const users = useGet<Page<unknown>>("/v1/users", { page_size: 1 });
   const steps: Step[] = [
     { title: "Add a node", text: "Create a join token, and pass it to the agent on the host.", linkLabel: "View nodes", link: { to: "/nodes" }, done: status.nodes_up + status.nodes_down > 0 },
     { title: "Deploy an application", text: "Start from a git repository, an image, a template or a folder.", linkLabel: "Deploy from the browser", link: { to: "/new" }, done: status.workloads > 0 },
-    { title: "Schedule backups", text: "Add a schedule to each workload that has a volume.", linkLabel: "View backups", link: { to: "/backups" }, done: !!backups.data?.items.length },
+    { title: "Protect your data", text: "Choose a bucket, so that the backups survive the loss of a host.", linkLabel: "View backups", link: { to: "/backups" }, done: !!backups.data?.bucket },
     { title: "Add your team", text: "Send each user an invitation link with a role.", linkLabel: "Invite users", link: { to: "/access", search: { tab: "invitations" } }, done: !!users.data?.items.length },
   ];
   const done = steps.filter((step) => step.done).length;

@@ -29,6 +29,9 @@ impl Applier<'_> {
         if gains(Feature::FieldKinds) {
             self.split_overridden_tables();
         }
+        if gains(Feature::DefaultBackups) {
+            self.follow_backup_defaults(&self.state.clone());
+        }
     }
 
     fn split_overridden_tables(&mut self) {

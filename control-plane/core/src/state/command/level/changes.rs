@@ -134,6 +134,7 @@ impl Gated for BackupStep {
             Self::DeleteSnapshots { .. } => Feature::SnapshotDeletion,
             Self::RecordDamage { .. } => Feature::CorruptRepositories,
             Self::AcceptData { .. } => Feature::OpenFailures,
+            Self::SetDefaultCopy { .. } => Feature::DefaultBackups,
             Self::WalStatus { .. } => Feature::WalStatus,
             Self::Import(_) | Self::Rescan(_) => Feature::AttachedBackups,
             Self::Request { task, .. } => task.feature(),
