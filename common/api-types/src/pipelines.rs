@@ -150,7 +150,7 @@ pub struct PipelineRun {
     /// The reason why the run is waiting or did not succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The submodules and Git LFS files that could not be fetched. The run continues without them.
+    /// Warnings about the source, such as a committed `.env` file or a stage that was left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The stages in order. Those after `source` appear once the project file has been read.

@@ -252,9 +252,7 @@ fn commit_status(state: &State, cluster_url: Option<&str>, run: &PipelineRun) ->
             run.number
         )
     });
-    let caveat = if run.missing_source().is_some() {
-        ", with missing submodules or LFS files"
-    } else if run.warnings().next().is_some() {
+    let caveat = if run.warnings().next().is_some() {
         ", with warnings"
     } else {
         ""

@@ -13,7 +13,7 @@ use optimus_host::telemetry::ErrorChain;
 use optimus_insight::notifications::text::one_line;
 
 use super::lfs::POINTER_SIZES;
-use super::work_tree::{self, Omissions};
+use super::work_tree;
 use super::workspace::Workspace;
 use super::{Git, GitError, Remote, is_commit_id, is_ref_name};
 use crate::artifacts::sources::UPLOADED_MAX;
@@ -60,7 +60,7 @@ pub struct SourceBundle {
     pub size: Bytes,
     /// An unnamed temporary file, positioned at its start.
     pub file: File,
-    pub omissions: Omissions,
+    pub warnings: Vec<String>,
 }
 
 /// The facts about a tree that are read before any of its files is written.
@@ -175,7 +175,7 @@ impl Checkout {
             .await?
             .join("files");
         tokio::fs::create_dir_all(&files).await?;
-        let mut omissions = Box::pin(work_tree::write(git, self, &files, is_trusted)).await?;
+        Box::pin(work_tree::write(git, self, &files, is_trusted)).await?;
         let pack = move || -> Result<SourceBundle, GitError> {
             let mut file = tempfile::tempfile()?;
             let options = PackOptions {
@@ -191,17 +191,16 @@ impl Checkout {
                     GitError::Invalid(message)
                 }
             })?;
+            let mut warnings = Vec::new();
             if files.join(".env").is_file() {
-                omissions
-                    .warnings
-                    .extend(bundle::tracked_env_warning(&file, ".env"));
+                warnings.extend(bundle::tracked_env_warning(&file, ".env"));
             }
             file.rewind()?;
             Ok(SourceBundle {
                 digest: packed.digest,
                 size: packed.size,
                 file,
-                omissions,
+                warnings,
             })
         };
         tokio::task::spawn_blocking(pack)

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use optimus_core::state::PipelineRun;
 use optimus_insight::notifications::text::one_line;
 use tokio::time::Instant;
 
@@ -21,17 +20,9 @@ const TOTAL_TIMEOUT: Duration = Duration::from_secs(4 * 60);
 const ITEM_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 /// Maximum number of concurrent LFS downloads.
 const DOWNLOADS_MAX: usize = 8;
-/// Maximum number of omissions that are named. The rest are counted.
-const NAMED_MAX: usize = 10;
 const PATH_MAX: usize = 150;
-
-/// The submodules and LFS files that could not be fetched.
-#[derive(Debug, Default)]
-pub struct Omissions {
-    pub warnings: Vec<String>,
-    /// The warning about one that a retry may fetch.
-    pub transient: Option<String>,
-}
+const SUBMODULE: &str = "submodule";
+const LFS_FILE: &str = "Git LFS file";
 
 struct TreeWriter<'w> {
     git: &'w Git,
@@ -42,17 +33,16 @@ struct TreeWriter<'w> {
     entries: usize,
     bytes: u64,
     submodules: usize,
-    omitted: usize,
-    omissions: Omissions,
 }
 
-/// Writes the files of `checkout` to the canonical path `root`.
+/// Writes the files of `checkout` to the canonical path `root`. Fails at the first submodule or LFS file that cannot be
+/// fetched, so that incomplete source is never deployed.
 pub(super) async fn write(
     git: &Git,
     checkout: &Checkout,
     root: &Path,
     is_trusted: bool,
-) -> Result<Omissions, GitError> {
+) -> Result<(), GitError> {
     let remote = checkout.remote.clone();
     let mut writer = TreeWriter {
         git,
@@ -66,23 +56,16 @@ pub(super) async fn write(
         entries: 0,
         bytes: 0,
         submodules: 0,
-        omitted: 0,
-        omissions: Omissions::default(),
     };
     let mut pending = Box::pin(writer.write_checkout(checkout, root, 1)).await?;
     while let Some(submodule) = pending.pop() {
-        match Box::pin(writer.write_submodule(&submodule)).await {
-            Ok(nested) => pending.extend(nested),
-            Err(error) => writer.omit("submodule", &submodule.dir, &error),
-        }
+        let checkout = Box::pin(writer.fetch_submodule(&submodule))
+            .await
+            .map_err(|error| writer.not_fetched(SUBMODULE, &submodule.dir, &error))?;
+        let nested = writer.write_checkout(&checkout, &submodule.dir, submodule.depth + 1);
+        pending.extend(Box::pin(nested).await?);
     }
-    if writer.omitted > NAMED_MAX {
-        writer.omissions.warnings.push(format!(
-            "{} more submodules or Git LFS files were not fetched",
-            writer.omitted - NAMED_MAX
-        ));
-    }
-    Ok(writer.omissions)
+    Ok(())
 }
 
 struct Submodule {
@@ -117,7 +100,7 @@ impl TreeWriter<'_> {
                 .collect::<Vec<_>>()
         });
         let pointers = pointers.await.map_err(std::io::Error::other)?;
-        Box::pin(self.replace_pointers(checkout, pointers)).await;
+        Box::pin(self.replace_pointers(checkout, pointers)).await?;
 
         let mut found = Vec::new();
         if summary.submodules.is_empty() {
@@ -130,20 +113,19 @@ impl TreeWriter<'_> {
             .filter(|(path, _)| !ignored.contains(path))
         {
             let dir = dir.join(path);
-            match submodules::url_of(checkout, &settings, path) {
-                Ok(url) => found.extend(url.map(|url| Submodule {
-                    dir,
-                    url,
-                    commit: commit.clone(),
-                    depth,
-                })),
-                Err(error) => self.omit("submodule", &dir, &error),
-            }
+            let url = submodules::url_of(checkout, &settings, path)
+                .map_err(|error| self.not_fetched(SUBMODULE, &dir, &error))?;
+            found.extend(url.map(|url| Submodule {
+                dir,
+                url,
+                commit: commit.clone(),
+                depth,
+            }));
         }
         Ok(found)
     }
 
-    async fn write_submodule(&mut self, submodule: &Submodule) -> Result<Vec<Submodule>, GitError> {
+    async fn fetch_submodule(&mut self, submodule: &Submodule) -> Result<Checkout, GitError> {
         let Submodule {
             dir,
             url,
@@ -165,21 +147,20 @@ impl TreeWriter<'_> {
             url.clone(),
             commit,
         ));
-        let checkout = before(self.deadline, fetch).await?;
-        self.write_checkout(&checkout, dir, depth + 1).await
+        before(self.deadline, fetch).await
     }
 
-    async fn replace_pointers(&mut self, checkout: &Checkout, pointers: Vec<Pointer>) {
-        const KIND: &str = "Git LFS file";
-        let mut wanted = Vec::new();
-        for pointer in pointers {
-            match self.reserve(0, pointer.size) {
-                Ok(()) => wanted.push(pointer),
-                Err(error) => self.omit(KIND, &pointer.path, &error),
-            }
+    async fn replace_pointers(
+        &mut self,
+        checkout: &Checkout,
+        pointers: Vec<Pointer>,
+    ) -> Result<(), GitError> {
+        for pointer in &pointers {
+            self.reserve(0, pointer.size)
+                .map_err(|error| self.not_fetched(LFS_FILE, &pointer.path, &error))?;
         }
         let deadline = self.deadline;
-        for batch in wanted.chunks(lfs::BATCH_MAX) {
+        for batch in pointers.chunks(lfs::BATCH_MAX) {
             let locate = Box::pin(async {
                 let server = LfsServer::discover(self.git, checkout, &self.connection).await?;
                 server.locate(self.git, batch).await
@@ -201,11 +182,10 @@ impl TreeWriter<'_> {
                 .collect()
                 .await;
             for (pointer, result) in batch.iter().zip(results) {
-                if let Err(error) = result {
-                    self.omit(KIND, &pointer.path, &error);
-                }
+                result.map_err(|error| self.not_fetched(LFS_FILE, &pointer.path, &error))?;
             }
         }
+        Ok(())
     }
 
     fn reserve(&mut self, entries: usize, bytes: u64) -> Result<(), GitError> {
@@ -221,22 +201,16 @@ impl TreeWriter<'_> {
         Ok(())
     }
 
-    fn omit(&mut self, kind: &str, path: &Path, error: &GitError) {
-        let path = path
-            .strip_prefix(self.root)
-            .unwrap_or(path)
-            .to_string_lossy();
-        let warning = format!(
-            "{kind} {} {}: {error}",
-            one_line(&path, PATH_MAX),
-            PipelineRun::NOT_FETCHED
+    /// Names the path in an error, which stays transient if it was.
+    fn not_fetched(&self, kind: &str, path: &Path, error: &GitError) -> GitError {
+        let path = path.strip_prefix(self.root).unwrap_or(path);
+        let path = one_line(&path.to_string_lossy(), PATH_MAX);
+        let message = format!(
+            "{kind} {path} was not fetched: {error}; if the application does not need it, list it in .optimusignore"
         );
-        if error.is_transient() {
-            self.omissions.transient = Some(warning.clone());
-        }
-        self.omitted += 1;
-        if self.omitted <= NAMED_MAX {
-            self.omissions.warnings.push(warning);
+        match error.is_transient() {
+            true => GitError::Unavailable(message),
+            false => GitError::Invalid(message),
         }
     }
 }

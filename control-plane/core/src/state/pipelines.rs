@@ -300,22 +300,13 @@ impl PipelineRun {
         self.ended_at.or_else(|| self.current_stage()?.1.started_at)
     }
 
-    /// Returns the warnings in the log of the `source` stage, which name missing files and stages that were left out.
+    /// Returns the warnings in the log of the `source` stage, such as those about stages that were left out.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
         self.stages
             .iter()
             .filter(|stage| stage.spec.kind == StageKind::Source)
             .flat_map(|stage| &stage.notes)
             .filter_map(|note| note.text.strip_prefix("Warning: "))
-    }
-
-    /// The words that mark a warning about a submodule or Git LFS file.
-    pub const NOT_FETCHED: &str = "was not fetched";
-
-    /// Returns the first warning about a submodule or Git LFS file.
-    pub fn missing_source(&self) -> Option<&str> {
-        self.warnings()
-            .find(|warning| warning.contains(Self::NOT_FETCHED))
     }
 
     /// Returns the last `deploy` or `promote` stage before position `stage`, which a `check` or `promote` refers to.

@@ -57,7 +57,6 @@ pub const PIPELINE_HELD: &str = "pipeline_held";
 pub const PREVIEW_COMMENT_FAILED: &str = "preview_comment_failed";
 pub const PRIMARY_DOWN: &str = "primary_down";
 pub const PRIMARY_ERROR: &str = "primary_error";
-pub const SOURCE_INCOMPLETE: &str = "source_incomplete";
 pub const OVERLOADED: &str = "overloaded";
 pub const PROXY_FAILING: &str = "proxy_failing";
 pub const QUORUM_AT_RISK: &str = "quorum_at_risk";

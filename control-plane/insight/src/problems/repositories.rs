@@ -1,7 +1,6 @@
 //! Detects failed and held pipeline runs of deployed branches, and git hosts that cannot be used.
 
 use optimus_api_types::problems::{Problem, ProblemSeverity};
-use optimus_common::Name;
 use optimus_common::model::hazard::{Hazard, HazardName};
 use optimus_common::model::pipelines::{GitRef, PipelineStatus};
 use optimus_core::state::{PipelineRun, Repository, State};
@@ -46,25 +45,6 @@ pub(super) fn problems(state: &State, repository: &Repository) -> Vec<Problem> {
         };
         found.push(warning(code, run.stopped_at(), summary, next_step));
     }
-    found.extend(
-        repository
-            .deployed
-            .iter()
-            .find_map(|(environment, number)| {
-                let run = state.pipeline_run(project, *number)?;
-                let missing = run.missing_source()?;
-                (run.pull_request.is_none() && is_deployed(state, run, environment)).then(|| {
-                    warning(
-                        codes::SOURCE_INCOMPLETE,
-                        run.ended_at,
-                        format!(
-                            "run {number} deployed incomplete source to {environment}: {missing}"
-                        ),
-                        format!("optimus pipelines show {number} -p {project}"),
-                    )
-                })
-            }),
-    );
     let failures = [
         ("polling the repository", &repository.poll_failure),
         ("sending commit statuses", &repository.report_failure),
@@ -89,19 +69,6 @@ pub(super) fn problems(state: &State, repository: &Repository) -> Vec<Problem> {
         )
     }));
     found
-}
-
-/// Returns whether an environment still runs an artifact that the run deployed.
-fn is_deployed(state: &State, run: &PipelineRun, environment: &Name) -> bool {
-    state
-        .workloads_in(&run.project, environment)
-        .filter_map(|row| state.release(&row.key, row.release)?.spec.artifact)
-        .any(|artifact| {
-            run.stages
-                .iter()
-                .flat_map(|stage| &stage.releases)
-                .any(|release| release.artifact == Some(artifact))
-        })
 }
 
 /// Returns the newest failed or held run of a deployed ref that no later run or change has made up for. The deployed refs are the

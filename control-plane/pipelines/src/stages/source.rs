@@ -88,17 +88,8 @@ async fn fetch_and_store(stage: &Stage, git: &Git, failures: u32) -> StageResult
     let bundle = Box::pin(checkout.pack(git, !run.is_fork()))
         .await
         .map_err(git_error)?;
-    if let Some(warning) = bundle
-        .omissions
-        .transient
-        .filter(|_| failures < select::FETCH_RETRIES_MAX)
-    {
-        return Err(StageError::Transient(warning));
-    }
-    // The warnings come first, because a missing file can be the cause of a later error.
-    if !bundle.omissions.warnings.is_empty() && run.warnings().next().is_none() {
+    if !bundle.warnings.is_empty() && run.warnings().next().is_none() {
         let notes = bundle
-            .omissions
             .warnings
             .iter()
             .map(|warning| format!("Warning: {warning}"))

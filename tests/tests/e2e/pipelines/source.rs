@@ -6,7 +6,7 @@ use super::git_host::GitHost as _;
 use super::support::{Fixture, PROMOTE, SERVICE, STAGING};
 
 #[test]
-fn run_builds_with_ci_secrets_warns_of_missing_files_and_passes_on_its_commit() {
+fn run_builds_with_ci_secrets_fails_for_missing_files_and_passes_on_its_commit() {
     let fixture = Fixture::start_with_plain_git();
     let token = fixture.ingress.path("package-token");
     std::fs::write(&token, "token-for-packages").unwrap();
@@ -30,35 +30,28 @@ fn run_builds_with_ci_secrets_warns_of_missing_files_and_passes_on_its_commit() 
         "version https://git-lfs.github.com/spec/v1\noid sha256:{:064}\nsize 5\n",
         1
     );
-    let second = fixture
+    let incomplete = fixture
         .host
         .commit("Add a logo", &[("version", "two"), ("logo.png", &pointer)]);
-    let number = fixture.push(&second);
-    fixture.wait_for_status(number, PipelineStatus::Succeeded);
-    let shown = fixture
-        .cli(&["pipelines", "show", &format!("shop/{number}")])
-        .stdout;
+    let number = fixture.push(&incomplete);
+    fixture.wait_for_status(number, PipelineStatus::Failed);
+    let problems = fixture.get("/v1/problems?project=shop").to_string();
     assert!(
-        shown.contains("warning   Git LFS file logo.png was not fetched"),
-        "{shown}"
+        problems.contains("Git LFS file logo.png was not fetched"),
+        "{problems}"
     );
+    assert_eq!(fixture.fetch("staging", "/commit").unwrap(), first);
+
+    let second = (fixture.host).commit("Leave the logo out", &[(".optimusignore", "logo.png\n")]);
+    fixture.wait_for_status(fixture.push(&second), PipelineStatus::Succeeded);
     for environment in ["staging", "prod"] {
         fixture.wait_for_version(environment, "two");
         assert_eq!(fixture.fetch(environment, "/commit").unwrap(), second);
     }
 
-    let is_listed = || {
-        fixture
-            .get("/v1/problems?project=shop")
-            .to_string()
-            .contains("incomplete source to prod")
-    };
-    assert!(is_listed());
-
     fixture.cli(&["rollback", "shop/prod/web"]);
     fixture.wait_for_version("prod", "one");
     assert_eq!(fixture.fetch("prod", "/commit").unwrap(), first);
-    assert!(!is_listed());
 }
 
 #[test]
