@@ -39,12 +39,16 @@ pub async fn stored_names(
     }
 }
 
-/// Warns about each stored secret that a workload would get if its project file did not set a variable of the same name, such
-/// as a default from `app.json`. A caller who may not list the secrets gets no warning.
+/// Warns about each stored secret that a workload would get if its project file did not set a variable of the same name.
+/// A caller who may not list the secrets gets no warning.
 pub async fn warn_of_hidden(session: &Session, request: &DeployRequest) {
     let variables: Vec<_> = (request.spec.workloads.iter())
         .filter(|(name, _)| (request.unsaid.get(*name)).is_some_and(|unsaid| unsaid.secrets))
-        .flat_map(|(name, spec)| spec.env.keys().map(move |variable| (name, variable)))
+        .flat_map(|(name, spec)| {
+            let fixed =
+                (spec.env.keys()).filter(|variable| !spec.runtime.env_defaults.contains(*variable));
+            fixed.map(move |variable| (name, variable))
+        })
         .collect();
     if variables.is_empty() {
         return;
@@ -53,7 +57,7 @@ pub async fn warn_of_hidden(session: &Session, request: &DeployRequest) {
     for (name, variable) in variables {
         if stored.contains(variable) {
             session.terminal.note(&format!(
-                "warning: {name} does not get secret {variable}, because the project sets `env.{variable}`; remove one of them"
+                "warning: {name} does not get secret {variable}, because the project sets `env.{variable}`; remove one of them, or write `env_defaults.{variable}`"
             ));
         }
     }

@@ -246,8 +246,15 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
             }
         }
     }
-    for (key, value) in &env {
+    let defaults = found.app.defaults();
+    for (key, value) in env.iter().filter(|(key, _)| !defaults.contains_key(key)) {
         add(&format!("env.{key} = {}", quoted(value)), "");
+    }
+    for (key, value) in defaults {
+        add(
+            &format!("env_defaults.{key} = {}", quoted(value)),
+            "unless a secret has this name",
+        );
     }
     // A static site needs no secrets.
     if process

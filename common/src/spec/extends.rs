@@ -6,13 +6,14 @@ use super::read::{Fields, RawWorkload, SpecReader};
 
 const KEY: &str = "extends";
 /// The inherited fields. Ports, domains, volumes and commands belong to one workload.
-const INHERITED: [&str; 10] = [
+const INHERITED: [&str; 11] = [
     "build",
     "build_variables",
     "image",
     "container",
     "dir",
     "env",
+    "env_defaults",
     "secrets",
     "user",
     "cpu",

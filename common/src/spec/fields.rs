@@ -158,6 +158,9 @@ fields! {
          (host:port), `{{ services.NAME.host }}` or `{{ services.NAME.port }}`. `{{ services.NAME.public_url }}` is the URL that visitors \
          use, `{{ services.NAME.public_host }}` is its host, and `{{ services.NAME.own_port }}` is the port that the service listens on. `{{ databases.NAME.url }}` is the connection \
          URL of a database, whose parts are `host`, `port`, `user`, `password` and `name`. Any other braces are text.";
+    "env_defaults", "a table of values", "empty", "env_defaults.PAYMENT_MODE = \"sandbox\"", true,
+        "Variables that apply unless `env`, a shared variable or one of the workload's secrets has the same name. `optimus init` \
+         writes the values of Heroku's app.json here.";
     "user", "a user on the node", "the agent's default for workloads", "user = \"www-data\"", true,
         "The user that the process runs as. For a container, it is a user in the image or UID:GID, and defaults to the image's user.";
     "replicas", "0 to 10000, or a range", "the current count; initially 1", "replicas = 3", true,
@@ -282,7 +285,7 @@ fields! {
     "secrets", "a list of names, or \"all\"", "none", "secrets = [\"DATABASE_URL\"]", true,
         "Secrets of the environment, passed to the process as variables with the same names. A deploy is rejected until all of them \
          exist (`optimus secret set DATABASE_URL`). A release keeps the secret versions it was deployed with. \"all\" means all \
-         secrets that the environment has at deploy time.";
+         secrets that the environment has at a deploy or a restart.";
     "files", "a table of files", "none", "files = { \"greeting.txt\" = \"hello from {{ node.name }}\\n\" }", true,
         "Config files rendered for each replica, kept in memory and readable only by its user. OPTIMUS_FILES is their directory. \
          Text is a Jinja template with the variables `env`, `secret.NAME`, `port`, `ports`, `replica`, `node`, `project`, \

@@ -238,6 +238,8 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
     };
     let with_references = |runtime: &RuntimeSpec| RuntimeSpec {
         env_references: env_references.clone(),
+        // The target environment decides this, from its own `secrets`.
+        all_secrets: false,
         ..runtime.clone()
     };
     WorkloadSpec {

@@ -727,11 +727,23 @@ impl SpecReader<'_> {
             .and_then(|n| self.release_command(n));
         let schedule = f.get("schedule").and_then(|n| self.schedule(n));
         let runs = self.runs(kind, f.get("runs"), schedule.as_ref());
-        let env = f
+        let secrets = f
+            .get("secrets")
+            .filter(|n| !is_all_secrets(n))
+            .map(|n| self.list("secrets", n))
+            .unwrap_or_default();
+        let mut env = f
             .get("env")
             .map(|n| self.string_table("env", n))
             .unwrap_or_default();
-        let runtime = self.runtime(&f, &env);
+        let mut defaults = f
+            .get("env_defaults")
+            .map(|n| self.string_table("env_defaults", n))
+            .unwrap_or_default();
+        defaults.retain(|name, _| !env.contains_key(name) && !secrets.contains(name));
+        let default_names = defaults.keys().cloned().collect();
+        env.extend(defaults);
+        let runtime = self.runtime(&f, &env, default_names);
         let (replicas, autoscale) = self.replicas(&f);
         let backup = f.get("backup");
         let is_exempt = backup.is_some_and(|node| node.value == Value::Bool(false));
@@ -781,11 +793,7 @@ impl SpecReader<'_> {
             database: None,
             generated_secrets: Default::default(),
             bindings: Default::default(),
-            secrets: f
-                .get("secrets")
-                .filter(|n| !is_all_secrets(n))
-                .map(|n| self.list("secrets", n))
-                .unwrap_or_default(),
+            secrets,
             runtime,
             labels: f
                 .get("labels")
@@ -917,7 +925,15 @@ fn overlay_environment(entry: &Entry, below: Option<&String>) -> Option<String> 
 }
 
 /// The tables that an overlay merges into. It replaces all other fields.
-const MERGED: [&str; 6] = ["alerts", "autoscale", "env", "labels", "files", "settings"];
+const MERGED: [&str; 7] = [
+    "alerts",
+    "autoscale",
+    "env",
+    "env_defaults",
+    "labels",
+    "files",
+    "settings",
+];
 
 fn merge(base: &[Entry], overlay_entries: &[Entry], env: Option<&Name>) -> Vec<Entry> {
     let env = env.map(Name::to_string);

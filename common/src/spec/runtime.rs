@@ -71,6 +71,12 @@ pub struct RuntimeSpec {
     /// The variables of `env` that the build also receives, besides those with a prefix such as `VITE_`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub build_variables: BTreeSet<String>,
+    /// The variables whose value in the project file is only a default. A secret or a shared variable replaces it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub env_defaults: BTreeSet<String>,
+    /// Whether `secrets` was expanded from `"all"`, so that a restart adds the secrets that were stored since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_secrets: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -109,6 +115,8 @@ impl RuntimeSpec {
         RuntimeSpec {
             actions: BTreeMap::new(),
             build_variables: BTreeSet::new(),
+            env_defaults: BTreeSet::new(),
+            all_secrets: false,
             before_stop,
             after_stop,
             identity_tokens: BTreeMap::new(),
@@ -119,6 +127,15 @@ impl RuntimeSpec {
 }
 
 impl WorkloadSpec {
+    /// Passes a secret as a variable, in place of a default of the same name.
+    pub fn add_secret(&mut self, name: &str) {
+        self.env.remove(name);
+        self.runtime.env_references.remove(name);
+        if !self.secrets.iter().any(|listed| listed == name) {
+            self.secrets.push(name.to_owned());
+        }
+    }
+
     /// Returns the spec for running `after_stop`, if set. The command runs as a one-off job with the replica's user,
     /// limits, environment, files and volumes.
     pub fn after_stop_spec(&self) -> Option<WorkloadSpec> {
@@ -161,8 +178,11 @@ impl SpecReader<'_> {
         &mut self,
         f: &Fields<'_>,
         env: &BTreeMap<String, String>,
+        env_defaults: BTreeSet<String>,
     ) -> RuntimeSpec {
         RuntimeSpec {
+            env_defaults,
+            all_secrets: false,
             actions: f
                 .get("actions")
                 .map(|node| self.actions(node))
@@ -339,6 +359,8 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         identity_tokens,
         files: _,
         env_references: _,
+        env_defaults: _,
+        all_secrets: _,
         build_variables,
     } = &spec.runtime;
     rules.require(

@@ -108,6 +108,8 @@ pub fn inherit_variables(spec: &mut WorkloadSpec, base: &WorkloadSpec) {
     spec.runtime
         .build_variables
         .clone_from(&base.runtime.build_variables);
+    (spec.runtime.env_defaults).clone_from(&base.runtime.env_defaults);
+    spec.runtime.all_secrets = base.runtime.all_secrets;
 }
 
 /// Returns the deploys with which followers accompany `items`, which belong to one environment.

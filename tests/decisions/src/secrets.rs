@@ -86,3 +86,31 @@ fn all_secrets_excludes_backup_credentials() {
         ["TOKEN", "DATABASE_URL"]
     );
 }
+
+#[test]
+fn restart_adds_new_secrets_only_to_a_workload_that_takes_all() {
+    for takes_all in [true, false] {
+        let mut world = World::new(1);
+        let mut file = spec();
+        file.set_variable("MODE", "sandbox");
+        file.set_variable("LEVEL", "info");
+        file.runtime.env_defaults.insert("MODE".into());
+        file.runtime.all_secrets = takes_all;
+        world.deploy("web", file);
+        world.run(20);
+        for name in ["LEVEL", "MODE", "TOKEN"] {
+            set(&mut world, name);
+        }
+        let deployment = DeploymentId(world.next_id());
+        world.apply(Command::Restart {
+            key: key("web"),
+            deployment,
+        });
+
+        let release = world.state.release(&key("web"), 2).unwrap();
+        let expected: &[&str] = if takes_all { &["MODE", "TOKEN"] } else { &[] };
+        assert_eq!(Vec::from_iter(release.secrets.keys()), expected);
+        assert_eq!(release.spec.env.contains_key("MODE"), !takes_all);
+        assert_eq!(release.spec.env["LEVEL"], "info");
+    }
+}

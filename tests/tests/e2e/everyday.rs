@@ -99,11 +99,18 @@ fn developer_deploys_changes_and_reviews_a_detected_project() {
     );
     run("history shop --diff", &["env.LEVEL: unset -> \"debug\""]);
 
-    // A default from app.json must not hide an imported value unnoticed.
+    // A default from app.json yields to an imported value.
     run("init", &[]);
     std::fs::write(dir.join("imported.txt"), "MODE=zebra\n").unwrap();
     run("secret import imported.txt", &["MODE"]);
-    run("deploy --dry-run", &["does not get secret MODE"]);
+    run("deploy", &[]);
+    assert_eq!(
+        attempt(None, "exec shop-0 -- printenv MODE")
+            .expect(0)
+            .stdout
+            .trim(),
+        "zebra"
+    );
 }
 
 /// Refuses every host name but those in `HOSTS`, with the page that Starlette sends.

@@ -161,20 +161,21 @@ impl AppManifest {
         required.chain(self.skipped.iter().cloned()).collect()
     }
 
-    /// Returns the variables of every process.
-    pub(crate) fn env(&self) -> BTreeMap<String, String> {
+    /// Returns the variables that connect every process to the add-ons.
+    pub(crate) fn env(&self) -> impl Iterator<Item = (String, String)> {
+        self.addons.iter().flat_map(|addon| addon.env.clone())
+    }
+
+    /// Returns the values that apply unless the user sets others.
+    pub(crate) fn defaults(&self) -> BTreeMap<&String, &String> {
         let values = self
             .variables
             .iter()
             .filter_map(|(name, variable)| match variable {
-                Variable::Value(text) => Some((name.clone(), text.clone())),
+                Variable::Value(text) => Some((name, text)),
                 Variable::Generated | Variable::Required => None,
             });
-        self.addons
-            .iter()
-            .flat_map(|addon| addon.env.clone())
-            .chain(values)
-            .collect()
+        values.collect()
     }
 
     /// Returns the names of the secrets to generate.

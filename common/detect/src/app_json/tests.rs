@@ -65,6 +65,10 @@ fn first_deploy_gets_variables_addons_and_formation_and_the_second_keeps_them() 
     assert_eq!((web.replicas, worker.replicas), (None, Some(3)));
     assert_eq!(web.resources.memory_limit, Bytes::mib(1024));
     assert_eq!(worker.env["WORKERS"], "4");
+    assert_eq!(
+        Vec::from_iter(&worker.runtime.env_defaults),
+        ["MODE", "WORKERS"]
+    );
     assert_eq!(worker.env["REDIS_URL"], "{{ databases.cache.url }}");
     assert!(worker.env["DATABASE_URL"].starts_with("postgres://{{ databases.db.user }}:"));
     assert!(worker.generated_secrets.contains_key("KEY"));

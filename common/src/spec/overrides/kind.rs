@@ -118,6 +118,8 @@ kinds! {
         files: Setting "files",
         identity: Setting "identity",
         build_variables: Setting "build_variables",
+        env_defaults: Setting "env_defaults",
+        all_secrets: Setting,
     }
     Placement {
         assigned_devices: _,

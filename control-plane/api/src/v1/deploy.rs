@@ -17,7 +17,7 @@ use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::admission::dropped::{self, Declaration, Undeclared};
 use optimus_core::state::command::{DeployItem, Provenance};
 use optimus_core::state::{
-    ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretScope, StackChange, State,
+    ApplyResult, Command, Deployment, EnvironmentKey, Feature, StackChange, State,
 };
 use optimus_core::{admission, settings, stack_updates, volume_continuity};
 use optimus_insight::view::{self, OperationRow};
@@ -687,15 +687,14 @@ pub(crate) fn apply_defaults_to_workload(
         *spec = labelled;
     }
     if inherited.secrets {
-        let vault = SecretScope {
-            project: key.project.clone(),
-            environment: key.environment.clone(),
-        };
-        // An overridden variable hides a secret of its name, as a variable of the file does.
-        let variables = state.merged_spec(key, spec).env;
-        let mut secrets = state.all_secrets_for(&vault, spec);
-        secrets.retain(|name| spec.secrets.contains(name) || !variables.contains_key(name));
-        spec.secrets = secrets;
+        for name in state.unlisted_secrets(key, spec, &state.merged_spec(key, spec)) {
+            spec.add_secret(&name);
+        }
+        spec.runtime.all_secrets = true;
+    }
+    if !state.supports(Feature::EnvironmentValues) {
+        spec.runtime.all_secrets = false;
+        spec.runtime.env_defaults.clear();
     }
 }
 

@@ -333,6 +333,9 @@ fn prepare(
     }
     let mut wanted = edited.spec;
     deploy::apply_defaults_to_workload(state, key, &mut wanted, edited.inherited);
+    // Only the project file decides these.
+    wanted.runtime.all_secrets = base.spec.runtime.all_secrets;
+    (wanted.runtime.env_defaults).clone_from(&base.spec.runtime.env_defaults);
     let names_count = request.set.contains_key("replicas") && shown.replicas != base.spec.replicas;
     let sets_count = names_count || wanted.replicas != shown.replicas;
     if !sets_count {

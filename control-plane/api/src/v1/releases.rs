@@ -109,6 +109,7 @@ fn drift(state: &state::State, current: &state::Release) -> Option<Vec<SpecChang
         ..
     } = evaluated.ok()?;
     deploy::apply_defaults_to_workload(state, key, &mut file, inherited_fields);
+    file.runtime.all_secrets = current.spec.runtime.all_secrets;
     // Overrides outlast a deploy, so they are not drift.
     if let Some(overrides) = &current.overrides {
         let mut layers = spec::overrides::Layers::new(&file, None);

@@ -198,10 +198,17 @@ async fn overridden_variable_hides_a_secret_of_its_name() {
     assert_eq!(stored.status, 200);
     let mut file = project(&["web"]);
     file["unsaid"] = json!({"web": {"secrets": true}});
+    post(&server, "/v1/deploy", file.clone()).await;
     assert_eq!(
         post(&server, "/v1/deploy", file).await["deployments"],
         json!([])
     );
+    let web = server
+        .get("/v1/projects/shop/envs/prod/workloads/web")
+        .await
+        .json();
+    assert_eq!(web["spec"]["env"]["URL"], "plain");
+    assert!(web["spec"]["secrets"].as_array().is_none_or(Vec::is_empty));
     server.stop().await;
 }
 

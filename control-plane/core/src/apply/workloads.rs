@@ -476,6 +476,10 @@ impl Applier<'_> {
             );
             return self.done();
         }
+        let current = match force_restart {
+            true => Arc::new(self.state.with_new_secrets(&current)),
+            false => current,
+        };
         let number = workload.newest + 1;
         let mut secrets = self.state.secret_versions(&key, &current.spec);
         for name in self.state.withheld_secrets(&current) {

@@ -298,6 +298,8 @@ fn confine_runtime(runtime: &mut RuntimeSpec, driver: &Driver, removed: &mut Rem
         identity_tokens: _,
         env_references: _,
         build_variables: _,
+        env_defaults: _,
+        all_secrets: _,
     } = runtime;
     removed.note(
         "`sandbox`",

@@ -119,6 +119,7 @@ fn add_variables(rules: &EnvironmentRules, spec: &mut WorkloadSpec) {
     for (name, value) in &rules.initial_variables {
         if !spec.secrets.contains(name) {
             spec.set_variable(name, value);
+            spec.runtime.env_defaults.remove(name);
         }
     }
     if spec.build.is_some() {

@@ -246,6 +246,8 @@ features! {
     UniformDefaults = 10;
     /// An override holds one key of a table, and a rollback keeps the standing fields.
     FieldKinds = 10;
+    /// A spec records its default variables and `secrets = "all"`, and new image services get the shared variables.
+    EnvironmentValues = 10;
     /// A change is one command with its secrets and records, has hazards and a backup gate, and records its commit and first visit.
     Admission = 10;
     /// Volumes are backed up daily without a policy, and copied to another node.

@@ -183,7 +183,7 @@ impl State {
     }
 
     /// Expands `secrets = "all"` to the secrets that the spec names and all others in the environment. Excluded are
-    /// variables that the spec sets itself, the passwords of databases and the credentials of backup buckets.
+    /// variables that the spec sets other than by default, the passwords of databases and the credentials of backup buckets.
     pub fn all_secrets_for(&self, vault: &SecretScope, spec: &WorkloadSpec) -> Vec<String> {
         let mut backup_credentials = backup_credential_names(spec);
         for row in self.workloads_in(&vault.project, &vault.environment) {
@@ -195,7 +195,7 @@ impl State {
         }
         let should_add = |name: &&String| {
             !spec.secrets.contains(name)
-                && !spec.env.contains_key(*name)
+                && (!spec.env.contains_key(*name) || spec.runtime.env_defaults.contains(*name))
                 && !backup_credentials.contains(*name)
                 && password_owner(name).is_none()
         };
@@ -206,6 +206,43 @@ impl State {
             .chain(all.into_iter().filter(should_add))
             .cloned()
             .collect()
+    }
+
+    /// Returns the secrets that `secrets = "all"` adds to `file`, which has become `merged` through its overrides. An
+    /// overridden variable hides a secret of its name.
+    pub fn unlisted_secrets(
+        &self,
+        key: &WorkloadKey,
+        file: &WorkloadSpec,
+        merged: &WorkloadSpec,
+    ) -> Vec<String> {
+        let is_overridden = |name: &String| {
+            (merged.env.get(name)).is_some_and(|value| file.env.get(name) != Some(value))
+        };
+        let mut names = self.all_secrets_for(&SecretScope::for_workload(key), file);
+        names.retain(|name| !file.secrets.contains(name) && !is_overridden(name));
+        names
+    }
+
+    /// Returns a release with the secrets that were stored since it expanded `secrets = "all"`.
+    pub(crate) fn with_new_secrets(&self, release: &Release) -> Release {
+        let mut updated = release.clone();
+        if !release.spec.runtime.all_secrets {
+            return updated;
+        }
+        for name in self.unlisted_secrets(&release.key, release.file_spec(), &release.spec) {
+            // An override of the name is the user's own decision.
+            let fields = [format!("env.{name}"), format!("secrets.{name}")];
+            if (fields.iter()).any(|field| release.override_entries().contains_key(field)) {
+                continue;
+            }
+            Arc::make_mut(&mut updated.spec).add_secret(&name);
+            if let Some(overrides) = updated.overrides.as_mut().map(Arc::make_mut) {
+                overrides.file.add_secret(&name);
+                overrides.values.add_secret(&name);
+            }
+        }
+        updated
     }
 
     /// Returns the version of a secret that a release's replicas receive.

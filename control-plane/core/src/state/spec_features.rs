@@ -104,6 +104,9 @@ pub(crate) fn required_features(
     require(Feature::BuildVariables, &|| {
         !runtime.build_variables.is_empty() || !spec.compiled_values().is_empty()
     });
+    require(Feature::EnvironmentValues, &|| {
+        runtime.all_secrets || !runtime.env_defaults.is_empty()
+    });
     require(Feature::Compose, &|| spec.uses_compose_features());
     require(Feature::UnmaskedLogs, &|| !logs.mask);
     require(Feature::Subpaths, &|| spec.subpaths().next().is_some());
