@@ -57,7 +57,7 @@ pub struct EnvironmentRules {
     /// The path prefixes that are exempt from a required login.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub login_exempt: Vec<String>,
-    /// The variables that each new workload with source code starts with, as overrides. Existing workloads keep theirs.
+    /// The variables that each new workload from source code or an image starts with, as overrides. Existing workloads keep theirs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub initial_variables: BTreeMap<String, String>,
     /// The initial variables that are marked for the build.

@@ -379,7 +379,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
         "extend_workload",
         ApiOnly("for the console; a project file has `extends`"),
     ),
-    ("update_shared_variables", ApiOnly("for the console")),
+    ("update_shared_variables", Command("secret import")),
     (
         "copy_secret",
         ApiOnly("for the console's preview variables"),

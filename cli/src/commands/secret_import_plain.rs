@@ -1,14 +1,13 @@
-//! `optimus secret import --plain`: keeps settings readable, as initial variables of the environment.
+//! `optimus secret import --plain`: keeps settings readable, as shared variables of the environment.
 
 use std::collections::BTreeMap;
 
-use optimus_api_types::environments::{Environment, EnvironmentRequest};
-use optimus_common::environment::EnvironmentRules;
+use optimus_api_types::project_setup::{SharedVariablesRequest, SharedVariablesResponse};
 use optimus_common::spec::build::{is_framework_setting, is_public_variable};
 
 use crate::client::Session;
 use crate::ui::change_report::warn;
-use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::error::{Failure, escape_control};
 
 /// The parts of a name that keep a variable secret, whatever else it looks like.
 const SECRET_WORDS: [&str; 7] = [
@@ -73,7 +72,7 @@ pub(super) fn take(
     Ok(plain.collect())
 }
 
-/// Adds `settings` to the initial variables of the environment at the API path `path`, which may not exist yet.
+/// Adds `settings` to the shared variables of the environment at the API path `path`, which may not exist yet.
 pub(super) async fn store(
     session: &Session,
     path: &str,
@@ -83,27 +82,26 @@ pub(super) async fn store(
         return Ok(());
     }
     let headline = "cannot store the plain variables; no secret was set";
-    let client = &session.client;
-    let (mut rules, revision) = match client.get::<Environment>(path, &[], headline).await {
-        Ok(current) => (current.value.rules, current.value.revision),
-        Err(failure) if failure.exit == Exit::NotFound => (EnvironmentRules::default(), 0),
-        Err(failure) => return Err(failure),
+    let request = SharedVariablesRequest {
+        set: settings.clone(),
+        ..SharedVariablesRequest::default()
     };
-    rules.initial_variables.extend(settings.clone());
-    let request = EnvironmentRequest {
-        rules,
-        if_revision: Some(revision),
-    };
-    let stored = client.put::<Environment>(path, &request, headline).await?;
+    let path = format!("{path}/variables");
+    let response = (session.client)
+        .post::<SharedVariablesResponse>(&path, &request, headline)
+        .await?
+        .value;
     for (name, value) in settings {
         let line = format!("{:<9} {name}={value}", "plain");
         session.terminal.note(&escape_control(&line));
     }
-    if !stored.value.workloads.is_empty() {
-        warn(
-            &session.terminal,
-            "only new workloads get the plain variables; for an existing one, run `optimus set WORKLOAD NAME=VALUE`",
-        );
+    for workload in &response.workloads {
+        session
+            .terminal
+            .note(&format!("updating {workload} with the plain variables"));
+    }
+    for warning in &response.warnings {
+        warn(&session.terminal, &escape_control(warning));
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ pub struct ExtendRequest {
     pub timezone: Option<String>,
 }
 
-/// A change to the variables that all workloads with source code in an environment share.
+/// A change to the variables that the workloads of an environment share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SharedVariablesRequest {

@@ -22,7 +22,7 @@ use crate::request::idempotency::RequestFingerprint;
 /// Maximum number of names in one request.
 const NAMES_MAX: usize = 500;
 
-/// Change the variables that an environment's workloads with source code share, now and when they are created.
+/// Change the variables that an environment's workloads share, now and when they are created. Databases get none.
 ///
 /// The change is atomic. A workload keeps a value of its own. The variables of the environment `preview` are those of
 /// previews. A protected environment also requires the `environments:admin` permission.
@@ -63,7 +63,7 @@ pub(crate) async fn update_shared_variables(mut ctx: Ctx) -> Result<Response, Ap
             .filter(|release| shared::is_shared_with(&release.spec));
         for base in releases {
             let mut wanted = WorkloadSpec::clone(&base.spec);
-            let kept = shared::apply_to_workload(&before, &request, &mut wanted);
+            let kept = shared::apply_to_workload(&before, &request, base.file_spec(), &mut wanted);
             if !kept.is_empty() {
                 warnings.push(format!(
                     "{} keeps its own value of {}",

@@ -31,16 +31,18 @@ pub fn apply_to_rules(
 
 /// Returns whether shared variables are set on a workload. A follower gets them through its base.
 pub fn is_shared_with(spec: &WorkloadSpec) -> bool {
-    spec.artifact.is_some()
+    (spec.artifact.is_some() || spec.container().is_some())
         && spec.database.is_none()
         && spec.extends().is_none()
         && !is_pipeline_job(spec)
 }
 
-/// Applies the request to a workload of an environment that had `rules`. Returns the names that keep their own value.
+/// Applies the request to a workload of an environment that had `rules`, and whose project file gave `file`. Returns the
+/// names that keep their own value.
 pub fn apply_to_workload<'r>(
     rules: &EnvironmentRules,
     request: &'r SharedVariablesRequest,
+    file: &WorkloadSpec,
     spec: &mut WorkloadSpec,
 ) -> Vec<&'r str> {
     let mut kept = Vec::new();
@@ -53,8 +55,13 @@ pub fn apply_to_workload<'r>(
         let value = request.set.get(name);
         let is_secret = request.secrets.contains(name);
         let current = spec.env.get(name);
-        let has_own_value =
-            current.is_some() && current != rules.initial_variables.get(name) && current != value;
+        let replaces_default = (value.is_some() || is_secret)
+            && file.runtime.env_defaults.contains(name)
+            && current == file.env.get(name);
+        let has_own_value = current.is_some()
+            && !replaces_default
+            && current != rules.initial_variables.get(name)
+            && current != value;
         if has_own_value || (spec.secrets.contains(name) && !is_secret) {
             kept.push(name.as_str());
             continue;

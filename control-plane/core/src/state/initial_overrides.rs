@@ -24,8 +24,9 @@ impl State {
     }
 
     fn variable_layers(&self, key: &WorkloadKey, file: &WorkloadSpec) -> Option<Layers> {
+        let is_image = self.had(Feature::EnvironmentValues) && file.container().is_some();
         if !self.had(Feature::BuildVariables)
-            || file.artifact.is_none()
+            || (file.artifact.is_none() && !is_image)
             || file.database.is_some()
             || is_pipeline_job(file)
             || (self.had(Feature::ConsoleProjects) && file.extends().is_some())
@@ -65,7 +66,11 @@ impl State {
         let row = self.environments.get(&EnvironmentKey::for_workload(key))?;
         let mut spec = file.clone();
         for (name, value) in &row.rules.initial_variables {
-            if !file.secrets.contains(name) {
+            // A name such as PORT can mean something else to another author's image.
+            let is_set_for_image = file.artifact.is_none()
+                && file.env.contains_key(name)
+                && !file.runtime.env_defaults.contains(name);
+            if !file.secrets.contains(name) && !is_set_for_image {
                 spec.set_variable(name, value);
             }
         }

@@ -84,7 +84,7 @@ export function ProjectSettingsPage() {
             )
           }
         </Loaded>
-        <Card flush title="Shared variables" description="Services that are built from source receive the variables. A Compose file can refer to them. All stored secrets are listed too.">
+        <Card flush title="Shared variables" description="Every workload except databases receives the variables. A Compose file can refer to them. All stored secrets are listed too.">
           <Loaded of={environments}>
             {({ items }) => (
               <ul className="divide-y divide-line">
