@@ -6,6 +6,7 @@ use optimus_api_types::project_setup::{SharedVariablesRequest, SharedVariablesRe
 use optimus_common::spec::build::{is_framework_setting, is_public_variable};
 
 use crate::client::Session;
+use crate::client::change::Change;
 use crate::ui::change_report::warn;
 use crate::ui::error::{Failure, escape_control};
 
@@ -87,8 +88,8 @@ pub(super) async fn store(
         ..SharedVariablesRequest::default()
     };
     let path = format!("{path}/variables");
-    let response = (session.client)
-        .post::<SharedVariablesResponse>(&path, &request, headline)
+    let response = Change::post(&path, headline)
+        .send::<SharedVariablesResponse>(session, &request)
         .await?
         .value;
     for (name, value) in settings {

@@ -231,3 +231,35 @@ async fn only_an_edit_that_adds_a_secret_selects_its_newest_version() {
     }
     server.stop().await;
 }
+
+#[tokio::test]
+async fn shared_variables_reach_image_services_and_replace_only_defaults() {
+    let server = deployed().await;
+    let path = "/v1/projects/shop/envs/prod/variables";
+    let deploy = async |name: &str| {
+        let mut file = project(&[name]);
+        let text = format!(
+            "name = '{name}'\nimage = 'app:1'\nenv.OWN = 'file'\nenv_defaults.MODE = 'sandbox'"
+        );
+        let context = optimus_common::spec::ParseContext {
+            default_project: "shop".parse().ok(),
+            base_dir: "/srv".into(),
+            environment: "prod".parse().ok(),
+        };
+        let parsed = optimus_common::spec::parse_toml("optimus.toml", &text, &context).unwrap();
+        file["workloads"] = json!(parsed.spec.workloads);
+        post(&server, "/v1/deploy", file).await;
+    };
+    deploy("old").await;
+    let set = json!({"set": {"MODE": "live", "OWN": "shared", "REGION": "eu"}});
+    assert_eq!(post(&server, path, set).await["workloads"], json!(["old"]));
+    deploy("new").await;
+    for name in ["old", "new"] {
+        let path = format!("/v1/projects/shop/envs/prod/workloads/{name}");
+        assert_eq!(
+            server.get(&path).await.json()["spec"]["env"],
+            json!({"MODE": "live", "OWN": "file", "REGION": "eu"})
+        );
+    }
+    server.stop().await;
+}

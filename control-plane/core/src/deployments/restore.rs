@@ -121,6 +121,7 @@ pub(crate) fn with_secrets(mut release: Release, current: &Release) -> Release {
         spec.use_build_of(&current.spec);
     }
     spec.secrets.clone_from(&current.spec.secrets);
+    spec.runtime.all_secrets = current.spec.runtime.all_secrets;
     spec.generated_secrets
         .clone_from(&current.spec.generated_secrets);
     spec.bindings.clone_from(&current.spec.bindings);

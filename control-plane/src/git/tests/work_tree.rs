@@ -15,7 +15,7 @@ use crate::git::{Git, GitError, Remote, RemoteUrl};
 
 struct Packed {
     files: BTreeMap<String, String>,
-    warnings: Vec<String>,
+    error: Option<String>,
 }
 
 impl Packed {
@@ -24,7 +24,15 @@ impl Packed {
         let checkout = Box::pin(client().fetch(&origin.remote(), "refs/heads/trunk", directory))
             .await
             .unwrap();
-        let bundle = checkout.pack(&git, is_trusted).await.unwrap();
+        let bundle = match checkout.pack(&git, is_trusted).await {
+            Ok(bundle) => bundle,
+            Err(error) => {
+                return Packed {
+                    files: BTreeMap::new(),
+                    error: Some(error.to_string()),
+                };
+            }
+        };
         let files = read_contents(&bundle.file, Bytes::mib(1), 100)
             .unwrap()
             .into_iter();
@@ -32,19 +40,16 @@ impl Packed {
             files: files
                 .filter_map(|(path, content)| Some((path, String::from_utf8(content?).unwrap())))
                 .collect(),
-            warnings: bundle.omissions.warnings,
+            error: None,
         }
     }
 
     #[track_caller]
-    fn assert_warns(&self, path: &str, cause: &str) {
-        let subject = format!(" {path} was not fetched");
+    fn assert_fails(&self, path: &str, cause: &str) {
+        let error = self.error.as_deref().unwrap();
         assert!(
-            self.warnings
-                .iter()
-                .any(|text| text.contains(&subject) && text.contains(cause)),
-            "{path}: {:?}",
-            self.warnings
+            error.contains(&format!(" {path} was not fetched")) && error.contains(cause),
+            "{error}"
         );
     }
 }
@@ -111,42 +116,54 @@ async fn submodules_get_credentials_only_on_the_same_host() {
         &[
             ("app/relative", "../lib.git"),
             ("app/ssh", "git@127.0.0.1:acme/lib.git"),
-            ("app/other", &other.remote().url.to_string()),
-            ("app/local", "file:///missing/lib.git"),
             ("app/unused", "invalid"),
             ("outside", "invalid"),
         ],
     );
     let packed = Packed::from_head(&origin, "app", client(), true).await;
-    assert_eq!(packed.warnings.len(), 2, "{:?}", packed.warnings);
+    assert_eq!(packed.error, None);
     assert_eq!(packed.files["relative/file"], "text");
     assert_eq!(packed.files["ssh/file"], "text");
-    packed.assert_warns("other", "private");
-    packed.assert_warns("local", "invalid repository URL");
-    assert_anonymous(&other.server);
 
-    Packed::from_head(&origin, "app", client(), false)
-        .await
-        .assert_warns("relative", "private");
-    Packed::from_head(&origin, "app", Git::new(false), true)
-        .await
-        .assert_warns("other", "egress policy");
+    let anonymous = Packed::from_head(&origin, "app", client(), false).await;
+    assert!(anonymous.error.unwrap().contains("private"));
+
+    let foreign = other.remote().url.to_string();
+    for (url, git, cause) in [
+        (foreign.as_str(), client(), "private"),
+        (foreign.as_str(), Git::new(false), "egress policy"),
+        (
+            "file:///missing/lib.git",
+            client(),
+            "invalid repository URL",
+        ),
+    ] {
+        let origin = Origin::start().await;
+        origin.commit("first", &[("file", "text")]);
+        commit_submodules(&origin, &[("lib", url)]);
+        Packed::from_head(&origin, "", git, true)
+            .await
+            .assert_fails("lib", cause);
+    }
+    assert_anonymous(&other.server);
 }
 
 #[tokio::test]
 async fn nested_submodules_are_fetched_to_a_bounded_depth() {
     let origin = Origin::start().await;
     origin.commit("first", &[("file", "text")]);
-    for _ in 0..5 {
+    for _ in 0..4 {
         commit_submodules(&origin, &[("a", "../lib.git")]);
     }
     let packed = Packed::from_head(&origin, "", client(), true).await;
     assert_eq!(packed.files["a/a/a/a/file"], "text");
-    packed.assert_warns("a/a/a/a/a", "nested 4 deep");
+    commit_submodules(&origin, &[("a", "../lib.git")]);
+    let packed = Packed::from_head(&origin, "", client(), true).await;
+    packed.assert_fails("a/a/a/a/a", "nested 4 deep");
 }
 
 #[tokio::test]
-async fn lfs_files_are_downloaded_and_verified_or_named_in_a_warning() {
+async fn lfs_files_are_downloaded_and_verified_or_named_in_the_error() {
     let storage = StandIn::start(|_| Response::new(200, "logo")).await;
     let location = storage.origin.clone();
     let origin = Origin::with_lfs(move |request| {
@@ -160,26 +177,27 @@ async fn lfs_files_are_downloaded_and_verified_or_named_in_a_warning() {
     origin.commit("first", &[("logo", &pointer("logo", 4))]);
     commit_submodules(&origin, &[("lib", "../shop.git")]);
     let packed = Packed::from_head(&origin, "", client(), true).await;
-    assert!(packed.warnings.is_empty(), "{:?}", packed.warnings);
+    assert_eq!(packed.error, None);
     assert_eq!(packed.files["logo"], "logo");
     assert_eq!(packed.files["lib/logo"], "logo");
     assert_anonymous(&storage);
 
-    origin.commit(
-        "second",
-        &[
-            ("corrupt", &pointer("icon", 4)),
-            ("longer", &pointer("x", 1)),
-            ("missing", &pointer("gone", 4)),
-            ("huge", &pointer("logo", u64::MAX)),
-        ],
+    for (content, size, cause) in [
+        ("icon", 4, "checksum"),
+        ("x", 1, "more than 1 bytes"),
+        ("gone", 4, "does not have it"),
+        ("logo", u64::MAX, "would exceed"),
+    ] {
+        origin.commit(cause, &[("photo", &pointer(content, size))]);
+        Packed::from_head(&origin, "", client(), false)
+            .await
+            .assert_fails("photo", cause);
+    }
+    origin.commit("ignore", &[(".optimusignore", "photo\n")]);
+    assert_eq!(
+        Packed::from_head(&origin, "", client(), false).await.error,
+        None
     );
-    let packed = Packed::from_head(&origin, "", client(), false).await;
-    assert_eq!(packed.files["logo"], "logo");
-    packed.assert_warns("corrupt", "checksum");
-    packed.assert_warns("longer", "more than 1 bytes");
-    packed.assert_warns("missing", "does not have it");
-    packed.assert_warns("huge", "would exceed");
 
     storage.take_requests();
     origin.commit(
@@ -191,10 +209,10 @@ async fn lfs_files_are_downloaded_and_verified_or_named_in_a_warning() {
     );
     Packed::from_head(&origin, "", Git::new(false), true)
         .await
-        .assert_warns("logo", "egress policy");
+        .assert_fails("logo", "egress policy");
     Packed::from_head(&origin, "", client(), true)
         .await
-        .assert_warns("logo", "does not have it");
+        .assert_fails("logo", "does not have it");
     assert_anonymous(&storage);
 }
 
@@ -230,8 +248,8 @@ async fn lfs_errors_quote_the_servers_message_without_the_token() {
         let origin = Origin::with_lfs(move |_| Response::new(status, body.clone())).await;
         origin.commit("first", &[("logo", &pointer("logo", 4))]);
         let packed = Packed::from_head(&origin, "", client(), true).await;
-        packed.assert_warns("logo", "returned 403 (*** exceeded its LFS budget)");
-        assert!(!packed.warnings[0].contains("access token"));
+        packed.assert_fails("logo", "returned 403 (*** exceeded its LFS budget)");
+        assert!(!packed.error.unwrap().contains("access token"));
     }
 }
 
