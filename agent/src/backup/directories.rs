@@ -1,5 +1,5 @@
 //! Host directories that backups may read and restores may replace: those that the operator grants to a project in
-//! `node.toml`.
+//! `node.toml`, and those that a cluster administrator grants to a workload.
 //!
 //! The agent accesses them as root while others can change them. Symlinks are therefore resolved only in the operator's
 //! own path. Below it, neither the agent nor the worker follows any.
@@ -48,9 +48,22 @@ pub(super) fn resolve(
             key.project, key.project
         ));
     };
-    let failed = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
-    let real = |path: &Path| fs::canonicalize(path).map_err(|error| failed(path, error));
-    let resolved = real(&root)?.join(rest).components().collect::<PathBuf>();
+    let resolved = real(&root)?.join(rest).components().collect();
+    outside_data_dir(resolved, data_dir, path)
+}
+
+/// Like [`resolve`], for a path that an administrator has granted. Its symlinks are not followed, because a workload that mounts
+/// a parent directory could replace them.
+pub(super) fn resolve_granted(data_dir: &Path, path: &str) -> Result<PathBuf, String> {
+    directory::check(path)?;
+    outside_data_dir(path.into(), data_dir, path)
+}
+
+fn real(path: &Path) -> Result<PathBuf, String> {
+    fs::canonicalize(path).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+fn outside_data_dir(resolved: PathBuf, data_dir: &Path, path: &str) -> Result<PathBuf, String> {
     let agent_dir = real(data_dir)?;
     if resolved.starts_with(&agent_dir) || agent_dir.starts_with(&resolved) {
         return Err(format!(

@@ -477,8 +477,15 @@ impl Backups {
         named: &[String],
     ) -> Result<BTreeMap<String, PathBuf>, String> {
         let find = |path: &String| {
-            let real_path =
-                directories::resolve(&self.directories, &self.data_dir, &request.workload, path)?;
+            let real_path = match request.granted_directories.contains(path) {
+                true => directories::resolve_granted(&self.data_dir, path)?,
+                false => directories::resolve(
+                    &self.directories,
+                    &self.data_dir,
+                    &request.workload,
+                    path,
+                )?,
+            };
             Ok((directory::to_entry_name(path), real_path))
         };
         named.iter().map(find).collect()

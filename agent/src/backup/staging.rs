@@ -562,6 +562,7 @@ pub(super) mod tests {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
+            granted_directories: vec![],
             before: None,
             timeline: None,
             spares_disk: None,

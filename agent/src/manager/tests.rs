@@ -683,6 +683,7 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         fetch_only: false,
         new_database_volume: None,
         must_reach: None,
+        granted_directories: vec![],
         before: None,
         timeline: None,
         spares_disk: None,

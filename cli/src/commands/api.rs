@@ -205,6 +205,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("switch_over_database", Command("db switchover")),
     ("promote_database_standby", Command("db promote")),
     ("list_backups", Command("backup ls")),
+    ("choose_host_path", Command("backup include")),
     ("list_recovery_points", Command("backup ls")),
     ("get_backup_run", Command("backup run")),
     ("get_backup_progress", Command("backup run")),

@@ -87,6 +87,9 @@ pub struct BackupRequest {
     /// [`RESTORE_AS_ATTRIBUTE`](crate::spec::database::RESTORE_AS_ATTRIBUTE) read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_database_volume: Option<Name>,
+    /// The host directories that a cluster administrator has allowed, in addition to those of `node.toml`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub granted_directories: Vec<String>,
     /// A restore fails, and changes nothing, if a gap in the WAL ends its replay before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub must_reach: Option<Timestamp>,

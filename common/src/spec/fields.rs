@@ -389,7 +389,7 @@ fields! {
     "backup.volumes", "a list of volumes", "all volumes of the workload", "volumes = [\"data\"]\nbackup = { volumes = [\"data\"] }", true, "The volumes to back up.";
     "backup.directories", "a list of absolute paths", "none", "backup = { directories = [\"/srv/uploads\"] }", true,
         "Directories on the node to back up in addition to any volumes. The node's operator must allow them for the project in \
-         `node.toml`.";
+         `node.toml`, unless an administrator has run `optimus backup include`.";
     "backup.tolerate", "a list of paths in a backup", "none", "volumes = [\"data\"]\nbackup = { tolerate = [\"/data/cache\"] }", true,
         "Paths under which unreadable files are skipped. `optimus status` then reports the latest backup as partial. An unreadable \
          file anywhere else fails the backup.";
@@ -398,7 +398,7 @@ fields! {
     "backup.keep", "a table with last, hourly, daily, weekly, monthly, yearly and within", "the last 3, 7 daily, 4 weekly, 6 monthly", "volumes = [\"data\"]\nbackup = { keep = { last = 3, daily = 14 } }", true,
         "The retention policy. `last` keeps that many of the latest backups. `hourly`, `daily` and so on keep the last backup of \
          that many periods that have one. `within` keeps all backups newer than a duration. The latest backup is never removed.";
-    "backup.wal_retention", "a duration", "none: back to the oldest backup", "volumes = [\"data\"]\nbackup = { continuous = \"sqlite\", wal_retention = \"14d\" }", true,
+    "backup.wal_retention", "a duration", "at least 14d, and more while the WAL takes less than a tenth of its disk", "volumes = [\"data\"]\nbackup = { continuous = \"sqlite\", wal_retention = \"14d\" }", true,
         "How far back point-in-time recovery reaches (at least 1d). Older WAL is deleted, also when the value is lowered. Older \
          backups stay for as long as `backup.keep` says, and restore the moment at which they were taken.";
     "backup.consistency", "frozen, stopped or live", "frozen", "volumes = [\"data\"]\nbackup = { consistency = \"live\" }", true,

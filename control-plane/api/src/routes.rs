@@ -273,6 +273,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::backups => download_backup, Backup, Normal),
             route!(v1::backups => get_backup_usage, Backup, Normal),
             route!(v1::backups => list_backup_repositories, View, Normal, PerRow),
+            route!(v1::host_paths => choose_host_path, Admin, Normal),
             route!(v1::backup_keys => rotate_backup_key, Secrets, Normal),
             route!(v1::backup_keys => get_recovery_key, View, Normal),
             route!(v1::backup_keys => set_recovery_key, Admin, Normal),

@@ -26,7 +26,7 @@ fn cluster() -> Fleet {
     fleet
 }
 
-fn container(mounts: &str, settings: &str) -> WorkloadSpec {
+pub(super) fn container(mounts: &str, settings: &str) -> WorkloadSpec {
     let context = ParseContext {
         default_project: Name::new("shop").ok(),
         base_dir: "/srv".into(),

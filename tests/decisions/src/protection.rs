@@ -236,23 +236,100 @@ fn new_destination_of_the_wal_announces_its_restart() {
 }
 
 #[test]
-fn wal_that_takes_a_tenth_of_the_disk_is_a_notice_until_it_has_a_retention() {
-    for (wal_retention, wal_bytes, is_reported) in [
-        (None, 99, false),
-        (None, 100, true),
-        (Some(DAY), 100, false),
+fn wal_without_a_retention_expires_oldest_first_once_it_takes_a_tenth_of_the_disk() {
+    for (wal_retention, wal_bytes, kept_days) in [
+        (None, 99, None),
+        (None, 150, Some(19..=20)),
+        (None, 900, Some(14..=15)),
+        (Some(Span(100 * DAY.0)), 900, None),
     ] {
-        let mut world = world_with(None, &[], |policy| {
-            policy.continuous = Some(ContinuousDatabase::Postgres);
-            policy.wal_retention = wal_retention;
-        });
-        world.request_backup();
-        world.settle_backups(|_| false);
-        Arc::make_mut(world.state.nodes.get_mut(&host(0)).unwrap())
+        let mut policy = keeping(1000, Some("0 3 * * *"));
+        policy.continuous = Some(ContinuousDatabase::Postgres);
+        policy.wal_retention = wal_retention;
+        let mut harness = BackupHarness::new(policy);
+        harness.world.run(20);
+        harness.advance_hours(31 * 24);
+        let (db, world) = (key("db"), &mut harness.world);
+        let row = Arc::make_mut(world.state.backups.get_mut(&db).unwrap());
+        let (oldest, node) = (row.points[0].at, row.points[0].node);
+        row.repositories = vec![Arc::new(RepositoryUsageRecord {
+            node,
+            to: None,
+            usage: optimus_common::backup::RepositoryUsage {
+                wal_bytes,
+                ..Default::default()
+            },
+            at: world.now,
+        })];
+        Arc::make_mut(world.state.nodes.get_mut(&node).unwrap())
             .facts
             .disk = Bytes(1000);
-        let row = Arc::make_mut(world.state.backups.get_mut(&key("db")).unwrap());
-        Arc::make_mut(&mut row.repositories[0]).usage.wal_bytes = wal_bytes;
-        assert_eq!(codes(&world).contains(&"wal_large".to_owned()), is_reported);
+        harness.advance_hours(1);
+
+        let (state, now, row) = (&harness.world.state, harness.world.now, harness.row());
+        let base = backups::oldest_wal_base(state, &db, row, row.points.last().unwrap(), now);
+        let days = base.map(|base| now.since(base.at).0 / DAY.0);
+        assert_eq!(days.is_some(), kept_days.is_some());
+        assert!(
+            days.zip(kept_days)
+                .is_none_or(|(days, range)| range.contains(&days)),
+            "{days:?}"
+        );
+        let request = RestoreRequest {
+            at: Some(oldest + Span(1)),
+            ..RestoreRequest::default()
+        };
+        assert_eq!(
+            planner::plan_restore(state, &db, &request, now).is_err(),
+            base.is_some()
+        );
     }
+}
+
+#[test]
+fn writable_host_path_is_unprotected_until_it_is_in_a_backup_or_exempt() {
+    let mut world = daily(Some(BUCKET), &[1]);
+    world.settle_backups(|_| false);
+    assert_protection(&world, Protected);
+    let db = key("db");
+    let edit = |world: &mut World, change: &dyn Fn(&mut WorkloadSpec)| {
+        let release = world.state.releases.get_mut(&(db.clone(), 1)).unwrap();
+        change(Arc::make_mut(&mut Arc::make_mut(release).spec));
+    };
+    let mounts =
+        "'/srv/uploads:/uploads', '/srv/site:/site:ro', '/var/run/docker.sock:/docker.sock'";
+    edit(&mut world, &|spec| {
+        spec.driver = super::local_data::container(mounts, "").driver
+    });
+    assert_protection(&world, ProtectionState::HostPath);
+    let listed = view::backups(&world.state, &db, &world.row(), world.now);
+    assert_eq!(listed.unprotected_paths, ["/srv/uploads"]);
+    assert!(codes(&world).contains(&"host_path_unprotected".to_owned()));
+
+    let mut exempt = world.state.clone();
+    let step = BackupStep::ChooseHostPath {
+        path: "/srv/uploads".into(),
+        choice: optimus_common::model::backups::HostPathChoice::Exempt,
+    };
+    exempt.simulate(
+        Command::Backup {
+            key: db.clone(),
+            step,
+        },
+        world.now,
+    );
+    assert_eq!(
+        planner::protection(&exempt, &db, world.now)
+            .protection
+            .state,
+        Protected
+    );
+
+    edit(&mut world, &|spec| {
+        spec.backup.as_mut().unwrap().directories = vec!["/srv".into()]
+    });
+    assert_protection(&world, NoBackup);
+    let row = Arc::make_mut(world.state.backups.get_mut(&db).unwrap());
+    Arc::make_mut(row.points.last_mut().unwrap()).directories = vec!["/srv".into()];
+    assert_protection(&world, Protected);
 }

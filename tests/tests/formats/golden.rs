@@ -978,6 +978,21 @@ fn commands() -> Vec<(&'static str, Command)> {
                 to: Some("node:host-2".into()),
             }),
         ),
+        (
+            "backup_choose_host_path",
+            backup(BackupStep::ChooseHostPath {
+                path: "/srv/uploads".into(),
+                choice: optimus_common::model::backups::HostPathChoice::Include,
+            }),
+        ),
+        (
+            "backup_expire_wal",
+            backup(BackupStep::ExpireWal(optimus_core::state::WalHorizon {
+                repository: (None, Some("node:host-1".into())),
+                since: Timestamp(7),
+                decided_at: Timestamp(9),
+            })),
+        ),
         ("backup_wal_status", {
             let lag = Some(optimus_core::state::WalLag {
                 complete_until: Timestamp(7),

@@ -35,6 +35,12 @@ pub enum BackupCommand {
         after_help = "The bucket's credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from a prompt. A new recovery key is printed to standard output. An existing one is read from a prompt or from standard input.\n\nExamples:\n  optimus backup setup\n  optimus backup setup 's3://acme/optimus?region=eu-central-1' --yes >> key.txt"
     )]
     Setup(super::setup::SetupArgs),
+    /// Add a directory that a workload mounts from its host to the workload's backups
+    #[command(after_help = "Examples:\n  optimus backup include web /srv/uploads")]
+    Include(super::host_paths::HostPathArgs),
+    /// Record that a host path or an engine volume of a workload needs no backup
+    #[command(after_help = "Examples:\n  optimus backup exempt web /var/cache/thumbnails")]
+    Exempt(super::host_paths::HostPathArgs),
     /// Back up a workload's volumes now, or directories on a node that belong to no workload
     #[command(
         after_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --node host-1"

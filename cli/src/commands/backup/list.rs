@@ -59,6 +59,7 @@ pub(super) async fn list(session: &Session, wide: bool) -> Result<(), Failure> {
             terminal.line(&format!("{}: {message}", backups.key))?;
         }
     }
+    super::host_paths::report(&terminal, &workloads);
     // A first backup that is under way needs no step.
     let settled = workloads.iter().filter(|backups| {
         backups.count > 0 || backups.last_run.iter().all(|run| run.phase.is_final())
@@ -94,6 +95,7 @@ async fn without_backups(session: &Session, listed: &[WorkloadBackups]) -> Vec<W
         verified: None,
         concern: None,
         local_only: false,
+        unprotected_paths: vec![],
         protection: Some(Protection {
             state: match is_turned_off {
                 true => ProtectionState::TurnedOff,

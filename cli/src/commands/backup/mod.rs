@@ -4,6 +4,7 @@ mod args;
 mod cancel;
 mod format;
 mod get;
+mod host_paths;
 mod keys;
 mod list;
 mod preview;
@@ -26,10 +27,12 @@ use optimus_api_types::v1::{
     BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest,
     DrillBackupRequest, RemoveBackupsRequest,
 };
+use optimus_common::model::backups::HostPathChoice;
 use optimus_common::{Name, WorkloadKey};
 
 use self::cancel::cancel;
 use self::get::download;
+use self::host_paths::HostPathArgs;
 use self::keys::{rotate_key, show_recovery_key};
 use self::list::{list, list_files, list_recovery_points};
 use self::usage::{list_repositories, show_usage};
@@ -51,6 +54,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             | BackupCommand::Ls { scope, .. }
             | BackupCommand::Show { scope, .. }
             | BackupCommand::Restore(RestoreArgs { scope, .. })
+            | BackupCommand::Include(HostPathArgs { scope, .. })
+            | BackupCommand::Exempt(HostPathArgs { scope, .. })
             | BackupCommand::Check { scope, .. }
             | BackupCommand::TestRestore { scope, .. }
             | BackupCommand::Get { scope, .. }
@@ -77,6 +82,18 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 &resolve_backup_workload(&session, workload, "backup ls").await?,
             )
             .await
+        }
+        Some(command @ (BackupCommand::Include(target) | BackupCommand::Exempt(target))) => {
+            let (name, choice) = match command {
+                BackupCommand::Include(_) => ("backup include", HostPathChoice::Include),
+                _ => ("backup exempt", HostPathChoice::Exempt),
+            };
+            let key = resolve_backup_workload(&session, &target.workload, name).await?;
+            let response = host_paths::choose(&session, &key, &target.path, choice).await?;
+            if session.terminal.json {
+                session.terminal.json_document(&response)?;
+            }
+            Ok(())
         }
         Some(BackupCommand::Run {
             workload,
@@ -232,7 +249,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let key = resolve_backup_workload(&session, workload, "backup usage").await?;
             show_usage(&session, &key).await
         }
-        Some(BackupCommand::Setup(args)) => setup::run(&session.client, args, &terminal).await,
+        Some(BackupCommand::Setup(args)) => {
+            if !args.yes && super::setup_questions::is_interactive(&terminal) {
+                host_paths::offer(&session).await?;
+            }
+            setup::run(&session.client, args, &terminal).await
+        }
         Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
         Some(BackupCommand::Keys {
             what: Some(KeysCommand::Rotate { environment, yes }),

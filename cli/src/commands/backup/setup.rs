@@ -51,6 +51,8 @@ pub async fn run(client: &Client, args: &SetupArgs, terminal: &Terminal) -> Resu
         false => Some(read_credentials(&to, terminal)?),
     };
     show_coverage(&before, &name, terminal);
+    let unprotected = super::host_paths::unprotected(client).await?;
+    super::host_paths::report(terminal, &unprotected);
     if let Some(old) = current.filter(|old| !BackupDestination::is_same_repository(old, &to)) {
         let old = BackupDestination::short(old);
         warn(
@@ -111,7 +113,12 @@ pub async fn run(client: &Client, args: &SetupArgs, terminal: &Terminal) -> Resu
             ),
         );
     }
-    terminal.note(&format!("The cluster is backed up. To restore it on a new host, run:\n  optimus setup --restore '{to}'"));
+    let paths = (unprotected.iter()).flat_map(|backups| &backups.unprotected_paths);
+    let exception = match Vec::from_iter(paths.map(|path| escape_control(path))).join(", ") {
+        none if none.is_empty() => none,
+        paths => format!(", except for {paths}"),
+    };
+    terminal.note(&format!("The cluster is backed up{exception}. To restore it on a new host, run:\n  optimus setup --restore '{to}'"));
     Ok(())
 }
 

@@ -44,7 +44,8 @@ pub(super) async fn run(
         workload: name,
         ..source.key.clone()
     };
-    if source.recovery_point.is_none() {
+    // The recovery point ignores the backups on the host, although a rehearsal can use them.
+    if source.recovery_point.is_none() && !source.backups_local_only {
         return Err(refused("it has no backup to rehearse on".to_owned()));
     }
     match fetch(session, &copy).await {

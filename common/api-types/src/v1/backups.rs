@@ -45,6 +45,27 @@ pub struct WorkloadBackups {
     /// Whether the data can be restored after the loss of its host. Unset if no workload has this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protection: Option<Protection>,
+    /// The writable host paths and engine volumes that are neither in the backups nor exempt.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unprotected_paths: Vec<String>,
+}
+
+/// An administrator's decision about one of a workload's host paths or engine volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HostPathRequest {
+    /// A writable host path of the workload, or the name of an engine volume.
+    pub path: String,
+    pub choice: optimus_common::model::backups::HostPathChoice,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HostPathResponse {
+    /// The path in the spelling that `backup.directories` needs.
+    pub path: String,
+    /// Whether `backup.directories` lists the path.
+    pub listed: bool,
+    pub index: u64,
 }
 
 /// Whether data can be restored after the loss of its host.
@@ -70,6 +91,8 @@ pub enum ProtectionState {
     Damaged,
     /// The host has the only key that opens the backup.
     NoRecoveryKey,
+    /// The workload writes to a host path or an engine volume that its backups do not contain.
+    HostPath,
     /// New backups stay on the host.
     LocalOnly,
     /// The current data descends from no backup.
@@ -86,6 +109,7 @@ impl ProtectionState {
             ProtectionState::Unreachable => "unreachable",
             ProtectionState::Damaged => "damaged",
             ProtectionState::NoRecoveryKey => "no recovery key",
+            ProtectionState::HostPath => "host path",
             ProtectionState::LocalOnly => "local only",
             ProtectionState::NoBackup => "no backup",
             ProtectionState::TurnedOff => "turned off",
@@ -100,6 +124,7 @@ impl ProtectionState {
                 Some("optimus status")
             }
             ProtectionState::NoRecoveryKey
+            | ProtectionState::HostPath
             | ProtectionState::LocalOnly
             | ProtectionState::NoBackup => Some("optimus backup setup"),
         }

@@ -84,10 +84,22 @@ pub(crate) async fn list_backups(ctx: Ctx) -> Result<Response, ApiError> {
     let is_pending_deletion = |key: &WorkloadKey, row: &BackupRow| {
         row.points.is_empty() && !row.deleted.is_empty() && state.workload(key).is_none()
     };
-    let rows = state
-        .backups
-        .range((from, Bound::Unbounded))
-        .filter(|(key, row)| is_selected(key) && !is_pending_deletion(key, row));
+    let mut stored = (state.backups.range((from.clone(), Bound::Unbounded)))
+        .filter(|(key, row)| is_selected(key) && !is_pending_deletion(key, row))
+        .peekable();
+    // A workload whose only data is in host paths has no row.
+    let empty = Arc::new(BackupRow::default());
+    let mut without_row = (state.workloads.range((from, Bound::Unbounded)))
+        .filter(|(key, _)| is_selected(key) && !state.backups.contains_key(*key))
+        .filter(|(key, _)| !optimus_core::backups::host_paths::unprotected(&state, key).is_empty())
+        .map(|(key, _)| (key, &empty))
+        .peekable();
+    let rows = std::iter::from_fn(move || {
+        let next_stored = stored.peek().map(|(key, _)| *key);
+        without_row
+            .next_if(|(key, _)| next_stored.is_none_or(|stored| *key < stored))
+            .or_else(|| stored.next())
+    });
     let page = request.list(
         state.index,
         rows,

@@ -40,6 +40,7 @@ pub(crate) mod followers;
 pub(crate) mod git_hooks;
 pub(crate) mod git_hosts;
 pub(crate) mod history;
+pub(crate) mod host_paths;
 mod image_declarations;
 pub(crate) mod impact;
 pub(crate) mod invitations;

@@ -24,6 +24,8 @@ use crate::state::{
 
 /// Maximum number of queued runs per workload.
 const WAITING_MAX: usize = 10;
+/// Maximum number of decisions about the host paths of one workload.
+const HOST_PATHS_MAX: usize = 200;
 /// Maximum size of an encrypted repository key.
 const KEY_MAX: usize = 4096;
 
@@ -295,6 +297,19 @@ impl Applier<'_> {
             BackupStep::SetDefaultCopy { to } if to == row.default_copy => None,
             BackupStep::SetDefaultCopy { to } => {
                 row.default_copy = to;
+                Some(())
+            }
+            BackupStep::ChooseHostPath { path, choice } => {
+                if row.host_paths.len() >= HOST_PATHS_MAX && !row.host_paths.contains_key(&path) {
+                    return too_many("included and exempt host paths", HOST_PATHS_MAX as u64);
+                }
+                (row.host_paths.insert(path, choice) != Some(choice)).then_some(())
+            }
+            BackupStep::ExpireWal(horizon) => {
+                (row.wal_horizons).retain(|other| other.repository != horizon.repository);
+                row.wal_horizons.push(horizon);
+                let excess = row.wal_horizons.len().saturating_sub(REPOSITORIES_MAX);
+                row.wal_horizons.drain(..excess);
                 Some(())
             }
             BackupStep::WalStatus { statuses } if statuses == row.wal => None,

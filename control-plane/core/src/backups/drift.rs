@@ -28,7 +28,7 @@ pub enum DriftError {
     )]
     ArchivingOff(Timestamp),
     #[error(
-        "the WAL from before {kept_since} has expired (`backup.wal_retention`); choose a later time, or restore the backup of {backup_at} with `--backup {backup:.8}`"
+        "the WAL from before {kept_since} has expired; choose a later time, or restore the backup of {backup_at} with `--backup {backup:.8}`"
     )]
     WalExpired {
         kept_since: Timestamp,

@@ -14,6 +14,7 @@ mod destinations;
 pub mod drift;
 mod due;
 mod failures;
+pub mod host_paths;
 pub mod new_database;
 mod node_error;
 mod overlaps;

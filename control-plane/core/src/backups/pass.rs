@@ -109,6 +109,9 @@ impl Pass<'_> {
         if is_due(self.new_primary_backup_due(schedule.policy)) {
             return vec![request(BackupTask::Backup, Trigger::Request)];
         }
+        if may_start && let Some(step) = self.due_wal_expiry(schedule.policy) {
+            return vec![step];
+        }
         let upkeep = || {
             (is_due(self.extra_backup_due()).then_some(BackupTask::Backup))
                 .or_else(|| self.due_replication(schedule.policy))

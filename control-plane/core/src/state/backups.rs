@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use optimus_common::backup::{Findings, RepositoryUsage, UnarchivedChanges, WalReplayEnd};
 use optimus_common::model::backups as model;
+use optimus_common::model::backups::HostPathChoice;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::database::Engine;
 use optimus_common::{DeploymentId, Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
@@ -147,6 +148,22 @@ pub struct BackupRow {
     /// The time of a suspect backup that a rescan found as the newest, until the data is restored or accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial_at: Option<Timestamp>,
+    /// What administrators have decided about the workload's host paths and engine volumes, by path or name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_paths: BTreeMap<String, HostPathChoice>,
+    /// The start of the WAL in each repository in which it has grown too large; at most [`REPOSITORIES_MAX`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wal_horizons: Vec<WalHorizon>,
+}
+
+/// The time before which a repository's WAL has expired for lack of space.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalHorizon {
+    /// The same as [`RecoveryPoint::repository`].
+    pub repository: (Option<NodeId>, Option<String>),
+    /// The time at which the oldest backup that keeps its WAL was reported.
+    pub since: Timestamp,
+    pub decided_at: Timestamp,
 }
 
 /// The server that can open a backup. The backup may outlive the database and its releases.
@@ -603,6 +620,13 @@ pub enum BackupStep {
     RecordDamage { snapshot: String, damage: Damage },
     /// Sets [`BackupRow::default_copy`].
     SetDefaultCopy { to: Option<String> },
+    /// Records an administrator's decision about a host path or an engine volume.
+    ChooseHostPath {
+        path: String,
+        choice: HostPathChoice,
+    },
+    /// Lets the next removal delete the oldest WAL of a repository.
+    ExpireWal(WalHorizon),
 }
 
 /// The part of a backup that is corrupt.

@@ -248,6 +248,8 @@ features! {
     FieldKinds = 10;
     /// A spec records its default variables and `secrets = "all"`, and new image services get the shared variables.
     EnvironmentValues = 10;
+    /// Administrators include or exempt host paths, and a WAL without a retention expires when it is large.
+    HostPathsAndWalHorizons = 10;
     /// A change is one command with its secrets and records, has hazards and a backup gate, and records its commit and first visit.
     Admission = 10;
     /// Volumes are backed up daily without a policy, and copied to another node.

@@ -7,7 +7,9 @@ use optimus_api_types::v1::{ImpactDataLoss, ImpactKind, ProtectionState};
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{NodeId, Span, WorkloadKey};
 use optimus_core::backups;
-use optimus_core::backups::planner::{Outage, plan_recovery, volume_protection};
+use optimus_core::backups::planner::{
+    Outage, host_path_protection, plan_recovery, volume_protection,
+};
 use optimus_core::state::{DataUse, State, VolumeKey};
 
 use super::simulation::Loss;
@@ -103,15 +105,29 @@ fn local_data(loss: &Loss<'_>, key: &WorkloadKey, spec: &WorkloadSpec) -> Option
         let mut allocs = state.allocs_of(key);
         allocs.any(|alloc| alloc.run && alloc.node == node)
     };
-    let written = DataUse::all_of(spec).into_iter().find(|data| {
+    let written = DataUse::all_of(spec).into_iter().filter(|data| {
         data.is_writable && (state.data_node(key, data) == Some(node) || runs_here())
-    })?;
-    Some(LostData {
-        extent: ImpactDataLoss::All,
-        window: None,
-        detail: format!("{} is not in a volume's backup", written.source),
-        remedy: Some("keep the data in a volume with backups".to_owned()),
-    })
+    });
+    let losses = written.map(|DataUse { source, .. }| {
+        let protection = host_path_protection(state, key, &source, loss.detected_at());
+        let (extent, detail) = match protection.possible_loss {
+            Some(_) => (
+                ImpactDataLoss::Recent,
+                format!("a restore loses the changes since the last backup of {source}"),
+            ),
+            None => (
+                ImpactDataLoss::All,
+                format!("no backup of {source} is available on another host"),
+            ),
+        };
+        LostData {
+            extent,
+            window: protection.possible_loss,
+            detail,
+            remedy: (protection.state.next_step()).map(|command| format!("run `{command}`")),
+        }
+    });
+    losses.max_by_key(|lost| (lost.extent, lost.window))
 }
 
 /// Estimates how long a restore of the volumes takes: as long as the last drill, or by their size if that is longer.

@@ -8,7 +8,7 @@ use optimus_common::backup::UnarchivedChanges;
 use optimus_common::model::backups::BackupTask as TaskKind;
 use optimus_common::spec::BackupPolicy;
 use optimus_common::spec::backup::destination::BackupDestination;
-use optimus_common::{Bytes, Reason, Span, Timestamp, WorkloadKey};
+use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 use optimus_core::backups::{self, corruption, destination_of, open_failure};
 use optimus_core::state::{BackupPhase, BackupRow, BackupRun, BackupTask, State};
 
@@ -18,8 +18,6 @@ use super::codes;
 const BACKUP_WAIT_MAX: Span = Span::secs(3600);
 /// A destination whose WAL is further behind is shown as a problem. The alert waits for the RPO.
 const WAL_LAG_MAX: Span = Span::secs(60);
-/// A WAL archive is large if it takes this fraction of its disk.
-const WAL_DISK_DIVISOR: u64 = 10;
 /// A restore that broke off becomes a notice after this time, because a repair by hand cannot be detected.
 const INCOMPLETE_RESTORE_RECENT: Span = Span::secs(24 * 3600);
 
@@ -64,7 +62,6 @@ pub(super) fn problems(state: &State, key: &WorkloadKey, now: Timestamp) -> Vec<
     // A volume that Optimus has added may stay empty for good.
     found.extend(empty(key, row).filter(|_| release.spec.backup.is_some()));
     found.extend(unprotected(state, key, now));
-    found.extend(large_wal(state, key, policy, row));
     found
 }
 
@@ -370,34 +367,25 @@ fn unprotected(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<Probl
     Some(notice)
 }
 
-/// Reports a WAL archive without a retention that fills the disk of the data.
-fn large_wal(
-    state: &State,
-    key: &WorkloadKey,
-    policy: &BackupPolicy,
-    row: &BackupRow,
-) -> Option<Problem> {
-    if policy.wal_retention.is_some() || policy.continuous.is_none() || policy.to.is_some() {
-        return None;
-    }
-    let record = row
-        .repositories
-        .iter()
-        .rfind(|record| record.to.is_none())?;
-    let disk = state.nodes.get(&record.node)?.facts.disk;
-    let wal = Bytes(record.usage.wal_bytes);
-    (disk.0 > 0 && wal.0 >= disk.0 / WAL_DISK_DIVISOR).then(|| {
-        Problem::new(
-            codes::WAL_LARGE,
-            ProblemSeverity::Notice,
-            format!(
-                "the WAL archive takes {} of a disk of {}, because it reaches back to the oldest backup",
-                wal.human(),
-                disk.human()
-            ),
-            format!("optimus set {key} backup.wal_retention=14d"),
-        )
-    })
+/// Reports the host paths and engine volumes that no backup contains.
+pub(super) fn unprotected_host_paths(state: &State, key: &WorkloadKey) -> Option<Problem> {
+    let sources = backups::host_paths::unprotected(state, key);
+    let first = backups::host_paths::name_of(sources.first()?);
+    let names: Vec<String> = sources.iter().map(ToString::to_string).collect();
+    let exempt = format!("optimus backup exempt {key} {first}");
+    let next_step = match first.starts_with('/') {
+        true => format!(
+            "run `optimus backup include {key} {first}`, or `{exempt}` if it needs no backup"
+        ),
+        false => format!("keep the data in a volume, or run `{exempt}` if it needs no backup"),
+    };
+    let summary = format!("not protected: no backup contains {}", names.join(", "));
+    Some(Problem::new(
+        codes::HOST_PATH_UNPROTECTED,
+        ProblemSeverity::Notice,
+        summary,
+        next_step,
+    ))
 }
 
 /// Reports backups that only the cluster can decrypt.

@@ -233,6 +233,7 @@ impl<'a> Health<'a> {
         found.extend(references::outdated_secret(self.state, key));
         found.extend(backups::incomplete_restore(self.state, key, self.now));
         found.extend(backups::problems(self.state, key, self.now));
+        found.extend(backups::unprotected_host_paths(self.state, key));
         found.extend_from_slice(self.certificate_problems(Some(key)));
         maintenance::excuse_workload(self, facts, &mut found);
         found

@@ -303,5 +303,8 @@ pub fn backups(
         wal_destinations,
         local_only: protection.state == api::ProtectionState::LocalOnly,
         protection: state.workload(key).map(|_| protection),
+        unprotected_paths: (backups::host_paths::unprotected(state, key).iter())
+            .map(backups::host_paths::name_of)
+            .collect(),
     }
 }

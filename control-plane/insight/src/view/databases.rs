@@ -19,11 +19,19 @@ pub fn database(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<api:
         .get(key)
         .map(|row| super::backups(state, key, row, now));
     let backups = backups.as_ref();
-    let archives = || backups.iter().flat_map(|backups| &backups.wal_destinations);
+    // A current archive on the host must not hide that the one which survives it is behind.
+    let survives = |to: Option<&str>| optimus_core::backups::planner::survives_host(state, key, to);
+    let leaves_host = optimus_core::backups::policy(state, key)
+        .is_some_and(|(_, policy)| policy.destinations().any(|to| survives(Some(to))));
+    let counts = |to: &Option<String>| !leaves_host || survives(to.as_deref());
+    let archives = || {
+        let all = backups.iter().flat_map(|backups| &backups.wal_destinations);
+        all.filter(|archive| counts(&archive.to))
+    };
     let newest = state
         .backups
         .get(key)
-        .and_then(|row| row.current_points().next_back())
+        .and_then(|row| row.current_points().rfind(|point| counts(&point.to)))
         .map(|point| point.at);
     // The status of the archive is checked less often than the node.
     let is_node_up = databases::volume_node(state, key)

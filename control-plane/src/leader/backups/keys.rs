@@ -409,6 +409,7 @@ impl BackupKeys {
             fetch_only: false,
             new_database_volume: None,
             must_reach: None,
+            granted_directories: optimus_core::backups::host_paths::granted(state, key),
             before: None,
             timeline: None,
             spares_disk: None,

@@ -4,13 +4,14 @@ import { isAboutBackups, type WorkloadReport } from "../problems/problems";
 
 const TASKS: Record<string, string> = { backup: "backing up", restore: "restoring", check: "verifying", forget: "pruning", drill: "testing restore", copy: "replicating" };
 
-export type BackupStateInput = Pick<Backups, "last_run" | "newest" | "concern" | "policy" | "local_only" | "protection">;
+export type BackupStateInput = Pick<Backups, "last_run" | "newest" | "concern" | "policy" | "local_only" | "protection" | "unprotected_paths">;
 
 /** Summarizes how well a workload's data is protected, regardless of a running operation. */
-export function protection({ last_run: run, newest, concern, policy, local_only, protection: verdict }: BackupStateInput, { problems, notices, known }: WorkloadReport): { status: string; tone: Tone; message?: string } {
+export function protection({ last_run: run, newest, concern, policy, local_only, protection: verdict, unprotected_paths: paths }: BackupStateInput, { problems, notices, known }: WorkloadReport): { status: string; tone: Tone; message?: string } {
   const problem = problems.find(isAboutBackups);
   if (run?.phase === "failed") return { status: "failed", tone: "bad", message: run.message };
   if (problem || concern) return { status: "at risk", tone: "warn", message: problem?.summary ?? concern ?? undefined };
+  if (paths?.length) return { status: "not protected", tone: "warn", message: `No backup contains ${paths.join(", ")}.` };
   if (!newest) return { status: "no backup", tone: "warn" };
   if (!known) return { status: "unknown", tone: "idle" };
   if (notices.some(({ code }) => code === "backup_empty")) return { status: "empty", tone: "idle", message: "The latest backup contains no data." };

@@ -36,7 +36,7 @@ const LABELS: Record<string, string> = {
   deployment_waiting: "Deploy waiting",
   image_outdated: "Newer image",
   job_failed: "Run failed",
-  wal_large: "Large WAL archive",
+  host_path_unprotected: "Host path without a backup",
   local_data_not_tied: "Data not pinned",
   local_data_split: "Data is split",
   pipeline_held: "Deploy held",

@@ -25,7 +25,9 @@ pub use backup::{Backup, Condition};
 use optimus_common::injected_bugs::is_injected;
 use optimus_common::{Timestamp, WorkloadKey};
 pub use preview::restore_losses;
-pub use protection::{Assessment, protection, volume_protection};
+pub use protection::{
+    Assessment, host_path_protection, protection, survives_host, volume_protection,
+};
 pub use recovery::{Candidate, Outage, plan_recovery};
 pub use removals::{AmbiguousRestore, Removals, describe_removal};
 pub use restore::{Refusal, RestorePlan, find_backup, plan_restore, replays_wal};

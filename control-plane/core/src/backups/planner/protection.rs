@@ -8,9 +8,10 @@ use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{Backup, Condition, Outage, plan_recovery};
 use crate::backups::destinations::{is_lost, volume_node};
+use crate::backups::host_paths::{self, Coverage};
 use crate::backups::schedule::{BackupSchedule, next_start};
 use crate::backups::{policy, repository_host, volumes_of};
-use crate::state::{History, RecoveryPoint, State, VolumeKey};
+use crate::state::{DataSource, History, RecoveryPoint, State, VolumeKey};
 
 /// The protection of some data, and the backup that it rests on.
 #[derive(Debug, Clone, Copy)]
@@ -20,8 +21,64 @@ pub struct Assessment<'a> {
     pub point: Option<&'a Arc<RecoveryPoint>>,
 }
 
-/// Returns the worst protection among the volumes that a workload backs up, or that of its dumps or host directories.
+/// Returns the worst protection among all of a workload's data.
 pub fn protection<'a>(state: &'a State, key: &WorkloadKey, now: Timestamp) -> Assessment<'a> {
+    let mut worst = protection_of_backups(state, key, now);
+    let sources = host_paths::written(state, key);
+    let has_only_host_paths =
+        worst.point.is_none() && !sources.is_empty() && volumes_of(state, key).is_empty();
+    let of_paths = (sources.iter()).map(|source| host_path_protection(state, key, source, now));
+    let rank = |protection: &Protection| (protection.state, protection.possible_loss);
+    match of_paths
+        .filter(|found| found.state != ProtectionState::TurnedOff)
+        .max_by_key(rank)
+    {
+        Some(found) if has_only_host_paths || rank(&found) > rank(&worst.protection) => {
+            worst.protection = found
+        }
+        None if has_only_host_paths => worst.protection.state = ProtectionState::TurnedOff,
+        Some(_) | None => {}
+    }
+    worst
+}
+
+/// Returns the protection of a host path or an engine volume that a workload writes.
+pub fn host_path_protection(
+    state: &State,
+    key: &WorkloadKey,
+    source: &DataSource,
+    at: Timestamp,
+) -> Protection {
+    let mut backups = backups_of(state, key);
+    backups.retain(|Backup { point, .. }| {
+        let is_dump = point.volumes.is_empty() && point.directories.is_empty();
+        is_dump || host_paths::is_in(&point.directories, source)
+    });
+    let assessed = match (host_paths::coverage(state, key, source), backups.last()) {
+        (Coverage::Missing, _) => verdict(ProtectionState::HostPath, None),
+        (Coverage::Exempt, _) => verdict(ProtectionState::TurnedOff, None),
+        (Coverage::Included, None) => verdict(ProtectionState::NoBackup, None),
+        (Coverage::Included, Some(newest)) => {
+            let node = volume_node(state, key).unwrap_or(newest.point.node);
+            assess(state, None, &backups, Outage { node, at })
+        }
+    };
+    assessed.protection
+}
+
+/// Returns whether the backup destination `to` outlives the host of a workload's volumes.
+pub fn survives_host(state: &State, key: &WorkloadKey, to: Option<&str>) -> bool {
+    let is_same_node =
+        repository_host(state, to).is_some_and(|host| host.ok() == volume_node(state, key));
+    !BackupDestination::is_local(to) && !is_same_node
+}
+
+/// Returns the worst protection among the volumes that a workload backs up, or that of its dumps or host directories.
+fn protection_of_backups<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+    now: Timestamp,
+) -> Assessment<'a> {
     let assessed = volumes_of(state, key).into_iter().filter_map(|name| {
         let volume = state.volumes.get(&VolumeKey::of(key, &name))?;
         let (node, at) = (volume.node, now);

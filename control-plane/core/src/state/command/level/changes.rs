@@ -133,6 +133,7 @@ impl Gated for BackupStep {
             | Self::Delete { .. } => Feature::FirstRelease,
             Self::DeleteSnapshots { .. } => Feature::SnapshotDeletion,
             Self::RecordDamage { .. } => Feature::CorruptRepositories,
+            Self::ChooseHostPath { .. } | Self::ExpireWal(_) => Feature::HostPathsAndWalHorizons,
             Self::AcceptData { .. } => Feature::OpenFailures,
             Self::SetDefaultCopy { .. } => Feature::DefaultBackups,
             Self::WalStatus { .. } => Feature::WalStatus,
