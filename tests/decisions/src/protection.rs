@@ -333,3 +333,40 @@ fn writable_host_path_is_unprotected_until_it_is_in_a_backup_or_exempt() {
     Arc::make_mut(row.points.last_mut().unwrap()).directories = vec!["/srv".into()];
     assert_protection(&world, Protected);
 }
+
+#[test]
+fn recovery_point_is_that_of_the_destination_off_the_host() {
+    let mut world = World::new(1);
+    super::databases::support_databases(&mut world, 0, &["process"]);
+    let file = "[database.db]\nengine = 'postgres'\nversion = 17\nbackup.secondary_destinations = ['s3://acme/optimus']";
+    super::databases::deploy(&mut world, file).unwrap();
+    world.run(20);
+    world.request_backup();
+    world.settle_backups(|_| false);
+    world.run(600);
+    let outage = world.now - Span::secs(300);
+    let status = |to: Option<&str>, lag| WalStatus {
+        to: to.map(str::to_owned),
+        lag,
+        shipped: None,
+    };
+    let lag = WalLag {
+        complete_until: outage,
+        why: "the bucket is down".into(),
+        silent_since: None,
+    };
+    let statuses = vec![
+        status(None, None),
+        status(Some("s3://acme/optimus"), Some(lag)),
+    ];
+    world.apply(Command::Backup {
+        key: key("db"),
+        step: BackupStep::WalStatus { statuses },
+    });
+
+    let database = view::database(&world.state, &key("db"), world.now).unwrap();
+    assert_eq!(
+        (database.recovery_point, database.archive_up_to_date),
+        (Some(outage), false)
+    );
+}

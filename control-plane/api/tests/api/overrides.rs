@@ -238,16 +238,7 @@ async fn shared_variables_reach_image_services_and_replace_only_defaults() {
     let path = "/v1/projects/shop/envs/prod/variables";
     let deploy = async |name: &str| {
         let mut file = project(&[name]);
-        let text = format!(
-            "name = '{name}'\nimage = 'app:1'\nenv.OWN = 'file'\nenv_defaults.MODE = 'sandbox'"
-        );
-        let context = optimus_common::spec::ParseContext {
-            default_project: "shop".parse().ok(),
-            base_dir: "/srv".into(),
-            environment: "prod".parse().ok(),
-        };
-        let parsed = optimus_common::spec::parse_toml("optimus.toml", &text, &context).unwrap();
-        file["workloads"] = json!(parsed.spec.workloads);
+        file["workloads"][name] = image(name, "env.OWN = 'file'\nenv_defaults.MODE = 'sandbox'");
         post(&server, "/v1/deploy", file).await;
     };
     deploy("old").await;
@@ -262,4 +253,55 @@ async fn shared_variables_reach_image_services_and_replace_only_defaults() {
         );
     }
     server.stop().await;
+}
+
+#[tokio::test]
+async fn only_an_administrator_includes_or_exempts_a_host_path() {
+    let server = upgraded().await;
+    let mut file = project(&["web"]);
+    file["workloads"]["web"] = image("web", "container.mounts = ['/srv/uploads/:/uploads']");
+    post(&server, "/v1/deploy", file).await;
+    let listed = async || server.get("/v1/backups").await.json()["items"][0].clone();
+    assert_eq!(listed().await["unprotected_paths"], json!(["/srv/uploads"]));
+    assert_eq!(listed().await["protection"]["state"], "host_path");
+
+    let choose = format!("{WEB}:choose-host-path");
+    let body = |path: &str, choice: &str| json!({"path": path, "choice": choice});
+    let include = body("/srv/uploads", "include");
+    let admin = key_of(&server, "ada", "admin", &["prod"]).await;
+    assert_eq!(
+        send_as(&server, &admin, "POST", &choose, include.clone())
+            .await
+            .status,
+        403
+    );
+    assert_eq!(
+        server.post(&choose, &body("/etc", "include")).await.status,
+        409
+    );
+
+    assert_eq!(post(&server, &choose, include).await["listed"], false);
+    let directories = json!({"backup.directories": ["/srv/uploads"]});
+    post(&server, SETTINGS, json!({"add": directories})).await;
+    assert_eq!(listed().await["protection"]["state"], "no_backup");
+
+    assert_eq!(
+        post(&server, &choose, body("/srv/uploads", "exempt")).await["listed"],
+        true
+    );
+    post(&server, SETTINGS, json!({"remove": directories})).await;
+    assert_eq!(listed().await["protection"]["state"], "turned_off");
+    server.stop().await;
+}
+
+/// Returns the spec of an image service with these `settings`.
+fn image(name: &str, settings: &str) -> Value {
+    let context = optimus_common::spec::ParseContext {
+        default_project: "shop".parse().ok(),
+        base_dir: "/srv".into(),
+        environment: "prod".parse().ok(),
+    };
+    let text = format!("name = '{name}'\nimage = 'app:1'\n{settings}");
+    let parsed = optimus_common::spec::parse_toml("optimus.toml", &text, &context).unwrap();
+    json!(parsed.spec.workloads)[name].take()
 }

@@ -364,7 +364,15 @@ fn remove_item(table: &mut Map<String, Value>, field: &str, item: &str) -> Resul
         ));
     };
     list.remove(position);
-    set(table, field, list.into())
+    if field != "backup.directories" || !list.is_empty() {
+        return set(table, field, list.into());
+    }
+    // A policy that only listed directories goes with the last one.
+    unset(table, field)?;
+    if table.get("backup") == Some(&super::write::backup(&spec::BackupPolicy::default())) {
+        table.remove("backup");
+    }
+    Ok(())
 }
 
 /// Applies the differences between `before` and `after` to `current`.
