@@ -1,5 +1,6 @@
 //! Tests a bucket and prepares its keys for a setup, and takes a bucket over after a restore.
 
+use std::io;
 use std::sync::Arc;
 
 use optimus_api_types::v1::{SetBucketRequest, SetBucketResponse};
@@ -24,6 +25,12 @@ const NO_VERSIONING: &str = "turn on the bucket's versioning, because a compromi
     let old versions expire, for example after 30 days";
 const EXPIRY: &str = "a lifecycle rule of the bucket deletes objects, which destroys all backups, \
     because new ones reuse old objects; remove the rule, or limit it to noncurrent versions";
+const VERSIONING_NOT_CHECKED: &str = "the bucket's versioning was not checked, because that setting cannot be read; \
+    turn it on if your provider has it, because a compromised node can delete backups";
+const EXPIRY_NOT_CHECKED: &str = "the bucket's lifecycle rules were not checked, because they cannot be read; \
+    make sure at your provider that none deletes current objects, which would destroy all backups";
+const NO_CONDITIONAL_WRITES: &str = "the bucket does not enforce conditional writes; \
+    do not set up another cluster with the same address at the same time";
 
 pub struct Admin {
     pub keys: BackupKeys,
@@ -71,13 +78,21 @@ impl Admin {
             current.map_or_else(|| RunId(self.env.new_id()), |bucket| bucket.settings.owner);
         let files = Files::open(&to, &credentials, RETRIES)?;
         check_owner(&files, &to, current)?;
-        if !is_dry_run {
-            probe(&files, owner)?;
-        }
+        let has_conditional_writes = match is_dry_run {
+            true => None,
+            false => Some(probe(&files, owner)?),
+        };
         let risks = files.objects.risks();
         let warnings = [
-            risks.has_expiry.then_some(EXPIRY),
-            (!risks.is_versioned).then_some(NO_VERSIONING),
+            match risks.has_expiry {
+                Some(has_expiry) => has_expiry.then_some(EXPIRY),
+                None => Some(EXPIRY_NOT_CHECKED),
+            },
+            match risks.is_versioned {
+                Some(is_versioned) => (!is_versioned).then_some(NO_VERSIONING),
+                None => Some(VERSIONING_NOT_CHECKED),
+            },
+            (has_conditional_writes == Some(false)).then_some(NO_CONDITIONAL_WRITES),
         ];
 
         let identity = match current {
@@ -204,14 +219,18 @@ fn check_owner(
     is_own.then_some(()).ok_or_else(|| files.foreign())
 }
 
-/// Writes, reads and deletes an object.
-fn probe(files: &Files, owner: RunId) -> Result<(), BucketError> {
+/// Creates, reads and deletes an object. Returns whether the bucket refused to create it a second time.
+fn probe(files: &Files, owner: RunId) -> Result<bool, BucketError> {
     let name = format!("test-{owner}");
-    let content = name.clone().into_bytes();
-    files.put(&name, content.clone())?;
-    let read = files.get(&name);
-    files.delete(&name)?;
-    (read? == Some(content))
-        .then_some(())
-        .ok_or(BucketError::Probe)
+    let (path, content) = (files::path(&name), name.clone().into_bytes());
+    // This also reads the object back.
+    let created = files.objects.create(&path, content.clone());
+    let result = created.and_then(|()| files.objects.refuses_overwrite(&path, content));
+    let deleted = files.delete(&name);
+    let is_refused = result.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists => BucketError::Probe,
+        _ => error.into(),
+    })?;
+    deleted?;
+    Ok(is_refused)
 }

@@ -78,6 +78,7 @@ impl BucketError {
             Self::Empty(_) => {
                 "pass the address that `optimus backup setup` got, with its prefix; for the backups of `backup.to`, use `optimus backup attach`"
             }
+            Self::Storage(_) => "check the bucket's address and credentials, and try again",
             Self::Disk { .. } => "free some disk space, then run this command again",
             _ => return None,
         })

@@ -119,7 +119,7 @@ impl Files {
     }
 }
 
-fn path(name: &str) -> String {
+pub fn path(name: &str) -> String {
     format!("{DIR}/{name}")
 }
 

@@ -27,7 +27,7 @@ use rusty_s3::{Bucket, Credentials, UrlStyle};
 use tokio::runtime::Runtime;
 
 use self::credentials::CredentialProvider;
-use self::response::{MIN_RATE, S3Response, describe_error, element, parse_listing};
+use self::response::{Listing, MIN_RATE, S3Response, describe_error, element, parse_listing};
 use super::throttle::{Throttle, split_into_chunks};
 use super::{Kind, Storage, WalFile, retry_delays};
 use crate::clock::wall_time;
@@ -51,6 +51,14 @@ pub struct S3Storage {
 
 fn invalid_input(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
+}
+
+/// Where the next page of a listing begins.
+#[derive(PartialEq, Eq)]
+enum Cursor {
+    Start,
+    Token(String),
+    AfterKey(String),
 }
 
 /// Builds one attempt of a request, signed with the current credentials.
@@ -211,8 +219,33 @@ impl S3Storage {
         }
     }
 
-    /// Uploads a file. With `create_only`, an existing file is not replaced.
-    fn put(&self, path: &str, content: &[Bytes], create_only: bool) -> io::Result<()> {
+    /// Uploads a file, and replaces an existing one.
+    fn put(&self, path: &str, content: &[Bytes]) -> io::Result<()> {
+        let response = self.send_put(path, content, false)?;
+        match response.status.is_success() {
+            true => Ok(()),
+            false => Err(self.status_error(path, &response)),
+        }
+    }
+
+    /// Uploads a file unless it exists. Fails with `AlreadyExists` if it has other content.
+    ///
+    /// Some servers reject a conditional write, and others ignore the condition. The file is therefore also read before
+    /// and after the upload, which detects most concurrent writers.
+    fn put_new(&self, path: &str, content: &[Bytes]) -> io::Result<()> {
+        match self.check_content(path, content) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            checked => return checked,
+        }
+        let status = self.send_put(path, content, true)?.status;
+        if !status.is_success() && status != StatusCode::PRECONDITION_FAILED {
+            self.put(path, content)?;
+        }
+        self.check_content(path, content)
+    }
+
+    /// Sends an upload. With `create_only`, it asks the server not to replace an existing file.
+    fn send_put(&self, path: &str, content: &[Bytes], create_only: bool) -> io::Result<S3Response> {
         let object = format!("{}{path}", self.prefix);
         let mut digest = Md5::new();
         content.iter().for_each(|part| digest.update(part));
@@ -242,21 +275,7 @@ impl S3Storage {
             };
             request.body(reqwest::Body::wrap_stream(body))
         };
-        let response = self.send(path, length, &request)?;
-        match response.status {
-            status if status.is_success() => Ok(()),
-            // An earlier attempt may have succeeded, with its response lost.
-            StatusCode::PRECONDITION_FAILED => self.check_content(path, content),
-            // Backblaze B2 has no conditional writes. Reading the file back detects most concurrent writers.
-            StatusCode::NOT_IMPLEMENTED if create_only => match self.check_content(path, content) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    self.put(path, content, false)?;
-                    self.check_content(path, content)
-                }
-                checked => checked,
-            },
-            _ => Err(self.status_error(path, &response)),
-        }
+        self.send(path, length, &request)
     }
 
     /// Fails unless the file exists with exactly this content.
@@ -320,7 +339,7 @@ impl S3Storage {
         Ok(found)
     }
 
-    /// Passes each page of the listing of `path` to `visit`.
+    /// Passes each page of the listing of `path` to `visit`. Fails unless the server has returned all of them.
     fn list_pages(
         &self,
         path: &str,
@@ -328,7 +347,7 @@ impl S3Storage {
         mut visit: impl FnMut(&ListObjectsV2Response) -> io::Result<()>,
     ) -> io::Result<()> {
         let full_prefix = format!("{}{path}", self.prefix);
-        let mut next = None::<String>;
+        let mut cursor = Cursor::Start;
         loop {
             let request = |credentials: &Credentials| {
                 let mut list = self.bucket.list_objects_v2(Some(credentials));
@@ -336,20 +355,30 @@ impl S3Storage {
                 if let Some(delimiter) = delimiter {
                     list.with_delimiter(delimiter);
                 }
-                if let Some(next) = &next {
-                    list.with_continuation_token(next.as_str());
+                match &cursor {
+                    Cursor::Start => {}
+                    Cursor::Token(token) => list.with_continuation_token(token.as_str()),
+                    Cursor::AfterKey(key) => list.with_start_after(key.as_str()),
                 }
                 self.request(Method::GET, &list)
             };
             let body = self.send_ok(path, &request)?.body;
-            let page = parse_listing(&body).map_err(|error| {
+            let invalid = |error: &str| {
                 io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error))
-            })?;
+            };
+            let Listing { page, is_truncated } =
+                parse_listing(&body).map_err(|error| invalid(&error))?;
             visit(&page)?;
-            next = page.next_continuation_token;
-            if next.is_none() {
-                return Ok(());
-            }
+            // Some servers send no token. A key cannot continue a listing of directories.
+            let last = page.contents.last().filter(|_| delimiter.is_none());
+            let next = match page.next_continuation_token {
+                Some(token) => Some(Cursor::Token(token)),
+                None if is_truncated => last.map(|last| Cursor::AfterKey(last.key.clone())),
+                None => return Ok(()),
+            };
+            cursor = next.filter(|next| *next != cursor).ok_or_else(|| {
+                invalid("the server's listing is truncated, and cannot be continued")
+            })?;
         }
     }
 }
@@ -404,7 +433,10 @@ impl Storage for S3Storage {
 
     /// All files but `config` are content-addressed, so overwriting them is harmless.
     fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
-        self.put(&kind.path(id), &content, kind == Kind::Config)
+        match kind {
+            Kind::Config => self.put_new(&kind.path(id), &content),
+            _ => self.put(&kind.path(id), &content),
+        }
     }
 
     fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
@@ -444,7 +476,7 @@ impl Storage for S3Storage {
     }
 
     fn write_wal(&self, name: &str, file: &WalFile, content: Bytes) -> io::Result<()> {
-        self.put(&wal_path(name, file), &[content], false) // the timestamp in the key implies the same content
+        self.put(&wal_path(name, file), &[content]) // the timestamp in the key implies the same content
     }
 
     fn remove_wal(&self, name: &str, file: &WalFile) -> io::Result<()> {

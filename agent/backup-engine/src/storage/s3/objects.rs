@@ -4,24 +4,24 @@ use std::io;
 
 use bytes::Bytes;
 use optimus_common::backup::S3Location;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use rusty_s3::Credentials;
 use rusty_s3::actions::S3Action as _;
 
 use super::S3Storage;
-use super::response::element;
+use super::response::{S3Response, element};
 use crate::storage::throttle::Throttle;
 
 /// A blocking client. It must be created, used and dropped outside of async tasks.
 #[derive(Debug)]
 pub struct ObjectStore(S3Storage);
 
-/// The risks in a bucket's configuration. A server may refuse to show that configuration.
+/// The risks in a bucket's configuration. A field is `None` if the server did not show that setting.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct BucketRisks {
-    pub is_versioned: bool,
+    pub is_versioned: Option<bool>,
     /// A lifecycle rule deletes current objects below the prefix.
-    pub has_expiry: bool,
+    pub has_expiry: Option<bool>,
 }
 
 impl ObjectStore {
@@ -40,12 +40,18 @@ impl ObjectStore {
     }
 
     pub fn put(&self, path: &str, content: Vec<u8>) -> io::Result<()> {
-        self.0.put(path, &[content.into()], false)
+        self.0.put(path, &[content.into()])
     }
 
     /// Fails with `AlreadyExists` if the object exists with other content.
     pub fn create(&self, path: &str, content: Vec<u8>) -> io::Result<()> {
-        self.0.put(path, &[content.into()], true)
+        self.0.put_new(path, &[content.into()])
+    }
+
+    /// Returns whether the server enforces conditional writes. The object must exist with this content.
+    pub fn refuses_overwrite(&self, path: &str, content: Vec<u8>) -> io::Result<bool> {
+        let response = self.0.send_put(path, &[content.into()], true)?;
+        Ok(response.status == StatusCode::PRECONDITION_FAILED)
     }
 
     pub fn delete(&self, path: &str) -> io::Result<()> {
@@ -61,24 +67,40 @@ impl ObjectStore {
     }
 
     pub fn risks(&self) -> BucketRisks {
-        let versioning = self.configuration("versioning");
+        let versioning = (self.configuration("versioning"))
+            .and_then(|response| document(&response, "VersioningConfiguration"));
+        let has_expiry = self.configuration("lifecycle").and_then(|response| {
+            if response.code.starts_with("NoSuchLifecycle") {
+                return Some(false);
+            }
+            let rules = document(&response, "LifecycleConfiguration")?;
+            // Every rule in Amazon's format has a status.
+            let is_understood =
+                (rules.split("<Rule>").skip(1)).all(|rule| rule.contains("<Status>"));
+            is_understood.then(|| has_expiry(&rules, &self.0.prefix))
+        });
         BucketRisks {
-            is_versioned: element(&versioning, "Status") == "Enabled",
-            has_expiry: has_expiry(&self.configuration("lifecycle"), &self.0.prefix),
+            is_versioned: versioning.map(|text| element(&text, "Status") == "Enabled"),
+            has_expiry,
         }
     }
 
-    /// Returns the XML of a subresource of the bucket, or nothing if it cannot be read.
-    fn configuration(&self, name: &'static str) -> String {
+    /// Requests a subresource of the bucket. Returns `None` if the server does not answer.
+    fn configuration(&self, name: &'static str) -> Option<S3Response> {
         let request = |credentials: &Credentials| {
             let mut action = self.0.bucket.get_object(Some(credentials), "");
             action.query_mut().insert(name, "");
             self.0.request(Method::GET, &action)
         };
-        let response = self.0.send_ok("", &request);
-        let text = response.map(|response| String::from_utf8_lossy(&response.body).into_owned());
-        text.unwrap_or_default()
+        self.0.send("", 0, &request).ok()
     }
+}
+
+/// Returns the body of a successful response that has the element `root`. A server that does not know a subresource may
+/// return a listing instead.
+fn document(response: &S3Response, root: &str) -> Option<String> {
+    let text = String::from_utf8_lossy(&response.body);
+    (response.status.is_success() && text.contains(&format!("<{root}"))).then(|| text.into_owned())
 }
 
 /// Returns whether a lifecycle configuration expires current objects below `prefix`.

@@ -16,6 +16,7 @@ pub(super) const MIN_RATE: u64 = 64 << 10;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// Maximum memory that is reserved for a body on the strength of its `Content-Length`.
 const RESERVE_MAX: u64 = 64 << 20;
+const TRUNCATED: &str = "<IsTruncated>true</IsTruncated>";
 /// Error codes of 4xx responses that are transient.
 const RETRYABLE_CODES: [&str; 7] = [
     "RequestTimeout",
@@ -33,6 +34,11 @@ pub(super) struct S3Response {
     pub code: String,
     pub retry_after: Option<Duration>,
     pub body: Bytes,
+}
+
+pub(super) struct Listing {
+    pub page: ListObjectsV2Response,
+    pub is_truncated: bool,
 }
 
 impl S3Response {
@@ -115,13 +121,17 @@ pub(super) fn element<'a>(xml: &'a str, name: &str) -> &'a str {
 }
 
 /// Parses a page of a listing in any XML namespace. rusty-s3 accepts only Amazon's, and Google Cloud Storage uses another.
-pub(super) fn parse_listing(body: &[u8]) -> Result<ListObjectsV2Response, String> {
+pub(super) fn parse_listing(body: &[u8]) -> Result<Listing, String> {
     let text = std::str::from_utf8(body).map_err(|error| error.to_string())?;
     let children = text
         .split_once("<ListBucketResult")
         .and_then(|(_, rest)| rest.split_once('>'));
     let (_, children) = children.ok_or("the server's response is not a bucket listing")?;
+    // rusty-s3 rejects a truncated page that has no continuation token.
+    let is_truncated = children.contains(TRUNCATED);
+    let children = children.replace(TRUNCATED, "");
     let text =
         format!("<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{children}");
-    ListObjectsV2::parse_response(&text).map_err(|error| error.to_string())
+    let page = ListObjectsV2::parse_response(&text).map_err(|error| error.to_string())?;
+    Ok(Listing { page, is_truncated })
 }

@@ -52,15 +52,22 @@ fn key(token: Option<&str>) -> S3Credentials {
     }
 }
 
-fn storage(endpoint: String, credentials: S3Credentials) -> S3Storage {
-    let location = S3Location {
+fn location(endpoint: String, credentials: S3Credentials) -> S3Location {
+    S3Location {
         endpoint,
         region: "auto".into(),
         bucket: "backups".into(),
         prefix: "shop/".into(),
         credentials,
-    };
-    S3Storage::new(&location, Throttle::new(None)).unwrap()
+    }
+}
+
+fn storage(endpoint: String, credentials: S3Credentials) -> S3Storage {
+    S3Storage::new(&location(endpoint, credentials), Throttle::new(None)).unwrap()
+}
+
+fn object_store(endpoint: String) -> objects::ObjectStore {
+    objects::ObjectStore::open(&location(endpoint, key(None)), 0).unwrap()
 }
 
 /// A bucket that serves requests with this session token, and rejects all others as expired.
@@ -120,38 +127,74 @@ fn listing_is_read_in_any_namespace() {
 }
 
 #[test]
-fn config_is_created_once_without_conditional_writes() {
-    let rejected = Arc::new(AtomicU64::new(0));
-    let count = Arc::clone(&rejected);
-    let mut stored = None::<String>;
-    let endpoint = serve(move |head, body| {
-        if head.contains("if-none-match") {
-            count.fetch_add(1, Ordering::Relaxed);
-            return (501, "<Error><Code>NotImplemented</Code></Error>".into());
-        }
-        if head.starts_with("put") {
-            stored = Some(body);
-        }
-        stored
-            .clone()
-            .map_or((404, String::new()), |content| (200, content))
-    });
-    let storage = storage(endpoint, key(None));
-    let write = |content: &'static str| {
-        storage.write(Kind::Config, &Id::default(), vec![Bytes::from(content)])
+fn truncated_listing_without_a_token_is_continued_or_fails() {
+    let list = |supports_start_after: bool| {
+        let endpoint = serve(move |head, _| {
+            let is_last = supports_start_after && head.contains("start-after=");
+            let (name, is_truncated) = (if is_last { "b" } else { "a" }, !is_last);
+            let page = format!(
+                "<ListBucketResult><IsTruncated>{is_truncated}</IsTruncated>\
+                 <Contents><Key>shop/keys/{name}</Key><Size>7</Size></Contents></ListBucketResult>"
+            );
+            (200, page)
+        });
+        object_store(endpoint).list("keys/")
     };
-    write("first").unwrap();
+    assert_eq!(list(true).unwrap(), ["a", "b"]);
+    let error = list(false).unwrap_err().to_string();
+    assert!(error.contains("listing is truncated"), "{error}");
+}
+
+#[test]
+fn object_is_created_once_whatever_the_server_does_with_the_condition() {
+    // The status for a conditional write to an existing object. 200 ignores the condition.
+    for status in [412, 200, 400, 501] {
+        let mut stored = None::<String>;
+        let endpoint = serve(move |head, body| {
+            let is_refused = status > 200 && (status != 412 || stored.is_some());
+            if head.contains("if-none-match") && is_refused {
+                return (status, String::new());
+            }
+            if head.starts_with("put") {
+                stored = Some(body);
+            }
+            stored
+                .clone()
+                .map_or((404, String::new()), |content| (200, content))
+        });
+        let objects = object_store(endpoint.clone());
+        let storage = storage(endpoint, key(None));
+        let write = |content: &'static str| {
+            storage.write(Kind::Config, &Id::default(), vec![Bytes::from(content)])
+        };
+        write("first").unwrap();
+        write("first").unwrap();
+        let refused = write("second").unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists, "{status}");
+        assert_eq!(storage.read(Kind::Config, &Id::default()).unwrap(), "first");
+        let is_enforced = objects.refuses_overwrite("config", "first".into());
+        assert_eq!(is_enforced.unwrap(), status == 412);
+    }
+}
+
+#[test]
+fn setting_that_cannot_be_read_is_unknown() {
+    let risks = |status: u16, body: &'static str| {
+        let risks = object_store(serve(move |_, _| (status, body.to_owned()))).risks();
+        (risks.is_versioned, risks.has_expiry)
+    };
+    let denied = "<Error><Code>AccessDenied</Code></Error>";
+    assert_eq!(risks(403, denied), (None, None));
+    assert_eq!(risks(200, "<ListBucketResult/>"), (None, None));
+    let other_format =
+        "<LifecycleConfiguration><Rule><Action><Delete/></Action></Rule></LifecycleConfiguration>";
+    assert_eq!(risks(200, other_format), (None, None));
+    let no_rules = "<Error><Code>NoSuchLifecycleConfiguration</Code></Error>";
+    assert_eq!(risks(404, no_rules), (None, Some(false)));
     assert_eq!(
-        rejected.load(Ordering::Relaxed),
-        1,
-        "501 must not be retried"
+        risks(200, "<VersioningConfiguration/>"),
+        (Some(false), None)
     );
-    write("first").unwrap();
-    assert_eq!(
-        write("second").unwrap_err().kind(),
-        io::ErrorKind::AlreadyExists
-    );
-    assert_eq!(storage.read(Kind::Config, &Id::default()).unwrap(), "first");
 }
 
 #[test]
