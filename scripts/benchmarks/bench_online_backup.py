@@ -75,7 +75,7 @@ class Optimus:
         self.cli("backup", "run", "db")
 
     def restore(self) -> None:
-        self.cli("backup", "restore", "db", "--yes")
+        self.cli("backup", "restore", "db", "--at", "0s", "--yes")
 
 
 class PgBackRest:

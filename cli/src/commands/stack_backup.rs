@@ -199,7 +199,7 @@ pub(super) async fn back_up(
         let count = counted(items.len(), "workload");
         let advice = match awaits_restore {
             true => "these backups have the data of an incomplete restore".to_owned(),
-            false => format!("restore them with `optimus stack restore {target}`"),
+            false => format!("restore them with `optimus stack restore {target} --at TIME`"),
         };
         terminal.note(&format!("backed up {count} of {target}; {advice}"));
     }
@@ -253,9 +253,16 @@ async fn preview(target: &Target, at: Option<Timestamp>) -> Result<Vec<Restore>,
     if !causes.is_empty() {
         let mut failure = Failure::new(Exit::Conflict, headline);
         failure.causes = causes;
-        failure.hint = (plan.before_incomplete_restore.filter(|_| at.is_none())).map(|sound| {
-            format!("`--at {sound}` restores the last backups before the incomplete restore")
-        });
+        let has_wal = restores.iter().any(|restore| restore.backup.continuous);
+        failure.hint = match plan.before_incomplete_restore {
+            _ if at.is_some() => None,
+            Some(sound) => Some(format!(
+                "`--at {sound}` restores the last backups before the incomplete restore"
+            )),
+            None => has_wal.then(|| {
+                "pass the time to return to with `--at`, or `--at 0s` for the latest state".into()
+            }),
+        };
         return Err(failure);
     }
     // The server would refuse the others only because the stack still runs, or does not run yet.
@@ -352,16 +359,6 @@ pub(super) async fn restore(
         };
         let (name, time, age) = (&step.workload, local_time(backup.at), ago(backup.at, now()));
         terminal.note(&format!("{name}: {data}, as of {time} ({age})"));
-    }
-    let mut continuous = (restores.iter().filter(|restore| restore.backup.continuous))
-        .map(|restore| &restore.key.workload)
-        .peekable();
-    if args.at.is_none() && continuous.peek().is_some() {
-        let message = format!(
-            "the archived changes of {} since these backups will not be replayed; pass `--at 0s` for the latest state",
-            join(continuous)
-        );
-        warn(&terminal, &message);
     }
     let is_left_out = |volume: &&Name| {
         let users =

@@ -206,3 +206,38 @@ fn time_before_a_rename_names_the_workload_with_earlier_backups() {
         .unwrap();
     assert!(hint.starts_with("old has earlier backups"), "{hint}");
 }
+
+#[test]
+fn restore_without_a_target_never_drops_archived_changes() {
+    use optimus_api_types::v1::RestoreRequest;
+    use optimus_core::backups::planner::{AmbiguousRestore, plan_requested_restore};
+
+    for has_wal in [true, false] {
+        let (mut world, [_, newest]) = backed_up_twice(LEVEL);
+        edit_row(&mut world, |row| {
+            for point in &mut row.points {
+                Arc::make_mut(point).continuous = has_wal;
+            }
+        });
+        world.run(100);
+        let db = key("db");
+        let plan = |beside: bool, backup: Option<&String>, paths: &[&str]| {
+            let mut request = RestoreRequest {
+                beside,
+                backup: backup.cloned(),
+                paths: paths.iter().map(ToString::to_string).collect(),
+                ..RestoreRequest::default()
+            };
+            let plan = plan_requested_restore(&world.state, &db, &mut request, world.now).unwrap();
+            assert_eq!(plan.point.snapshot, newest);
+            (request.at, plan.ambiguity.map(|(error, _)| error))
+        };
+        assert_eq!(plan(true, None, &[]), (has_wal.then_some(world.now), None));
+        let refusal = has_wal.then_some(AmbiguousRestore::ArchivedChanges);
+        assert_eq!(plan(false, None, &[]), (None, refusal));
+        assert_eq!(plan(true, None, &["/data/file"]), (None, None));
+        for beside in [true, false] {
+            assert_eq!(plan(beside, Some(&newest), &[]), (None, None));
+        }
+    }
+}

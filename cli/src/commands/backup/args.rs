@@ -111,7 +111,7 @@ pub enum BackupCommand {
     },
     /// Restore a backup in place, which stops the workload, into new volumes, or as a new database
     #[command(
-        after_help = "Examples:\n  optimus backup restore db  # Restore the latest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"\n  optimus backup restore db --at 2h --as db-old  # Start a second database with the old data\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --to-new-volume --path /data/reports"
+        after_help = "Examples:\n  optimus backup restore web  # Restore the latest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"\n  optimus backup restore db --at 2h --as db-old  # Start a second database with the old data\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --to-new-volume --path /data/reports"
     )]
     Restore(RestoreArgs),
     /// Check the integrity of a workload's backups

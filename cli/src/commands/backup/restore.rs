@@ -118,8 +118,6 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
             terminal
                 .note("warning: the WAL has a gap, so the restore cannot reach the requested time");
         }
-    } else if backup.continuous && args.paths.is_empty() {
-        terminal.note("point-in-time recovery is available after this backup\n  hint: pass --at \"2026-05-04 12:30\", or --at 0s for the latest state");
     }
     for warning in planned.warning.iter().chain(&planned.loses) {
         change_report::warn(&terminal, &with_zoned_times(warning));
@@ -130,9 +128,21 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
         }
         return Ok(());
     }
-    confirm_required(&terminal, skip_prompt, &warning)?;
-    // Naming the backup would hide from the server that the user has not chosen one.
     let will_fail = !planned.obstacles_and_warnings().0.is_empty();
+    if will_fail {
+        // The server's refusal has the next step, and must come before the prompt.
+        let url = format!("{}:restore", target::path(&key));
+        let (query, headline) = (
+            [("dry_run", "true".to_owned())],
+            format!("cannot restore {key}"),
+        );
+        let trial =
+            (session.client).post_query::<BackupRunResponse>(&url, &query, &request, &headline);
+        trial.await?;
+    }
+    confirm_required(&terminal, skip_prompt, &warning)?;
+    request.at = request.at.or(planned.at);
+    // Naming the backup would hide from the server that the user has not chosen one.
     if !will_fail && (!backup.continuous || request.at.is_none()) {
         // Restore the previewed backup, even if a newer one has appeared since.
         request.backup = Some(backup.id.clone());

@@ -90,7 +90,7 @@ enum Action {
     History(history::Args),
     /// Restore a database to a backup or a point in time, in place or as a copy
     #[command(
-        after_help = "Examples:\n  optimus db restore db --at \"10 minutes ago\"\n  optimus db restore db --at 14:02 --as old  # Start a copy with the old data\n  optimus db restore prod/db --at 0s --as db --into staging --replace"
+        after_help = "Examples:\n  optimus db restore db --at \"10 minutes ago\"\n  optimus db restore db --at 14:02 --as old  # Start a copy with the old data\n  optimus db restore prod/db --as db --into staging --replace"
     )]
     Restore(RestoreArgs),
     /// Delete a database and its data

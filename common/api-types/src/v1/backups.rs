@@ -346,7 +346,8 @@ pub struct RestoreRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
     /// An alternative to `backup`: restore the newest backup before this time. A database with WAL archiving is then
-    /// replayed to this exact time. If neither is set, the newest backup is restored.
+    /// replayed to this exact time. If neither is set, the newest backup is restored. With WAL archiving, a copy then gets
+    /// the latest state, and a restore in place is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
     /// For managed PostgreSQL, restore exactly the commits before this transaction from the database's history. `at`
@@ -405,6 +406,9 @@ pub struct RestorePreview {
     pub backup: RecoveryPoint,
     pub files: u64,
     pub bytes: u64,
+    /// The time to restore: the request's, or that of the latest state for a copy that names no backup or time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
     /// The point that WAL replay would reach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<WalReplayEnd>,

@@ -9,7 +9,7 @@ use optimus_common::backup::{BackupOperation, BackupTaskOutput, Finding};
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_core::backups::drift::{self, DriftError};
 use optimus_core::backups::planner::{
-    Backup, Refusal, Removals, RestorePlan, plan_restore, replays_wal,
+    Backup, Refusal, Removals, RestorePlan, plan_requested_restore, replays_wal,
 };
 use optimus_core::backups::{self, alternatives};
 use optimus_core::state::{self, BackupTask, CommandError, State};
@@ -87,7 +87,7 @@ async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest)
     params(ChangeQuery), request_body = Option<RestoreRequest>, responses((status = 200, body = BackupRunResponse)))]
 pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
-    let (bytes, request) = read_restore_request(&mut ctx).await?;
+    let (bytes, mut request) = read_restore_request(&mut ctx).await?;
     if !request.beside && (request.into.is_some() || request.on.is_some()) {
         return Err(ApiError::bad_request(
             "an in-place restore cannot target another environment or node; set `to_new_volume`",
@@ -100,7 +100,7 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
     let new_database = restore_as::authorize(&ctx, &key, &request)?;
     request_run_for(&ctx, &bytes, &key, new_database, |state| {
         let now = ctx.store().env.clock.now();
-        let plan = plan_restore(state, &key, &request, now)?;
+        let plan = plan_requested_restore(state, &key, &mut request, now)?;
         let task = restore_task(state, &key, &request, plan.point)?;
         match plan.ambiguity {
             Some((error, choices)) => Err(ApiError::conflict(error.to_string()).hint(choices)),
@@ -215,7 +215,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();
     let target = restore_as::authorize(&ctx, &key, &request)?;
-    let plan = plan_restore(&state, &key, &request, now)?;
+    let plan = plan_requested_restore(&state, &key, &mut request, now)?;
     let point = plan.point;
     if let Some(target) = target {
         let task = restore_task(&state, &key, &request, point)?;
@@ -255,6 +255,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
         warning: Removals::new(Backup::new(&state, &key, plan.row, &point), now).warning(),
         loses: plan.describe(&state, &request, &point, &paths, reached.as_ref()),
         reached,
+        at: request.at,
     };
     ctx.json(state.index, &preview)
 }

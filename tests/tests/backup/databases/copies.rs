@@ -68,9 +68,12 @@ fn wal_is_replicated_to_all_copy_destinations() {
     let preview = db
         .sandbox
         .run(&["stack", "restore", "shop/prod", "--dry-run"])
-        .expect(0)
+        .expect(5)
         .all();
-    assert!(preview.contains("pass `--at 0s`"), "{preview}");
+    assert!(
+        preview.contains("`--at 0s` for the latest state"),
+        "{preview}"
+    );
 
     // One destination loses a segment.
     let [_, lost, newest] = [(); 3].map(|()| {

@@ -146,8 +146,13 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
     assert_eq!(read(), "second");
 
     // A second database gets the backup's data, and accepts only its own password.
+    let backups = sandbox
+        .run(&["backup", "ls", "db", "--json"])
+        .expect(0)
+        .json();
+    let backup = backups["items"][0]["id"].as_str().unwrap();
     sandbox
-        .run(&["backup", "restore", "db", "--as", "old"])
+        .run(&["backup", "restore", "db", "--backup", backup, "--as", "old"])
         .expect(0);
     let shell = sandbox.run(&[&["db", "shell", "old", "--"], dialect.shell].concat());
     assert_eq!(shell.expect(0).stdout.trim(), "first");
@@ -178,7 +183,9 @@ fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
     assert_ne!(preview.contains("has no point-in-time recovery"), has_wal);
 
     // The backup has the old password.
-    sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
+    sandbox
+        .run(&["backup", "restore", "db", "--backup", backup, "--yes"])
+        .expect(0);
     assert_eq!(read(), "first");
     for args in [
         &["api", "GET", "/v1/workloads"][..],

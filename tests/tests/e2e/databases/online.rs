@@ -41,6 +41,14 @@ fn newest_backup(sandbox: &Sandbox) -> Value {
     listed["items"][0]["newest"].clone()
 }
 
+fn restore_newest_backup(sandbox: &Sandbox) {
+    let backup = newest_backup(sandbox);
+    let id = backup["id"].as_str().unwrap();
+    sandbox
+        .run(&["backup", "restore", "db", "--backup", id, "--yes"])
+        .expect(0);
+}
+
 /// Takes a backup while `write` is repeated, and checks that the database was not frozen.
 fn back_up_during(sandbox: &Sandbox, write: impl Fn() + Sync) {
     write();
@@ -107,7 +115,7 @@ fn exercise_postgres(sandbox: &Sandbox, policy: &str) {
     let found = query_without_optimus(sandbox, key.trim(), check);
     assert!(found.contains("\"0 20000 true\""), "{found}");
     psql(sandbox, "delete from accounts");
-    sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
+    restore_newest_backup(sandbox);
     assert_eq!(psql(sandbox, check), "0 20000 true");
     assert_eq!(
         psql(sandbox, "select count(*) from pg_replication_slots"),
@@ -151,7 +159,7 @@ fn postgres_is_backed_up_under_writes_unless_it_has_data_elsewhere() {
         assert_fails(&copy, "would overwrite the current files");
         sandbox.run(&["backup", "run", "db"]).expect(0);
     }
-    sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
+    restore_newest_backup(&sandbox);
     assert_eq!(psql(&sandbox, "select id from kept"), "7");
 }
 

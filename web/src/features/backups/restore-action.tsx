@@ -13,6 +13,8 @@ import { describeContents, type RestoreTarget, resolveTarget, shortId } from "./
 import { PreventSubmit } from "../../ui/prevent-submit";
 
 const PREVIEW_DELAY_MS = 400;
+/** The option for the newest backup with all of its WAL. */
+const LATEST = "latest";
 
 interface RestoreBody {
   at?: string;
@@ -54,7 +56,7 @@ function Summary({ workload, point, body }: { workload: Key; point: RecoveryPoin
         <ErrorBanner error={error} onRetry={() => void refetch()} />
       ) : (
         <Banner role="status" tone={data?.reached?.missing ? "warn" : "idle"} title={data ? `${count(data.files, "file", "files")} (${bytes(data.bytes)}) will be restored` : "Calculating the size…"}>
-          {describeContents(point)} on {point.node_name}, as of {absolute(data?.reached?.missing ? (data.reached.last ?? point.at) : (body.at ?? point.at))}. {data?.reached && describeReplay(data.reached)}
+          {describeContents(point)} on {point.node_name}, as of {absolute(data?.reached?.missing ? (data.reached.last ?? point.at) : (data?.at ?? body.at ?? point.at))}. {data?.reached && describeReplay(data.reached)}
         </Banner>
       )}
       {data?.warning && (
@@ -72,7 +74,12 @@ function Summary({ workload, point, body }: { workload: Key; point: RecoveryPoin
         </Banner>
       )}
       <input type="hidden" name="previewed" value={data?.reached?.last ?? ""} />
-      {body.at && data?.backup.original_id && <input type="hidden" name="copy" value={data.backup.id} />}
+      {data?.at && data.backup.original_id && (
+        <>
+          <input type="hidden" name="copy" value={data.backup.id} />
+          <input type="hidden" name="copy-at" value={data.at} />
+        </>
+      )}
       {!data && <PreventSubmit reason="The restore needs a successful preview." />}
     </>
   );
@@ -96,8 +103,10 @@ function EnvironmentField({ workload, value, onChange }: { workload: Key; value:
 }
 
 function RestoreForm({ workload, points, orphaned, isDatabase, initial }: RestoreSource & { initial: RestoreTarget }) {
-  // "Latest" is resolved once, so that a backup that finishes meanwhile does not change the selection.
-  const [target, setTarget] = useState<RestoreTarget>(initial.time ? initial : { backup: initial.backup ?? points[0]?.id });
+  const hasWal = !!points[0]?.continuous;
+  // Without a WAL, "latest" is resolved once, so that a backup that finishes meanwhile does not change the selection.
+  const [target, setTarget] = useState<RestoreTarget>(initial.time || hasWal ? initial : { backup: initial.backup ?? points[0]?.id });
+  const isLatest = !target.backup && target.time === undefined;
   const [mode, setMode] = useState<"database" | "volumes" | "in place">(isDatabase ? "database" : "volumes");
   const [name, setName] = useState(`${workload.workload}-restored`);
   // The preview reads the WAL, so it must not run again for every keystroke.
@@ -116,16 +125,18 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
   const toVolumes = !inPlace && !asDatabase;
   // With WAL archiving, a whole database can be restored to the exact time.
   const at = target.time !== undefined && point?.continuous && !isPartial ? new Date(target.time).toISOString() : undefined;
-  const body: RestoreBody = { at, before: at && target.before, backup: at ? undefined : point?.id, paths: isPartial ? paths : undefined, to_new_volume: toVolumes, as: asDatabase ? name : undefined, into: !inPlace && into !== workload.environment ? into : undefined };
-  const time = target.time ?? (point && Date.parse(point.at));
+  const body: RestoreBody = { at, before: at && target.before, backup: at || (isLatest && !isPartial) ? undefined : point?.id, paths: isPartial ? paths : undefined, to_new_volume: toVolumes, as: asDatabase ? name : undefined, into: !inPlace && into !== workload.environment ? into : undefined };
+  const time = isLatest ? undefined : (target.time ?? (point && Date.parse(point.at)));
+  const needsTarget = inPlace && isLatest;
   const missing = target.time ? "There is no backup from before this time." : "The selected backup no longer exists.";
   return (
     <>
       <input type="hidden" name="body" value={JSON.stringify(body)} />
       <div className="grid grid-cols-1 gap-3 sm:grid-cols-2">
-        <Field label="Backup" error={!point && missing}>
-          <Select required value={point?.id ?? ""} onChange={(event) => setTarget({ backup: event.target.value })}>
+        <Field label="Backup" error={point ? needsTarget && "Select a backup or a point in time to restore in place." : missing}>
+          <Select required value={point && isLatest ? LATEST : (point?.id ?? "")} onChange={(event) => setTarget(event.target.value === LATEST ? {} : { backup: event.target.value })}>
             {!point && <option value="">None</option>}
+            {hasWal && <option value={LATEST}>Latest state</option>}
             {points.map((option) => (
               <option key={option.id} value={option.id}>
                 {short(option.at)} · {shortId(option)} · {bytes(option.bytes)}
@@ -161,7 +172,7 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
           <Disclosure summary={`Select or download files${isPartial ? ` (${paths.length} selected)` : ""}`} onToggle={(event) => setBrowsing(event.currentTarget.open)}>
             {browsing && <FilePicker key={point.id} workload={workload} backup={point.id} selected={paths} onChange={setPaths} />}
           </Disclosure>
-          <Summary workload={workload} point={point} body={{ ...body, as: asDatabase ? previewedName : undefined }} />
+          {needsTarget ? <PreventSubmit reason="Select a backup or a point in time." /> : <Summary workload={workload} point={point} body={{ ...body, as: asDatabase ? previewedName : undefined }} />}
         </>
       )}
       {inPlace && (
@@ -191,6 +202,7 @@ export function restoreAction(source: RestoreSource, initial: RestoreTarget): Ac
       const body = JSON.parse(formText(form, "body") || "{}") as RestoreBody;
       // The preview has selected a copy if the original is damaged.
       body.backup ??= formText(form, "copy") || undefined;
+      body.at ??= formText(form, "copy-at") || undefined;
       const paths = (body.paths ?? []).map((path): [string, string] => ["--path", path]);
       const cli = optimus("backup", "restore", address(workload), body.before ? ["--before", body.before] : ["--at", body.at], ["--backup", body.backup?.slice(0, 8)], ...paths, body.to_new_volume && "--to-new-volume", ["--as", body.as], ["--into", body.into]);
       return { path: `${workloadPath(workload)}:restore`, body, cli };

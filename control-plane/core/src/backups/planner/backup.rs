@@ -99,8 +99,13 @@ impl<'a> Backup<'a> {
     pub fn replay_until(self, now: Timestamp) -> Timestamp {
         match self.row.history().is_abandoned(self.point, now) {
             true => self.point.at,
-            false => self.replay_limit().map_or(now, |limit| limit.to),
+            false => self.end_of_wal(now),
         }
+    }
+
+    /// Returns the time that gives the most recent data which the backup leads to, even if it is abandoned.
+    pub(super) fn end_of_wal(self, now: Timestamp) -> Timestamp {
+        self.replay_limit().map_or(now, |limit| limit.to)
     }
 
     /// Returns the time up to which the backup and its WAL are known to have all changes.

@@ -2,7 +2,7 @@
 //!
 //! | Caller | Function |
 //! |---|---|
-//! | Restore and its preview | [`plan_restore`] |
+//! | Restore and its preview | [`plan_requested_restore`], [`plan_restore`] |
 //! | Stack restore | [`plan_stack_restore`] |
 //! | Move, failover, impact of a lost node | [`plan_recovery`] |
 //! | Status, lists, RPO, impact of a lost node | [`protection()`], [`volume_protection`] |
@@ -15,6 +15,7 @@ mod preview;
 mod protection;
 mod recovery;
 mod removals;
+mod request;
 mod restore;
 mod stack;
 mod timeline;
@@ -30,6 +31,7 @@ pub use protection::{
 };
 pub use recovery::{Candidate, Outage, plan_recovery};
 pub use removals::{AmbiguousRestore, Removals, describe_removal};
+pub use request::plan_requested_restore;
 pub use restore::{Refusal, RestorePlan, find_backup, plan_restore, replays_wal};
 pub use stack::plan_stack_restore;
 pub use timeline::{TimelineRead, plan_timeline_read};

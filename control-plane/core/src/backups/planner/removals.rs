@@ -20,7 +20,7 @@ const STARTUP_PERIOD: Span = Span::secs(5 * 60);
 /// A new volume that has been backed up for this long is taken to be in use.
 const IN_USE_AFTER: Span = Span::secs(3 * 24 * 3600);
 
-/// The user could mean the newest backup, or the data from before a removal or a failed restore.
+/// The user could mean the newest backup, the latest state, or the data from before a removal or a failed restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AmbiguousRestore {
     #[error("a volume was removed, so the restore needs `--backup` or `--at`")]
@@ -41,6 +41,10 @@ pub enum AmbiguousRestore {
         "the newest backup was taken while a restore was incomplete, so the restore needs `--backup` or `--at`"
     )]
     Suspect,
+    #[error(
+        "the changes that were archived since the newest backup would be dropped, so a restore in place needs `--at`, `--before` or `--backup`"
+    )]
+    ArchivedChanges,
 }
 
 /// The removal of a volume, and its last backup.
