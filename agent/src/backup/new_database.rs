@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::database_volume;
 
@@ -21,9 +21,9 @@ pub(super) fn check_unused(volume: &Path) -> io::Result<()> {
     )))
 }
 
-/// Marks the volume in `staging`, whose entries are `names`. Fails unless it has a database, because the script would
+/// Marks the volume in `staging`, whose entries are `names`, and returns its path. Fails unless it has a database, because the script would
 /// create an empty one.
-pub(super) fn mark_as_copy(staging: &Path, names: &[OsString]) -> io::Result<()> {
+pub(super) fn mark_as_copy(staging: &Path, names: &[OsString]) -> io::Result<PathBuf> {
     let no_database = || io::Error::other("the backup does not contain a managed database");
     let [name] = names else {
         return Err(no_database());
@@ -34,7 +34,7 @@ pub(super) fn mark_as_copy(staging: &Path, names: &[OsString]) -> io::Result<()>
     }
     match File::create_new(volume.join(COPY_MARKER)) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => File::open(&volume)?.sync_all(),
+        _ => File::open(&volume)?.sync_all().map(|()| volume),
     }
 }
 

@@ -134,13 +134,17 @@ impl Backups {
                 .any(|(key, tracked)| key.id == id && is_running(&tracked.events.borrow()))
         };
         let staging = Staging::new(self.volumes(&request.workload, None), request, true);
+        // A copy that replaces a database may be in another environment of the project.
+        let project = self.volumes_dir.join(request.workload.project.as_str());
+        let entries = project.read_dir().into_iter().flatten().flatten();
+        let places = Vec::from_iter(entries.map(|entry| staging.clone().in_volumes(entry.path())));
         // This request's own directory is needed if it is the second step.
         let is_own = |id: RunId| id == request.id && !request.fetch_only;
         let abandoned = request
             .abandoned_runs
             .iter()
             .filter(|id| !is_in_use(**id) && !is_own(**id))
-            .map(|id| staging.clone().for_restore(*id))
+            .flat_map(|id| places.iter().map(|place| place.clone().for_restore(*id)))
             .filter(|staging| staging.dir().exists());
         for staging in abandoned {
             runtime.spawn("backup cleanup", async move {

@@ -97,6 +97,9 @@ impl Backups {
             );
         }
         let fetched = self.fetched(request).await.filter(|_| place.dir().is_dir());
+        let replaces_other = request.replaced_database.is_some();
+        // A copy is complete once it is fetched, and nothing may fail after its predecessor has been removed.
+        let until = &until.filter(|_| !(replaces_other && fetched.is_some()));
         let _follower_guard = if *in_place && !*dry_run && !request.fetch_only {
             self.wait_for_follower(&request.workload).await
         } else {
@@ -191,6 +194,12 @@ impl Backups {
             if let Err(error) = tablespaces::check(place.dir(), replaced).await {
                 restored = failed(FailureKind::Refused, error.to_string());
             }
+        }
+        if replaces_other
+            && matches!(restored, BackupEvent::Done(_))
+            && let Err(error) = blocking(&place, Staging::prepare_replacement).await
+        {
+            restored = failed(FailureKind::Refused, error.to_string());
         }
         if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
             replay_end: Some(reached),

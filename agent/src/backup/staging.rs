@@ -68,7 +68,9 @@ impl Staging {
     pub fn new(volumes: PathBuf, request: &BackupRequest, in_place: bool) -> Self {
         let id = request.id;
         let number = request.number;
-        let workload = request.workload.workload.clone();
+        let replaced = request.replaced_database.as_ref();
+        let workload = replaced.unwrap_or(&request.workload.workload).clone();
+        let in_place = in_place || replaced.is_some();
         Staging {
             volumes,
             id,
@@ -89,6 +91,12 @@ impl Staging {
     /// Refers to an earlier restore instead.
     pub fn for_restore(mut self, restore: RunId) -> Self {
         self.id = restore;
+        self
+    }
+
+    /// Refers to the volumes of another environment instead.
+    pub fn in_volumes(mut self, volumes: PathBuf) -> Self {
+        self.volumes = volumes;
         self
     }
 
@@ -135,9 +143,21 @@ impl Staging {
             self.roll_back(&self.dir(), &self.previous_dir())?; // a previous agent died during the swap
         }
         optimus_host::tree::remove_if_exists(self.dir())?;
-        self.new_database_volume.as_ref().map_or(Ok(()), |name| {
+        let new_volume = self.new_database_volume.as_ref().filter(|_| !self.in_place);
+        new_volume.map_or(Ok(()), |name| {
             new_database::check_unused(&self.volumes.join(name.as_str()))
         })
+    }
+
+    /// Gives the restored volume the name of the database's volume that it will replace. Fails unless it has a database
+    /// and can be swapped in. It may be repeated.
+    pub fn prepare_replacement(&self) -> io::Result<()> {
+        let Some(volume) = &self.new_database_volume else {
+            return Ok(());
+        };
+        self.check_targets([volume.as_str()])?;
+        let restored = new_database::mark_as_copy(&self.dir(), &names(&self.dir())?)?;
+        fs::rename(restored, self.dir().join(volume.as_str()))
     }
 
     /// Removes data that was fetched but not swapped in.
@@ -168,6 +188,9 @@ impl Staging {
 
     /// Returns the data that a database's upgrade has kept from the volumes in `replaced` to the current ones.
     fn keep_other_versions(&self, replaced: &Path) {
+        if self.new_database_volume.is_some() {
+            return; // That data belongs to another database.
+        }
         for name in names(replaced).unwrap_or_default() {
             database_volume::move_other_versions(&replaced.join(&name), &self.volumes.join(&name));
         }
@@ -198,9 +221,18 @@ impl Staging {
             false => ", beside the data from before earlier restores",
         };
         format!(
-            "in place; the previous data is kept in {} for a day, and then until the next restore{earlier}",
-            self.previous_dir().display()
+            "in place; the previous data is kept in {} for a day, and then until the next restore{earlier}{}",
+            self.previous_dir().display(),
+            self.format_note()
         )
+    }
+
+    /// The server reads this note, so that it does not deploy a database that cannot open the data.
+    fn format_note(&self) -> String {
+        (self.new_database_volume.as_ref())
+            .and_then(|name| database_volume::data_format(&self.volumes.join(name.as_str())))
+            .map(|format| format!(" (written by {format})"))
+            .unwrap_or_default()
     }
 
     /// Checks that swapping these volumes and the host directories would not move a mount or replace a symlink.
@@ -234,6 +266,7 @@ impl Staging {
             journal.sync_all()?;
             return self.rename_alongside();
         }
+        self.prepare_replacement()?;
         let _locks = self.lock_volumes(&self.dir())?;
         self.check_targets(names(&self.dir())?)?;
         self.swap(&self.dir(), &self.previous_dir())?;
@@ -267,13 +300,7 @@ impl Staging {
             )?;
         }
         fs::File::open(&self.volumes)?.sync_all()?;
-        // The server reads this note, so that it does not deploy a database that cannot open the data.
-        let note = self
-            .new_database_volume
-            .as_ref()
-            .and_then(|name| database_volume::data_format(&self.volumes.join(name.as_str())))
-            .map(|format| format!(" (written by {format})"))
-            .unwrap_or_default();
+        let note = self.format_note();
         Ok(format!(
             "as {} in {}{note}",
             fs::read_to_string(self.dir().join(JOURNAL))?,
@@ -561,6 +588,7 @@ pub(super) mod tests {
             cancelled: false,
             fetch_only: false,
             new_database_volume: None,
+            replaced_database: None,
             must_reach: None,
             granted_directories: vec![],
             before: None,

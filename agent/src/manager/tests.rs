@@ -682,6 +682,7 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         cancelled: true,
         fetch_only: false,
         new_database_volume: None,
+        replaced_database: None,
         must_reach: None,
         granted_directories: vec![],
         before: None,

@@ -90,6 +90,9 @@ pub struct BackupRequest {
     /// The host directories that a cluster administrator has allowed, in addition to those of `node.toml`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub granted_directories: Vec<String>,
+    /// The database that has the volume `new_database_volume` now. Its data is swapped as in an in-place restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_database: Option<Name>,
     /// A restore fails, and changes nothing, if a gap in the WAL ends its replay before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub must_reach: Option<Timestamp>,

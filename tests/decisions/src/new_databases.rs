@@ -13,9 +13,19 @@ const COPY: &str = "[database.old]\nengine = 'postgres'\nversion = 17\n";
 
 /// Runs `db` with a backup, and has `ana` request a restore as `old`. Returns when the agent is working on it.
 fn restoring() -> (World, Arc<BackupRun>) {
+    request(false)
+}
+
+/// With `replaces`, `old` already runs.
+fn request(replaces: bool) -> (World, Arc<BackupRun>) {
     let mut world = World::new(1);
     support_databases(&mut world, 0, &["process"]);
     deploy(&mut world, SOURCE).unwrap();
+    if replaces {
+        let other_version = COPY.replace("17", "15") + "backup = false";
+        deploy(&mut world, &other_version).unwrap();
+        world.run(30);
+    }
     world.settle_backups(|_| false);
     let context = ParseContext {
         default_project: Some(key("old").project),
@@ -39,19 +49,21 @@ fn restoring() -> (World, Arc<BackupRun>) {
             spec: Arc::new(parsed.remove(&key("old").workload).unwrap()),
             deployment: DeploymentId(world.next_id()),
             requested_by: None,
+            replaces,
         },
     };
     let command = Command::Backup {
         key: key("db"),
         step,
     };
-    assert_eq!(world.state.secrets_to_generate(&command).len(), 1);
+    let generated = world.state.secrets_to_generate(&command).len();
+    assert_eq!(generated, usize::from(!replaces));
     world.state.assume_generated_secrets(&command, world.now);
     let result = as_user(&mut world, "ana", command);
     assert!(matches!(result, ApplyResult::Done { .. }), "{result:?}");
     decide(&mut world);
     let run = world.row().runs.last().unwrap().clone();
-    assert_eq!(run.phase, BackupPhase::Working);
+    assert!(run.phase.is_on_agent());
     (world, run)
 }
 
@@ -176,4 +188,56 @@ fn data_of_another_version_is_kept_for_a_matching_database() {
     let volume = VolumeKey::of_database(&key("old")).unwrap();
     assert!(world.state.volumes.contains_key(&volume));
     deploy(&mut world, &COPY.replace("17", "15")).unwrap();
+}
+
+fn finish_fetch(world: &mut World, run: &BackupRun) {
+    let step = backups::step_after_fetch(&world.state, &key("db"), run.number).unwrap();
+    let key = key("db");
+    world.apply(Command::Backup { key, step });
+}
+
+#[test]
+fn database_is_replaced_only_after_its_successor_is_fetched() {
+    let (mut world, run) = request(true);
+    assert_eq!(after(&mut world, 30, &run).phase, BackupPhase::Fetching);
+    assert_eq!(world.ready("old"), 1);
+
+    finish_fetch(&mut world, &run);
+    decide(&mut world);
+    assert_eq!(
+        world.row().run(run.number).unwrap().phase,
+        BackupPhase::Stopping
+    );
+    let swapping = after(&mut world, 60, &run);
+    assert_eq!(swapping.phase, BackupPhase::Working);
+    assert!(!swapping.is_cancellable() && world.state.workload(&key("old")).is_none());
+    assert_eq!(world.ready("db"), 1, "the source must keep running");
+
+    report(&mut world, &run, Ok(BackupOutcome::default()));
+    assert_eq!(after(&mut world, 30, &run).phase, BackupPhase::Succeeded);
+    let spec = world.state.target_spec_of(&key("old")).unwrap();
+    assert_eq!(spec.database.as_ref().unwrap().version, "17");
+}
+
+#[test]
+fn replacement_that_fails_keeps_the_data() {
+    let (mut world, run) = request(true);
+    report(&mut world, &run, Err("the backup is damaged".into()));
+    assert_eq!(after(&mut world, 30, &run).phase, BackupPhase::Failed);
+    assert_eq!(world.ready("old"), 1);
+
+    let (mut world, run) = request(true);
+    protect(&mut world, true);
+    finish_fetch(&mut world, &run);
+    assert_eq!(after(&mut world, 30, &run).phase, BackupPhase::Failed);
+    assert_eq!(world.ready("old"), 1);
+
+    let (mut world, run) = request(true);
+    finish_fetch(&mut world, &run);
+    after(&mut world, 60, &run);
+    report(&mut world, &run, Err("the swap failed".into()));
+    let ended = after(&mut world, 1, &run);
+    assert!(ended.message.contains("its volume was kept"), "{ended:?}");
+    let volume = VolumeKey::of_database(&key("old")).unwrap();
+    assert!(world.state.volumes.contains_key(&volume));
 }

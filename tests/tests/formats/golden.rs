@@ -1026,6 +1026,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                     spec: Arc::new(full_spec()),
                     deployment: DeploymentId(uuid(18)),
                     requested_by: Some("user ana".into()),
+                    replaces: false,
                 },
             }),
         ),

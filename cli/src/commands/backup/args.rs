@@ -277,7 +277,7 @@ pub struct RestoreArgs {
     /// Restore a managed database as a new, running database with this name, and leave the existing one untouched
     #[arg(long = "as", value_name = "NAME")]
     pub(super) new_database: Option<Name>,
-    /// With --as, first delete the database of that name and its data. Its backups stay
+    /// With --as, replace the database of that name once the backup has been restored
     #[arg(long, requires = "new_database")]
     pub(super) replace: bool,
     /// Restore into this environment of the project. Requires --as or --to-new-volume

@@ -1,6 +1,6 @@
 //! `optimus backup restore`: previews, confirms and starts a restore.
 
-use optimus_api_types::v1::{BackupRun, BackupRunResponse, RestoreRequest, Stack};
+use optimus_api_types::v1::{BackupRun, BackupRunResponse, RestoreRequest};
 use optimus_common::WorkloadKey;
 use optimus_common::backup::WalReplayEnd;
 
@@ -9,7 +9,6 @@ use super::format::{format_destination, format_size, short_id};
 use super::resolve_backup_workload;
 use super::wait::wait_for_result;
 use crate::client::{Session, target};
-use crate::commands::db;
 use crate::flags::WaitArgs;
 use crate::ui::change_report;
 use crate::ui::confirm::confirm_required;
@@ -38,6 +37,7 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
         paths: args.paths.clone(),
         beside: args.beside,
         new_database: args.new_database.clone(),
+        replace: args.replace,
         rehearsal: false,
         into: args.into.clone(),
         on: args.on.clone(),
@@ -47,15 +47,12 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
         environment: args.into.as_ref().unwrap_or(&key.environment).clone(),
         workload,
     });
-    let replaced = match new_database.as_ref().filter(|_| args.replace) {
-        Some(target) => find_replaced(session, &key, target).await?,
-        None => None,
-    };
-    let is_harmless = args.beside || (new_database.is_some() && replaced.is_none());
+    let replaced = new_database.as_ref().filter(|_| args.replace);
+    let is_harmless = (args.beside || new_database.is_some()) && replaced.is_none();
     let skip_prompt = args.yes || is_harmless || args.dry_run;
     let warning = match replaced {
         Some(target) => format!(
-            "This will permanently delete database {target} with its data, and create it again from the backup of {key}."
+            "This will replace database {target}, if it exists, with a copy of {key}. Its current data is kept for a day, and then until the next restore."
         ),
         None => format!(
             "This will stop {key} and replace its data with the backup. Services that share its volumes will stop and restart too. The current data is kept for a day, and then until the next restore."
@@ -65,31 +62,7 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
     if !(terminal.stdin_tty && terminal.stderr_tty) {
         confirm_required(&terminal, skip_prompt, &warning)?;
     }
-    let planned = match (
-        super::preview_restore(session, &key, &request).await,
-        &new_database,
-    ) {
-        // The name is still taken, so only the backup can be checked.
-        (Err(failure), _) if failure.exit == Exit::Conflict && replaced.is_some() => {
-            db::fetch(session, &key).await?;
-            let beside = RestoreRequest {
-                beside: true,
-                new_database: None,
-                ..request.clone()
-            };
-            super::preview_restore(session, &key, &beside).await?
-        }
-        (Err(failure), Some(target))
-            if failure.exit == Exit::Conflict
-                && *target != key
-                && db::fetch(session, target).await.is_ok() =>
-        {
-            return Err(failure.hint(format!(
-                "to delete {target} and restore it again, pass --replace"
-            )));
-        }
-        (planned, _) => planned?,
-    };
+    let planned = super::preview_restore(session, &key, &request).await?;
     if args.dry_run && terminal.json {
         terminal.json_document(&planned)?;
         return Ok(());
@@ -150,10 +123,6 @@ async fn preview_and_restore(session: &Session, args: &RestoreArgs) -> Result<()
     } else if !will_fail && backup.original_id.is_some() {
         request.backup = Some(backup.id.clone());
     }
-    if let Some(target) = replaced.filter(|_| !will_fail) {
-        terminal.note(&format!("deleting {target}"));
-        db::delete_with_data(session, target).await?;
-    }
     let result = start_and_wait(session, &key, &request, &args.wait).await?;
     if let Some(target) = new_database.as_ref().filter(|_| result.is_some()) {
         terminal.note(&format!("To open it: optimus db shell {target}"));
@@ -173,39 +142,6 @@ pub async fn start_and_wait(
     let headline = format!("cannot restore {key}");
     let response = (session.client).post::<BackupRunResponse>(&url, request, &headline);
     wait_for_result(session, key, response.await?.value, wait).await
-}
-
-/// Returns `target` if that database, or the volume of a removed one, must be deleted before the restore.
-async fn find_replaced<'a>(
-    session: &Session,
-    source: &WorkloadKey,
-    target: &'a WorkloadKey,
-) -> Result<Option<&'a WorkloadKey>, Failure> {
-    if target == source {
-        return Err(
-            Failure::usage(format!("cannot replace {source} by its own copy"))
-                .hint("to restore it in place, omit --as and --replace"),
-        );
-    }
-    if !db::has_data(session, target).await? {
-        return Ok(None);
-    }
-    let headline = format!("cannot replace {target}");
-    let url = format!(
-        "/v1/projects/{}/envs/{}/stack",
-        target.project, target.environment
-    );
-    let stack = session
-        .client
-        .get::<Stack>(&url, &[], &headline)
-        .await?
-        .value;
-    if stack.protected {
-        return Err(Failure::new(Exit::Conflict, headline)
-            .because("its environment is protected, and the data would be deleted before anyone has approved the new database")
-            .hint(format!("restore under another name, or first delete it with `optimus db rm {target}`")));
-    }
-    Ok(Some(target))
 }
 
 /// Fails if the `result` of a restore lacks changes that its preview has promised.

@@ -14,7 +14,7 @@ use optimus_api_types::v1::{Database, DatabaseUrl};
 use optimus_common::spec::database::command;
 use optimus_common::{Bytes, Name, WorkloadKey};
 
-pub(super) use self::rm::{delete_with_data, has_data};
+use self::rm::delete_with_data;
 use super::backup::{self, RestoreArgs, format_protection, print_next_steps};
 use super::exec::{self, Start, TerminalArgs};
 use super::scale::resolve_workload_for;

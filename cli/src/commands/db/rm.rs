@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use optimus_api_types::v1::{
-    ActionResponse, RemoveBackupsRequest, RemoveResponse, Secret, Volume, Workload,
+    ActionResponse, RemoveBackupsRequest, RemoveResponse, Secret, Workload,
 };
 use optimus_common::WorkloadKey;
 use optimus_common::spec::database::password_secret;
 
-use super::{DatabaseArgs, fetch};
+use super::DatabaseArgs;
 use crate::client::{Session, target};
 use crate::commands::backup;
 use crate::commands::volume::volume_path;
@@ -87,25 +87,6 @@ async fn report_kept_password(session: &Session, key: &WorkloadKey) {
             "kept its password, which a new database of this name would get\n  hint: delete it with `optimus secret rm {project}/{environment}/{name}`"
         ));
     }
-}
-
-/// Returns whether a database exists, or has left its volume.
-pub async fn has_data(session: &Session, key: &WorkloadKey) -> Result<bool, Failure> {
-    let headline = format!("cannot read {key}");
-    let client = &session.client;
-    if found(
-        client
-            .get::<Workload>(&target::path(key), &[], &headline)
-            .await,
-    )?
-    .is_some()
-    {
-        // Another kind of workload is refused.
-        return fetch(session, key).await.map(|_| true);
-    }
-    let path = volume_path(&format!("{key}-data"))?;
-    let volume = found(client.get::<Volume>(&path, &[], &headline).await)?;
-    Ok(volume.is_some_and(|volume| volume.value.workloads.is_empty()))
 }
 
 /// Removes a database, waits until it has stopped, and deletes its volume. Either may be gone already.

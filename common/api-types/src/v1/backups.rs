@@ -367,6 +367,10 @@ pub struct RestoreRequest {
     /// when its deployment is held.
     #[serde(rename = "as", default, skip_serializing_if = "Option::is_none")]
     pub new_database: Option<Name>,
+    /// With `as`, replace the database of that name once the backup has been restored and verified. This also needs the
+    /// `remove` and `volumes` permissions. The replaced data is kept as after a restore in place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
     /// With `as`, the new database is for rehearsing an upgrade, and gets no backups.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal: bool,

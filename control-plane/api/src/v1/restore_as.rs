@@ -21,6 +21,7 @@ use crate::request::context::Ctx;
 pub(super) struct Target {
     key: WorkloadKey,
     is_rehearsal: bool,
+    may_replace: bool,
 }
 
 /// Returns the database that the request creates, if any, and checks the caller's rights in its environment. The route's
@@ -31,7 +32,10 @@ pub(super) fn authorize(
     request: &RestoreRequest,
 ) -> Result<Option<Target>, ApiError> {
     let Some(name) = &request.new_database else {
-        return Ok(None);
+        return match request.replace {
+            true => Err(ApiError::bad_request("`replace` requires `as`")),
+            false => Ok(None),
+        };
     };
     if !request.paths.is_empty() {
         return Err(ApiError::bad_request(
@@ -46,9 +50,19 @@ pub(super) fn authorize(
     let scope = Scope::Environment(key.project.clone(), key.environment.clone());
     ctx.require(Permission::Backup, &scope)?;
     ctx.require(Permission::Deploy, &scope)?;
+    if request.replace {
+        if key == *source {
+            let detail = format!("cannot replace {source} by its own copy");
+            let hint = "to restore it in place, omit `--as` and `--replace`";
+            return Err(ApiError::bad_request(detail).hint(hint));
+        }
+        ctx.require(Permission::Remove, &scope)?;
+        ctx.require(Permission::Volumes, &scope)?;
+    }
     Ok(Some(Target {
         key,
         is_rehearsal: request.rehearsal,
+        may_replace: request.replace,
     }))
 }
 
@@ -57,9 +71,21 @@ pub(super) fn plan(
     ctx: &Ctx,
     state: &State,
     source: &WorkloadKey,
-    Target { key, is_rehearsal }: &Target,
+    Target {
+        key,
+        is_rehearsal,
+        may_replace,
+    }: &Target,
     task: &BackupTask,
 ) -> Result<NewDatabase, ApiError> {
+    let env = &ctx.store().env;
+    let replaces = *may_replace && new_database::check_name(state, key).is_err();
+    if replaces {
+        new_database::check_replaceable(state, key)
+            .map_err(|error| ApiError::conflict(error.to_string()))?;
+    }
+    let emptied = replaces.then(|| state.without_database(key, env.clock.now()));
+    let state = emptied.as_ref().unwrap_or(state);
     let row = state
         .backups
         .get(source)
@@ -69,7 +95,13 @@ pub(super) fn plan(
     let recovery = point.and_then(|point| new_database::recovery_commands(state, source, point));
     let mut spec = spec_like(state, source, key, origin)
         .map_err(|error| recovery.into_iter().fold(error, ApiError::hint))?;
-    new_database::check_name(state, key).map_err(CommandError::from)?;
+    new_database::check_name(state, key).map_err(|taken| {
+        let error = ApiError::from(CommandError::from(taken));
+        match key != source && new_database::check_replaceable(state, key).is_ok() {
+            true => error.hint(format!("to replace {key} with the copy, pass `--replace`")),
+            false => error,
+        }
+    })?;
     let former = point.and_then(|point| versions::former_server(state, source, point));
     if let Some(server) = origin
         .map(|origin| &origin.server)
@@ -82,7 +114,6 @@ pub(super) fn plan(
         let label = upgrade::REHEARSAL_LABEL.to_owned();
         spec.labels.insert(label, source.workload.to_string());
     }
-    let env = &ctx.store().env;
     new_database::check_task(state, source, row, task, &spec, env.clock.now())
         .map_err(|error| ApiError::conflict(error.to_string()))?;
     Ok(NewDatabase {
@@ -90,6 +121,7 @@ pub(super) fn plan(
         spec: Arc::new(spec),
         deployment: DeploymentId(env.new_id()),
         requested_by: None,
+        replaces,
     })
 }
 

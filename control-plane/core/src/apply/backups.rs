@@ -211,6 +211,7 @@ impl Applier<'_> {
                 if row.run(number).is_some_and(|run| match run.phase {
                     BackupPhase::Waiting => false,
                     BackupPhase::Fetching => run.cancelled || phase != BackupPhase::Stopping,
+                    _ if phase == BackupPhase::Stopping => run.replaced_database().is_some(),
                     _ => phase == BackupPhase::Fetching,
                 }) =>
             {
@@ -249,7 +250,9 @@ impl Applier<'_> {
                         run.phase = phase;
                         run.node = Some(node);
                         run.since = at;
-                        run.stopped |= phase == BackupPhase::Stopping && was_running;
+                        run.stopped |= phase == BackupPhase::Stopping
+                            && was_running
+                            && run.replaced_database().is_none();
                         if let Some(Some(Err(why))) = started {
                             run.undo = Some(
                                 why.to_string()
@@ -270,6 +273,21 @@ impl Applier<'_> {
                 .is_some_and(|run| run.new_database.is_some()) =>
             {
                 self.advance_new_database(&key, &mut row, number, outcome)
+            }
+            BackupStep::End {
+                number,
+                outcome: Err(mut failure),
+                ..
+            } if let Some(run) = row
+                .run(number)
+                .filter(|run| run.has_removed_database())
+                .cloned()
+                && let Some(replaced) = run.replaced_database() =>
+            {
+                failure.message += &format!(
+                    "; {replaced} was removed, but its volume was kept, so deploy it again or repeat the restore"
+                );
+                self.end_backup_run(&key, &mut row, number, Err(failure), None)
             }
             BackupStep::End {
                 number,
@@ -351,7 +369,9 @@ impl Applier<'_> {
         let may_stop = begins_stop
             || row.live().any(|run| run.undo.is_some())
             || !self.state.had(Feature::Suspensions);
-        let stops = may_stop && row.live().any(|run| run.phase == BackupPhase::Stopping);
+        let stopping = (row.live().find(|run| run.phase == BackupPhase::Stopping)).cloned();
+        let replaced = stopping.as_ref().and_then(|run| run.replaced_database());
+        let stops = may_stop && stopping.is_some() && replaced.is_none();
         self.state.backups.insert(key.clone(), Arc::new(row));
         self.state.index_completed_policy(&key);
         if had_deleted_backups && self.state.workload(&key).is_none() {
@@ -359,6 +379,9 @@ impl Applier<'_> {
         }
         if stops {
             self.suspend(key.clone(), StopCause::Backup); // The workload may already be stopped.
+        }
+        if let Some(replaced) = replaced.filter(|_| begins_stop) {
+            self.remove_workload(replaced.clone()); // Only its volume may be left.
         }
         self.follow_shared_restore(&key, may_stop);
         self.start_pending_rollbacks();

@@ -115,17 +115,7 @@ impl State {
                 return ApplyResult::Refused(CommandError::TooManyIdempotencyKeys);
             }
         }
-        let mut applier = Applier {
-            at,
-            index,
-            state: self,
-            actor: None,
-            changes: Default::default(),
-            rehearsal: Default::default(),
-            accepted: Default::default(),
-            backup: None,
-            may_be_repeated: false,
-        };
+        let mut applier = Applier::new(self, index, at);
         let answer = applier.dispatch(command);
         if let Some((id, digest)) = request.filter(|_| !applier.may_be_repeated) {
             self.store_result(
@@ -173,6 +163,22 @@ struct Applier<'a> {
     backup: Option<Arc<BackupGate>>,
     /// The command has lost a race that a repetition wins, so its result is not stored for its idempotency key.
     may_be_repeated: bool,
+}
+
+impl<'a> Applier<'a> {
+    fn new(state: &'a mut State, index: u64, at: Timestamp) -> Self {
+        Applier {
+            at,
+            index,
+            state,
+            actor: None,
+            changes: Default::default(),
+            rehearsal: Default::default(),
+            accepted: Default::default(),
+            backup: None,
+            may_be_repeated: false,
+        }
+    }
 }
 
 impl Applier<'_> {

@@ -6,6 +6,24 @@ use super::*;
 use crate::backups::new_database;
 use crate::state::{Epoch, EpochCause};
 
+impl State {
+    /// Returns the state in which a restore will deploy its database, once it has removed the one named `key`.
+    #[must_use]
+    pub fn without_database(&self, key: &WorkloadKey, at: Timestamp) -> State {
+        let mut state = self.clone();
+        for alloc in self.all_allocs_of(key) {
+            state.remove_alloc(alloc.id);
+        }
+        let mut applier = Applier::new(&mut state, self.index, at);
+        applier.remove_workload(key.clone());
+        applier.finish_removal(key);
+        if let Some(volume) = VolumeKey::of_database(key) {
+            applier.remove_volume(&volume, false);
+        }
+        state
+    }
+}
+
 impl Applier<'_> {
     /// Queues the restore, unless the database could not be deployed now.
     pub(super) fn request_new_database(
@@ -19,11 +37,14 @@ impl Applier<'_> {
         if self.state.backups.get(&source).is_some_and(is_repeated) {
             return self.unchanged();
         }
-        if let Err(refusal) = new_database::check_name(self.state, &database.key) {
-            return ApplyResult::Refused(refusal.into());
-        }
         let before = self.state.clone();
-        let trial = self.deploy(vec![database.deploy_item()]);
+        if database.replaces {
+            *self.state = before.without_database(&database.key, self.at);
+        }
+        let trial = match new_database::check_name(self.state, &database.key) {
+            Ok(_) => self.deploy(vec![database.deploy_item()]),
+            Err(refusal) => ApplyResult::Refused(refusal.into()),
+        };
         *self.state = before;
         if let ApplyResult::Refused(refusal) = trial {
             return ApplyResult::Refused(refusal);
@@ -92,6 +113,9 @@ impl Applier<'_> {
         database: &NewDatabase,
         node: NodeId,
     ) -> Result<(), CommandError> {
+        if database.replaces {
+            self.remove_replaced_volume(&database.key, node);
+        }
         let key = new_database::check_name(self.state, &database.key)?;
         let volumes = vec![key.name.clone()];
         if let ApplyResult::Refused(refusal) = self.set_volume(Volume { key, node }) {
@@ -104,6 +128,18 @@ impl Applier<'_> {
             Arc::make_mut(row).begin_epoch(epoch);
         }
         Ok(())
+    }
+
+    /// Removes the volume of a replaced database. A node other than `node`, which has the new data, keeps its files.
+    fn remove_replaced_volume(&mut self, database: &WorkloadKey, node: NodeId) -> Option<()> {
+        let volume = VolumeKey::of_database(database)?;
+        let former = self.state.volumes.get(&volume)?.node;
+        let removed = self.remove_volume(&volume, false);
+        if former != node && !matches!(removed, ApplyResult::Refused(_)) {
+            let nodes = self.state.volume_leftovers.entry(volume).or_default();
+            Arc::make_mut(nodes).insert(former);
+        }
+        Some(())
     }
 
     /// Deploys the database on behalf of the user who requested it.

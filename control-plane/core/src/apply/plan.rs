@@ -443,7 +443,7 @@ impl Applier<'_> {
 
     /// Completes a workload's removal once no reachable node has one of its allocations. A node that returns later does
     /// not find them in its desired set and stops them.
-    fn finish_removal(&mut self, key: &WorkloadKey) -> bool {
+    pub(super) fn finish_removal(&mut self, key: &WorkloadKey) -> bool {
         let is_up = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
         let is_finished = self.state.workloads.get(key).is_some_and(|w| w.removing)
             && self

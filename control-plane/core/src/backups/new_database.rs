@@ -7,6 +7,9 @@
 //! ```
 //!
 //! The run belongs to the source, whose repository it only reads. The database does not exist before its data does.
+//!
+//! A restore that replaces a database has two more phases before `Working`. In `Fetching`, the agent restores and verifies
+//! the data while that database runs. Only then does `Stopping` remove it, and `Working` swaps the two directories.
 
 use optimus_common::backup::Finding;
 use optimus_common::protocol::Phase;
@@ -46,6 +49,14 @@ pub enum NewDatabaseError {
         "the data was restored, but it needs PostgreSQL {1} with musl; deploy {0} with that `version` and an Alpine `image`"
     )]
     NeedsMusl(WorkloadKey, String),
+    #[error(
+        "{0} is in a protected environment, so it would be down until someone approves its replacement; restore under another name, or first delete it with `optimus db rm {0}`"
+    )]
+    Protected(WorkloadKey),
+    #[error("volume {0} is being moved; try again when the move has ended")]
+    Moving(VolumeKey),
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
 }
 
 /// Returns the volume of a new database, unless its name or that volume is taken.
@@ -59,6 +70,27 @@ pub fn check_name(state: &State, key: &WorkloadKey) -> Result<VolumeKey, Databas
         return Err(DatabaseError::VolumeExists(volume));
     }
     Ok(volume)
+}
+
+/// Checks that a restore may remove the database `key`, or the volume that a removed one has left.
+pub fn check_replaceable(state: &State, key: &WorkloadKey) -> Result<(), NewDatabaseError> {
+    let is_database = (state.target_spec_of(key)).is_none_or(|spec| spec.database.is_some());
+    let Some(volume) = VolumeKey::of_database(key).filter(|_| is_database) else {
+        return Err(DatabaseError::NotADatabase(key.clone()).into());
+    };
+    if state.volume_workloads(&volume).any(|user| user.key != *key) {
+        return Err(DatabaseError::VolumeExists(volume).into());
+    }
+    if databases::upgrade::in_progress(state, key).is_some() {
+        return Err(DatabaseError::Upgrading(key.clone()).into());
+    }
+    if state.locking_move(&volume).is_some() {
+        return Err(NewDatabaseError::Moving(volume));
+    }
+    match state.is_protected(key) {
+        true => Err(NewDatabaseError::Protected(key.clone())),
+        false => Ok(()),
+    }
 }
 
 /// Returns a warning if a database is about to start empty, although a removed one of its name has backups.

@@ -58,6 +58,10 @@ fn recheck(
     if run.cancelled {
         return Err("cancelled".into());
     }
+    if let Some(replaced) = run.replaced_database() {
+        super::new_database::check_replaceable(state, replaced)
+            .map_err(|error| format!("{replaced} is unchanged: {error}"))?;
+    }
     let node = select_node(state, key, row, &run.task)?;
     check_rollouts(state, key, row, run)
         .map_err(|overlap| format!("the workload's data is unchanged: {overlap}"))?;

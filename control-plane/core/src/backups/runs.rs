@@ -87,6 +87,18 @@ impl<'a> Pass<'a> {
         }
         match run.phase {
             BackupPhase::Waiting => self.begin(run, queue),
+            BackupPhase::Stopping if let Some(replaced) = run.replaced_database() => {
+                let workload = state.workload(replaced);
+                if workload.is_some_and(|row| !row.removing) {
+                    return Err(overlaps::Overlap::Started(replaced.clone()).into());
+                }
+                let is_free = workload.is_none()
+                    && (state.live_backup_runs(replaced)).all(|other| !other.phase.is_on_agent());
+                match run.node.filter(|_| is_free) {
+                    Some(node) => Ok(Some(run.enter(BackupPhase::Working, node))),
+                    None => self.wait(run, format!("{replaced} did not stop in time")),
+                }
+            }
             BackupPhase::Stopping => {
                 overlaps::check_stopped(state, key, row, run)?;
                 let is_free = !may_be_running(state, key, row)
@@ -146,7 +158,8 @@ impl<'a> Pass<'a> {
             .workload(key)
             .is_some_and(|workload| !workload.stopped);
         let is_shared = !other_users(state, key, row, task).is_empty();
-        let phase = if restores::fetches_first(state, key, task, node) {
+        let replaces_database = run.replaced_database().is_some();
+        let phase = if replaces_database || restores::fetches_first(state, key, task, node) {
             BackupPhase::Fetching
         } else if is_shared || (is_running && requires_stop(state, key, task)) {
             BackupPhase::Stopping

@@ -515,6 +515,19 @@ impl BackupRun {
                 | BackupPhase::Stopping
                 | BackupPhase::Working
         ) && self.undo.is_none()
+            && !self.has_removed_database()
+    }
+
+    /// Returns the existing database whose place the restored one takes.
+    pub fn replaced_database(&self) -> Option<&WorkloadKey> {
+        let database = self.new_database.as_ref()?;
+        database.replaces.then_some(&database.key)
+    }
+
+    /// Returns whether the database to replace has been removed, and its successor is not deployed yet.
+    pub fn has_removed_database(&self) -> bool {
+        self.replaced_database().is_some()
+            && matches!(self.phase, BackupPhase::Stopping | BackupPhase::Working)
     }
 
     pub fn enter(&self, phase: BackupPhase, node: NodeId) -> BackupStep {

@@ -96,6 +96,9 @@ pub struct NewDatabase {
     /// The principal who requested the restore, and so cannot approve the deployment. `apply` sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_by: Option<String>,
+    /// Whether it takes the place of an existing database or volume of its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces: bool,
 }
 
 impl NewDatabase {

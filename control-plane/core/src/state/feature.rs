@@ -236,6 +236,8 @@ features! {
     FirstAnswers = 10;
     /// Replicas report kills at their stop deadline, and replicas and builds report that their node ran out of memory.
     KillCauses = 10;
+    /// A restore can replace an existing database with its copy.
+    ReplacingRestores = 10;
     /// The extra replica of a rolling update can exceed its node's reservations.
     SurgeBeyondReservations = 10;
     /// The ingress can block clients, and limit their requests for a path.

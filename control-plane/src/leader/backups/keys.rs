@@ -408,6 +408,7 @@ impl BackupKeys {
             cancelled: false,
             fetch_only: false,
             new_database_volume: None,
+            replaced_database: None,
             must_reach: None,
             granted_directories: optimus_core::backups::host_paths::granted(state, key),
             before: None,

@@ -285,6 +285,7 @@ pub fn request_for_run(
         cancelled: run.cancelled,
         fetch_only: run.phase == BackupPhase::Fetching,
         new_database_volume: backups::new_database::volume_for_agent(run),
+        replaced_database: run.replaced_database().map(|key| key.workload.clone()),
         must_reach: optimus_core::volume_moves::must_reach(state, key, run),
         ..request
     })

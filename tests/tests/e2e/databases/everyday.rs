@@ -49,8 +49,23 @@ fn database_is_restored_copied_and_deleted_and_its_disk_is_explained() {
     let planned = run(&format!("{refresh} --replace --dry-run"))
         .expect(0)
         .stderr;
-    assert!(planned.contains("permanently delete"), "{planned}");
-    run(&format!("{refresh} --at 0s --replace --yes")).expect(0);
+    assert!(planned.contains("will replace database"), "{planned}");
+    // The preview reads no file contents, so only the restore finds this damage.
+    let packs = fs::read_dir(sandbox.path("dev/agent/backups/shop/dev/data")).unwrap();
+    let packs = packs.flat_map(|dir| fs::read_dir(dir.unwrap().path()).unwrap());
+    let pack = (packs.map(|pack| pack.unwrap().path()))
+        .max_by_key(|pack| pack.metadata().unwrap().len())
+        .unwrap();
+    let intact = fs::read(&pack).unwrap();
+    let overwrite = |content: &[u8]| {
+        fs::remove_file(&pack).unwrap();
+        fs::write(&pack, content).unwrap();
+    };
+    overwrite(&vec![0; intact.len()]);
+    run(&format!("{refresh} --replace --yes")).expect(1);
+    assert_eq!(sql("staging/db", "table notes"), "old");
+    overwrite(&intact);
+    run(&format!("{refresh} --replace --yes")).expect(0);
     assert_eq!(sql("staging/db", "table notes"), "new");
     wait_for("a backup of the refreshed database", || {
         let listed = run("backup ls shop/staging/db --json").expect(0).json();
@@ -62,6 +77,8 @@ fn database_is_restored_copied_and_deleted_and_its_disk_is_explained() {
         .stderr;
     assert!(!planned.contains("removed"), "{planned}");
 
+    assert_fails(&run("db restore shop/dev/db --yes"), "needs `--at`");
+
     // Neither a missing permission nor a missing approval may cost the data.
     run("access users add ana --no-password --role developer").expect(0);
     let key = run("access keys add laptop --user ana").expect(0).stdout;
@@ -70,7 +87,10 @@ fn database_is_restored_copied_and_deleted_and_its_disk_is_explained() {
         CliOutput::from_output(removal.env("OPTIMUS_TOKEN", key.trim()).output().unwrap());
     assert_fails(&refused, "permission denied");
     run("env set shop/staging --protected").expect(0);
-    assert_fails(&run(&format!("{refresh} --replace --yes")), "is protected");
+    assert_fails(
+        &run(&format!("{refresh} --replace --yes")),
+        "protected environment",
+    );
     assert_eq!(sql("staging/db", "table notes"), "new");
     run("backup run shop/staging/db --no-wait").expect(0);
     run("db rm shop/staging/db --backups --yes").expect(0);

@@ -23,6 +23,7 @@ interface RestoreBody {
   paths?: string[];
   to_new_volume?: boolean;
   as?: string;
+  replace?: boolean;
   into?: string;
 }
 
@@ -115,6 +116,7 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
     const timer = setTimeout(() => setPreviewedName(name), PREVIEW_DELAY_MS);
     return () => clearTimeout(timer);
   }, [name]);
+  const [replace, setReplace] = useState(false);
   const [into, setInto] = useState(workload.environment);
   const [paths, setPaths] = useState<string[]>([]);
   const [browsing, setBrowsing] = useState(false);
@@ -125,7 +127,7 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
   const toVolumes = !inPlace && !asDatabase;
   // With WAL archiving, a whole database can be restored to the exact time.
   const at = target.time !== undefined && point?.continuous && !isPartial ? new Date(target.time).toISOString() : undefined;
-  const body: RestoreBody = { at, before: at && target.before, backup: at || (isLatest && !isPartial) ? undefined : point?.id, paths: isPartial ? paths : undefined, to_new_volume: toVolumes, as: asDatabase ? name : undefined, into: !inPlace && into !== workload.environment ? into : undefined };
+  const body: RestoreBody = { at, before: at && target.before, backup: at || (isLatest && !isPartial) ? undefined : point?.id, paths: isPartial ? paths : undefined, to_new_volume: toVolumes, as: asDatabase ? name : undefined, replace: (asDatabase && replace) || undefined, into: !inPlace && into !== workload.environment ? into : undefined };
   const time = isLatest ? undefined : (target.time ?? (point && Date.parse(point.at)));
   const needsTarget = inPlace && isLatest;
   const missing = target.time ? "There is no backup from before this time." : "The selected backup no longer exists.";
@@ -161,6 +163,9 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
               </Field>
             </div>
             <EnvironmentField workload={workload} value={into} onChange={setInto} />
+            <div className="pl-6.5">
+              <Checkbox checked={replace} onChange={(event) => setReplace(event.target.checked)} label="Replace the database of this name" />
+            </div>
           </>
         )}
         <Checkbox type="radio" name="target" checked={toVolumes} onChange={() => setMode("volumes")} label="Restore to new volumes" hint="The current data will not be changed." />
@@ -173,6 +178,14 @@ function RestoreForm({ workload, points, orphaned, isDatabase, initial }: Restor
             {browsing && <FilePicker key={point.id} workload={workload} backup={point.id} selected={paths} onChange={setPaths} />}
           </Disclosure>
           {needsTarget ? <PreventSubmit reason="Select a backup or a point in time." /> : <Summary workload={workload} point={point} body={{ ...body, as: asDatabase ? previewedName : undefined }} />}
+        </>
+      )}
+      {body.replace && (
+        <>
+          <Banner tone="warn" title={`This will replace ${into}/${name} once the backup has been restored.`}>
+            Its current data will be kept for a day, and then until the next restore.
+          </Banner>
+          <ConfirmName name={name} />
         </>
       )}
       {inPlace && (
@@ -204,7 +217,7 @@ export function restoreAction(source: RestoreSource, initial: RestoreTarget): Ac
       body.backup ??= formText(form, "copy") || undefined;
       body.at ??= formText(form, "copy-at") || undefined;
       const paths = (body.paths ?? []).map((path): [string, string] => ["--path", path]);
-      const cli = optimus("backup", "restore", address(workload), body.before ? ["--before", body.before] : ["--at", body.at], ["--backup", body.backup?.slice(0, 8)], ...paths, body.to_new_volume && "--to-new-volume", ["--as", body.as], ["--into", body.into]);
+      const cli = optimus("backup", "restore", address(workload), body.before ? ["--before", body.before] : ["--at", body.at], ["--backup", body.backup?.slice(0, 8)], ...paths, body.to_new_volume && "--to-new-volume", ["--as", body.as], body.replace && "--replace", ["--into", body.into]);
       return { path: `${workloadPath(workload)}:restore`, body, cli };
     },
     success: "Restore started.",

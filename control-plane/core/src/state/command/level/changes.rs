@@ -140,7 +140,10 @@ impl Gated for BackupStep {
             Self::Import(_) | Self::Rescan(_) => Feature::AttachedBackups,
             Self::Request { task, .. } => task.feature(),
             Self::RestoreAs { task, database, .. } => newest(
-                Feature::RestoreAs,
+                newest_used(
+                    Feature::RestoreAs,
+                    [(Feature::ReplacingRestores, database.replaces)],
+                ),
                 [task.feature(), database.spec.feature()],
             ),
         }
