@@ -10,12 +10,13 @@ use tokio::task::spawn_blocking;
 
 use crate::backup::remove_previous_data;
 use crate::builds::Builds;
+use crate::data_dir::VOLUMES;
 use crate::driver::container::ContainerDriver;
 use crate::driver::container::images::ImageGcWatermarks;
 use crate::driver::registry::RunRegistry;
 use crate::link::handler::DiskHandler;
 use crate::storage::artifacts::Artifacts;
-use crate::storage::disk_usage::{ExternalDirs, Replica, measure};
+use crate::storage::disk_usage::{ExternalDirs, Replica, find_volumes, measure};
 
 pub struct DiskRequests {
     pub data_dir: PathBuf,
@@ -29,6 +30,16 @@ pub struct DiskRequests {
 impl DiskHandler for DiskRequests {
     fn disk(&self, task: DiskTask) -> BoxFuture<'_, io::Result<DiskUsage>> {
         Box::pin(async move {
+            if let DiskTask::FindVolumes {
+                project,
+                environment,
+                names,
+            } = task
+            {
+                let volumes = self.data_dir.join(VOLUMES);
+                let dir = volumes.join(project.as_str()).join(environment.as_str());
+                return spawn_blocking(move || find_volumes(&dir, &names)).await?;
+            }
             if let DiskTask::Prune { previous_data } = task {
                 let data_dir = self.data_dir.clone();
                 let builds = self.builds.clone();

@@ -10,7 +10,7 @@ use optimus_common::model::disk::DiskCategory::{
     Artifacts, Backups, Caches, Images, Logs, PreviousData, Replicas, State, Volumes, Wal,
 };
 use optimus_common::model::disk::{DISK_ENTRIES_MAX, DiskCategory, DiskEntry, DiskUsage};
-use optimus_common::{AllocId, WorkloadKey};
+use optimus_common::{AllocId, Name, WorkloadKey};
 use optimus_host::overlay;
 
 use super::volumes::PRE_RESTORE_PREFIX;
@@ -45,6 +45,26 @@ pub struct Replica {
     pub alloc: AllocId,
     pub key: WorkloadKey,
     pub pid: u32,
+}
+
+/// Lists those of the volumes `names` in an environment's directory that have files.
+pub fn find_volumes(dir: &Path, names: &[Name]) -> io::Result<DiskUsage> {
+    let mut usage = DiskUsage::default();
+    for name in names {
+        let files = match fs::read_dir(dir.join(name.as_str())) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            files => files?,
+        };
+        // A new file system has this directory.
+        if files.flatten().any(|file| file.file_name() != "lost+found") {
+            usage.entries.push(DiskEntry {
+                category: Volumes,
+                name: name.to_string(),
+                bytes: 0,
+            });
+        }
+    }
+    Ok(usage)
 }
 
 /// Measures the disk.

@@ -34,6 +34,9 @@ pub struct MoveArgs {
     /// Copy nothing, and use the files that are already on the new node
     #[arg(long)]
     adopt: bool,
+    /// With --adopt, start a volume empty if the new node has none of its files
+    #[arg(long, requires = "adopt")]
+    allow_empty: bool,
     /// Give up and keep the volume on its node after this time [default: 6h]
     #[arg(long, value_name = "TIME")]
     deadline: Option<Span>,
@@ -82,6 +85,7 @@ pub async fn run(session: &Session, path: &str, args: &MoveArgs) -> Result<(), F
     let request = VolumeMoveRequest {
         to: to.to_string(),
         source,
+        allow_empty: args.allow_empty,
         deadline: args.deadline,
     };
     let preview = client

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::ids::WorkloadKey;
+use crate::{Name, WorkloadKey};
 
 /// Maximum number of entries in a report. The smallest are merged into one for each category.
 pub const DISK_ENTRIES_MAX: usize = 200;
@@ -47,14 +47,21 @@ pub enum DiskCategory {
     State,
 }
 
-/// A server's request to an agent about its disk. Both are answered with the usage afterwards.
+/// A server's request to an agent about its disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskTask {
     Measure,
-    /// Deletes the caches, artifacts and images that are not in use, and the previous data of these workloads.
+    /// Deletes the caches, artifacts and images that are not in use, and the previous data of these workloads. The
+    /// answer is the usage afterwards.
     Prune {
         previous_data: Vec<WorkloadKey>,
+    },
+    /// The answer has an entry, without a size, for each of these volumes that has files. It is named like the volume.
+    FindVolumes {
+        project: Name,
+        environment: Name,
+        names: Vec<Name>,
     },
 }
 

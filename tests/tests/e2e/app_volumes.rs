@@ -104,7 +104,15 @@ fn volume_that_moved_without_its_files_stays_empty() {
 
     // The service has no port, so the nodes can have the same range.
     shop.sandbox.another_agent("new", 2, &ports);
-    shop.run("volume move shop/dev/media --to new --adopt --yes");
+    let adopt = "volume move shop/dev/media --to new --adopt --yes";
+    let refused = shop.sandbox.run(&Vec::from_iter(adopt.split(' ')));
+    let refused = refused.expect(5).all();
+    assert!(
+        refused.contains("has no files of volume media"),
+        "{refused}"
+    );
+    assert_eq!(shop.media(), "logo");
+    shop.run(&format!("{adopt} --allow-empty"));
     assert_eq!(shop.media(), "");
 }
 

@@ -59,6 +59,9 @@ pub struct VolumeMoveRequest {
     pub to: String,
     #[serde(default)]
     pub source: VolumeSource,
+    /// With the source `target`, start a volume empty if the new node has none of its files. Otherwise that is refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_empty: bool,
     /// The move fails if the volume is not on the new node after this time. Defaults to `6h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Span>,

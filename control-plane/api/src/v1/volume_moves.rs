@@ -1,9 +1,14 @@
 //! Handlers for moving volumes between nodes.
 
+use std::time::Duration;
+
 use axum::response::Response;
 use optimus_api_types::v1::{Volume, VolumeMoveRequest};
+use optimus_common::model::disk::DiskTask;
+use optimus_common::model::volumes::VolumeSource;
 use optimus_common::{RunId, Span};
-use optimus_core::state::{Command, CommandError, State, VolumeKey, VolumeMoveStep};
+use optimus_control_plane::agent_calls::AgentCallError;
+use optimus_core::state::{Command, CommandError, State, VolumeKey, VolumeMove, VolumeMoveStep};
 use optimus_core::volume_moves::{self, DEFAULT_DEADLINE, MoveRefusal, MoveRequest};
 use optimus_insight::view;
 
@@ -12,10 +17,11 @@ use super::settings::read_body;
 use super::volumes::volume_key;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
-use crate::request::context::Ctx;
+use crate::request::context::{Ctx, Freshness};
 use crate::request::idempotency::RequestFingerprint;
 use crate::request::lookup::find_node;
 
+const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEADLINE_RANGE: (Span, Span) = (Span::secs(1), Span::secs(30 * 86_400));
 
 /// Commits a command for an existing volume, and responds with the volume.
@@ -51,6 +57,7 @@ pub(crate) async fn move_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
         VolumeMoveRequest {
             to,
             source,
+            allow_empty,
             deadline,
         },
     ) = read_body(&mut ctx).await?;
@@ -63,15 +70,29 @@ pub(crate) async fn move_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let id = RunId(ctx.store().env.new_id());
     let now = ctx.store().env.clock.now();
-    commit_for_volume(&ctx, &bytes, &key, |state| {
+    let plan = |state: &State| {
         let request = MoveRequest {
             id,
             to: find_node(state, &to)?.id,
             source,
             deadline,
         };
-        let row = volume_moves::plan_move(state, &key, request, now)
-            .map_err(|MoveRefusal { detail, hint }| ApiError::conflict(detail).hint(hint))?;
+        volume_moves::plan_move(state, &key, request, now)
+            .map_err(|MoveRefusal { detail, hint }| ApiError::conflict(detail).hint(hint))
+    };
+    // A repeated request gets its stored result, so a refusal counts only inside the commit.
+    let has_files = async {
+        if source != VolumeSource::Target || allow_empty {
+            return Ok(());
+        }
+        let state = ctx.read(Freshness::default()).await?;
+        let row = plan(&state)?;
+        check_files(&ctx, &key, &row, &state.volume_node_name(row.to)).await
+    }
+    .await;
+    commit_for_volume(&ctx, &bytes, &key, |state| {
+        let row = plan(state)?;
+        has_files?;
         Ok(Command::MoveVolume {
             key: key.clone(),
             id,
@@ -79,6 +100,40 @@ pub(crate) async fn move_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
         })
     })
     .await
+}
+
+/// Refuses an adoption unless its target, which is named `node`, has files of each volume.
+async fn check_files(
+    ctx: &Ctx,
+    key: &VolumeKey,
+    row: &VolumeMove,
+    node: &str,
+) -> Result<(), ApiError> {
+    let task = DiskTask::FindVolumes {
+        project: key.project.clone(),
+        environment: key.environment.clone(),
+        names: row.volumes.clone(),
+    };
+    let call = ctx.shared.deps.agents.disk(row.to, task);
+    let found = tokio::time::timeout(AGENT_TIMEOUT, call)
+        .await
+        .unwrap_or(Err(AgentCallError::TimedOut))
+        .map_err(|error| {
+            ApiError::conflict(format!("the files on {node} could not be checked: {error}")).hint(
+                "check that its agent is up and current, or skip the check with `--allow-empty`",
+            )
+        })?;
+    let has_files = |name: &str| found.entries.iter().any(|entry| entry.name == name);
+    let mut empty = Vec::from_iter(row.volumes.iter().map(|name| name.as_str()));
+    empty.retain(|name| !has_files(name));
+    if empty.is_empty() {
+        return Ok(());
+    }
+    let detail = format!("node {node} has no files of volume {}", empty.join(", "));
+    Err(ApiError::conflict(detail).hint(format!(
+        "copy them to `volumes/{}/{}` in its agent's data directory, or pass `--allow-empty` to start without that data",
+        key.project, key.environment
+    )))
 }
 
 /// Cancel a volume's move. The volume stays on its node, and its replicas start there again.

@@ -335,7 +335,14 @@ async fn move_from_a_lost_node_needs_an_explicit_source_and_can_be_cancelled() {
         refused["hint"].as_str().unwrap().contains("--from-backup"),
         "{refused}"
     );
-    let adopt = json!({"to": live, "source": "target"});
+    let unchecked = json!({"to": live, "source": "target"});
+    let refused = server
+        .post(&format!("{path}:move"), &unchecked)
+        .await
+        .assert_problem(409, "OPT-1109");
+    let detail = refused["detail"].as_str().unwrap();
+    assert!(detail.contains("could not be checked"), "{refused}");
+    let adopt = json!({"to": live, "source": "target", "allow_empty": true});
     let preview = server
         .post(&format!("{path}:move?dry_run=true"), &adopt)
         .await

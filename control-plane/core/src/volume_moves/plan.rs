@@ -76,9 +76,7 @@ pub fn plan_move(
         VolumeSource::Node => (vec![], vec![]),
         VolumeSource::Backup => select_backups(state, key, &group, from, to, now)?,
         VolumeSource::Target => {
-            let loss = format!(
-                "No data will be copied. The files on {name} will be used, and a volume that has none will be empty."
-            );
+            let loss = format!("No data will be copied. Only the files on {name} will be used.");
             (adoption::plan(state, &group, to)?, vec![loss])
         }
     };
@@ -302,7 +300,7 @@ fn select_backups(
         let target = state.volume_node_name(to);
         return refuse(
             format!("volume {key} has no backup that {target} can reach"),
-            "use `--adopt` to continue with the files on the target, or with an empty volume if it has none",
+            "use `--adopt` to continue with the files on the target, or `--adopt --allow-empty` for an empty volume",
         );
     }
     let restores = selected.into_iter().map(|(candidate, volumes)| {

@@ -145,11 +145,11 @@ pub(super) fn node_down(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Optio
         ),
         Some(planned) if planned.source == VolumeSource::Backup => (format!("if {lost} will not return, run `{command} --from-backup`"), restore_loss(planned.to)),
         Some(_) if since.is_none() => (
-            format!("rejoin the host and run `optimus volume move {key} --to NODE --adopt` with its name, or continue without its data: `{command} --adopt`"),
+            format!("rejoin the host and run `optimus volume move {key} --to NODE --adopt` with its name, or continue without its data: `{command} --adopt --allow-empty`"),
             Some("no backup of the volume can be restored on another node, so `--from-backup` is not possible".to_owned()),
         ),
         Some(_) => (
-            format!("start {lost} again, or continue without its data: `{command} --adopt`"),
+            format!("start {lost} again, or continue without its data: `{command} --adopt --allow-empty`"),
             Some("no backup of the volume can be restored on another node, so `--from-backup` is not possible".to_owned()),
         ),
         None => (format!("start {lost} again, or restore a backup on a node that can run the workload: `{command} --from-backup`"), None),

@@ -146,7 +146,7 @@ fn restore_after_an_adoption_does_not_wait_for_the_lost_node() {
     let status = cluster.run("backup --json").expect(0).stdout;
     assert!(status.contains("node old is down"), "{status}");
     cluster
-        .run("volume move shop/prod/data --to new --adopt --yes")
+        .run("volume move shop/prod/data --to new --adopt --allow-empty --yes")
         .expect(0);
     cluster
         .run(&format!("backup restore db --at {at} --yes --timeout 60s"))

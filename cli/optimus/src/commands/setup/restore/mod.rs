@@ -210,7 +210,7 @@ impl Report<'_> {
         if !self.not_restored.is_empty() {
             return Err(Failure::new(Exit::Failed, "some volumes were not restored, so their workloads cannot start")
                 .because(format!("no backup of the files of {} is reachable", self.not_restored.join(", ")))
-                .hint("start one empty with `optimus volume move VOLUME --to NODE --adopt`; then `optimus backup restore` can load a dump"));
+                .hint("start one empty with `optimus volume move VOLUME --to NODE --adopt --allow-empty`; then `optimus backup restore` can load a dump"));
         }
         if !self.not_ready.is_empty() {
             return Err(Failure::new(

@@ -96,6 +96,7 @@ async fn restore_volume(
                 Some(_) => VolumeSource::Backup,
                 None => VolumeSource::Target,
             },
+            allow_empty: volume.backup.is_none(),
             deadline: Some(DEADLINE),
         };
         let begun = client
@@ -140,6 +141,6 @@ fn failure(volume: &BucketVolume, node: &str, cause: &str) -> Failure {
     Failure::new(Exit::Failed, format!("cannot restore volume {address}, so no application has started and the bucket is unchanged"))
         .because(escape_control(cause))
         .hint(format!(
-            "fix the cause and run this command again; to continue without this volume's data, first run `optimus volume move {address} --to {node} --adopt`"
+            "fix the cause and run this command again; to continue without this volume's data, first run `optimus volume move {address} --to {node} --adopt --allow-empty`"
         ))
 }
