@@ -26,7 +26,7 @@ usage: install.sh --from URL_OR_DIR [--format deb|rpm|tar] [-- SETUP_ARGUMENTS..
   --           run `optimus setup` afterwards, with the arguments that follow
   --print-package  only print the name of the file that this host needs
   --uninstall  stop all workloads and remove a tarball installation
-  --purge      also delete /var/lib/optimus and /etc/optimus
+  --purge      also delete /etc/optimus, unless /var/lib/optimus still has data
 USAGE
 }
 
@@ -195,7 +195,7 @@ uninstall() {
   # shellcheck source=packaging/lifecycle.sh
   . "$PREFIX/share/optimus/lifecycle.sh"
   before_removal "$PREFIX"
-  if [ -n "$delete_data" ]; then purge; else echo "/var/lib/optimus and /etc/optimus are kept"; fi
+  if [ -n "$delete_config" ]; then purge; else echo "/var/lib/optimus and /etc/optimus are kept"; fi
   remove_files <"$MANIFEST"
   rm -f "$MANIFEST" "$NEEDRESTART_CONFIG"
   for directory in optimus/python-web optimus doc/optimus; do rmdir "$PREFIX/share/$directory" 2>/dev/null || true; done
@@ -203,7 +203,7 @@ uninstall() {
 }
 
 main() {
-  release=${OPTIMUS_RELEASE:-} format='' setup='' remove='' delete_data='' client='' bin_dir='' print_package=''
+  release=${OPTIMUS_RELEASE:-} format='' setup='' remove='' delete_config='' client='' bin_dir='' print_package=''
   case $(uname -s) in
     Linux) system=linux ;;
     Darwin) system=darwin client=1 ;;
@@ -220,14 +220,14 @@ main() {
       --bin-dir) [ $# -gt 1 ] || fail "--bin-dir needs a directory"; bin_dir=$2; shift ;;
       --print-package) print_package=1 ;;
       --uninstall) remove=1 ;;
-      --purge) delete_data=1 ;;
+      --purge) delete_config=1 ;;
       --) setup=1; shift; break ;;
       -h | --help) usage; return ;;
       *) usage >&2; fail "unknown argument \`$1\`" ;;
     esac
     shift
   done
-  [ -z "$delete_data" ] || [ -n "$remove" ] || fail "--purge needs --uninstall"
+  [ -z "$delete_config" ] || [ -n "$remove" ] || fail "--purge needs --uninstall"
   if [ -n "$client" ]; then
     [ -z "$format$setup$remove" ] || fail "the client takes only --from and --bin-dir; to uninstall it, delete its one file"
     format=client installed='' bin_dir=${bin_dir:-$HOME/.local/bin}

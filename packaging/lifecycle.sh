@@ -97,5 +97,11 @@ purge_directories() {
   done
 }
 
-# Deletes all data and configuration. The user stays, because files elsewhere may belong to it.
-purge() { purge_directories /var/lib/optimus /etc/optimus; }
+# Deletes the configuration, unless data is left that may need it. The user stays, because files elsewhere may belong to it.
+purge() {
+  if [ -d /var/lib/optimus ] && [ -n "$(find /var/lib/optimus/ ! -type d -print -quit)" ]; then
+    echo "optimus: /var/lib/optimus still has data, so it and the remaining files in /etc/optimus are kept" >&2
+    return
+  fi
+  purge_directories /var/lib/optimus /etc/optimus
+}

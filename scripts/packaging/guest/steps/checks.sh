@@ -130,6 +130,9 @@ reset_host() {
 }
 
 purge_package() {
+  optimus teardown --purge --yes
+  systemctl stop optimus-server
+  rm -rf /var/lib/optimus/server
   apt-get purge --yes --quiet optimus
   check_nothing_runs
   expect "no file is left" '' "$(find /etc /run /usr /var/lib /var/log /dev/shm /tmp -name '*optimus*')"

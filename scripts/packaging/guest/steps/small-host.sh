@@ -151,9 +151,8 @@ step_mounts() {
   chown root /var/lib/optimus/server
   systemctl restart optimus-server
   expect "the server takes over files, but not mounted ones" "optimus root root" "$(stat -c %U "$point.note" /srv/disk{,/precious} | xargs)"
-  if apt-get purge --yes --quiet optimus; then fail "the purge ignored a mount"; fi
-  check "the purge keeps the mounted files" test -e /srv/disk/precious
-  umount "$point"
   apt-get purge --yes --quiet optimus
-  check "the second purge deletes the data" test ! -e /var/lib/optimus
+  check "the purge keeps the data" test -e "$point.note" -a -e /srv/disk/precious
+  umount "$point"
+  rm -rf /var/lib/optimus /etc/optimus
 }
