@@ -127,7 +127,8 @@ TOML
   local note=/var/lib/optimus/agent/volumes/notes/dev/data/note restore writes
   restore=$(guide "Restore on a new host")
   boot old 192.0.2.10
-  host "optimus setup && optimus deploy notes --timeout 3m && echo first >$note"
+  host "optimus setup && echo old >notes/page && optimus deploy notes --timeout 3m && echo first >$note"
+  host "echo new >notes/page && optimus deploy notes --timeout 3m"
   refuses "check that the access keys are correct" "$(guide "Back up the cluster" | sed "s/=$KEY_ID/=WRONG/")"
   host "$(guide "Back up the cluster")"
   # A repetition must keep the saved key.
@@ -166,6 +167,7 @@ TOML
   boot new 192.0.2.12
   host "$restore"
   host "grep -x first $note && pgrep -f '^busybox httpd' && optimus backup run notes/dev/web"
+  host "optimus rollback notes/dev/web --yes && optimus exec notes/dev/web -- cat page | grep -x old"
   has_no_credentials
   cut_power
 

@@ -141,7 +141,7 @@ impl Found {
 
     fn artifacts(&self) -> impl Iterator<Item = (Digest, u64)> {
         let state = &self.restored.state;
-        let digests = state.bucket_artifacts().into_iter();
+        let digests = files::artifacts(state).into_iter();
         digests.filter_map(|digest| Some((digest, state.artifacts.get(&digest)?.size.0)))
     }
 
@@ -149,7 +149,7 @@ impl Found {
         self.artifacts().map(|(_, size)| size).sum()
     }
 
-    /// Downloads the artifacts that `data_dir` lacks. Returns those that the bucket cannot provide.
+    /// Downloads the artifacts that `data_dir` lacks. Returns those of current releases that the bucket cannot provide.
     pub fn download_artifacts(&self, data_dir: &Path) -> Result<Vec<Digest>, BucketError> {
         let dir = data_dir.join(artifacts::DIR);
         create_private_dir(&dir).map_err(disk(&dir))?;
@@ -173,6 +173,8 @@ impl Found {
             }
         }
         sync(&dir)?;
+        let needed = self.restored.state.bucket_artifacts();
+        missing.retain(|digest| needed.contains(digest));
         Ok(missing)
     }
 

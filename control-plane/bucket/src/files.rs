@@ -1,5 +1,6 @@
 //! The servers' files in the bucket, and its owner record.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use age::secrecy::ExposeSecret as _;
@@ -11,6 +12,8 @@ use optimus_common::backup::{S3Credentials, S3Location};
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_control_plane::recovery::EncryptionKey;
+use optimus_core::deployments::rollback::artifacts_for_rollbacks;
+use optimus_core::state::State;
 use serde::{Deserialize, Serialize};
 
 use crate::error::BucketError;
@@ -125,6 +128,13 @@ pub fn path(name: &str) -> String {
 
 fn record(owner: RunId) -> Vec<u8> {
     serde_json::to_vec(&OwnerRecord { owner }).expect("an ID can be serialized")
+}
+
+/// Returns the artifacts that the bucket keeps: the code that runs, and that of one rollback.
+pub fn artifacts(state: &State) -> BTreeSet<Digest> {
+    let mut digests = state.bucket_artifacts();
+    digests.extend(artifacts_for_rollbacks(state));
+    digests
 }
 
 /// Returns the names of an artifact's parts within [`ARTIFACTS`].

@@ -231,7 +231,7 @@ impl Upload {
         key: &EncryptionKey,
     ) -> Result<BTreeSet<String>, BucketError> {
         let mut unused = BTreeSet::from_iter(files.list(ARTIFACTS)?);
-        for digest in self.state.bucket_artifacts() {
+        for digest in files::artifacts(&self.state) {
             let size = self
                 .state
                 .artifacts

@@ -255,3 +255,18 @@ fn oldest_releases_yield_to_a_full_disk_but_not_the_rollback_target() {
         .collect();
     assert_eq!(kept, [5, 6, 50, 105, 106, 200]);
 }
+
+#[test]
+fn code_of_one_rollback_is_kept_beside_the_running_code() {
+    let mut world = World::new(1);
+    let server = *world.state.servers.keys().next().unwrap();
+    for n in 1..=3 {
+        world.apply(register_holder(n, server, Bytes(5)));
+        let artifact = Some(Digest([n; 32]));
+        world.deploy("web", WorkloadSpec { artifact, ..spec() });
+        world.run(120);
+    }
+    assert_eq!(world.state.bucket_artifacts(), [Digest([3; 32])].into());
+    let previous = optimus_core::deployments::rollback::artifacts_for_rollbacks(&world.state);
+    assert_eq!(previous, [Digest([2; 32])].into());
+}

@@ -27,6 +27,7 @@ pub use self::report::returned_with;
 pub use self::report::rolled_back_with;
 pub(crate) use self::running_data::awaits_migration;
 pub use self::running_data::{data_obstacle, may_be_migrating};
+pub use self::targets::artifacts_for_rollbacks;
 pub(crate) use self::targets::{
     Symptom, earlier_baseline, previous_release, release_before, rollout_fallback,
 };

@@ -1,7 +1,9 @@
 //! Chooses the release that one workload returns to: after a failed rollout, during its watch period, or on request.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
+use optimus_common::artifact::Digest;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use crate::deployments::restore::{Kept, restored};
@@ -63,6 +65,23 @@ pub(crate) fn previous_release(
         Kept::Settings => DeploymentActionError::OnlyCode,
         _ => DeploymentActionError::OnlyRelease,
     }))
+}
+
+/// Returns the artifact files that one rollback of each workload needs, with or without its settings or its deploy.
+pub fn artifacts_for_rollbacks(state: &State) -> BTreeSet<Digest> {
+    let releases = state.workloads.values().flat_map(|row| {
+        let previous = |kept| previous_release(state, row, kept).ok();
+        let numbers = [
+            previous(Kept::Protection),
+            previous(Kept::Settings),
+            release_before(state, &row.key, row.release),
+        ];
+        (numbers.into_iter().flatten()).filter_map(move |number| state.release(&row.key, number))
+    });
+    let has_file =
+        |digest: &Digest| (state.artifacts.get(digest)).is_some_and(|row| row.layers().is_empty());
+    let digests = releases.flat_map(|release| state.artifacts_of(release));
+    digests.filter(has_file).collect()
 }
 
 /// Returns when a release last went live. A change to a stopped workload succeeds without running.
