@@ -412,7 +412,21 @@ impl Agent {
         };
         agent.spawn_fingerprint_task(node_info, facts);
         agent.spawn_protection_task(parent_cgroups);
+        agent.spawn_kept_files_task();
         Ok(agent)
+    }
+
+    /// Spawns the task that deletes the expired files of ended replicas.
+    fn spawn_kept_files_task(&self) {
+        let runtime = self.ctx.runtime.clone();
+        let store = crate::storage::kept_files::KeptStore::beside(&self.ctx.allocs_dir);
+        self.ctx.runtime.spawn("kept-files", async move {
+            tokio::select! {
+                never = store.sweep_periodically(&*runtime.env.clock) => match never {},
+                () = runtime.detach.cancelled() => {}
+                () = runtime.leave.cancelled() => {}
+            }
+        });
     }
 
     /// Spawns the task that passes the replicas' CPU and memory reservations on to the cgroups above them.

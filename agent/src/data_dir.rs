@@ -23,6 +23,8 @@ pub const HOSTED_BACKUPS: &str = "kept-backups";
 pub const PREVIOUS_DUMPS: &str = "before";
 /// Directory of the build caches.
 pub const BUILD_CACHES: &str = "build-caches";
+/// Directory of the files that ended runs have written outside their volumes.
+pub const KEPT_FILES: &str = "kept-files";
 /// Directory of the proxy's control socket, stored state and logs.
 pub const PROXY: &str = "proxy";
 /// Directory of all volumes.

@@ -74,6 +74,17 @@ pub enum AttachRequest {
         /// Limits the list to evident data that was written after this time. A container can be searched only for that.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         data_since: Option<crate::time::Timestamp>,
+        /// The paths below `dir` to leave out, because new volumes will start with their files.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        skipped: Vec<String>,
+    },
+    /// Returns a JSON list of a workload's [kept files](crate::model::kept_files) on the node. This needs no replica.
+    ListKept { key: crate::WorkloadKey },
+    /// Sends a file or directory of the kept files `id` as a tar archive. This needs no replica.
+    DownloadKept {
+        key: crate::WorkloadKey,
+        id: String,
+        path: String,
     },
 }
 

@@ -16,6 +16,7 @@ use optimus_common::attach::{AttachExit, AttachRequest, Terminal, channel};
 use optimus_common::protocol::StreamChunk;
 use tokio::sync::mpsc;
 
+pub use self::files::{download_kept, list_kept};
 use self::memory::{OomKill, OomWatch};
 use crate::driver::Run;
 
@@ -73,13 +74,17 @@ pub async fn serve(
             .await
             .map_err(|e| crate::ledger::error_chain(&e)),
         AttachRequest::Forward { port } => port::forward(&run, port, channels).await,
-        AttachRequest::Checks => {
-            Err("health check results are not served through an attach session".to_owned())
+        AttachRequest::Checks
+        | AttachRequest::ListKept { .. }
+        | AttachRequest::DownloadKept { .. } => {
+            Err("the request is not served by a running replica".to_owned())
         }
         AttachRequest::Download { path } => files::download(&*run, path, channels).await,
-        AttachRequest::UnsavedFiles { dir, data_since } => {
-            files::list_unsaved(run, dir, data_since, channels).await
-        }
+        AttachRequest::UnsavedFiles {
+            dir,
+            data_since,
+            skipped,
+        } => files::list_unsaved(run, dir, data_since, skipped, channels).await,
         AttachRequest::Upload { path } => files::upload(&*run, path, channels).await,
     };
     match done {

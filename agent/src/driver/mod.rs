@@ -14,7 +14,7 @@ mod pause;
 pub mod process;
 pub mod registry;
 pub mod script;
-mod unsaved_files;
+pub(crate) mod unsaved_files;
 pub mod users;
 
 use std::collections::BTreeSet;
@@ -40,6 +40,7 @@ use self::command::{Command, CommandExit, Input, Output};
 use crate::metrics::group::CgroupStatFiles;
 use crate::node::fingerprint::DriverFingerprint;
 use crate::storage::config_files::disk::RenderedFiles;
+use crate::storage::kept_files::WrittenFiles;
 
 /// Parameters for starting a run.
 #[derive(Debug, Clone)]
@@ -218,6 +219,14 @@ pub trait Driver: Send + Sync + 'static {
     ) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(false))
     }
+    /// Returns where an ended attempt has written outside its volumes. The files exist until [`Driver::clean_up`].
+    fn written_files(
+        &self,
+        _alloc: AllocId,
+        _attempt: u32,
+    ) -> BoxFuture<'static, Option<WrittenFiles>> {
+        Box::pin(std::future::ready(None))
+    }
     /// Removes the state of an ended attempt (limits, private files), except its logs.
     fn clean_up(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()>;
 }
@@ -263,8 +272,13 @@ pub trait Run: Send + Sync + 'static {
         None
     }
     /// Returns the files that the run has written below `dir`, a directory of its artifact, or else only the evident
-    /// data since a time. Blocking.
-    fn unsaved_files(&self, _dir: &str, _data_since: Option<Timestamp>) -> Vec<UnsavedPath> {
+    /// data since a time. Leaves out the paths `skipped`. Blocking.
+    fn unsaved_files(
+        &self,
+        _dir: &str,
+        _data_since: Option<Timestamp>,
+        _skipped: &[String],
+    ) -> Vec<UnsavedPath> {
         Vec::new()
     }
     /// Number of log lines dropped so far because the disk was full.

@@ -1,5 +1,5 @@
-//! Finds the files that a run has written into its copy of the artifact, or into its container's writable layer. Both are
-//! deleted with the run.
+//! Finds the files that a run has written into its copy of the artifact, or into its container's writable layer. The next
+//! run starts without them.
 //!
 //! The agent sees them without the run's mounts, so the files in volumes do not count.
 
@@ -13,6 +13,8 @@ use optimus_common::Timestamp;
 use optimus_common::model::unsaved_files::UnsavedPath;
 use optimus_host::safe_tar::ConfinedDir;
 use optimus_runner::Masker;
+
+use crate::storage::kept_files::DATABASE_SUFFIXES;
 
 /// Limits of a scan. When one is reached, the result has what was found until then.
 const ENTRIES_MAX: u32 = 100_000;
@@ -56,12 +58,22 @@ pub(super) fn writable_layer(mounts: &str) -> Option<&Path> {
         .map(Path::new)
 }
 
-/// Returns the paths below `dir`, a directory of `app`, with files that were written after `since`. Blocking.
+/// Returns the most important paths below `dir` of a tree that has only written files, evident data first. Blocking.
+pub(crate) fn summarize(root: &Path, dir: &str, masker: &Masker) -> Vec<UnsavedPath> {
+    let mut paths = scan(root, dir, Wanted::Data, Timestamp(0), &[], masker);
+    let listed = Vec::from_iter(paths.iter().map(|found| found.path.reveal().to_owned()));
+    paths.extend(scan(root, dir, Wanted::All, Timestamp(0), &listed, masker));
+    paths
+}
+
+/// Returns the paths below `dir`, a directory of `app`, with files that were written after `since`. Leaves out the paths
+/// `skipped` and their journals. Blocking.
 pub(super) fn scan(
     app: &Path,
     dir: &str,
     wanted: Wanted,
     since: Timestamp,
+    skipped: &[String],
     masker: &Masker,
 ) -> Vec<UnsavedPath> {
     let Ok(root) = ConfinedDir::open(app) else {
@@ -71,6 +83,7 @@ pub(super) fn scan(
         root,
         base: Path::new(".").join(dir),
         wanted,
+        skipped: skipped.iter().map(PathBuf::from).collect(),
         since: SystemTime::UNIX_EPOCH + Duration::from_millis(since.0),
         entries_left: ENTRIES_MAX,
         deadline: Instant::now() + DURATION_MAX,
@@ -90,6 +103,7 @@ struct Scan {
     /// The working directory, relative to `root`.
     base: PathBuf,
     wanted: Wanted,
+    skipped: Vec<PathBuf>,
     since: SystemTime,
     entries_left: u32,
     deadline: Instant,
@@ -121,6 +135,9 @@ impl Scan {
             self.entries_left -= 1;
             let path = dir.join(&name);
             let name = name.to_string_lossy();
+            if self.is_skipped(dir, &name) {
+                continue;
+            }
             if meta.is_dir() && depth < DEPTH_MAX && !is_disposable_dir(&path, &name) {
                 let inner = self.directory(&path, depth + 1);
                 let is_whole =
@@ -142,6 +159,11 @@ impl Scan {
             }
         }
         contents
+    }
+
+    fn is_skipped(&self, dir: &Path, name: &str) -> bool {
+        let mut stems = (DATABASE_SUFFIXES.iter()).filter_map(|suffix| name.strip_suffix(suffix));
+        stems.any(|stem| self.skipped.contains(&dir.join(stem)))
     }
 
     /// Returns the path under which a written file is wanted. The journal of a database stands for the database.
@@ -267,6 +289,7 @@ mod tests {
             dir,
             wanted,
             Timestamp(since.as_millis() as u64),
+            &["storage/mounted".into(), "mounted.db".into()],
             &Masker::default(),
         );
         paths.iter().map(describe).collect()
@@ -288,7 +311,7 @@ mod tests {
     #[test]
     fn caches_logs_and_volumes_are_not_reported() {
         let written = "shop/__pycache__/a.pyc .next/cache/a node_modules/.cache/a tmp/pids/a var/log/a \
-            storage/framework/views/a error.log.1 gunicorn.pid celerybeat-schedule.db";
+            storage/mounted/a mounted.db mounted.db-wal storage/framework/views/a error.log.1 gunicorn.pid celerybeat-schedule.db";
         assert_eq!(found("", "app.py", written), [""; 0]);
     }
 

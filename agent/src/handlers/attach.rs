@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use crate::alloc::context::AllocContext;
 use crate::attach::{self, ATTACHED_MAX, AttachChannels};
 use crate::link::handler::AttachHandler;
+use crate::storage::kept_files::KeptStore;
 
 pub struct AttachRequests {
     ctx: Arc<AllocContext>,
@@ -56,6 +57,19 @@ impl AttachHandler for AttachRequests {
                 return AttachExit::Error(format!(
                     "this node has reached its limit of {ATTACHED_MAX} attached sessions; try again when one has ended"
                 ));
+            };
+            let store = KeptStore::beside(&self.ctx.allocs_dir);
+            let exit = |done: Result<(), String>| {
+                done.map_or_else(AttachExit::Error, |()| AttachExit::Code(0))
+            };
+            let request = match request {
+                AttachRequest::ListKept { key } => {
+                    return exit(attach::list_kept(store, key, channels).await);
+                }
+                AttachRequest::DownloadKept { key, id, path } => {
+                    return exit(attach::download_kept(store, key, id, path, channels).await);
+                }
+                other => other,
             };
             let is_one_off = matches!(request, AttachRequest::OneOff { .. });
             let session = is_one_off.then(|| self.ctx.run_registry.claim_one_off(alloc));

@@ -10,13 +10,14 @@ use tokio::task::spawn_blocking;
 
 use crate::backup::remove_previous_data;
 use crate::builds::Builds;
-use crate::data_dir::VOLUMES;
+use crate::data_dir::{ALLOCS, VOLUMES};
 use crate::driver::container::ContainerDriver;
 use crate::driver::container::images::ImageGcWatermarks;
 use crate::driver::registry::RunRegistry;
 use crate::link::handler::DiskHandler;
 use crate::storage::artifacts::Artifacts;
 use crate::storage::disk_usage::{ExternalDirs, Replica, find_volumes, measure};
+use crate::storage::kept_files::KeptStore;
 
 pub struct DiskRequests {
     pub data_dir: PathBuf,
@@ -48,6 +49,7 @@ impl DiskHandler for DiskRequests {
                     for key in &previous_data {
                         remove_previous_data(&data_dir, key)?;
                     }
+                    KeptStore::beside(&data_dir.join(ALLOCS)).prune()?;
                     builds.clear_caches()?;
                     artifacts.map_or(Ok(()), |artifacts| artifacts.evict_unused())
                 });

@@ -132,6 +132,10 @@ fn attributes(
             "1".to_owned(),
         ),
         (
+            optimus_common::spec::KEPT_FILES_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
+        (
             optimus_common::spec::APP_VOLUMES_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),

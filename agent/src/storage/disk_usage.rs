@@ -15,8 +15,8 @@ use optimus_host::overlay;
 
 use super::volumes::PRE_RESTORE_PREFIX;
 use crate::data_dir::{
-    ALLOCS, ARTIFACTS, BACKUPS, BUILD_CACHES, HOSTED_BACKUPS, PREVIOUS_DUMPS, PROXY, VOLUMES,
-    alloc_dir,
+    ALLOCS, ARTIFACTS, BACKUPS, BUILD_CACHES, HOSTED_BACKUPS, KEPT_FILES, PREVIOUS_DUMPS, PROXY,
+    VOLUMES, alloc_dir,
 };
 
 /// A measurement ends after this time, and is then marked as partial.
@@ -124,6 +124,11 @@ pub fn measure(
         }
         meter.add(Logs, key.to_string(), &dir);
     }
+    meter.add(
+        Replicas,
+        "kept files of ended replicas",
+        &data_dir.join(KEPT_FILES),
+    );
     meter.add(Artifacts, "unpacked releases", &data_dir.join(ARTIFACTS));
     meter.add(Caches, "build caches", &data_dir.join(BUILD_CACHES));
     let toolchains = (external.toolchains.clone()).unwrap_or_else(|| data_dir.join("toolchains"));

@@ -1,4 +1,4 @@
-//! The files that a replica has written into its own directory, which is deleted when the replica exits.
+//! The files that a replica has written into its own directory, which the next replica starts without.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -31,6 +31,7 @@ mod image_declarations;
 mod inherited;
 pub mod job;
 mod job_fields;
+mod kept_files;
 pub mod monitoring;
 mod mounts;
 pub mod network;
@@ -85,6 +86,7 @@ pub use inherited::InheritedFields;
 pub use job::{
     KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule,
 };
+pub use kept_files::KEPT_FILES_ATTRIBUTE;
 pub use monitoring::{MetricsEndpoint, Monitoring};
 pub use mounts::{Mount, MountSource, Upload};
 pub use pipeline::PipelineSpec;

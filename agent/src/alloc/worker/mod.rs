@@ -5,13 +5,14 @@
 //! never stops a workload implicitly.
 //!
 //! [`runs`] starts and stops runs, [`checks`] handles health checks, [`changes`] applies in-place updates, [`files`]
-//! refreshes config files, [`kills`] finds the cause of a kill, [`lease`] passes on lease renewals, [`poll`] checks conditions that raise no event, [`scrape`]
+//! refreshes config files, [`kept_files`] keeps what a run has written, [`kills`] finds the cause of a kill, [`lease`] passes on lease renewals, [`poll`] checks conditions that raise no event, [`scrape`]
 //! has the run's metrics scraped, [`shared_network`] joins another service's network, and [`after_stop`] runs the post-stop hook.
 
 mod after_stop;
 mod changes;
 mod checks;
 mod files;
+mod kept_files;
 mod kills;
 mod lease;
 mod poll;
@@ -365,6 +366,7 @@ impl Worker {
                 self.attempt = newest;
                 self.skipped += newest.saturating_sub(attempt);
                 self.has_run = true;
+                self.keep_files_if_stopping(attempt).await;
                 if may_stop {
                     self.ctx.networks.detach(self.alloc.id).await;
                     self.record_exit(attempt, &ended).await;

@@ -384,6 +384,7 @@ impl Worker {
         if let Some(metrics) = &self.ctx.metrics {
             metrics.forget(self.alloc.id);
         }
+        self.keep_files_if_stopping(attempt).await;
         if was_supervised && self.is_completed_by(&ended) {
             self.ctx.networks.detach(self.alloc.id).await;
             self.status.last_exit = ended.exit().cloned();
@@ -445,8 +446,12 @@ impl Worker {
     }
 
     pub(super) fn clean_up(&mut self, attempt: u32) {
-        self.cleaning
-            .push(self.driver.clean_up(self.alloc.id, attempt));
+        let keep = self.keep_files(attempt);
+        let remove = self.driver.clean_up(self.alloc.id, attempt);
+        self.cleaning.push(Box::pin(async move {
+            keep.await;
+            remove.await;
+        }));
         self.remove_files(attempt);
     }
 

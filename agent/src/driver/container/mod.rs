@@ -43,6 +43,7 @@ mod start;
 mod stop_signal;
 mod subpaths;
 mod sweep;
+mod written;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -85,6 +86,7 @@ use crate::logs::segments;
 use crate::node::container_config::ContainerSection;
 use crate::node::fingerprint::DriverFingerprint;
 use crate::storage::artifacts::Artifacts;
+use crate::storage::kept_files::WrittenFiles;
 
 /// Maximum number of concurrent container starts. More do not make the engine faster.
 const STARTS_MAX: usize = 16;
@@ -731,6 +733,14 @@ impl Driver for ContainerDriver {
     ) -> BoxFuture<'static, Result<(), Reason>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move { shared.resize(alloc, attempt, resources).await })
+    }
+    fn written_files(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+    ) -> BoxFuture<'static, Option<WrittenFiles>> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move { Box::pin(shared.written_files(alloc, attempt)).await })
     }
     fn clean_up(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.shared);

@@ -18,6 +18,7 @@ use super::run::run_blocking;
 use super::{Shared, host_root, image_user};
 use crate::driver::{StartError, StartRequest, non_root};
 use crate::storage::artifacts::{ArtifactTree, Owner, copy_tree};
+use crate::storage::kept_files::seed::Written;
 use crate::storage::volumes::ownership::{self, UserSource, VolumeUse};
 use crate::storage::volumes::seed::Seed;
 use crate::storage::volumes::{self, AllocVolume};
@@ -145,7 +146,7 @@ impl Shared {
                 })?;
             }
             for volume in &new {
-                seed(&files, volume, request, owner)
+                seed(&files, &self.config.volumes_dir, volume, request, owner)
                     .await
                     .map_err(|error| volume_error(volume, error))?;
             }
@@ -278,9 +279,10 @@ async fn look_up_user(
     Ok(image_user::resolve(user, &passwd, &groups))
 }
 
-/// Creates a volume from what the image has at its mount path.
+/// Creates a volume from what the image has at its mount path, and what the last replicas wrote there.
 async fn seed(
     files: &ImageFiles<'_>,
+    volumes_dir: &Path,
     volume: &AllocVolume,
     request: &StartRequest,
     owner: Option<Owner>,
@@ -288,9 +290,12 @@ async fn seed(
     let Some(target) = &volume.target else {
         return Ok(());
     };
-    let dir = volume.dir.clone();
-    let alloc = request.alloc.id;
-    let seed = run_blocking(move || Seed::begin(&dir, alloc)).await?;
+    let (volumes_dir, new, start) = (volumes_dir.to_owned(), volume.clone(), request.clone());
+    let seed = run_blocking(move || {
+        let written = Written::of(&volumes_dir, &start.alloc.key, &start.spec, &new.name, None);
+        Ok(Seed::begin(&new.dir, start.alloc.id)?.with_written(written))
+    })
+    .await?;
     // The trailing slash makes the engine follow a symlink.
     let exists = files
         .download(

@@ -34,7 +34,7 @@ use super::lease::{self, LeaseWatchdog};
 use super::mask_store::MaskStore;
 use super::output::{LineEnd, OutputStore};
 use super::record::{self, END_FILE, EndRecord};
-use super::{cgroup, exec, exit_status};
+use super::{cgroup, exec, exit_status, written};
 use crate::driver::command::{Command, CommandExit};
 use crate::driver::unsaved_files::{self, Wanted};
 use crate::driver::{Run, RunEnd, RunError, Stats};
@@ -192,6 +192,7 @@ impl ContainerRun {
             let exited = async {
                 // Podman 4.3 keeps a core busy for as long as a wait request is open, so the kernel is asked first.
                 if let Some(process) = Box::pin(self.main_process()).await {
+                    self.record_layer().await;
                     let _ = process.readable().await;
                 }
                 let mut wait = std::pin::pin!(up.docker.wait_container(&self.name, Some(options)));
@@ -231,6 +232,13 @@ impl ContainerRun {
         }
         // SAFETY: the descriptor is owned, so it stays open for as long as it is registered.
         unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }.ok()
+    }
+
+    async fn record_layer(&self) {
+        let (run_dir, pid) = (self.run_dir.clone(), self.pid);
+        if let Err(error) = run_blocking(move || written::record_layer(&run_dir, pid)).await {
+            tracing::debug!(alloc = %self.alloc, %error, "failed to record a container's layer");
+        }
     }
 
     /// Collects the remaining logs of an exited container.
@@ -622,7 +630,12 @@ impl Run for ContainerHandle {
     fn degraded_reason(&self) -> Option<Reason> {
         self.0.degraded.lock().clone()
     }
-    fn unsaved_files(&self, _dir: &str, data_since: Option<Timestamp>) -> Vec<UnsavedPath> {
+    fn unsaved_files(
+        &self,
+        _dir: &str,
+        data_since: Option<Timestamp>,
+        skipped: &[String],
+    ) -> Vec<UnsavedPath> {
         let mounts =
             std::fs::read_to_string(format!("/proc/{}/mountinfo", self.0.pid)).unwrap_or_default();
         let Some((since, layer)) = data_since.zip(unsaved_files::writable_layer(&mounts)) else {
@@ -633,6 +646,7 @@ impl Run for ContainerHandle {
             "",
             Wanted::Data,
             since.max(self.0.started_at),
+            skipped,
             &self.masker(),
         )
     }

@@ -10,7 +10,6 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::fchown;
 use std::path::{Path, PathBuf};
 
-use optimus_common::spec::{NO_SEED_LABEL, WorkloadSpec};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -95,12 +94,6 @@ impl AppDirs<'_> {
         }
         Ok((dir, name))
     }
-}
-
-/// Returns whether the servers allow a new directory of this volume to be filled from the artifact.
-pub(super) fn may_seed(spec: &WorkloadSpec, volume: &str) -> bool {
-    let excluded = spec.labels.get(NO_SEED_LABEL);
-    excluded.is_none_or(|names| names.split(',').all(|name| name != volume))
 }
 
 /// Opens a subdirectory, and creates it for `owner` if it is missing. `path` names it in errors.

@@ -18,6 +18,7 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
@@ -26,7 +27,7 @@ use optimus_common::protocol::HostReserve;
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Resources, WorkloadSpec};
 use optimus_host::{failpoint, open_files};
-use optimus_runner::{Masker, StartFile, User as RunnerUser};
+use optimus_runner::{Masker, RunRecord, StartFile, User as RunnerUser};
 
 use self::limits::{Enforcement, Enforcer};
 use self::prepare::PreparedStart;
@@ -42,6 +43,7 @@ use crate::logs::{retention, segments};
 use crate::node::devices::Devices;
 use crate::node::fingerprint::{self, DriverFingerprint};
 use crate::storage::artifacts::{ArtifactTree, Artifacts};
+use crate::storage::kept_files::{Selection, Source, WrittenFiles};
 use crate::storage::volumes;
 use crate::toolchains::{self, Selection, Toolchains};
 
@@ -447,6 +449,26 @@ fn start_file(
     }
 }
 
+/// Returns an ended run's copy of its artifact, without the overlay of its dependencies. Blocking.
+fn uncover_app(run_dir: &Path) -> io::Result<Option<WrittenFiles>> {
+    let app = run_dir.join(prepare::APP);
+    let Some(run) = RunRecord::read(run_dir)?.filter(|_| app.exists()) else {
+        return Ok(None);
+    };
+    optimus_host::overlay::unmount_below(&app)?;
+    // The `before` commands write earlier than the recorded start.
+    let ready_at = (run_dir.join(prepare::APP_READY).metadata()).and_then(|meta| meta.modified());
+    let recorded = SystemTime::UNIX_EPOCH + Duration::from_millis(run.started_at_ms);
+    Ok(Some(WrittenFiles {
+        started_at: ready_at.unwrap_or(recorded),
+        sources: vec![Source {
+            path: app,
+            at: PathBuf::new(),
+            selection: Selection::Changed,
+        }],
+    }))
+}
+
 /// Removes the run's private directories.
 fn remove_private(run_dir: &Path) {
     for part in [
@@ -551,6 +573,20 @@ impl Driver for ProcessDriver {
                 .unwrap_or(false)
         })
     }
+    fn written_files(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+    ) -> BoxFuture<'static, Option<WrittenFiles>> {
+        let run_dir = self.run_dir(alloc, attempt);
+        Box::pin(async move {
+            let found = run_blocking(move || uncover_app(&run_dir)).await;
+            found.unwrap_or_else(|error| {
+                tracing::error!(%alloc, %error, "failed to find the files that a process has written");
+                None
+            })
+        })
+    }
     fn clean_up(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
         let this = self.clone();
         let run_dir = self.run_dir(alloc, attempt);
@@ -571,8 +607,6 @@ impl Driver for ProcessDriver {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::time::Duration;
-
     use optimus_test_support::{desired, spec, test_env};
     use tokio::sync::watch;
     use tokio_util::sync::CancellationToken;

@@ -16,7 +16,7 @@ use optimus_common::spec::{ContinuousDatabase, SandboxProfile, WorkloadSpec};
 use optimus_common::wal::SOCKET_VARIABLE;
 
 use super::ProcessConfig;
-use super::app_volumes::{self, AppDirs};
+use super::app_volumes::AppDirs;
 use super::sandbox::{self, SandboxPolicy};
 use crate::data_dir::{WAL_SOCKET, alloc_dir, make_dir};
 use crate::driver::dynamic_user::{self, WorkloadUser};
@@ -30,6 +30,7 @@ use crate::logs::retention;
 use crate::network::ports;
 use crate::storage::artifacts::{ArtifactTree, Owner};
 use crate::storage::config_files::disk::{FileReader, RenderedFiles};
+use crate::storage::kept_files::seed::Written;
 use crate::storage::volumes::ownership::{self, UserSource, VolumeUse};
 use crate::storage::volumes::seed::Seed;
 use crate::storage::volumes::{self, AllocVolume};
@@ -61,6 +62,8 @@ pub const TMP: &str = "tmp";
 pub const APP: &str = "app";
 /// The work directory of an overlay on [`APP`].
 pub const APP_WORK: &str = "app.work";
+/// An empty file that is created once [`APP`] is complete. The workload has written whatever is newer.
+pub const APP_READY: &str = "app.ready";
 pub const ETC: &str = "etc";
 
 /// Resolves a start and creates the run directory with its private tmp. `tree` is the unpacked artifact to copy.
@@ -169,6 +172,10 @@ pub fn prepare(
         mut unmounted,
         env: volumes,
     } = prepare_volumes(request, config, app_dirs, &user, switches_user)?;
+    if app.is_some() {
+        fs::write(run_dir.join(APP_READY), "")
+            .map_err(|e| StartError::step("copy the artifact", e))?;
+    }
     let sandbox = spec.runtime.sandbox.unwrap_or_default();
     // Mount a private /tmp, unless it would hide a path that the workload needs.
     let in_tmp = |path: &Path| path.starts_with("/tmp");
@@ -346,7 +353,10 @@ fn prepare_volumes(
         let is_new = !volume.dir.exists();
         ownership::mark_if_new(&volume.dir).map_err(failed)?;
         let owner = switch_user.then_some((user.uid, user.gid));
-        let app_path = place_in_app(request, &volume, app, owner)?;
+        let app_path = place_in_app(request, config, &volume, app, owner)?;
+        if !volume.dir.exists() {
+            seed_volume(request, config, &volume, &[], owner)?;
+        }
         VolumeUse::new(
             &volume,
             &request.alloc,
@@ -409,9 +419,11 @@ fn prepare_volumes(
 }
 
 /// Prepares a volume whose path is relative to the working directory, and returns its absolute path in the run. Root gets
-/// a mount point there, and any other agent a symlink. A volume that does not exist yet is seeded from the artifact.
+/// a mount point there, and any other agent a symlink. A volume that does not exist yet is seeded from the artifact,
+/// and from what the last replicas wrote there.
 fn place_in_app(
     request: &StartRequest,
+    config: &ProcessConfig,
     volume: &AllocVolume,
     app: Option<AppDirs<'_>>,
     owner: Option<Owner>,
@@ -430,15 +442,28 @@ fn place_in_app(
         _ => app.link(&path, &volume.dir),
     };
     placed.map_err(|error| StartError::step(&step, error))?;
-    if !volume.dir.exists()
-        && app_volumes::may_seed(&request.spec, &volume.name)
-        && let files @ [_, ..] = &app.seed_dirs(&path)[..]
-    {
-        Seed::begin(&volume.dir, request.alloc.id)
-            .and_then(|seed| seed.finish_copy(files, owner))
-            .map_err(|error| StartError::step(&format!("seed volume {}", volume.name), error))?;
+    if !volume.dir.exists() {
+        seed_volume(request, config, volume, &app.seed_dirs(&path), owner)?;
     }
     Ok(Some(app.copy.join(path)))
+}
+
+/// Creates a volume from the directories `source` of the artifact and from what the last replicas wrote, if there is either.
+fn seed_volume(
+    request: &StartRequest,
+    config: &ProcessConfig,
+    volume: &AllocVolume,
+    source: &[PathBuf],
+    owner: Option<Owner>,
+) -> Result<(), StartError> {
+    let StartRequest { alloc, spec, .. } = request;
+    let written = Written::of(&config.volumes_dir, &alloc.key, spec, &volume.name, owner);
+    if !spec.may_seed(&volume.name) || (source.is_empty() && written.is_empty()) {
+        return Ok(());
+    }
+    Seed::begin(&volume.dir, alloc.id)
+        .and_then(|seed| seed.with_written(written).finish_copy(source, owner))
+        .map_err(|error| StartError::step(&format!("seed volume {}", volume.name), error))
 }
 
 /// Checks that the user can access the device files. Assigning a device does not change its owner or mode.

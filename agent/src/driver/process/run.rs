@@ -223,11 +223,16 @@ impl Run for ProcessRun {
     fn bind_address(&self) -> Option<std::net::IpAddr> {
         None
     }
-    fn unsaved_files(&self, dir: &str, data_since: Option<Timestamp>) -> Vec<UnsavedPath> {
+    fn unsaved_files(
+        &self,
+        dir: &str,
+        data_since: Option<Timestamp>,
+        skipped: &[String],
+    ) -> Vec<UnsavedPath> {
         let app = self.run_dir.join(prepare::APP);
         let wanted = data_since.map_or(Wanted::All, |_| Wanted::Data);
         let since = self.started_at.max(data_since.unwrap_or_default());
-        unsaved_files::scan(&app, dir, wanted, since, &self.masker())
+        unsaved_files::scan(&app, dir, wanted, since, skipped, &self.masker())
     }
     fn masker(&self) -> Masker {
         self.masker.lock().clone()

@@ -1,5 +1,5 @@
 //! Creates a volume from a directory of a container image, with the same content, owners and modes, as Docker does, or
-//! from a directory of an artifact.
+//! from a directory of an artifact. The files that the last replicas wrote at that path are laid over these.
 //!
 //! The volume is assembled beside its final place and then renamed, so it never appears half filled.
 
@@ -13,6 +13,7 @@ use rustix::fs::{CWD, RenameFlags};
 use rustix::io::Errno;
 
 use crate::storage::artifacts::{Owner, merge_tree};
+use crate::storage::kept_files::seed::Written;
 
 /// Prefix of staging directories. Volume names cannot contain a dot.
 const STAGING_PREFIX: &str = ".seed-";
@@ -23,6 +24,7 @@ const WORLD_WRITABLE: u32 = 0o002;
 pub struct Seed {
     volume: PathBuf,
     staging: PathBuf,
+    written: Written,
 }
 
 impl Seed {
@@ -35,9 +37,15 @@ impl Seed {
         let seed = Seed {
             volume: volume.to_owned(),
             staging,
+            written: Written::default(),
         };
         fs::create_dir(seed.content())?;
         Ok(seed)
+    }
+
+    pub fn with_written(mut self, written: Written) -> Seed {
+        self.written = written;
+        self
     }
 
     /// The path to which the caller writes the image's directory, as a tar archive.
@@ -67,7 +75,8 @@ impl Seed {
         archive.unpack(self.content())?;
         // The first entry is the directory itself. Podman calls it `/` if the image declares it as a volume.
         let Some(top) = top.map(|name| self.content().join(name)) else {
-            return self.publish(&self.content(), 0o755);
+            let content = self.content();
+            return self.publish(&content, 0o755);
         };
         let meta = fs::symlink_metadata(&top)?;
         if !meta.is_dir() {
@@ -89,26 +98,35 @@ impl Seed {
         for from in layers {
             merge_tree(from, &copy, owner)?;
         }
-        // After a power loss, the volume must not exist without the contents of its files.
-        rustix::fs::syncfs(File::open(&copy)?)?;
         self.publish(&copy, 0o700)
     }
 
     /// Creates an empty volume.
     pub fn finish_empty(self, mode: u32) -> io::Result<()> {
-        self.publish(&self.content(), mode)
+        let content = self.content();
+        self.publish(&content, mode)
     }
 
-    fn publish(&self, dir: &Path, mode: u32) -> io::Result<()> {
+    fn publish(mut self, dir: &Path, mode: u32) -> io::Result<()> {
+        self.written.add_to(dir)?;
         fs::set_permissions(dir, fs::Permissions::from_mode(mode))?;
-        match rustix::fs::renameat_with(CWD, dir, CWD, &self.volume, RenameFlags::NOREPLACE) {
-            // Another replica that shares the volume created it first.
-            Ok(()) | Err(Errno::EXIST) => Ok(()),
-            // NFS and older versions of ZFS lack the flag.
-            Err(Errno::INVAL) if self.volume.exists() => Ok(()),
-            Err(Errno::INVAL) => fs::rename(dir, &self.volume),
-            Err(error) => Err(error.into()),
+        // After a power loss, the volume must not exist without the contents of its files.
+        if fs::read_dir(dir)?.next().is_some() {
+            rustix::fs::syncfs(File::open(dir)?)?;
         }
+        match rustix::fs::renameat_with(CWD, dir, CWD, &self.volume, RenameFlags::NOREPLACE) {
+            Ok(()) => {}
+            // Another replica that shares the volume created it first.
+            Err(Errno::EXIST) => return Ok(()),
+            // NFS and older versions of ZFS lack the flag.
+            Err(Errno::INVAL) if self.volume.exists() => return Ok(()),
+            Err(Errno::INVAL) => fs::rename(dir, &self.volume)?,
+            Err(error) => return Err(error.into()),
+        }
+        if let Err(error) = self.written.forget() {
+            tracing::warn!(volume = %self.volume.display(), %error, "failed to delete the kept files that a volume has taken");
+        }
+        Ok(())
     }
 }
 

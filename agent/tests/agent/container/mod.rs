@@ -4,6 +4,7 @@ mod engine;
 pub mod exclusive;
 mod image_config;
 mod images;
+mod kept_files;
 mod options;
 mod podman;
 pub mod survival;

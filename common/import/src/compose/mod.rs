@@ -535,7 +535,7 @@ fn finish(project: Project<'_>, services: Vec<Service<'_>>) -> (Imported, Vec<St
     }
     imported.lost.splice(..0, first.lost);
     if services.iter().any(volumes::discards_files) {
-        imported.warn("volumes", "files that a container writes outside its volumes are lost at every restart, also of the engine or the host");
+        imported.warn("volumes", "every restart begins without the files that a container wrote outside its volumes; `optimus cp --kept` has them for a week");
     }
     let is_secret = |variable: &ImportedVariable| interpolator.secrets.is_secret(&variable.name);
     let variables = interpolator.unset.values();
