@@ -92,6 +92,7 @@ mod unprotected;
 mod users;
 mod verdicts;
 mod volume_removals;
+mod volume_seeds;
 
 fn id(n: u128) -> uuid::Uuid {
     uuid::Uuid::from_u128(n)

@@ -6,11 +6,12 @@ use optimus_common::attach::AttachRequest;
 use optimus_common::model::hazard::{Hazard, HazardName};
 use optimus_common::model::unsaved_files::UnsavedPath;
 use optimus_common::protocol::Phase;
-use optimus_common::spec::{Placement, Strategy, VolumeMount, WorkloadSpec};
+use optimus_common::spec::{KEPT_FILES_ATTRIBUTE, Placement, Strategy, VolumeMount, WorkloadSpec};
 use optimus_common::{Name, Span, WorkloadKey};
 
 use super::{Facts, Trial};
-use crate::state::Alloc;
+use crate::scheduler::volume_seeds::{VolumeSeed, inherited_path, upcoming_spec};
+use crate::state::{Alloc, State};
 
 /// Maximum number of replicas that are searched: of one workload, and in all.
 const REPLICAS_MAX: usize = 4;
@@ -29,16 +30,15 @@ pub struct FileSearch {
 pub fn file_searches(trial: &Trial<'_>) -> Vec<FileSearch> {
     let search = |replica: &Arc<Alloc>| {
         let spec = trial.before.spec_of(replica)?;
-        let has_own_files =
-            spec.database.is_none() && (spec.artifact.is_some() || spec.container().is_some());
         let status = replica
             .status
             .as_ref()
-            .filter(|_| has_own_files && replica.phase() == Phase::Running)?;
+            .filter(|_| spec.has_own_files() && replica.phase() == Phase::Running)?;
         let latest = status.started_at? + START_MAX;
         let request = AttachRequest::UnsavedFiles {
             dir: spec.dir.clone().unwrap_or_default(),
             data_since: Some(status.ready_since.map_or(latest, |ready| ready.min(latest))),
+            skipped: seeded_paths(&trial.after, replica, spec.own_dir()).unwrap_or_default(),
         };
         Some(FileSearch {
             replica: Arc::clone(replica),
@@ -50,6 +50,16 @@ pub fn file_searches(trial: &Trial<'_>) -> Vec<FileSearch> {
     (replaced.chain(stopped).filter_map(search))
         .take(SEARCHES_MAX)
         .collect()
+}
+
+/// Returns the paths below `dir` at which new volumes will start with the replica's files.
+fn seeded_paths(state: &State, replica: &Alloc, dir: &str) -> Option<Vec<String>> {
+    let next = upcoming_spec(state, state.workload(&replica.key)?)?;
+    VolumeSeed::of(state, &replica.key, next).filter(|seed| seed.node == replica.node)?;
+    let new = state.volumes_to_create(&replica.key, next);
+    let paths = new.filter_map(|volume| inherited_path(state, replica, next, &volume.name));
+    let below = paths.filter_map(|path| Some(path.strip_prefix(dir).ok()?.to_str()?.to_owned()));
+    Some(below.collect())
 }
 
 /// Returns one hazard for each workload, with the paths of its fullest replica.
@@ -95,22 +105,30 @@ fn describe(trial: &Trial<'_>, replica: &Alloc, paths: &[UnsavedPath]) -> Hazard
         .filter_map(|row| state.release(&row.key, row.newest))
         .flat_map(|release| &release.spec.placement.volumes)
         .collect();
-    let line = spec
-        .filter(|_| !is_container)
-        .and_then(|new| volumes_line(workload, &new.spec, &taken, paths));
-    evidence.extend(line.map(|line| format!("this line keeps new files: {line}")));
+    let line = spec.and_then(|new| volumes_line(workload, &new.spec, &taken, paths));
+    let can_seed = spec.is_some_and(|new| new.spec.update.strategy == Strategy::Rolling);
+    let remedy = match &line {
+        Some(_) if can_seed => {
+            "add a volume at that path, which starts with these files".to_owned()
+        }
+        _ => format!(
+            "save it with `optimus cp {project}/{environment}/{}:PATH .`, and copy it into a volume afterwards",
+            replica.name()
+        ),
+    };
+    evidence.extend(line.map(|line| format!("add this line: {line}")));
+    let summary = format!(
+        "{workload} has written data outside its volumes, and a new replica starts without it"
+    );
+    let node = state.nodes.get(&replica.node);
+    let is_kept = node.is_some_and(|node| node.facts.attributes.contains_key(KEPT_FILES_ATTRIBUTE));
+    let summary = match is_kept {
+        true => format!("{summary} (`optimus cp --kept` has it for a week)"),
+        false => summary,
+    };
     Hazard {
         evidence: evidence.into_iter().map(Into::into).collect(),
-        ..Hazard::new(
-            HazardName::LostFiles,
-            format!(
-                "{workload} has written data outside its volumes, which is deleted with the replica"
-            ),
-            format!(
-                "save it with `optimus cp {project}/{environment}/{}:PATH .`, give the path a volume, and copy it back afterwards",
-                replica.name()
-            ),
-        )
+        ..Hazard::new(HazardName::LostFiles, summary, remedy)
     }
 }
 
@@ -131,7 +149,9 @@ fn volumes_line(
         .iter()
         .filter(|found| found.is_directory && is_plain(found.path.reveal()))
     {
-        add_volume(&mut placement, taken, workload, spec, found.path.reveal());
+        let root = spec.container().map_or("", |_| "/");
+        let dir = format!("{root}{}", found.path.reveal());
+        add_volume(&mut placement, taken, workload, spec, &dir);
     }
     (placement != spec.placement).then(|| placement.volumes_line())
 }
@@ -149,16 +169,6 @@ fn add_volume(
         mounted.starts_with(dir) || dir.starts_with(mounted)
     };
     if placement.mounts.iter().any(overlaps) {
-        return;
-    }
-    // A mount such as `/app/media` was meant for this directory.
-    let suffix = format!("/{dir}");
-    let mut mounts = placement.mounts.iter_mut();
-    if let Some(mount) = mounts.find(|mount| {
-        let parent = mount.path.strip_suffix(&suffix);
-        !mount.is_relative() && parent.is_some_and(|parent| !parent.is_empty())
-    }) {
-        dir.clone_into(&mut mount.path);
         return;
     }
     let base = dir.rsplit('/').next().unwrap_or(dir).to_ascii_lowercase();
@@ -229,8 +239,9 @@ mod tests {
             (
                 "volumes = ['up at /app/media']",
                 "media",
-                r#"["up at media"]"#,
+                r#"["up at /app/media", "media at media"]"#,
             ),
+            ("image = 'shop:1'", "app/data", r#"["data at /app/data"]"#),
         ] {
             assert_eq!(line(fields, dir), Some(format!("volumes = {expected}")));
         }

@@ -12,6 +12,7 @@ use optimus_common::spec::placement::AssignedDevice;
 use optimus_common::spec::{Kind, NO_SEED_LABEL, Placement, RunInput, RunPolicy, WorkloadSpec};
 use optimus_common::{NodeId, WorkloadKey};
 
+use crate::scheduler::volume_seeds::{inherited_path, upcoming_spec};
 use crate::state::{Alloc, Release, SecretKey, SecretVersion, State, VolumeKey};
 
 /// Returns the allocations in a node's desired set: all that have not ended, including those being stopped.
@@ -113,7 +114,7 @@ fn with_unseeded_volumes(
     key: &WorkloadKey,
     mut spec: Arc<WorkloadSpec>,
 ) -> Arc<WorkloadSpec> {
-    if !spec.has_app_volumes() {
+    if spec.placement.mounts.is_empty() {
         return spec;
     }
     let has_history = |volume: &VolumeKey| {
@@ -127,6 +128,29 @@ fn with_unseeded_volumes(
         let labels = &mut Arc::make_mut(&mut spec).labels;
         labels.insert(NO_SEED_LABEL.to_owned(), names.join(","));
     }
+    spec
+}
+
+/// Names the other workloads that are getting one of the spec's volumes, because their files seed it too.
+fn with_seed_sources(
+    state: &State,
+    key: &WorkloadKey,
+    mut spec: Arc<WorkloadSpec>,
+) -> Arc<WorkloadSpec> {
+    if spec.placement.volumes.is_empty() {
+        return spec;
+    }
+    let volumes = spec.placement.volumes.clone();
+    let mut sources = Vec::new();
+    let others = (state.workloads_in(&key.project, &key.environment)).filter(|row| row.key != *key);
+    for (row, next) in others.filter_map(|row| Some((row, upcoming_spec(state, row)?))) {
+        for volume in &volumes {
+            let mut replicas = state.allocs_of(&row.key);
+            let path = replicas.find_map(|replica| inherited_path(state, replica, next, volume));
+            sources.extend(path.map(|path| (volume, &row.key.workload, path)));
+        }
+    }
+    Arc::make_mut(&mut spec).set_seed_sources(&sources);
     spec
 }
 
@@ -149,6 +173,7 @@ pub fn agent_spec(
     let spec = crate::recorded_images::for_agent(state, release, spec);
     let spec = crate::deployments::first_request::for_agent(state, release, spec);
     let spec = with_unseeded_volumes(state, &release.key, spec);
+    let spec = with_seed_sources(state, &release.key, spec);
     Some(with_commit(spec, release))
 }
 

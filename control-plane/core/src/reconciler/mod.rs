@@ -27,6 +27,7 @@ mod slot;
 mod slot_transitions;
 mod steady_state;
 mod target;
+mod volume_seeds;
 
 pub use daemons::daemon_parallelism;
 pub use desired::{OpenSecret, agent_spec, desired_allocs, encode_desired};
@@ -427,8 +428,16 @@ impl<'a> ReconcilePass<'a> {
                 self.uncacheable = true;
                 self.reconcile_daemon(workload, release);
             }
-            Some((_, Kind::Job)) => {
+            Some((release, Kind::Job)) => {
                 self.uncacheable = true;
+                let has_new_volume = (self
+                    .state
+                    .volumes_to_create(&workload.key, &release.spec)
+                    .next())
+                .is_some();
+                if has_new_volume && !unplaced_slots(self.state, workload, self.now, 1).is_empty() {
+                    self.stop_writers_for(release);
+                }
                 self.reconcile_job(workload);
             }
             Some((release, _)) if pairs::applies(self.state, workload, release) => {
@@ -526,6 +535,11 @@ impl<'a> ReconcilePass<'a> {
         }
         for (slot, _) in &slots {
             self.expire_unknown_allocs(slot);
+        }
+        if blocker.is_none()
+            && deployment.is_some_and(|d| d.phase.is_forward() && d.paused.is_none())
+        {
+            self.stop_writers_for(rollout_target.target);
         }
         self.reconcile_release_command(workload, deployment.map(|d| &**d), &gate);
         let slot_reconciler = SlotReconciler {

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::disconnected::is_unknown;
 use super::slot::{Slot, SlotStage};
 use super::target::RolloutTarget;
+use super::volume_seeds::has_handed_over;
 use super::{ReconcilePass, retry_at};
 use crate::endpoints;
 use crate::scheduler::{self, PlacementRequest};
@@ -616,6 +617,11 @@ impl SlotReconciler<'_, '_> {
 
     /// Places a replica of the previous release, which is still needed.
     fn place_previous(&mut self, slot: &Slot) {
+        if self.goal.updating
+            && has_handed_over(self.pass.state, self.workload, slot.index, self.goal.target)
+        {
+            return;
+        }
         if let Some(previous_release) = self.goal.previous {
             self.place_one(slot, previous_release, 1, true);
         }

@@ -14,6 +14,7 @@ use super::colocation::Colocation;
 use super::score::{FAILURE_PENALTY, Score, ScoreInputs, spread_bonus};
 use super::spread::{self, SpreadCounts, SpreadValues};
 use super::view::NodeEntry;
+use super::volume_seeds::VolumeSeed;
 use super::{conditions, constraint, fit, ingress_ports};
 use crate::state::{Alloc, PlacementStrategy, Release, State, can_update_in_place};
 
@@ -33,6 +34,7 @@ pub(super) struct PlacementBatch {
     pub key: WorkloadKey,
     pub spec: WorkloadSpec,
     pub colocation: Colocation,
+    seed: Option<VolumeSeed>,
     layout: PlacementStrategy,
     /// Indexed by class, or by node if the spec uses attributes that differ within a class.
     class_results: Vec<Option<ClassResult>>,
@@ -72,6 +74,7 @@ impl PlacementBatch {
             key: key.clone(),
             spec: spec.clone(),
             colocation: Colocation::of(state, key, spec),
+            seed: VolumeSeed::of(state, key, spec),
             layout: pool
                 .and_then(|p| state.pools.get(p))
                 .or_else(|| default_pool(state, spec))
@@ -204,6 +207,9 @@ impl PlacementBatch {
         conditions::check_conditions(state, row.node, &self.spec)?;
         if !self.spec.placement.volumes.is_empty() {
             fit::check_volumes(state, row.id, &self.key, &self.spec, None)?;
+        }
+        if let Some(seed) = &self.seed {
+            seed.check_node(state, row.id)?;
         }
         self.colocation.check(state, row.node)?;
         ingress_ports::check(state, row.node, &self.key, &self.spec)?;

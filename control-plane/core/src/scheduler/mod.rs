@@ -29,6 +29,7 @@ mod spread;
 #[cfg(test)]
 mod tests;
 mod view;
+pub(crate) mod volume_seeds;
 
 pub use constraint::{attribute_value, check_constraints, daemon_nodes};
 pub use device::{assign_devices, kind_of as device_kind};

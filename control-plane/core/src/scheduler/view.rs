@@ -10,6 +10,7 @@ use optimus_common::{AllocId, Name, NodeId, Timestamp, WorkloadKey};
 use super::batch::PlacementBatch;
 use super::colocation::Colocation;
 use super::score::Score;
+use super::volume_seeds::VolumeSeed;
 use super::{conditions, constraint, device, fit, ingress_ports, quota};
 use crate::state::{
     Alloc, AllocatedResources, Node, QuotaKey, Release, ReservedResources, State, VolumeKey,
@@ -157,6 +158,9 @@ impl<'a> SchedulerView<'a> {
                 volume: volume.name.to_string(),
                 by: by.to_string(),
             });
+        }
+        if let Some(seed) = VolumeSeed::of(self.state, key, spec) {
+            seed.check_writers()?;
         }
         if let Some(first) = self.followers.get(key) {
             return Err(InfeasibleReason::VolumeInUse {
