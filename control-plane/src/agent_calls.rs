@@ -79,7 +79,17 @@ pub async fn call_replica(
         alloc: alloc.id,
         request: Blob::encode(request),
     };
-    let mut stream = agents.attach(alloc.node, attach).await?;
+    call_node(agents, alloc.node, attach, input).await
+}
+
+/// Like [`call_replica`], for a request that may need no replica.
+pub async fn call_node(
+    agents: &dyn AgentCalls,
+    node: NodeId,
+    attach: Attach,
+    input: &[u8],
+) -> Result<(AttachExit, Vec<u8>), AgentCallError> {
+    let mut stream = agents.attach(node, attach).await?;
     if !input.is_empty() {
         for bytes in [input.to_vec(), vec![]] {
             // If this fails, the response has the cause.

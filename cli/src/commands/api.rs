@@ -124,6 +124,8 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("forward", Command("port-forward")),
     ("download", Command("cp")),
     ("upload", Command("cp")),
+    ("list_kept_files", Command("cp")),
+    ("download_kept_files", Command("cp")),
     ("signal", Command("signal")),
     ("list_checks", Command("explain")),
     (

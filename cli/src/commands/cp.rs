@@ -7,6 +7,7 @@ use optimus_common::attach::{AttachExit, STREAM_CHUNK_MAX, channel};
 use optimus_host::safe_tar::{CallbackReader, CallbackWriter, ConfinedDir};
 use tokio::sync::mpsc;
 
+use super::cp_kept;
 use crate::client::Session;
 use crate::client::socket::ReplicaMessage;
 use crate::flags::{GlobalArgs, ScopeArgs};
@@ -17,7 +18,9 @@ pub const EXAMPLES: &str = "Examples:
   optimus cp web-0:/var/log/app.log .  # Download a file
   optimus cp web-0:data backup         # Download a directory as ./backup
   optimus cp fixtures db-0:/tmp        # Upload a directory into /tmp
-  optimus cp uploads/. web:/data       # Upload the contents of a directory";
+  optimus cp uploads/. web:/data       # Upload the contents of a directory
+  optimus cp --kept web                # List the files of replicas that have ended
+  optimus cp --kept web:shop.db .      # Download one of them";
 
 /// Maximum number of archive chunks queued locally.
 const CHUNK_QUEUE_LEN: usize = 4;
@@ -28,8 +31,12 @@ pub struct Args {
     #[arg(value_name = "SOURCE")]
     from: String,
     /// Destination: an existing directory to copy into, or a new name
-    #[arg(value_name = "TARGET")]
-    to: String,
+    #[arg(value_name = "TARGET", required_unless_present = "kept")]
+    to: Option<String>,
+    /// Use the files that an ended replica wrote outside its volumes: those with this ID, or the newest. Without TARGET,
+    /// list them
+    #[arg(long, value_name = "ID", require_equals = true, num_args = 0..=1, default_missing_value = "")]
+    kept: Option<String>,
     #[command(flatten)]
     scope: ScopeArgs,
 }
@@ -58,15 +65,29 @@ fn parse_location(text: &str) -> Location {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let headline = format!("cannot copy {} to {}", args.from, args.to);
-    let entries = match (parse_location(&args.from), parse_location(&args.to)) {
-        (
-            Location::Replica {
-                replica: replica_name,
-                path,
-            },
-            Location::Local(local_path),
-        ) => download(&session, &replica_name, path, &local_path, &headline).await?,
+    let Some(to) = &args.to else {
+        if args.from.contains(':') {
+            return Err(Failure::usage(format!("cannot copy {}", args.from))
+                .because("TARGET is missing")
+                .hint("add `.` to copy into the current directory"));
+        }
+        return cp_kept::list(&session, &args.from).await;
+    };
+    let headline = format!("cannot copy {} to {to}", args.from);
+    let entries = match (parse_location(&args.from), parse_location(to)) {
+        (Location::Replica { replica, path }, Location::Local(local_path)) => {
+            let source = match args.kept.as_deref() {
+                Some("") => cp_kept::select(&session, &replica, None).await?,
+                Some(id) => cp_kept::select(&session, &replica, Some(id)).await?,
+                None => session.resolve_replica(&replica).await?.0,
+            };
+            download(&session, &source, path, &local_path, &headline).await?
+        }
+        _ if args.kept.is_some() => {
+            return Err(Failure::usage(headline)
+                .because("kept files can only be copied to this machine")
+                .hint("use `optimus cp --kept WORKLOAD:PATH TARGET`"));
+        }
         (
             Location::Local(local_path),
             Location::Replica {
@@ -99,19 +120,19 @@ fn open_local(path: &Path) -> std::io::Result<(ConfinedDir, PathBuf)> {
     Ok((ConfinedDir::open(Path::new("/"))?, absolute))
 }
 
+/// Downloads from `source`, the API path of a replica or of kept files.
 async fn download(
     session: &Session,
-    replica: &str,
+    source: &str,
     path: String,
     local_path: &Path,
     headline: &str,
 ) -> Result<Option<u64>, Failure> {
     let failed = |cause: String| Failure::new(Exit::Failed, headline).because(cause);
     let (root, local_path) = open_local(local_path).map_err(|e| failed(e.to_string()))?;
-    let (target, _) = session.resolve_replica(replica).await?;
     let (_to_replica, mut from_replica) = session
         .client
-        .open_websocket(&format!("{target}:download"), &[("path", path)], headline)
+        .open_websocket(&format!("{source}:download"), &[("path", path)], headline)
         .await?;
     let (chunk_tx, mut chunk_rx) = mpsc::channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
     let unpack = tokio::task::spawn_blocking(move || {

@@ -17,6 +17,7 @@ pub mod console;
 pub(crate) mod context;
 pub(crate) mod council;
 pub(crate) mod cp;
+mod cp_kept;
 pub(crate) mod db;
 pub mod deploy;
 mod deploy_preview;

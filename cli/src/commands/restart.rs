@@ -1,6 +1,7 @@
 //! `optimus restart`: starts a rolling restart of a workload.
 
 use optimus_api_types::v1::ActionResponse;
+use optimus_common::model::kept_files::kept_files_note;
 
 use crate::client::change::Change;
 use crate::client::{Session, target};
@@ -34,9 +35,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.json_document(&response.value)?;
     }
     let message = if args.wait.no_wait {
-        format!("restarting {key}")
+        format!("restarting {key}\n  {}", kept_files_note(&key))
     } else {
-        format!("restarted {key}")
+        format!("restarted {key}\n  {}", kept_files_note(&key))
     };
     session
         .finish_action(

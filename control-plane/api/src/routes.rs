@@ -162,6 +162,8 @@ pub fn table() -> &'static [Route] {
             route!(v1::attach => forward, Forward, Normal),
             route!(v1::attach => download, Files, Normal),
             route!(v1::attach => upload, Files, Normal),
+            route!(v1::kept_files => list_kept_files, Files, Normal),
+            route!(v1::kept_files => download_kept_files, Files, Normal),
             route!(v1::attach => signal, Signal, Normal),
             route!(v1::attach => list_checks, View, Normal),
             route!(v1::unsaved_files => get_unsaved_files, Deploy, Normal),

@@ -175,8 +175,63 @@ fn change_that_would_lose_files_is_held_until_it_is_accepted() {
     assert_eq!(code, 0, "{screen:#?}");
     assert_eq!(shop.media(), "logo");
     shop.exec(upload);
-    shop.run("restart web --accept lost-files");
+    let output = shop
+        .sandbox
+        .run(&["restart", "web", "--accept", "lost-files"]);
+    let output = output.expect(0).all();
+    assert!(
+        output.contains("optimus cp --kept shop/dev/web"),
+        "{output}"
+    );
     assert_eq!(shop.media(), "logo");
+}
+
+#[test]
+fn written_files_survive_a_crash_and_seed_a_new_volume() {
+    let mut sandbox = Sandbox::new();
+    sandbox.dev(&[]);
+    let shop = Shop::new(sandbox);
+    let deploy = |settings: &str| {
+        let run = "trap 'echo last >>public/media/photo; exit' TERM; sleep 6000 & wait";
+        let service = WEB.replace("'sleep 6000'", &format!("{run:?}"));
+        fs::write(
+            shop.dir.join("optimus.toml"),
+            format!("{service}user = 'nobody'\n{settings}"),
+        )
+        .unwrap();
+        shop.run(&format!("deploy {}", shop.dir.display()));
+    };
+    deploy("");
+    shop.exec("echo draft >report.txt");
+    shop.run("signal web USR1");
+    wait_for("the files of the crashed run", || {
+        let listed = shop.sandbox.run(&["cp", "--kept", "web"]).expect(0).stdout;
+        listed.contains("report.txt").then_some(())
+    });
+    let saved = shop.sandbox.path("saved.txt");
+    shop.run(&format!("cp --kept web:report.txt {}", saved.display()));
+    assert_eq!(fs::read_to_string(saved).unwrap(), "draft\n");
+
+    shop.run("access users add ci --no-password --role developer");
+    let add_key = "access keys add ci --user ci --only view,deploy,logs";
+    let token = shop.sandbox.run(&Vec::from_iter(add_key.split(' ')));
+    let mut list = shop.sandbox.command(&["cp", "--kept", "web"]);
+    list.env("OPTIMUS_TOKEN", token.expect(0).stdout.trim());
+    let refused = CliOutput::from_output(list.output().unwrap()).all();
+    assert!(
+        refused.contains("`files`") && !refused.contains("report.txt"),
+        "{refused}"
+    );
+
+    shop.exec("echo first >public/media/photo");
+    deploy(&format!(
+        "{MEDIA}release_command = 'echo migrated >>public/media/photo'"
+    ));
+    assert_eq!(shop.media(), "logo photo");
+    assert_eq!(
+        shop.exec("cat public/media/photo"),
+        "first\nlast\nmigrated\n"
+    );
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn suggest_restart(session: &Session, usage: &DiskUsage) {
         entries.find(|entry| entry.category == DiskCategory::Replicas && entry.name.contains('/'));
     if let Some(entry) = largest.filter(|entry| entry.bytes >= total(usage) / NOTABLE_DIVISOR) {
         session.terminal.note(&escape_control(&format!(
-            "To delete the {} that {name} has written outside its volumes: optimus restart {name}",
+            "To discard the {} that {name} has written outside its volumes: optimus restart {name}, and then prune the node",
             format_size(entry.bytes),
             name = entry.name
         )));

@@ -256,7 +256,7 @@ pub(crate) async fn upload(ctx: Ctx) -> Result<Response, ApiError> {
     .await
 }
 
-fn validate_path(query: FilesQuery) -> Result<FilesQuery, ApiError> {
+pub(super) fn validate_path(query: FilesQuery) -> Result<FilesQuery, ApiError> {
     let is_valid = !query.path.is_empty()
         && query.path.len() <= 4096
         && !query.path.contains(char::is_control);
@@ -402,15 +402,25 @@ async fn open_session(
             },
         )
         .await?;
+    Ok(serve_session(&ctx, upgrade, stream, permit))
+}
+
+/// Relays a session until it ends or the user's access is revoked, and holds `permit` for as long.
+pub(super) fn serve_session(
+    ctx: &Ctx,
+    upgrade: WebSocketUpgrade,
+    stream: AttachStream,
+    permit: impl Send + 'static,
+) -> Response {
     let shutdown = ctx.shared.shutdown.clone();
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
-    Ok(upgrade.on_upgrade(move |socket| async move {
+    upgrade.on_upgrade(move |socket| async move {
         tokio::select! {
             () = relay(socket, stream, shutdown, async {}) => {}
             () = revoked => {}
         }
         drop(permit);
-    }))
+    })
 }
 
 pub(super) async fn upgrade(ctx: &mut Ctx) -> Result<WebSocketUpgrade, ApiError> {

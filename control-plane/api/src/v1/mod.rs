@@ -46,6 +46,7 @@ pub(crate) mod impact;
 pub(crate) mod invitations;
 pub(crate) mod jobs;
 pub(crate) mod join_exchange;
+pub(crate) mod kept_files;
 pub(crate) mod keys;
 pub(crate) mod log_history;
 pub(crate) mod logs;

@@ -18,7 +18,7 @@ const REPLICAS_MAX: usize = 4;
 
 /// List the files that a workload's processes have written into their working directories, outside any volume.
 ///
-/// These files are lost when a replica restarts or is replaced. Up to four replicas are searched.
+/// A replica that restarts or is replaced starts without these files. Up to four replicas are searched.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/unsaved-files", tag = "workloads",
     operation_id = "get_unsaved_files", responses((status = 200, body = UnsavedFiles)))]
 pub(crate) async fn get_unsaved_files(ctx: Ctx) -> Result<Response, ApiError> {
@@ -48,6 +48,7 @@ fn scan_request(state: &State, alloc: &Alloc) -> Option<AttachRequest> {
         AttachRequest::UnsavedFiles {
             dir: spec.dir.clone().unwrap_or_default(),
             data_since: None,
+            skipped: vec![],
         }
     })
 }

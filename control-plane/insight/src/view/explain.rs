@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use optimus_api_types::problems::Problem;
 use optimus_api_types::v1::{self as api, WorkloadPhase};
+use optimus_common::model::kept_files::kept_files_note;
 use optimus_common::protocol::Phase;
-use optimus_common::spec::{Kind, Resources};
+use optimus_common::spec::{KEPT_FILES_ATTRIBUTE, Kind, Resources};
 use optimus_common::text::counted;
 use optimus_common::{Reason, Timestamp};
 use optimus_core::state::{Alloc, State, Workload};
@@ -264,6 +265,11 @@ pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Ex
             view.restarts,
             if view.restarts == 1 { "time" } else { "times" }
         ));
+        let keeps_files = (state.nodes.get(&row.node))
+            .is_some_and(|node| node.facts.attributes.contains_key(KEPT_FILES_ATTRIBUTE));
+        if keeps_files && state.spec_of(row).is_some_and(|spec| spec.has_own_files()) {
+            evidence.push(kept_files_note(&row.key));
+        }
     }
     if let Some(exit) = &view.last_exit {
         let mut line = format!("last exit: {exit} at {}", exit.at);
