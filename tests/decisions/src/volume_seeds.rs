@@ -137,3 +137,20 @@ fn search_for_lost_files_skips_only_what_a_volume_will_take() {
         assert_eq!(skipped(&settings), [""; 0], "{settings}");
     }
 }
+
+#[test]
+fn rollback_of_the_failed_deploy_keeps_the_volume_that_has_the_files() {
+    let mut fleet = cluster();
+    start(&mut fleet, "web", "");
+    let failing = Script {
+        exits: vec![1],
+        ..Script::default()
+    };
+    fleet.set_script("web", failing);
+    fleet.deploy("web", app(&format!("{DATA}\nrelease_command = 'migrate'")));
+    fleet.advance(120);
+    let mut allocs = fleet.state.allocs.values();
+    let replica = allocs.find(|alloc| alloc.is_ready()).unwrap();
+    assert_eq!(fleet.state.spec_of(replica).unwrap().update.release, None);
+    assert_handed_over(&fleet);
+}

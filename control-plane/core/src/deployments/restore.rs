@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use optimus_common::Name;
 use optimus_common::injected_bugs::is_injected;
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::overrides::{FieldKind, changed_leaves, copy_field, kind_of};
 use optimus_common::spec::{CountOrPercent, Kind, WorkloadSpec};
+use optimus_common::{Name, Reason};
 
 use super::restored_ports;
-use crate::state::{Release, State, VolumeKey};
+use crate::scheduler::volume_seeds::has_handed_over;
+use crate::state::{Feature, Release, State, VolumeKey};
 
 /// What a rollback keeps of the current release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +55,7 @@ pub(crate) fn restored(state: &State, current: &Release, old: &Release, kept: Ke
 }
 
 /// Returns the release whose standing fields are in force. A rollout that has not succeeded is undone as a whole, because a
-/// mount or a port that it added may be the cause of its failure.
+/// mount or a port that it added may be the cause of its failure. The exception is a volume that has taken the service's files.
 fn live_release<'s>(state: &'s State, current: &'s Release) -> &'s Release {
     let key = &current.key;
     let has_succeeded = (state.deployments_of(key))
@@ -63,8 +64,19 @@ fn live_release<'s>(state: &'s State, current: &'s Release) -> &'s Release {
         .workload(key)
         .and_then(|row| state.release(key, row.stable?));
     stable
-        .filter(|_| !has_succeeded)
+        .filter(|_| !has_succeeded && !has_taken_files(state, current))
         .map_or(current, |stable| stable)
+}
+
+/// Returns whether replicas have given their files to a volume of `current`, and nothing suggests that it cannot be mounted.
+fn has_taken_files(state: &State, current: &Release) -> bool {
+    let replicas = || state.allocs_of(&current.key);
+    let mut reasons = replicas()
+        .filter(|replica| replica.release == current.number)
+        .filter_map(|replica| replica.status.as_ref()?.reason.as_ref());
+    state.had(Feature::Admission)
+        && replicas().any(|replica| has_handed_over(state, replica, current))
+        && !reasons.any(|reason| matches!(reason.root_cause(), Reason::StartFailed { .. }))
 }
 
 /// Gives `old` the standing fields of `live`. Uploaded files are mounted too, but are settings, which come from `configured`.

@@ -12,9 +12,9 @@ use uuid::Uuid;
 use super::disconnected::is_unknown;
 use super::slot::{Slot, SlotStage};
 use super::target::RolloutTarget;
-use super::volume_seeds::has_handed_over;
 use super::{ReconcilePass, retry_at};
 use crate::endpoints;
+use crate::scheduler::volume_seeds::has_handed_over;
 use crate::scheduler::{self, PlacementRequest};
 use crate::state::{Alloc, Placement, Release, Workload, can_update_in_place, is_node_reachable};
 
@@ -617,8 +617,10 @@ impl SlotReconciler<'_, '_> {
 
     /// Places a replica of the previous release, which is still needed.
     fn place_previous(&mut self, slot: &Slot) {
+        let state = self.pass.state;
+        let newest = state.allocs_in_slot(&self.workload.key, slot.index).last();
         if self.goal.updating
-            && has_handed_over(self.pass.state, self.workload, slot.index, self.goal.target)
+            && newest.is_some_and(|old| has_handed_over(state, old, self.goal.target))
         {
             return;
         }

@@ -3,8 +3,8 @@
 use optimus_common::Reason;
 
 use super::ReconcilePass;
-use crate::scheduler::volume_seeds::{VolumeSeed, inherited_path};
-use crate::state::{Release, State, Workload};
+use crate::scheduler::volume_seeds::VolumeSeed;
+use crate::state::Release;
 
 impl ReconcilePass<'_> {
     /// Stops the writers for a release that is otherwise ready to be placed. They may belong to other workloads, whose
@@ -34,20 +34,4 @@ impl ReconcilePass<'_> {
             self.stop(writer, Reason::Replaced { release });
         }
     }
-}
-
-/// Returns whether a slot's replica has given its files to a volume of `target`. The previous release would run without them.
-pub(super) fn has_handed_over(
-    state: &State,
-    workload: &Workload,
-    slot: u32,
-    target: &Release,
-) -> bool {
-    let mut volumes = target.spec.placement.volumes.iter();
-    let newest = state.allocs_in_slot(&workload.key, slot).last();
-    newest.is_some_and(|replica| {
-        let is_replaced = matches!(replica.stop_reason, Some(Reason::Replaced { release }) if release == target.number);
-        (is_replaced || replica.draining_since.is_some())
-            && volumes.any(|name| inherited_path(state, replica, &target.spec, name).is_some())
-    })
 }

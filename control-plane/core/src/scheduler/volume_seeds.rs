@@ -3,8 +3,8 @@
 //! ```text
 //! the old replicas stop ─► their node keeps their files ─► the first placement creates the volume on that node
 //! ```
-//! The old replicas stop first, even before a release command, because a copy would miss their last writes. These rules bind
-//! only the scheduler's proposals, and not `apply`.
+//! The old replicas stop first, even before a release command, because a copy would miss their last writes. The wait and the
+//! node bind only the scheduler's proposals, and not `apply`.
 
 use std::cmp::Reverse;
 use std::path::PathBuf;
@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{KEPT_FILES_ATTRIBUTE, Kind, Strategy, WorkloadSpec};
-use optimus_common::{Name, NodeId, WorkloadKey};
+use optimus_common::{Name, NodeId, Reason, WorkloadKey};
 
 use super::{constraint, fit};
-use crate::state::{Alloc, State, VolumeKey, VolumeLocation, Workload};
+use crate::state::{Alloc, Release, State, VolumeKey, VolumeLocation, Workload};
 
 /// The replicas whose files the new volumes of a spec start with.
 #[derive(Debug, Clone)]
@@ -117,4 +117,15 @@ pub(crate) fn inherited_path(
         && !mounted.any(|mounted| path.starts_with(mounted))
         && attributes.contains_key(KEPT_FILES_ATTRIBUTE);
     is_inherited.then_some(path)
+}
+
+/// Returns whether a replica was stopped to give its files to a volume of `next`. Its release would run without them.
+pub(crate) fn has_handed_over(state: &State, replica: &Alloc, next: &Release) -> bool {
+    let mut volumes = next.spec.placement.volumes.iter();
+    let is_replaced = replica.stop_reason
+        == Some(Reason::Replaced {
+            release: next.number,
+        });
+    (is_replaced || (replica.run && replica.draining_since.is_some()))
+        && volumes.any(|name| inherited_path(state, replica, &next.spec, name).is_some())
 }
