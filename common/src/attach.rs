@@ -86,6 +86,22 @@ pub enum AttachRequest {
         id: String,
         path: String,
     },
+    /// Returns a JSON list of the places where a replica has written data that a volume could keep.
+    WrittenData(DataSearch),
+}
+
+/// Where to look for written data. Paths are absolute in a container, and otherwise relative to `dir`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataSearch {
+    /// A process's working directory in its artifact.
+    pub dir: String,
+    pub since: crate::time::Timestamp,
+    /// Files or directories.
+    pub paths: Vec<String>,
+    /// Paths that count only if they are files.
+    pub files: Vec<String>,
+    /// Whether every SQLite database counts, wherever it is.
+    pub databases: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
 use optimus_common::attach::{STREAM_CHUNK_MAX, channel};
@@ -103,21 +102,6 @@ pub(super) async fn upload(
     }
 }
 
-/// Sends the list of the files that the run has written below `dir`, as JSON.
-pub(super) async fn list_unsaved(
-    run: Arc<dyn Run>,
-    dir: String,
-    data_since: Option<optimus_common::Timestamp>,
-    skipped: Vec<String>,
-    channels: AttachChannels,
-) -> Result<(), String> {
-    send_json(
-        move || run.unsaved_files(&dir, data_since, &skipped),
-        channels,
-    )
-    .await
-}
-
 /// Sends the list of a workload's kept files, as JSON.
 pub async fn list_kept(
     store: KeptStore,
@@ -128,7 +112,7 @@ pub async fn list_kept(
 }
 
 /// Sends the result of a blocking function.
-async fn send_json<T: serde::Serialize + Send + 'static>(
+pub(super) async fn send_json<T: serde::Serialize + Send + 'static>(
     find: impl FnOnce() -> T + Send + 'static,
     channels: AttachChannels,
 ) -> Result<(), String> {

@@ -84,7 +84,16 @@ pub async fn serve(
             dir,
             data_since,
             skipped,
-        } => files::list_unsaved(run, dir, data_since, skipped, channels).await,
+        } => {
+            files::send_json(
+                move || run.unsaved_files(&dir, data_since, &skipped),
+                channels,
+            )
+            .await
+        }
+        AttachRequest::WrittenData(search) => {
+            files::send_json(move || run.written_data(&search), channels).await
+        }
         AttachRequest::Upload { path } => files::upload(&*run, path, channels).await,
     };
     match done {

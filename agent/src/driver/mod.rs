@@ -16,6 +16,7 @@ pub mod registry;
 pub mod script;
 pub(crate) mod unsaved_files;
 pub mod users;
+mod written_data;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -279,6 +280,10 @@ pub trait Run: Send + Sync + 'static {
         _data_since: Option<Timestamp>,
         _skipped: &[String],
     ) -> Vec<UnsavedPath> {
+        Vec::new()
+    }
+    /// Returns the places of a search at which the run has written. Blocking.
+    fn written_data(&self, _search: &optimus_common::attach::DataSearch) -> Vec<UnsavedPath> {
         Vec::new()
     }
     /// Number of log lines dropped so far because the disk was full.

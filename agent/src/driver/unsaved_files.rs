@@ -39,7 +39,6 @@ const DATA_DIRS: [&str; 6] = [
     "upload",
     "uploads",
 ];
-const DATABASE_EXTENSIONS: [&str; 4] = ["db", "duckdb", "sqlite", "sqlite3"];
 const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +46,8 @@ pub(super) enum Wanted {
     All,
     /// Only databases, and files below one of the [`DATA_DIRS`].
     Data,
+    /// Only SQLite databases, each under its own path.
+    Sqlite,
 }
 
 /// Returns the directory with a container's own changes, from the text of its `mountinfo`. Only an overlay has one.
@@ -140,8 +141,11 @@ impl Scan {
             }
             if meta.is_dir() && depth < DEPTH_MAX && !is_disposable_dir(&path, &name) {
                 let inner = self.directory(&path, depth + 1);
-                let is_whole =
-                    is_data_dir(&name) || (self.wanted == Wanted::All && !inner.has_source);
+                let is_whole = match self.wanted {
+                    Wanted::All => is_data_dir(&name) || !inner.has_source,
+                    Wanted::Data => is_data_dir(&name),
+                    Wanted::Sqlite => false,
+                };
                 contents.add_directory(path, is_whole, inner);
             } else if meta.is_file() && !self.is_written(&meta) {
                 contents.has_source |= !name.starts_with('.');
@@ -178,7 +182,8 @@ impl Scan {
         }
         let file = path.with_file_name(name.strip_suffix("-wal").unwrap_or(&name));
         let is_in_data_dir = (path.parent()?.iter()).any(|dir| is_data_dir(&dir.to_string_lossy()));
-        (is_in_data_dir || self.is_database(&file)).then_some(file)
+        let is_data = is_in_data_dir && self.wanted == Wanted::Data;
+        (is_data || self.is_database(&file)).then_some(file)
     }
 
     fn is_database(&self, path: &Path) -> bool {
@@ -189,8 +194,7 @@ impl Scan {
                 .is_ok()
                 && header == *SQLITE_HEADER
         };
-        (path.extension())
-            .is_some_and(|found| DATABASE_EXTENSIONS.iter().any(|known| found == *known))
+        (self.wanted == Wanted::Data && optimus_common::spec::is_database_file(path))
             || has_header()
     }
 

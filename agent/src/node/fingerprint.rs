@@ -136,6 +136,10 @@ fn attributes(
             "1".to_owned(),
         ),
         (
+            optimus_common::spec::FILE_VOLUMES_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
+        (
             optimus_common::spec::APP_VOLUMES_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),

@@ -74,7 +74,10 @@ impl Placement {
                 self.shared.contains(name).then(|| "shared".to_owned()),
                 Some(name.to_string()),
                 self.sizes.get(name).map(ToString::to_string),
-                mount.map(|mount| format!("at {}", mount.path)),
+                mount.map(|mount| match self.is_file(mount) {
+                    true => format!("at file {}", mount.path),
+                    false => format!("at {}", mount.path),
+                }),
             ];
             words.into_iter().flatten().collect::<Vec<_>>().join(" ")
         };

@@ -779,6 +779,7 @@ impl Validator {
             volumes,
             shared,
             mounts,
+            file_mounts: _,
             sizes,
             arch,
         } = placement;
@@ -826,7 +827,10 @@ impl Validator {
                     mount.volume
                 )
             });
-            let path_error = mount.path_error(in_container);
+            let is_on_node = placement.is_file(mount) && !in_container && !mount.is_relative();
+            let path_error = (mount.path_error(in_container)).or(is_on_node.then_some(
+                "a process can keep only a file of its working directory, such as shop.db",
+            ));
             let at = at.unwrap_or(0).to_string();
             self.require_entry(path_error.is_none(), "volumes", &at, || {
                 format!(

@@ -195,6 +195,12 @@ impl SpecReader<'_> {
                 .map(|n| r.string_table(key, n))
                 .unwrap_or_default()
         };
+        let image_volumes = f.get("image_volumes");
+        let keeps = image_volumes.and_then(|node| self.flag("image_volumes", node));
+        if let Some(node) = image_volumes.filter(|_| keeps == Some(false)) {
+            let message = "the volumes of an image are always kept; to discard one, list its path in `container.tmpfs`";
+            self.error(&node.span, Some("image_volumes"), message);
+        }
         EngineOptions {
             hostname: text(self, "hostname"),
             workdir: text(self, "workdir"),
@@ -220,7 +226,7 @@ impl SpecReader<'_> {
             host_root: flag(self, "host_root"),
             shared_paths: list(self, "shared_paths"),
             engine_dns: flag(self, "engine_dns"),
-            image_volumes: flag(self, "image_volumes"),
+            image_volumes: keeps == Some(true),
             image_health: flag(self, "image_health"),
             pull_on_deploy: flag(self, "pull_on_deploy"),
             skip_update_check: flag(self, "skip_update_check"),

@@ -114,7 +114,7 @@ fields! {
          socket are hidden in it. The node must list \"host-root\" in `container.allow`.";
     "container.shared_paths", "a list of host paths", "none", "container = { mounts = [\"/mnt/nfs/media:/media\"], shared_paths = [\"/mnt/nfs\"] }", true,
         "Host paths that every node shares, such as NFS mounts. Any other writable host path keeps its users on one node.";
-    "container.image_volumes", "true or false", "false", "container = { image_volumes = true }", true,
+    "container.image_volumes", "true", "true for a new service, and for one that has written there", "container = { image_volumes = true }", true,
         "Keeps the data at each path that the image declares as a VOLUME and that no mount covers. A service with one replica gets an \
          ordinary volume for it. With several replicas, each gets an engine volume, which stays on its node and is not backed up.";
     "container.image_health", "true or false", "false", "container = { image_health = true }", true,
@@ -339,7 +339,9 @@ fields! {
     "volume.shared", "true or false", "false", "volume = { name = \"data\", shared = true }", true, "Whether several replicas can use the volume at the same time.";
     "volumes", "a list of volumes", "none", "volumes = [\"data at /var/lib/shop\"]", true,
         "The volumes that the replicas use, with optional mount paths: NAME or NAME at PATH. For a process, a relative path such as \
-         `media at media` is inside its working directory, and the source's files there seed a new volume. `data 10G` sets a size limit: \
+         `media at media` is inside its working directory, and the source's files there seed a new volume. \
+         `data at file shop.db` keeps one file, with its journals if it is a database. With `build`, a deploy adds volumes for the \
+         uploads and SQLite files that it detects, unless the list is empty. `data 10G` sets a size limit: \
          a warning is reported at 90%, and a file system with project quotas rejects writes above the limit. Replicas run on the \
          node that has the volumes, and OPTIMUS_VOLUME_NAME contains each volume's path. Only one replica of a service can use a \
          volume at a time, so an update stops the old replica first; `shared NAME` allows several. Jobs can use a volume at the same \

@@ -156,6 +156,11 @@ impl WorkloadSpec {
 
 /// Returns the name of the volume for a declared path. The hash keeps it apart from the names that users choose.
 pub fn image_volume_name(workload: &Name, path: &str) -> Option<Name> {
+    hashed_volume_name(workload, path, &format!("{workload} {path}"))
+}
+
+/// Returns a name from a workload, the end of a path and the hash of `identity`.
+pub(super) fn hashed_volume_name(workload: &Name, path: &str, identity: &str) -> Option<Name> {
     let last = path
         .rsplit('/')
         .next()
@@ -166,7 +171,7 @@ pub fn image_volume_name(workload: &Name, path: &str) -> Option<Name> {
         .filter(|c| c.is_ascii_alphanumeric() || *c == '-')
         .take(NAME_STEM_MAX)
         .collect();
-    let hash = blake3::hash(format!("{workload} {path}").as_bytes()).to_hex();
+    let hash = blake3::hash(identity.as_bytes()).to_hex();
     Name::new(format!("{}-{}", stem.trim_end_matches('-'), &hash[..6])).ok()
 }
 

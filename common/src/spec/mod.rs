@@ -7,6 +7,7 @@
 //! template.
 
 mod app_volumes;
+mod automatic_volumes;
 pub mod autoscale;
 pub mod backup;
 pub mod build;
@@ -61,6 +62,9 @@ mod values;
 mod window;
 
 pub use app_volumes::{APP_VOLUMES_ATTRIBUTE, NO_SEED_LABEL, volume_variable};
+pub use automatic_volumes::{
+    DataHint, FILE_VOLUMES_ATTRIBUTE, is_data_file, is_database_file, is_plain_path,
+};
 pub use autoscale::{Autoscale, ScaleSchedule};
 pub use backup::{BackupPolicy, Consistency, ContinuousDatabase, DrillPolicy, RetentionPolicy};
 pub use check::{check, secret_name_error};

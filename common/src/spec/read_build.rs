@@ -18,6 +18,8 @@ pub struct BuildSource {
     pub explicit_fields: Vec<String>,
     /// Whether any settings are left to detection.
     pub detect: bool,
+    /// Whether the file has `volumes = []`, so that detection adds none.
+    pub declines_volumes: bool,
 }
 
 impl BuildSource {
@@ -45,6 +47,8 @@ impl SpecReader<'_> {
             dir: PathBuf::from(self.dir(f.get("dir"))),
             explicit_fields: vec![],
             detect: true,
+            declines_volumes: (f.get("volumes"))
+                .is_some_and(|node| matches!(&node.value, Value::List(items) if items.is_empty())),
         };
         match &node.value {
             Value::Text(word) if word == "auto" => {}

@@ -65,6 +65,11 @@ impl SpecReader<'_> {
                 .iter()
                 .filter_map(|entry| Some((entry.name.clone(), entry.size?)))
                 .collect(),
+            file_mounts: volume_entries
+                .iter()
+                .filter(|entry| entry.is_file)
+                .map(|entry| entry.name.clone())
+                .collect(),
             mounts: volume_entries.iter().filter_map(mount).collect(),
             volumes: volume_entries.into_iter().map(|entry| entry.name).collect(),
             arch: self.architectures(f),
@@ -133,6 +138,7 @@ impl SpecReader<'_> {
                 shared,
                 size,
                 path,
+                is_file: false,
             })
         })
     }

@@ -244,9 +244,19 @@ fn host_config(
                 .mounts
                 .iter()
                 .enumerate()
+                // A volume for a single file takes the place of its upload.
+                .filter(|(_, m)| {
+                    !(context.volumes.iter())
+                        .any(|volume| volume.file.as_deref() == Some(Path::new(&m.target)))
+                })
                 .map(|(index, m)| mount(alloc, m, index, context));
             let mounts = mounts
-                .chain(context.volumes.iter().filter_map(volume_mount))
+                .chain(
+                    context
+                        .volumes
+                        .iter()
+                        .filter_map(|volume| volume_mount(spec, volume)),
+                )
                 .chain(
                     context
                         .files
@@ -419,8 +429,9 @@ fn mount(
 }
 
 /// Returns the bind mount for a node volume, or `None` if the spec gives it no mount path.
-fn volume_mount(alloc_volume: &AllocVolume) -> Option<EngineMount> {
+fn volume_mount(spec: &WorkloadSpec, alloc_volume: &AllocVolume) -> Option<EngineMount> {
     Some(EngineMount {
+        read_only: super::file_volumes::is_read_only(spec, alloc_volume).then_some(true),
         target: Some(alloc_volume.target.as_ref()?.display().to_string()),
         source: Some(alloc_volume.dir.display().to_string()),
         typ: Some(MountType::BIND),

@@ -26,15 +26,6 @@ pub fn apply(
     if network.owner.is_none() && network.mounts.iter().all(|(_, path)| *path != HOSTS_PATH) {
         extend(&mut host.extra_hosts, options.extra_hosts.clone());
     }
-    let is_read_only = |name: &str| options.read_only_volumes.iter().any(|other| other == name);
-    for mount in host.mounts.iter_mut().flatten() {
-        let mut volumes = spec.placement.mounts.iter();
-        if volumes
-            .any(|at| mount.target.as_ref() == Some(&at.path) && is_read_only(at.volume.as_str()))
-        {
-            mount.read_only = Some(true);
-        }
-    }
     apply_privileges(host, spec, options);
 }
 

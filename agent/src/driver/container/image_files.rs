@@ -44,7 +44,8 @@ impl<'a> ImageFiles<'a> {
         // Podman would return its own empty volume for a path that the image declares, unless a tmpfs replaces that.
         let connection = shared.engine.connection();
         let is_podman = connection.is_ok_and(|up| up.facts.is_podman);
-        let paths = request.spec.placement.mounts.iter();
+        let placement = &request.spec.placement;
+        let paths = placement.mounts.iter().filter(|at| !placement.is_file(at));
         let tmpfs = is_podman.then(|| paths.map(|at| (at.path.clone(), String::new())).collect());
         let body = ContainerCreateBody {
             // Podman gives the files to the container's user.

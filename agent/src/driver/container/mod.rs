@@ -20,6 +20,7 @@ pub mod engine;
 mod engine_options;
 mod exec;
 mod exit_status;
+mod file_volumes;
 mod host_root;
 mod image_config;
 mod image_files;

@@ -650,6 +650,20 @@ impl Run for ContainerHandle {
             &self.masker(),
         )
     }
+    fn written_data(&self, search: &optimus_common::attach::DataSearch) -> Vec<UnsavedPath> {
+        let process = Path::new("/proc").join(self.0.pid.to_string());
+        let mut found = crate::driver::written_data::at_paths(&process.join("root"), search);
+        let mounts = std::fs::read_to_string(process.join("mountinfo")).unwrap_or_default();
+        if let Some(layer) = unsaved_files::writable_layer(&mounts).filter(|_| search.databases) {
+            let databases =
+                unsaved_files::scan(layer, "", Wanted::Sqlite, search.since, &self.masker());
+            found.extend(databases.into_iter().map(|file| UnsavedPath {
+                path: format!("/{}", file.path.reveal()).into(),
+                ..file
+            }));
+        }
+        found
+    }
     fn masker(&self) -> Masker {
         self.0.masks.masker()
     }

@@ -259,6 +259,7 @@ impl Shared {
         let user = Box::pin(self.checked_user(request, container, &image)).await?;
         let volume_owner =
             Box::pin(self.prepare_mounts(request, container, &image, uploads)).await?;
+        Box::pin(self.update_file_volumes(request, container)).await?;
         let subpaths = Box::pin(self.pin_subpaths(request, volume_owner)).await?;
         let stop_signal = image
             .stop_signal
@@ -329,6 +330,7 @@ impl Shared {
             Box::pin(self.hide_data_dirs(request, container, &facts, host)).await?;
         }
         let id = Box::pin(self.create(&record.name, body)).await?;
+        Box::pin(self.link_file_volumes(&record.name, spec, &context.volumes)).await?;
         let record = ContainerRecord {
             stop_signal,
             bind,

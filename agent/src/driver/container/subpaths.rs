@@ -48,7 +48,10 @@ impl Shared {
                 .find(|volume| volume.name == mount.volume.as_str())?;
             Some((volume.dir.clone(), mount))
         };
-        let wanted: Vec<_> = request.spec.subpaths().filter_map(with_volume).collect();
+        let files =
+            (all.iter()).filter_map(|volume| super::file_volumes::mount(&request.spec, volume));
+        let subpaths = request.spec.subpaths().filter_map(with_volume);
+        let wanted: Vec<_> = subpaths.chain(files).collect();
         if wanted.is_empty() {
             return Ok(PinnedSubpaths::default());
         }

@@ -34,6 +34,8 @@ pub(super) enum MountPointError {
     Symlink(PathBuf),
     #[error("{} is a file in the source; mount the volume at a directory", .0.display())]
     File(PathBuf),
+    #[error("{} is a directory in the source; remove the word `file`", .0.display())]
+    Directory(PathBuf),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -56,6 +58,34 @@ impl AppDirs<'_> {
         let entry = Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name);
         optimus_host::tree::remove(&entry)?;
         Ok(std::os::unix::fs::symlink(volume, entry)?)
+    }
+
+    /// Replaces the file at `path` in the copy with a symlink to `target`, which need not exist yet.
+    pub fn link_file(
+        &self,
+        path: &Path,
+        target: &Path,
+        owner: Option<Owner>,
+    ) -> Result<(), MountPointError> {
+        let (parent, name) = self.open_parent(path, owner)?;
+        match rustix::fs::unlinkat(&parent, name, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => {}
+            Err(Errno::ISDIR) => return Err(MountPointError::Directory(path.to_owned())),
+            Err(error) => return Err(io::Error::from(error).into()),
+        }
+        Ok(rustix::fs::symlinkat(target, &parent, name).map_err(io::Error::from)?)
+    }
+
+    /// Returns the regular file at `path` in the last layer that has one.
+    pub fn seed_file(&self, path: &Path) -> Option<PathBuf> {
+        let name = path.file_name()?;
+        let files = self
+            .seed_dirs(path.parent()?)
+            .into_iter()
+            .map(|dir| dir.join(name));
+        files
+            .rev()
+            .find(|file| fs::symlink_metadata(file).is_ok_and(|meta| meta.is_file()))
     }
 
     /// Returns the directory at `path` of each layer that has one to which no symlink leads.

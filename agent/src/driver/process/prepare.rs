@@ -366,6 +366,7 @@ fn prepare_volumes(
         )
         .assign(&volume.dir, owner, volumes::prepare)
         .map_err(failed)?;
+        link_file(request, &volume, app, owner)?;
         if let Some(path) = app_path {
             if users::current().uid == 0 {
                 volumes::mounts::check_no_hidden_files(&volume.dir).map_err(failed)?;
@@ -464,6 +465,31 @@ fn seed_volume(
     Seed::begin(&volume.dir, alloc.id)
         .and_then(|seed| seed.with_written(written).finish_copy(source, owner))
         .map_err(|error| StartError::step(&format!("seed volume {}", volume.name), error))
+}
+
+/// Links the path of a volume's single file to the volume, which takes the file from the artifact.
+fn link_file(
+    request: &StartRequest,
+    volume: &AllocVolume,
+    app: Option<AppDirs<'_>>,
+    owner: Option<Owner>,
+) -> Result<(), StartError> {
+    let Some((file, name)) = volume.file.as_ref().zip(volume.file_name()) else {
+        return Ok(());
+    };
+    let step = format!("keep {} in volume {}", file.display(), volume.name);
+    let app =
+        app.ok_or_else(|| StartError::step(&step, "the process does not run from uploaded files"))?;
+    let path = Path::new(request.spec.dir.as_deref().unwrap_or_default()).join(file);
+    let linked = app.link_file(&path, &volume.dir.join(name), owner);
+    linked.map_err(|error| StartError::step(&step, error))?;
+    let source = app.seed_file(&path);
+    let Some(source) = source.filter(|_| request.spec.may_seed(&volume.name)) else {
+        return Ok(());
+    };
+    let is_alone = volumes::is_alone(volume, &request.alloc, &request.spec);
+    volumes::single_file::update(volume, &source, is_alone)
+        .map_err(|error| StartError::step(&step, error))
 }
 
 /// Checks that the user can access the device files. Assigning a device does not change its owner or mode.

@@ -234,6 +234,20 @@ impl Run for ProcessRun {
         let since = self.started_at.max(data_since.unwrap_or_default());
         unsaved_files::scan(&app, dir, wanted, since, skipped, &self.masker())
     }
+    fn written_data(&self, search: &optimus_common::attach::DataSearch) -> Vec<UnsavedPath> {
+        let app = self.run_dir.join(prepare::APP);
+        let mut found = crate::driver::written_data::at_paths(&app, search);
+        if search.databases {
+            found.extend(unsaved_files::scan(
+                &app,
+                &search.dir,
+                Wanted::Sqlite,
+                search.since,
+                &self.masker(),
+            ));
+        }
+        found
+    }
     fn masker(&self) -> Masker {
         self.masker.lock().clone()
     }

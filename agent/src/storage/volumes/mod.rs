@@ -13,6 +13,7 @@ pub(crate) mod ownership;
 pub(crate) mod presence;
 pub(crate) mod quota;
 pub mod seed;
+pub mod single_file;
 pub(crate) mod trash;
 
 use std::fs;
@@ -21,7 +22,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, fchow
 use std::path::{Path, PathBuf};
 
 use optimus_common::Name;
-use optimus_common::protocol::{DesiredAlloc, VolumeDeleteRequest, VolumeUsage};
+use optimus_common::protocol::{
+    DesiredAlloc, ONE_OFF_SLOT, RELEASE_SLOT, VolumeDeleteRequest, VolumeUsage,
+};
 pub use optimus_common::spec::volume_variable as variable_name;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::units::Bytes;
@@ -31,6 +34,8 @@ use crate::data_dir::VOLUMES;
 
 /// Prefix of directories that hold the pre-restore contents of volumes. Volume names cannot contain a dot.
 pub const PRE_RESTORE_PREFIX: &str = ".before-";
+/// The directory of a container in which the volumes of single files are mounted.
+const FILE_VOLUMES_DIR: &str = "/.optimus-volumes";
 /// Minimum granularity of reported usage.
 const STEP_MIN: u64 = 64 << 10;
 
@@ -43,9 +48,16 @@ pub struct AllocVolume {
     /// Mount path inside the workload, which may be relative to a process's working directory. If `None`, the workload
     /// uses `dir`.
     pub target: Option<PathBuf>,
+    /// The path of the [single file](single_file) that the volume keeps. It then differs from `target`.
+    pub file: Option<PathBuf>,
 }
 
 impl AllocVolume {
+    /// Returns the name under which the volume holds its single file.
+    pub fn file_name(&self) -> Option<&std::ffi::OsStr> {
+        self.file.as_ref()?.file_name()
+    }
+
     /// Returns the environment variable that gives the workload the volume's path.
     pub fn variable(&self) -> (String, String) {
         (
@@ -81,7 +93,13 @@ pub fn for_alloc(
             &alloc.key.environment,
             name,
         ),
-        target: target(name.as_str()),
+        target: match placement.file_mounts.contains(name) {
+            true => spec
+                .container()
+                .map(|_| Path::new(FILE_VOLUMES_DIR).join(name.as_str())),
+            false => target(name.as_str()),
+        },
+        file: target(name.as_str()).filter(|_| placement.file_mounts.contains(name)),
     };
     placement.volumes.iter().map(to_volume).collect()
 }
@@ -142,8 +160,14 @@ pub fn locks(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> V
         .collect()
 }
 
+/// Returns whether no other run can have the volume's files open. Commands may run beside a replica.
+pub fn is_alone(volume: &AllocVolume, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> bool {
+    let is_command = matches!(alloc.index, ONE_OFF_SLOT | RELEASE_SLOT);
+    !is_command && is_sole_user(volume, alloc, spec)
+}
+
 fn is_sole_user(volume: &AllocVolume, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> bool {
-    if spec.kind == Kind::Job && alloc.index != optimus_common::protocol::ONE_OFF_SLOT {
+    if spec.kind == Kind::Job && alloc.index != ONE_OFF_SLOT {
         return false; // jobs run beside the volume's holder
     }
     let mut shared = spec.placement.shared.iter();

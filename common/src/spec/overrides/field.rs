@@ -97,7 +97,7 @@ plain_fields! {
     "spread" => placement.spread;
     "timeout" => timeout;
     "user" => user;
-    "volumes" => placement.volumes, placement.shared, placement.sizes, placement.mounts;
+    "volumes" => placement.volumes, placement.shared, placement.sizes, placement.mounts, placement.file_mounts;
 }
 
 /// The fields that share a member of the spec with another field.

@@ -134,7 +134,7 @@ kinds! {
         disk: Setting "disk",
         devices: Setting "devices",
         arch: Setting "arch",
-        volumes: Standing "volumes", shared: Standing, sizes: Standing, mounts: Standing,
+        volumes: Standing "volumes", shared: Standing, sizes: Standing, mounts: Standing, file_mounts: Standing,
     }
     Container {
         options: _, declared: _, resolved: _, explicit_stop_signal: _,

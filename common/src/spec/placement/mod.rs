@@ -88,6 +88,9 @@ pub struct Placement {
     /// The mount paths of volumes. A volume that is not listed is available only through `OPTIMUS_VOLUME_NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<VolumeMount>,
+    /// The volumes whose mount path is a single file. The volume holds that file and, for a database, its journals.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub file_mounts: Vec<Name>,
     /// The supported architectures. If empty, any architecture is allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arch: Vec<String>,
@@ -121,6 +124,7 @@ impl Default for Placement {
             shared: vec![],
             sizes: BTreeMap::new(),
             mounts: vec![],
+            file_mounts: vec![],
             arch: vec![],
         }
     }
@@ -462,13 +466,14 @@ pub struct VolumeMount {
     pub path: String,
 }
 
-/// An entry of `volumes`, such as `data`, `data 10G`, `data at /var/lib/shop` or `shared data 10G at /var/lib/shop`.
+/// An entry of `volumes`, such as `data`, `data 10G`, `data at /var/lib/shop`, `data at file shop.db` or `shared data 10G at /var/lib/shop`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct VolumeEntry {
     pub name: Name,
     pub shared: bool,
     pub size: Option<Bytes>,
     pub path: Option<String>,
+    pub is_file: bool,
 }
 
 impl FromStr for VolumeEntry {
@@ -494,11 +499,13 @@ impl FromStr for VolumeEntry {
             })
             .transpose()?;
         let name = Name::new(name).map_err(|error| usage(error.to_string()))?;
+        let file = path.and_then(|path| path.strip_prefix("file "));
         Ok(VolumeEntry {
             name,
             shared,
             size,
-            path: path.map(str::to_owned),
+            path: file.map(str::trim).or(path).map(str::to_owned),
+            is_file: file.is_some(),
         })
     }
 }

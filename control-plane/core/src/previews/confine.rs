@@ -335,6 +335,7 @@ fn confine_placement(placement: &mut Placement, driver: &Driver, removed: &mut R
         volumes: _,
         shared: _,
         sizes: _,
+        file_mounts: _,
         arch: _,
     } = placement;
     // Previews stay in the default pool, so that operators can keep them off the nodes of other pools.

@@ -291,6 +291,11 @@ features! {
         name: optimus_common::spec::APP_VOLUMES_ATTRIBUTE,
         reason: "a relative mount path requires a newer agent",
     };
+    /// A volume can keep a single file.
+    FileVolumes = 10, agent: AgentCapability::Attribute {
+        name: optimus_common::spec::FILE_VOLUMES_ATTRIBUTE,
+        reason: "a volume for a single file requires a newer agent",
+    };
     /// Each domain can lead to its own port.
     DomainPorts = 9, agent: AgentCapability::Attribute {
         name: optimus_common::spec::network::DOMAIN_PORTS_ATTRIBUTE,

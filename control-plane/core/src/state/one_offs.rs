@@ -75,6 +75,7 @@ impl OneOff {
                 placement.shared.clear();
                 placement.sizes.clear();
                 placement.mounts.clear();
+                placement.file_mounts.clear();
             }
         }
         // The lease keeps a command on an unreachable node from writing to a volume that has failed over.

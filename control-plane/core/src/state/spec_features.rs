@@ -111,6 +111,7 @@ pub(crate) fn required_features(
     require(Feature::UnmaskedLogs, &|| !logs.mask);
     require(Feature::Subpaths, &|| spec.subpaths().next().is_some());
     require(Feature::AppVolumes, &|| spec.has_app_volumes());
+    require(Feature::FileVolumes, &|| !placement.file_mounts.is_empty());
     require(Feature::CpuRanges, &|| resources.cpu_request.is_some());
     require(Feature::Databases, &|| {
         spec.secret_generators().next().is_some() || !spec.bound_names().is_empty()
