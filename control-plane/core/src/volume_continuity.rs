@@ -99,6 +99,8 @@ pub fn check_mounts(
             let is_upload = others.any(|mount| {
                 mount.target == current.target && matches!(mount.source, MountSource::Upload(_))
             });
+            // A volume for a single file takes the place of its upload.
+            let is_upload = is_upload && wanted.iter().all(|mount| mount.target != current.target);
             let replacement = current.replacement(&wanted).map(MountedVolume::data);
             let replacement =
                 replacement.or_else(|| is_upload.then(|| "the project's files".to_owned()));

@@ -25,6 +25,7 @@ mod alert_recovery;
 mod alerts;
 mod artifacts;
 mod attached_backups;
+mod automatic_volumes;
 mod backup_destinations;
 mod backup_failures;
 mod backup_rescan;

@@ -468,8 +468,8 @@ fn convert_bind(
         return false;
     } else if !exists {
         project.missing_file(node, source);
-    } else if !read_only {
-        report_writable_upload(project, mount, is_file);
+    } else if !read_only && !is_file {
+        report_writable_directory(project, mount);
     }
     add_mount(service, source, target, *read_only);
     false
@@ -484,22 +484,18 @@ fn has_no_files(project: &Project<'_>, dir: &str, depth: usize) -> bool {
     })
 }
 
-fn report_writable_upload(project: &mut Project<'_>, mount: &VolumeUse<'_>, is_file: bool) {
+/// A deploy gives a written file a volume, but not a directory, because the volume would hide later changes of its code.
+fn report_writable_directory(project: &mut Project<'_>, mount: &VolumeUse<'_>) {
     let VolumeUse { node, source, .. } = mount;
     let is_database = |path: &String| {
         let extension = Path::new(path).extension().and_then(|end| end.to_str());
         path.ends_with("/acme.json")
             || extension.is_some_and(|end| DATABASE_EXTENSIONS.contains(&end))
     };
-    let files = if is_file {
-        vec![source.clone()]
-    } else {
-        project.dir.list(source)
-    };
-    match files.into_iter().find(is_database) {
+    match project.dir.list(source).into_iter().find(is_database) {
         Some(file) => {
             let why = format!(
-                "{file} is uploaded with each deploy, so the data that the container writes to it is lost at every restart; keep it in a named volume"
+                "{file} is uploaded with each deploy, so the data that the container writes to it is lost at every restart; mount that file by itself, which keeps it"
             );
             project.note(Severity::Breaks, node, why);
         }

@@ -1,6 +1,6 @@
 //! Gathers the facts for [admission](optimus_core::admission), and turns its verdict into an answer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,7 +9,7 @@ use optimus_api_types::v1::{Hazard, HazardName, UnsavedPath};
 use optimus_common::attach::AttachRequest;
 use optimus_common::reason::code;
 use optimus_control_plane::agent_calls::call_replica;
-use optimus_core::admission::{self, Facts, Request, Verdict};
+use optimus_core::admission::{self, Facts, FileSearch, Request, Verdict};
 use optimus_core::state::{Alloc, Command, SecretKey, State};
 
 use super::access::actor;
@@ -57,16 +57,8 @@ pub(crate) async fn decide(
     let trial = request.trial(state, caller, now);
     let mut searches = admission::file_searches(&trial);
     searches.retain(|_| !request.is_automatic && !ctx.accepted.contains(&HazardName::LostFiles));
-    let answers = join_all(
-        searches
-            .iter()
-            .map(|search| search_files(ctx, &search.replica, &search.request)),
-    )
-    .await;
     let facts = Facts {
-        written: (searches.iter().zip(answers))
-            .filter_map(|(search, paths)| Some((search.replica.id, paths?)))
-            .collect(),
+        written: search_all(ctx, &searches, |replica| replica.id).await,
         usage: ctx.shared.deps.telemetry.latest(now),
         unusable_passwords: unusable_passwords(ctx, &trial.prepared, &request.change.command),
     };
@@ -91,6 +83,26 @@ pub(crate) fn held(hazards: Vec<Hazard>) -> ApiError {
     let mut error = ApiError::new(StatusCode::CONFLICT, code::CHANGE_HELD, detail).hint(hint);
     error.hazards = hazards;
     error
+}
+
+/// Runs the searches at once, and collects the answers under the `key` of each replica.
+pub(crate) async fn search_all<K: Ord>(
+    ctx: &Ctx,
+    searches: &[FileSearch],
+    key: fn(&Alloc) -> K,
+) -> BTreeMap<K, Vec<UnsavedPath>> {
+    let calls = (searches.iter()).map(|search| search_files(ctx, &search.replica, &search.request));
+    let answers = join_all(calls).await;
+    let mut written: BTreeMap<K, Vec<UnsavedPath>> = BTreeMap::new();
+    for (search, paths) in searches.iter().zip(answers) {
+        if let Some(paths) = paths {
+            written
+                .entry(key(&search.replica))
+                .or_default()
+                .extend(paths);
+        }
+    }
+    written
 }
 
 /// Asks an agent for the files that a replica has written. Returns `None` if it does not answer in time.

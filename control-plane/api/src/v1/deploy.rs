@@ -137,7 +137,7 @@ pub(super) struct PreparedDeploy {
     pub effects: DeployResponse,
 }
 
-/// Records in a request what the nodes know about its images. The login to a registry may be among its own secrets.
+/// Records in a request what the nodes know about its images, and adds the volumes that its data needs. The login to a registry may be among its own secrets.
 pub(super) async fn inspect_images(
     ctx: &Ctx,
     request: &mut DeployRequest,
@@ -146,7 +146,15 @@ pub(super) async fn inspect_images(
     super::first_node::wait(ctx, &request.spec).await;
     let state = ctx.read(Freshness::default()).await?;
     let state = deploy_secrets::prepare(ctx, &state, request)?.state;
-    super::image_declarations::record(ctx, &state, &mut request.spec, pulls).await
+    let searches = admission::automatic_volumes::searches(&state, &request.spec);
+    let written = crate::request::admission::search_all(ctx, &searches, |replica| {
+        replica.key.workload.clone()
+    })
+    .await;
+    let tentative = admission::automatic_volumes::add(&state, &mut request.spec, &written);
+    super::image_declarations::record(ctx, &state, &mut request.spec, pulls).await?;
+    admission::automatic_volumes::release_unused(&mut request.spec, &tentative);
+    Ok(())
 }
 
 pub(super) fn prepare(

@@ -674,6 +674,7 @@ fn prepare_promotion(
             ));
         }
         let mut spec = promoted.spec;
+        optimus_core::admission::automatic_volumes::keep_current(state, &target, &mut spec);
         deploy::apply_defaults_to_workload(state, &target, &mut spec, promoted.inherited);
         let merged = Arc::new(state.merged_spec(&target, &spec));
         if state.is_compose_release(row, release) {

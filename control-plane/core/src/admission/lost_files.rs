@@ -14,11 +14,11 @@ use crate::scheduler::volume_seeds::{VolumeSeed, inherited_path, upcoming_spec};
 use crate::state::{Alloc, State};
 
 /// Maximum number of replicas that are searched: of one workload, and in all.
-const REPLICAS_MAX: usize = 4;
-const SEARCHES_MAX: usize = 64;
+pub(super) const REPLICAS_MAX: usize = 4;
+pub(super) const SEARCHES_MAX: usize = 64;
 /// What a replica writes until it is ready, it writes at each start. After this time, its files count in any case, because
 /// it may have been ready before.
-const START_MAX: Span = Span::secs(60);
+pub(super) const START_MAX: Span = Span::secs(60);
 
 /// A question for the agent of a replica.
 pub struct FileSearch {
@@ -47,7 +47,11 @@ pub fn file_searches(trial: &Trial<'_>) -> Vec<FileSearch> {
     };
     let replaced = (trial.started()).flat_map(|(_, new)| trial.replaced_by(new).take(REPLICAS_MAX));
     let stopped = (trial.dropped.iter()).flat_map(|key| trial.replicas_of(key).take(REPLICAS_MAX));
-    (replaced.chain(stopped).filter_map(search))
+    // The mounts of a container are not part of its own files.
+    let search_mounts =
+        |replica| super::automatic_volumes::search(trial.before, replica, &[], false);
+    (replaced.chain(stopped))
+        .flat_map(|replica| search(replica).into_iter().chain(search_mounts(replica)))
         .take(SEARCHES_MAX)
         .collect()
 }
@@ -93,7 +97,7 @@ fn describe(trial: &Trial<'_>, replica: &Alloc, paths: &[UnsavedPath]) -> Hazard
     let shown = |found: &UnsavedPath| {
         format!(
             "{root}{}{}",
-            found.path.reveal(),
+            found.path.reveal().trim_start_matches('/'),
             if found.is_directory { "/" } else { "" }
         )
     };

@@ -9,6 +9,7 @@
 //! The steps judge the deployments that a [`Trial`] has created, and not the command. So they do not depend on the route that
 //! was called, or on how a release is chosen. The leader's own changes, such as an automatic rollback, do not pass here.
 
+pub mod automatic_volumes;
 pub mod dropped;
 mod hazards;
 mod lost_files;

@@ -31,9 +31,7 @@ pub(super) fn not_kept(facts: &WorkloadFacts<'_>) -> Option<Problem> {
         ),
         false => (
             "no volume covers it, so that data is lost at every restart",
-            format!(
-                "add `volumes = [\"data at {first}\"]`, or list the path in `container.tmpfs` if the data is temporary"
-            ),
+            "deploy again, which gives the path a volume once it has data; or list the path in `container.tmpfs` if the data is temporary".to_owned(),
         ),
     };
     let summary = format!(

@@ -203,12 +203,24 @@ fn nested_directories_and_subpaths_share_a_volume() {
 
 #[test]
 fn discarded_files_are_reported() {
-    let compose = "services: { a: { image: x, volumes: ['./app.db:/app.db', './a.pem:/a.pem'] } }";
-    let result = convert(compose, &[("app.db", ""), ("a.pem", "")]);
+    let compose =
+        "services: { a: { image: x, volumes: ['./app:/app', './src:/src', './b.db:/b.db'] } }";
+    let result = convert(
+        compose,
+        &[("app/app.db", ""), ("src/a.js", ""), ("b.db", "")],
+    );
     let first = &result.imported.notes().shown[0];
     assert!(
-        first.severity == crate::Severity::Breaks && first.why.contains("./app.db"),
+        first.severity == crate::Severity::Breaks && first.why.contains("app/app.db"),
         "{first:?}"
+    );
+    assert!(
+        result
+            .imported
+            .notes()
+            .shown
+            .iter()
+            .all(|note| !note.why.contains("b.db"))
     );
     result.assert_warns("a.volumes.1", "lost at every restart");
     result.assert_warns("volumes", "outside its volumes");
