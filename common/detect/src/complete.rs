@@ -7,7 +7,7 @@ use optimus_common::spec::build::toolchains::PHP_EXTENSIONS_VARIABLE;
 use optimus_common::spec::build::{
     AtRun, BuildNetwork, BuildPlan, Cache, PLACEHOLDER_IMAGE, Step, Tool,
 };
-use optimus_common::spec::{BuildSource, Container, Driver, ParsedProject, WorkloadSpec};
+use optimus_common::spec::{BuildSource, Container, DataHint, Driver, ParsedProject, WorkloadSpec};
 
 use super::{
     DeployedWorkloads, DetectError, Detected, Listing, Options, existing, fetch, mentions, python,
@@ -48,6 +48,10 @@ pub fn complete_project<L: Listing>(
     if let Some((application, found)) = generated {
         found.label_services(application, &mut project.spec);
         found.mark_defaults(application, &mut project.inherited);
+        let workloads = project.spec.workloads.values_mut();
+        for spec in workloads.filter(|spec| spec.database.is_none()) {
+            found.add_data_hints(spec);
+        }
     }
     complete_builds(project, containers, deployed, open)?;
     runtimes::require_runtimes(project, base_dir);
@@ -86,8 +90,27 @@ pub(crate) fn complete_builds<L: Listing>(
                 _ => continue,
             },
         };
+        found.add_data_hints(spec);
         complete(spec, source, found);
         volumes::keep_link(spec, &services);
+    }
+    for (name, source) in &project.sources {
+        let Some(spec) = project.spec.workloads.get_mut(name) else {
+            continue;
+        };
+        let dockerfile = spec.build.as_ref().and_then(|plan| plan.dockerfile.clone());
+        let options = Options {
+            language: None,
+            containers: true,
+        };
+        if source.declines_volumes {
+            spec.set_data_hints(&[DataHint::NoVolumes]);
+        } else if !source.detect
+            && let Ok(found) = super::detect_checked(&open(source), &options, false)
+            && found.build.dockerfile == dockerfile
+        {
+            found.add_data_hints(spec);
+        }
     }
     Ok(())
 }

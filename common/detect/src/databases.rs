@@ -12,7 +12,7 @@ use super::{Detected, Process, dotnet, php};
 /// Maximum number of manifests that are read for one language.
 const MANIFESTS_MAX: usize = 20;
 
-const SQLITE_DRIVERS: &str = "sqlite3 better-sqlite3 @prisma/adapter-better-sqlite3 aiosqlite rusqlite sqlx-sqlite sqlite-jdbc \
+const SQLITE_DRIVERS: &str = "sqlite3 better-sqlite3 @prisma/adapter-better-sqlite3 @libsql/client @louislam/sqlite3 aiosqlite rusqlite sqlx-sqlite sqlite-jdbc \
     github.com/mattn/go-sqlite3 modernc.org/sqlite gorm.io/driver/sqlite microsoft.data.sqlite microsoft.entityframeworkcore.sqlite";
 
 /// A database that the project probably needs.
@@ -201,19 +201,24 @@ pub(super) fn propose(tree: &SourceTree<'_>, processes: &[Process]) -> Vec<Datab
         .collect()
 }
 
-/// Returns a warning if a manifest lists a SQLite driver. Only the application knows where its file is.
-pub(super) fn sqlite_note(tree: &SourceTree<'_>) -> Option<String> {
+/// Returns the evidence that a manifest lists a SQLite driver.
+pub(super) fn sqlite_driver(tree: &SourceTree<'_>) -> Option<String> {
     let mut manifests = ECOSYSTEMS
         .iter()
         .flat_map(|ecosystem| read(tree, ecosystem));
     manifests.find_map(|manifest| {
-        let driver = SQLITE_DRIVERS.split(' ').find(|driver| manifest.packages.contains(*driver))?;
-        Some(format!(
-            "{} lists {driver}, and each restart loses a SQLite file that is not on a volume: mount one at its directory, \
-             as in `volumes = [\"data at data\"]`",
-            manifest.path
-        ))
+        let mut drivers = SQLITE_DRIVERS.split(' ');
+        let driver = drivers.find(|driver| manifest.packages.contains(*driver))?;
+        Some(format!("{} lists {driver}", manifest.path))
     })
+}
+
+/// Returns whether a manifest lists a package.
+pub(super) fn lists(tree: &SourceTree<'_>, package: &str) -> bool {
+    let mut manifests = ECOSYSTEMS
+        .iter()
+        .flat_map(|ecosystem| read(tree, ecosystem));
+    manifests.any(|manifest| manifest.packages.contains(package))
 }
 
 /// Returns a warning for each step that a Python project lacks before it can use its SQL database.

@@ -103,14 +103,6 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
             format!("{file} exposes no port, so the port is passed in $PORT"),
         ),
     };
-    if text
-        .lines()
-        .any(|line| line.trim_start().to_ascii_uppercase().starts_with("VOLUME"))
-    {
-        draft
-            .notes
-            .push(format!("{file} declares a VOLUME: its data is lost when the replica is removed; set `container.mounts` to keep it"));
-    }
     let process = Process {
         port,
         inner_port: exposed,

@@ -41,8 +41,8 @@ impl Detected {
         self.app.fit(environment, deployed, secrets)
     }
 
-    /// Adapts the result to the project's workloads. Its services keep their names, and gain no volume that could
-    /// hide their files.
+    /// Adapts the result to the project's workloads. Its services keep their names, and the server decides
+    /// whether they gain a volume.
     pub(crate) fn keep_deployed(
         &mut self,
         application: &Name,
@@ -55,12 +55,11 @@ impl Detected {
             .collect();
         let services = namesakes(deployed, environment, &names);
         for volume in &mut self.volumes {
-            let is_mounted = services.iter().any(|spec| volume.is_mounted_by(spec));
             let is_taken = deployed.iter().any(|(key, spec)| {
                 let mut volumes = spec.placement.volumes.iter();
                 key.environment == *environment && volumes.any(|name| name.as_str() == volume.name)
             });
-            volume.is_enabled = is_mounted || volume.is_enabled && services.is_empty() && !is_taken;
+            volume.is_enabled &= services.is_empty() && !is_taken;
         }
         if services.is_empty() {
             return;

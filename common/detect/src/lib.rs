@@ -42,6 +42,7 @@ mod runtimes;
 mod rust;
 mod service_names;
 mod site;
+mod sqlite;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -118,6 +119,9 @@ pub struct Detected {
     /// The volumes for what the application writes into its own directory.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeProposal>,
+    /// The evidence that the application can use SQLite.
+    #[serde(skip)]
+    pub sqlite: Option<String>,
     /// Heroku's build hooks that the source has.
     #[serde(skip)]
     pub hooks: Vec<&'static str>,
@@ -816,6 +820,7 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         notes,
         databases: vec![],
         volumes: vec![],
+        sqlite: None,
         hooks,
         heroku: None,
         app: AppManifest::default(),

@@ -13,14 +13,6 @@ const GIT_DEPENDENCIES: [(&str, &[&str]); 5] = [
     ("Gemfile", &[" git:", " github:", ":git =>", ":github =>"]),
 ];
 
-/// Returns the warning for a framework whose database is a SQLite file, as configured in `settings`.
-pub(super) fn sqlite(settings: &str) -> String {
-    format!(
-        "SQLite is configured in {settings}. Each replica and the release command get their own copy of the application's directory, \
-         so a database there misses its migrations and is lost on restart: put the file on a volume, or use a database server"
-    )
-}
-
 /// Adds the warnings that apply to every language.
 pub(super) fn add(tree: &SourceTree<'_>, draft: &mut Draft) {
     let is_site = draft

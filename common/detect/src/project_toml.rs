@@ -119,34 +119,27 @@ fn proposed_env(text: &mut String, databases: &[DatabaseProposal], heroku: Optio
     }
 }
 
-/// Adds the volumes. Those that are only proposed are in a comment.
+/// Adds the volumes that are certain.
 fn volumes(text: &mut String, found: &Detected) {
     // Sharing lets updates overlap, which is safe for uploads.
     let entry = |volume: &&VolumeProposal| {
-        let is_shared = found.processes.len() > 1 || matches!(volume.name, "media" | "uploads");
+        let is_shared = found.processes.len() > 1 || !volume.holds_database();
         let shared = if is_shared { "shared " } else { "" };
-        quoted(&format!("{shared}{} at {}", volume.name, volume.path))
+        let file = if volume.is_file { "file " } else { "" };
+        quoted(&format!("{shared}{} at {file}{}", volume.name, volume.path))
     };
-    let (mounted, proposed): (Vec<_>, Vec<_>) =
-        found.volumes.iter().partition(|volume| volume.is_enabled);
-    let mut add = |mark: &str, volumes: &[&VolumeProposal], advice: &str| {
-        let entries: Vec<String> = volumes.iter().map(entry).collect();
-        let contents: Vec<&str> = volumes.iter().map(|volume| volume.contents).collect();
-        let _ = writeln!(
-            text,
-            "{mark}volumes = [{}] # {advice} {}",
-            entries.join(", "),
-            contents.join(" and ")
-        );
-    };
-    if !mounted.is_empty() {
-        add("", &mounted, "keeps");
+    let listed = Vec::from_iter(found.volumes.iter().filter(|volume| volume.is_enabled));
+    if listed.is_empty() {
+        return;
     }
-    match (mounted.is_empty(), proposed.is_empty()) {
-        (_, true) => {}
-        (true, false) => add("# ", &proposed, "uncomment to keep"),
-        (false, false) => add("# ", &proposed, "add to the line above to keep"),
-    }
+    let entries: Vec<String> = listed.iter().map(entry).collect();
+    let contents: Vec<&str> = listed.iter().map(|volume| volume.contents).collect();
+    let _ = writeln!(
+        text,
+        "volumes = [{}] # keeps {}",
+        entries.join(", "),
+        contents.join(" and ")
+    );
 }
 
 /// Adds the settings of a process. `first` names the service that has the release command, unless it is this one.

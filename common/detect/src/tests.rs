@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use optimus_common::environment::EnvironmentRules;
-use optimus_common::spec::{ParseContext, ParsedProject, WorkloadSpec, parse_toml};
+use optimus_common::spec::{DataHint, ParseContext, ParsedProject, WorkloadSpec, parse_toml};
 use optimus_common::{Bytes, Name, WorkloadKey};
 
 use super::*;
@@ -133,7 +133,7 @@ fn hooks_reach_new_and_existing_services() {
 }
 
 #[test]
-fn only_a_new_application_gains_volumes_and_it_never_loses_them() {
+fn only_a_new_application_lists_volumes_and_it_never_loses_them() {
     let django = |requirements, settings| {
         [
             ("requirements.txt", requirements),
@@ -150,15 +150,116 @@ fn only_a_new_application_gains_volumes_and_it_never_loses_them() {
         let project = deploy(&files, &mut deployed);
         let mut paths = mounts(&project);
         paths.sort_unstable();
-        assert_eq!(paths, ["media", "sqlite-data"]);
-        assert_eq!(steps(&project).matches("ln -sf").count(), 1);
+        assert_eq!(paths, ["db.sqlite3", "media"]);
+        assert_eq!(first(&project).placement.file_mounts, [name("sqlite")]);
     }
 
     let mut deployed = DeployedWorkloads::new();
     deploy(&django("django", ""), &mut deployed);
     let project = deploy(&django("django", SETTINGS), &mut deployed);
-    assert!(mounts(&project).is_empty() && !steps(&project).contains("ln -sf"));
-    assert!(project.warnings.join("\n").contains("uncomment `volumes`"));
+    assert!(mounts(&project).is_empty());
+    assert_eq!(
+        first(&project).clone().take_data_hints(),
+        [
+            DataHint::SqliteFile("db.sqlite3".into()),
+            DataHint::Uploads("media".into()),
+            DataHint::SqliteDriver
+        ]
+    );
+}
+
+#[test]
+fn sqlite_file_is_kept_without_its_code() {
+    let package = |dependencies: &str| {
+        format!(r#"{{"scripts": {{"start": "node a.js"}}, "dependencies": {{{dependencies}}}}}"#)
+    };
+    let [alone, both, prisma] = [
+        r#""sqlite3": "5""#,
+        r#""sqlite3": "5", "pg": "8""#,
+        r#""prisma": "6", "pg": "8""#,
+    ]
+    .map(package);
+    let schema = |url: &str| format!("datasource db {{\n  provider = \"sqlite\"\n  {url}\n}}");
+    let [named, from_env, without] = [
+        "url = \"file:./shop.db\"",
+        "url = env(\"DATABASE_URL\")",
+        "",
+    ]
+    .map(schema);
+    let env = (
+        ".env.example",
+        "DATABASE_URL=\"file:./dev.db?connection_limit=1\"",
+    );
+    let cases: [(&str, &Files<'_>, &str); 7] = [
+        (
+            &alone,
+            &[("a.js", "open('shop.db')")],
+            "sqlite at file shop.db",
+        ),
+        (
+            &alone,
+            &[("a.js", "open('data/shop.db')")],
+            "sqlite at data",
+        ),
+        (
+            &alone,
+            &[("db/index.js", "open('db/shop.db')")],
+            "sqlite at file db/shop.db",
+        ),
+        (&both, &[("a.js", "open('shop.db')")], ""),
+        (
+            &prisma,
+            &[("prisma/schema.prisma", &named)],
+            "sqlite at file prisma/shop.db",
+        ),
+        (
+            &prisma,
+            &[("prisma/schema.prisma", &from_env), env],
+            "sqlite at file prisma/dev.db",
+        ),
+        (
+            &prisma,
+            &[("prisma/schema.prisma", &without), env],
+            "sqlite at file dev.db",
+        ),
+    ];
+    for (package, files, expected) in cases {
+        let files = [&[("package.json", package)], files].concat();
+        let project = deploy(&files, &mut DeployedWorkloads::new());
+        let mut spec = first(&project).clone();
+        assert_eq!(
+            spec.placement.volume_entries().concat(),
+            expected,
+            "{files:?}"
+        );
+        let hints = spec.take_data_hints();
+        assert!(
+            hints.len() == 2 && hints[1] == DataHint::SqliteDriver,
+            "{hints:?}"
+        );
+    }
+}
+
+#[test]
+fn project_file_can_decline_volumes_or_link_its_database() {
+    let project = |volumes: &str| {
+        let file = format!("name = 'web'\nrun = './a'\nbuild = 'auto'\nvolumes = [{volumes}]");
+        let files = [
+            ("requirements.txt", "django"),
+            ("manage.py", MANAGE),
+            ("shop/settings.py", SETTINGS),
+            ("optimus.toml", &file),
+        ];
+        deploy(&files, &mut DeployedWorkloads::new())
+    };
+    assert_eq!(
+        first(&project("")).clone().take_data_hints(),
+        [DataHint::NoVolumes]
+    );
+    let linked = project("'sqlite at sqlite-data'");
+    assert_eq!(steps(&linked).matches("ln -sf").count(), 1);
+    let hints = first(&linked).clone().take_data_hints();
+    assert!(!hints.contains(&DataHint::SqliteFile("db.sqlite3".into())));
 }
 
 #[test]

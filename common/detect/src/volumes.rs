@@ -1,18 +1,29 @@
-//! Proposes volumes for the directories in which frameworks keep uploads and SQLite databases.
+//! Finds the places in which an application keeps its uploads and its SQLite database.
+//!
+//! The project file of a new application lists a volume for each that is certain. The others go to the server as
+//! [hints](DataHint), because only it knows what an existing service has written, and whether a database server is connected.
 
 use optimus_common::spec::build::Step;
-use optimus_common::spec::{CommandLine, WorkloadSpec};
+use optimus_common::spec::{CommandLine, DataHint, WorkloadSpec, is_database_file};
 use serde::Serialize;
 
 use super::python::{OTHER_DATABASES, Settings};
 use super::tree::SourceTree;
-use super::{Detected, databases, docker, notes, php};
+use super::{Detected, docker, php, sqlite};
 
-/// The directory that holds a SQLite file whose own directory is part of the source.
+/// Project files may mount a volume here, into which the build then links the SQLite file.
 const SQLITE_DIR: &str = "sqlite-data";
 const LINK_STEP: &str = "link database";
-/// The volumes that detection can enable, and what they keep.
-const ENABLED: [(&str, &str); 2] = [("sqlite", "the SQLite database"), ("media", "the uploads")];
+const DATABASE: &str = "the SQLite database";
+const UPLOADS: &str = "the uploads";
+const BOTH: &str = "the SQLite database and the uploads";
+/// The volumes that detection lists, and what they keep.
+const KNOWN: [(&str, &str); 4] = [
+    ("sqlite", DATABASE),
+    ("media", UPLOADS),
+    ("storage", UPLOADS),
+    ("uploads", UPLOADS),
+];
 
 /// A volume that the project probably needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -20,13 +31,12 @@ pub struct VolumeProposal {
     pub name: &'static str,
     /// The mount point. It is relative to the application's directory, except in an image.
     pub path: String,
+    /// Whether `path` is a single file.
+    pub is_file: bool,
     /// What the volume keeps, such as `the uploads`.
     pub contents: &'static str,
-    /// Whether the project file mounts the volume, as opposed to proposing it in a comment.
+    /// Whether the project file lists the volume. Otherwise the server decides at each deploy.
     pub is_enabled: bool,
-    /// A file of the application that the build replaces with a link into the volume.
-    #[serde(skip)]
-    linked_file: Option<String>,
 }
 
 impl VolumeProposal {
@@ -34,38 +44,46 @@ impl VolumeProposal {
         VolumeProposal {
             name,
             path: path.to_owned(),
+            is_file: false,
             contents,
-            is_enabled: false,
-            linked_file: None,
+            is_enabled: true,
         }
     }
 
-    /// Keeps a SQLite file. A volume over a directory with code would hide later changes, so the file is linked instead.
-    fn sqlite(tree: &SourceTree<'_>, file: &str) -> Self {
-        let has_code = |dir: &str| {
-            let is_code = |name: &String| name.ends_with(".py") || name == "migrations";
-            tree.list(dir).iter().any(|entry| is_code(&entry.name))
+    /// Keeps a SQLite file. A volume over a directory with other files would hide their later changes.
+    fn sqlite(tree: &SourceTree<'_>, file: &str, is_certain: bool) -> Self {
+        let has_source = |dir: &str| {
+            let is_source = |name: &str| !name.starts_with('.') && !is_database_file(name.as_ref());
+            tree.list(dir).iter().any(|entry| is_source(&entry.name))
         };
-        let contents = "the SQLite database";
-        match file.rsplit_once('/').filter(|(dir, _)| !has_code(dir)) {
-            Some((dir, _)) => VolumeProposal::new("sqlite", dir, contents),
-            None => VolumeProposal {
-                linked_file: Some(file.to_owned()),
-                ..VolumeProposal::new("sqlite", SQLITE_DIR, contents)
-            },
+        // The build creates these directories.
+        let is_output =
+            |dir: &str| matches!(dir.split('/').next(), Some("dist" | "build" | "target"));
+        let dir = (file.rsplit_once('/').map(|(dir, _)| dir))
+            .filter(|dir| !has_source(dir) && !is_output(dir));
+        VolumeProposal {
+            is_file: dir.is_none(),
+            is_enabled: is_certain,
+            ..VolumeProposal::new("sqlite", dir.unwrap_or(file), DATABASE)
         }
     }
 
-    pub(super) fn is_mounted_by(&self, spec: &WorkloadSpec) -> bool {
-        let mut mounts = spec.placement.mounts.iter();
-        mounts.any(|mount| mount.volume.as_str() == self.name && mount.path == self.path)
+    pub(super) fn holds_database(&self) -> bool {
+        self.contents != UPLOADS
     }
 
-    /// Returns the build step that a workload needs if it mounts the volume. An uploaded file seeds the volume.
+    fn hint(&self) -> DataHint {
+        let path = self.path.clone();
+        match (self.holds_database(), self.is_file) {
+            (false, _) => DataHint::Uploads(path),
+            (true, false) => DataHint::SqliteDir(path),
+            (true, true) => DataHint::SqliteFile(path),
+        }
+    }
+
+    /// Returns the build step that a workload needs if it mounts [`SQLITE_DIR`]. An uploaded file seeds the volume.
     pub(super) fn link_step(&self, spec: &WorkloadSpec) -> Option<Step> {
-        let mut mounts = spec.placement.mounts.iter();
-        let is_mounted = mounts.any(|mount| mount.path == self.path);
-        let file = self.linked_file.as_ref().filter(|_| is_mounted)?;
+        let file = Some(&self.path).filter(|_| self.is_file && mounts_sqlite_dir(spec))?;
         let name = file.rsplit('/').next()?;
         let up = "../".repeat(file.matches('/').count());
         let script = format!(
@@ -99,141 +117,184 @@ pub(super) fn keep_link(spec: &mut WorkloadSpec, services: &[&WorkloadSpec]) {
 }
 
 impl Detected {
-    /// Keeps the volumes that detection once enabled for these services, even if it no longer finds their settings.
+    /// Tells the server where the application keeps data.
+    pub(super) fn add_data_hints(&self, spec: &mut WorkloadSpec) {
+        let is_linked = |volume: &&VolumeProposal| volume.link_step(spec).is_some();
+        let volumes = self.volumes.iter().filter(|volume| !is_linked(volume));
+        let hints: Vec<DataHint> = (volumes.map(VolumeProposal::hint))
+            .chain(self.sqlite.as_ref().map(|_| DataHint::SqliteDriver))
+            .collect();
+        spec.set_data_hints(&hints);
+    }
+
+    /// Keeps the volumes that detection once listed for these services, even if it no longer finds their settings.
     pub(super) fn keep_volumes(&mut self, services: &[&WorkloadSpec]) {
-        if self.build.dockerfile.is_some() {
-            return;
-        }
-        for mount in services.iter().flat_map(|spec| &spec.placement.mounts) {
-            let known = ENABLED
-                .iter()
-                .find(|(name, _)| *name == mount.volume.as_str());
-            let Some((name, contents)) = known.filter(|_| !mount.path.starts_with('/')) else {
-                continue;
-            };
-            // If a setting now names another directory, the volume moves there.
-            match self.volumes.iter_mut().find(|volume| volume.name == *name) {
-                Some(volume) => volume.is_enabled = true,
-                None => self.volumes.push(VolumeProposal {
-                    is_enabled: true,
+        let is_image = self.build.dockerfile.is_some();
+        for placement in services.iter().map(|spec| &spec.placement) {
+            for mount in &placement.mounts {
+                let mut known = KNOWN.iter();
+                let Some((name, contents)) = known.find(|(name, _)| *name == mount.volume.as_str())
+                else {
+                    continue;
+                };
+                let deployed = VolumeProposal {
+                    is_file: placement.is_file(mount),
                     ..VolumeProposal::new(name, &mount.path, contents)
-                }),
+                };
+                match self.volumes.iter_mut().find(|volume| volume.name == *name) {
+                    // The directory may hold more than the database, even if the source now has files there.
+                    Some(volume) if std::path::Path::new(&volume.path).starts_with(&mount.path) => {
+                        *volume = VolumeProposal {
+                            contents: volume.contents,
+                            ..deployed
+                        };
+                    }
+                    // If a setting now names another path, the volume moves there.
+                    Some(volume) => volume.is_enabled = true,
+                    None if mount.is_relative() != is_image => self.volumes.push(deployed),
+                    None => {}
+                }
             }
         }
     }
 
-    /// Returns a sentence about the mounted volumes, and one about the proposed ones.
+    /// Returns a sentence about the listed volumes, and one about each that a deploy may add.
     pub fn volume_notes(&self) -> Vec<String> {
-        let contents = |is_enabled: bool| {
-            let volumes = self.volumes.iter();
-            let chosen = volumes.filter(|volume| volume.is_enabled == is_enabled);
-            let all: Vec<&str> = chosen.map(|volume| volume.contents).collect();
-            (!all.is_empty()).then(|| all.join(" and "))
-        };
-        let mounted = contents(true).map(|contents| {
-            format!("volumes keep {contents}, so the application stays on one node")
-        });
-        let proposed = contents(false).map(|contents| {
-            format!("each restart loses {contents}: uncomment `volumes` in the optimus.toml that `optimus init` writes")
-        });
-        mounted.into_iter().chain(proposed).collect()
+        let (listed, others): (Vec<_>, Vec<_>) =
+            self.volumes.iter().partition(|volume| volume.is_enabled);
+        let contents: Vec<&str> = listed.iter().map(|volume| volume.contents).collect();
+        let mut notes = Vec::from_iter((!contents.is_empty()).then(|| {
+            format!(
+                "volumes keep {}, so the application stays on one node",
+                contents.join(" and ")
+            )
+        }));
+        notes.extend(others.iter().map(|volume| {
+            let condition = match volume.holds_database() {
+                true => ", unless a database server is connected",
+                false => "",
+            };
+            format!(
+                "a deploy adds a volume for {} at {} when the service needs one{condition}",
+                volume.contents, volume.path
+            )
+        }));
+        let is_found = self.volumes.iter().any(VolumeProposal::holds_database);
+        notes.extend(self.sqlite.as_ref().filter(|_| !is_found).map(|because| {
+            format!("{because}, but its SQLite file was not found: the first deploy after the application has written it adds a volume")
+        }));
+        notes
     }
 
-    /// Adapts the proposals to an image whose application is in `dir`. Only the steps of a build can link a file.
+    /// Adapts the proposals to an image whose application is in `dir`.
     pub(super) fn move_volumes_to_image(&mut self, dir: &str) {
-        if self.volumes.iter().any(|one| one.linked_file.is_some()) {
-            self.notes.push(
-                "the SQLite database is inside the container, so each restart loses it: use a database server, or build without the \
-                 Dockerfile (`optimus init --no-containers`), which keeps it on a volume"
-                    .into(),
-            );
-        }
-        self.volumes.retain(|volume| volume.linked_file.is_none());
         for volume in &mut self.volumes {
             volume.path = format!("{}/{}", dir.trim_end_matches('/'), volume.path);
-            volume.is_enabled = false;
         }
     }
 }
 
 /// Adds the proposals to a result that has its databases.
 pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
-    // A server that the settings cannot reach would only hide that the SQLite file needs a volume.
-    let has_only_sqlite = Settings::read(tree).is_some_and(|settings| settings.has_only_sqlite());
-    if has_only_sqlite {
-        found
-            .databases
-            .retain(|database| !matches!(database.engine, "postgres" | "mariadb"));
-    }
+    let is_image = found.build.dockerfile.is_some();
+    let language = found.build.language.clone();
+    let is = |name: &str| is_image || language.as_deref() == Some(name);
     let has_text = |file: &str, text: &str| tree.peek(file).is_some_and(|all| all.contains(text));
-    let mut engines = (found.databases.iter().map(|database| database.engine))
-        .chain(found.app.addons.iter().map(|a| a.engine.facts().name));
-    let has_server = engines.any(|engine| matches!(engine, "postgres" | "mariadb"));
+    let settings = is("python").then(|| Settings::read(tree)).flatten();
+    let is_laravel = is("php") && tree.has("artisan");
+    let is_rails = is("ruby") && tree.has("config/database.yml");
+    let is_site = found.processes.iter().all(|process| {
+        process
+            .run
+            .as_ref()
+            .is_some_and(|run| run.starts_with("optimus serve "))
+    });
+    let other = (settings.is_none() && !is_site && !is_laravel && !is_rails)
+        .then(|| sqlite::find(tree, language.as_deref()))
+        .flatten();
+    let has_only_sqlite = settings.as_ref().is_some_and(Settings::has_only_sqlite)
+        || other.as_ref().is_some_and(|other| other.is_only_database);
+    let is_sql = |engine: &str| matches!(engine, "postgres" | "mariadb");
+    // The application could not reach a server.
+    found
+        .databases
+        .retain(|database| !(has_only_sqlite && is_sql(database.engine)));
+    let has_server = (found.databases.iter().map(|database| database.engine))
+        .chain(
+            found
+                .app
+                .addons
+                .iter()
+                .map(|addon| addon.engine.facts().name),
+        )
+        .any(is_sql);
     let mut volumes = Vec::new();
-    let mut keeps_sqlite = false;
-    // The place that configures SQLite, for a warning if no volume can keep its file.
-    let mut unkept_sqlite = None;
-    let is = |language: &str| {
-        found.build.dockerfile.is_some() || found.build.language.as_deref() == Some(language)
-    };
-    if let Some(settings) = is("python").then(|| Settings::read(tree)).flatten() {
+    if let Some(settings) = settings {
         let text = settings.text().to_lowercase();
-        // Without a build, no step could link the file.
-        let is_built = !found.build.steps.is_empty() || found.build.dockerfile.is_some();
-        let sqlite = settings.sqlite_file().filter(|_| !has_server && is_built);
-        keeps_sqlite = sqlite.is_some();
-        unkept_sqlite = text
-            .contains("django.db.backends.sqlite3")
-            .then_some("the Django settings");
-        volumes.extend(sqlite.map(|file| VolumeProposal::sqlite(tree, &file)));
+        found.sqlite = (text.contains("django.db.backends.sqlite3"))
+            .then(|| "the Django settings use SQLite".into());
+        let is_certain = !has_server
+            && (has_only_sqlite || !OTHER_DATABASES.iter().any(|word| text.contains(word)));
+        volumes.extend(
+            settings
+                .sqlite_file()
+                .map(|file| VolumeProposal::sqlite(tree, &file, is_certain)),
+        );
         let is_covered = |dir: &String| {
             let mut volumes = volumes.iter();
-            volumes.any(|volume| format!("{dir}/").starts_with(&format!("{}/", volume.path)))
+            volumes.any(|volume| std::path::Path::new(dir).starts_with(&volume.path))
         };
         let media = settings
             .path("MEDIA_ROOT")
             .filter(|dir| !text.contains("storages.backends") && !is_covered(dir));
-        volumes.extend(media.map(|dir| VolumeProposal::new("media", &dir, "the uploads")));
-        // Without the volume, such an application would start with no tables.
-        let is_needed = keeps_sqlite
-            && (has_only_sqlite || !OTHER_DATABASES.iter().any(|word| text.contains(word)));
-        for volume in &mut volumes {
-            volume.is_enabled = is_needed;
-        }
-    } else if is("php") && tree.has("artisan") {
-        unkept_sqlite = has_text("config/database.php", "'DB_CONNECTION', 'sqlite'")
-            .then_some("config/database.php unless DB_CONNECTION is set");
-        keeps_sqlite = !has_server && unkept_sqlite.is_some();
-        if keeps_sqlite {
+        volumes.extend(media.map(|dir| VolumeProposal::new("media", &dir, UPLOADS)));
+    } else if is_laravel {
+        if has_text("config/database.php", "'DB_CONNECTION', 'sqlite'") {
+            found.sqlite = Some("config/database.php uses SQLite".into());
             volumes.push(VolumeProposal {
-                linked_file: Some("database/database.sqlite".into()),
-                ..VolumeProposal::new("sqlite", SQLITE_DIR, "the SQLite database")
+                is_file: true,
+                is_enabled: false,
+                ..VolumeProposal::new("sqlite", "database/database.sqlite", DATABASE)
             });
         }
-        volumes.push(VolumeProposal::new("storage", "storage/app", "the uploads"));
+        volumes.push(VolumeProposal::new("storage", "storage/app", UPLOADS));
     } else if is("php") && php::is_wordpress(tree) {
-        let path = "wp-content/uploads";
-        volumes.push(VolumeProposal::new("uploads", path, "the uploads"));
-    } else if is("ruby") {
+        volumes.push(VolumeProposal::new(
+            "uploads",
+            "wp-content/uploads",
+            UPLOADS,
+        ));
+    } else if is("ruby") && other.is_none() {
         let database = "config/database.yml";
-        unkept_sqlite = (!has_server && has_text(database, "adapter: sqlite3")).then_some(database);
-        keeps_sqlite = !has_server && has_text(database, "storage/production.sqlite3");
-        let production = "config/environments/production.rb";
-        let contents = match (keeps_sqlite, has_text(production, "service = :local")) {
-            (true, true) => Some("the SQLite database and the uploads"),
-            (true, false) => Some("the SQLite database"),
-            (false, true) => Some("the uploads"),
+        found.sqlite =
+            has_text(database, "adapter: sqlite3").then(|| format!("{database} uses SQLite"));
+        let has_database = has_text(database, "storage/production.sqlite3");
+        let has_uploads = has_text("config/environments/production.rb", "service = :local");
+        let storage = |contents| VolumeProposal::new("storage", "storage", contents);
+        volumes.extend(match (has_database, has_uploads) {
+            (true, true) => Some(storage(BOTH)),
+            (true, false) => Some(VolumeProposal {
+                is_enabled: !has_server,
+                ..storage(DATABASE)
+            }),
+            (false, true) => Some(storage(UPLOADS)),
             (false, false) => None,
-        };
-        volumes.extend(contents.map(|what| VolumeProposal::new("storage", "storage", what)));
-    }
-    if volumes.is_empty() && unkept_sqlite.is_none() && !has_server {
-        found.notes.extend(databases::sqlite_note(tree));
+        });
+        let old_default = "db/production.sqlite3";
+        volumes.extend(
+            has_text(database, old_default)
+                .then(|| VolumeProposal::sqlite(tree, old_default, !has_server)),
+        );
+    } else if let Some(other) = other {
+        let is_certain = other.is_only_database || !has_server;
+        volumes.extend(
+            other
+                .file
+                .map(|file| VolumeProposal::sqlite(tree, &file, is_certain)),
+        );
+        found.sqlite = Some(other.because);
     }
     found.volumes = volumes;
-    if let Some(settings) = unkept_sqlite.filter(|_| !keeps_sqlite) {
-        found.notes.push(notes::sqlite(settings));
-    }
     if let Some(file) = &found.build.dockerfile {
         match docker::working_dir(tree, file) {
             Some(dir) => found.move_volumes_to_image(&dir),

@@ -55,9 +55,6 @@ impl App {
     }
 }
 
-/// The URL of a SQLite file, as SQLAlchemy and similar libraries take it.
-static SQLITE_URL: LazyLock<Regex> = LazyLock::new(|| pattern(r"sqlite(\+\w+)?:///[^:]"));
-
 /// Lists Python files in the usual places: the root, packages one level down, then `src`.
 fn candidates(tree: &SourceTree<'_>) -> Vec<(String, String, Option<&'static str>)> {
     let mut found = Vec::new();
@@ -156,13 +153,6 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
         && let Some(settings) = Settings::read(tree)
     {
         return django(&settings, all, draft);
-    }
-    let mut files = candidates(tree).into_iter().map(|(path, ..)| path);
-    if let Some(path) = files.find(|path| {
-        tree.peek(path)
-            .is_some_and(|text| SQLITE_URL.is_match(&text))
-    }) {
-        draft.notes.push(crate::notes::sqlite(&path));
     }
     if let Some(framework) = all.first(&["streamlit", "gradio"]) {
         return serve_dashboard(tree, framework, draft);
