@@ -12,6 +12,7 @@ mod compose;
 mod config_file;
 mod config_files;
 mod databases;
+mod default_data;
 mod deploy_output;
 mod doctor;
 #[path = "../../../agent/tests/agent/container/engine.rs"]

@@ -21,7 +21,7 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 /// Derives an image from the busybox image, with the given Dockerfile instructions.
-fn derive_image(engine: &Engine, name: &str, instructions: &[&str]) {
+pub(crate) fn derive_image(engine: &Engine, name: &str, instructions: &[&str]) {
     let container = engine.docker(&["create", IMAGE, "true"]);
     let changes = instructions.iter().flat_map(|line| ["--change", line]);
     let args: Vec<&str> = ["commit"]

@@ -97,14 +97,6 @@ fn image_volumes_persist_and_a_one_shot_service_runs_once() {
     }
     assert!(is_completed(&sandbox));
     assert_eq!(seed_runs(&sandbox), 1);
-
-    // Any other container loses that data, and its deploy says so.
-    let file = format!(
-        "name = \"plain\"\nimage = \"{DECLARES}\"\nrun = \"sleep 100000\"\nstop.grace = \"1s\"\n"
-    );
-    let plain = sandbox.project("plain", &[("optimus.toml", &file)]);
-    let output = deploy(&sandbox, &plain).expect(0).all();
-    assert!(output.contains("declares VOLUME /data"), "{output}");
 }
 
 #[test]
@@ -211,4 +203,45 @@ fn changes_to_a_stack_keep_its_data_in_place() {
         .run(&["deploy", dir.to_str().unwrap(), "--prune", "--yes"])
         .expect(0);
     assert_eq!(read("renamed"), "named\n");
+}
+
+#[test]
+fn writable_files_are_kept_and_an_existing_service_keeps_what_it_wrote() {
+    let engine = Engine::new();
+    let sandbox = cluster(&engine, 50);
+    let file = format!(
+        "services:\n  app:\n    image: {IMAGE}\n    command: sleep 100000\n    stop_grace_period: 0s\n    \
+         volumes: [./app.db:/srv/app.db, ./state.json:/srv/state.json, ./app.conf:/srv/app.conf]\n"
+    );
+    let upload = |text| {
+        let files = ["app.db", "state.json", "app.conf"].map(|name| (name, text));
+        let dir = sandbox.project("shop", &[&files[..], &[("compose.yaml", &file)]].concat());
+        deploy(&sandbox, &dir).expect(0);
+    };
+    let read = || {
+        exec(
+            &sandbox,
+            "app",
+            "cd /srv; echo $(cat app.db $(realpath app.db)-wal state.json app.conf)",
+        )
+    };
+    upload("one\n");
+    exec(
+        &sandbox,
+        "app",
+        "cd /srv; echo row >app.db; echo commit >$(realpath app.db)-wal",
+    );
+    upload("two\n");
+    assert_eq!(read(), "row commit two two\n");
+
+    exec(
+        &sandbox,
+        "app",
+        "cd /srv; echo own | tee state.json app.conf",
+    );
+    let held = sandbox.run(&["restart", "app"]).expect(5).all();
+    assert!(held.contains("written: /srv/app.conf"), "{held}");
+    upload("three\n");
+    sandbox.run(&["restart", "app"]).expect(0);
+    assert_eq!(read(), "row commit own own\n");
 }
