@@ -178,6 +178,7 @@ pub(super) fn copy_volume(name: &str, from: &Placement, to: &mut Placement) {
     for (from, to) in [
         (&from.volumes, &mut to.volumes),
         (&from.shared, &mut to.shared),
+        (&from.file_mounts, &mut to.file_mounts),
     ] {
         copy_in_place(from, to, is_named);
     }
