@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use optimus_common::WorkloadKey;
 use optimus_common::attach::{STREAM_CHUNK_MAX, channel};
@@ -100,6 +101,21 @@ pub(super) async fn upload(
         Ok(_) => Ok(()),
         Err(error) => Err(format!("{path}: {error}")),
     }
+}
+
+/// Sends the list of the files that the run has written below `dir`, as JSON.
+pub(super) async fn list_unsaved(
+    run: Arc<dyn Run>,
+    dir: String,
+    data_since: Option<optimus_common::Timestamp>,
+    skipped: Vec<String>,
+    channels: AttachChannels,
+) -> Result<(), String> {
+    send_json(
+        move || run.unsaved_files(&dir, data_since, &skipped),
+        channels,
+    )
+    .await
 }
 
 /// Sends the list of a workload's kept files, as JSON.

@@ -84,13 +84,7 @@ pub async fn serve(
             dir,
             data_since,
             skipped,
-        } => {
-            files::send_json(
-                move || run.unsaved_files(&dir, data_since, &skipped),
-                channels,
-            )
-            .await
-        }
+        } => files::list_unsaved(run, dir, data_since, skipped, channels).await,
         AttachRequest::WrittenData(search) => {
             files::send_json(move || run.written_data(&search), channels).await
         }

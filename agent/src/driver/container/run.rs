@@ -656,7 +656,7 @@ impl Run for ContainerHandle {
         let mounts = std::fs::read_to_string(process.join("mountinfo")).unwrap_or_default();
         if let Some(layer) = unsaved_files::writable_layer(&mounts).filter(|_| search.databases) {
             let databases =
-                unsaved_files::scan(layer, "", Wanted::Sqlite, search.since, &self.masker());
+                unsaved_files::scan(layer, "", Wanted::Sqlite, search.since, &[], &self.masker());
             found.extend(databases.into_iter().map(|file| UnsavedPath {
                 path: format!("/{}", file.path.reveal()).into(),
                 ..file

@@ -449,24 +449,6 @@ fn place_in_app(
     Ok(Some(app.copy.join(path)))
 }
 
-/// Creates a volume from the directories `source` of the artifact and from what the last replicas wrote, if there is either.
-fn seed_volume(
-    request: &StartRequest,
-    config: &ProcessConfig,
-    volume: &AllocVolume,
-    source: &[PathBuf],
-    owner: Option<Owner>,
-) -> Result<(), StartError> {
-    let StartRequest { alloc, spec, .. } = request;
-    let written = Written::of(&config.volumes_dir, &alloc.key, spec, &volume.name, owner);
-    if !spec.may_seed(&volume.name) || (source.is_empty() && written.is_empty()) {
-        return Ok(());
-    }
-    Seed::begin(&volume.dir, alloc.id)
-        .and_then(|seed| seed.with_written(written).finish_copy(source, owner))
-        .map_err(|error| StartError::step(&format!("seed volume {}", volume.name), error))
-}
-
 /// Links the path of a volume's single file to the volume, which takes the file from the artifact.
 fn link_file(
     request: &StartRequest,
@@ -490,6 +472,24 @@ fn link_file(
     let is_alone = volumes::is_alone(volume, &request.alloc, &request.spec);
     volumes::single_file::update(volume, &source, is_alone)
         .map_err(|error| StartError::step(&step, error))
+}
+
+/// Creates a volume from the directories `source` of the artifact and from what the last replicas wrote, if there is either.
+fn seed_volume(
+    request: &StartRequest,
+    config: &ProcessConfig,
+    volume: &AllocVolume,
+    source: &[PathBuf],
+    owner: Option<Owner>,
+) -> Result<(), StartError> {
+    let StartRequest { alloc, spec, .. } = request;
+    let written = Written::of(&config.volumes_dir, &alloc.key, spec, &volume.name, owner);
+    if !spec.may_seed(&volume.name) || (source.is_empty() && written.is_empty()) {
+        return Ok(());
+    }
+    Seed::begin(&volume.dir, alloc.id)
+        .and_then(|seed| seed.with_written(written).finish_copy(source, owner))
+        .map_err(|error| StartError::step(&format!("seed volume {}", volume.name), error))
 }
 
 /// Checks that the user can access the device files. Assigning a device does not change its owner or mode.

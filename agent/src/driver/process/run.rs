@@ -243,6 +243,7 @@ impl Run for ProcessRun {
                 &search.dir,
                 Wanted::Sqlite,
                 search.since,
+                &[],
                 &self.masker(),
             ));
         }

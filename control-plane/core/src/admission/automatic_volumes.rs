@@ -78,7 +78,9 @@ pub fn searches(state: &State, project: &ProjectSpec) -> Vec<FileSearch> {
         let paths: Vec<String> = detected.map(|found| found.path).collect();
         let databases = hints.contains(&DataHint::SqliteDriver);
         let replicas = state.allocs_of(&key).filter(|alloc| alloc.run);
-        let found = replicas.filter_map(|replica| search(state, replica, &paths, databases));
+        let found = replicas.filter_map(|replica| {
+            file_search(replica, data_search(state, replica, &paths, databases)?)
+        });
         searches.extend(found.take(REPLICAS_MAX));
     }
     searches.truncate(SEARCHES_MAX);
@@ -86,12 +88,12 @@ pub fn searches(state: &State, project: &ProjectSpec) -> Vec<FileSearch> {
 }
 
 /// Returns the search of a running replica at `paths`, and at the mounts of its container that end with it.
-pub(super) fn search(
+pub(super) fn data_search(
     state: &State,
-    replica: &Arc<Alloc>,
+    replica: &Alloc,
     paths: &[String],
     databases: bool,
-) -> Option<FileSearch> {
+) -> Option<DataSearch> {
     let spec = state.spec_of(replica).filter(|spec| is_eligible(spec))?;
     let is_running = replica.phase() == Phase::Running && state.is_node_up(replica.node);
     let status = replica.status.as_ref().filter(|_| is_running)?;
@@ -100,14 +102,18 @@ pub(super) fn search(
     let files = uploads(spec).filter(|(_, mount)| !mount.read_only && !has_volume(&mount.target));
     let declared = (status.uncovered_volumes.iter()).filter(|_| !keeps_image_volumes(spec));
     let detected = paths.iter().filter(|path| !has_volume(path));
-    let search = DataSearch {
-        dir: spec.dir.clone().unwrap_or_default(),
+    Some(DataSearch {
+        dir: spec.own_dir().to_owned(),
         since: status.ready_since.map_or(latest, |ready| ready.min(latest)),
         paths: detected.chain(declared).cloned().collect(),
         files: files.map(|(_, mount)| mount.target.clone()).collect(),
         databases,
-    };
-    let is_needed = databases || !search.paths.is_empty() || !search.files.is_empty();
+    })
+}
+
+/// Returns `None` if there is nothing to search for.
+pub(super) fn file_search(replica: &Arc<Alloc>, search: DataSearch) -> Option<FileSearch> {
+    let is_needed = search.databases || !search.paths.is_empty() || !search.files.is_empty();
     is_needed.then(|| FileSearch {
         replica: Arc::clone(replica),
         request: AttachRequest::WrittenData(search),
@@ -431,7 +437,7 @@ fn has_several(spec: &WorkloadSpec) -> bool {
         || spec.update.strategy != Strategy::Rolling
 }
 
-fn keeps_image_volumes(spec: &WorkloadSpec) -> bool {
+pub(super) fn keeps_image_volumes(spec: &WorkloadSpec) -> bool {
     (spec.container()).is_some_and(|container| container.options.image_volumes)
 }
 

@@ -1,17 +1,20 @@
 //! The hazard of replacing or stopping a replica that has written data outside its volumes.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use optimus_common::attach::AttachRequest;
 use optimus_common::model::hazard::{Hazard, HazardName};
 use optimus_common::model::unsaved_files::UnsavedPath;
 use optimus_common::protocol::Phase;
-use optimus_common::spec::{KEPT_FILES_ATTRIBUTE, Placement, Strategy, VolumeMount, WorkloadSpec};
+use optimus_common::spec::{
+    KEPT_FILES_ATTRIBUTE, Placement, Strategy, VolumeMount, WorkloadSpec, is_plain_path,
+};
 use optimus_common::{Name, Span, WorkloadKey};
 
-use super::{Facts, Trial};
+use super::{Facts, Trial, automatic_volumes};
 use crate::scheduler::volume_seeds::{VolumeSeed, inherited_path, upcoming_spec};
-use crate::state::{Alloc, State};
+use crate::state::{Alloc, State, is_unbuilt};
 
 /// Maximum number of replicas that are searched: of one workload, and in all.
 pub(super) const REPLICAS_MAX: usize = 4;
@@ -47,13 +50,33 @@ pub fn file_searches(trial: &Trial<'_>) -> Vec<FileSearch> {
     };
     let replaced = (trial.started()).flat_map(|(_, new)| trial.replaced_by(new).take(REPLICAS_MAX));
     let stopped = (trial.dropped.iter()).flat_map(|key| trial.replicas_of(key).take(REPLICAS_MAX));
-    // The mounts of a container are not part of its own files.
-    let search_mounts =
-        |replica| super::automatic_volumes::search(trial.before, replica, &[], false);
     (replaced.chain(stopped))
-        .flat_map(|replica| search(replica).into_iter().chain(search_mounts(replica)))
+        .flat_map(|replica| {
+            search(replica)
+                .into_iter()
+                .chain(search_mounts(trial, replica))
+        })
         .take(SEARCHES_MAX)
         .collect()
+}
+
+/// Returns the search in those mounts of a container that end with it, and that no new volume takes over.
+fn search_mounts(trial: &Trial<'_>, replica: &Arc<Alloc>) -> Option<FileSearch> {
+    let state = &trial.after;
+    let mut search = automatic_volumes::data_search(trial.before, replica, &[], false)?;
+    let seeded = seeded_paths(state, replica, "").unwrap_or_default();
+    let is_lost = |path: &String| {
+        !seeded
+            .iter()
+            .any(|at| Path::new(path).starts_with(Path::new("/").join(at)))
+    };
+    // The volumes of an image are known only once it is built.
+    let next = (state.workload(&replica.key)).and_then(|row| upcoming_spec(state, row));
+    let awaits_volumes =
+        next.is_some_and(|spec| is_unbuilt(spec) && automatic_volumes::keeps_image_volumes(spec));
+    search.paths.retain(|path| is_lost(path) && !awaits_volumes);
+    search.files.retain(is_lost);
+    automatic_volumes::file_search(replica, search)
 }
 
 /// Returns the paths below `dir` at which new volumes will start with the replica's files.
@@ -144,17 +167,13 @@ fn volumes_line(
     paths: &[UnsavedPath],
 ) -> Option<String> {
     // The application's users may choose file names, so only plain ones go into a line that a user will paste.
-    let is_plain = |path: &str| {
-        path.chars()
-            .all(|letter| letter.is_ascii_alphanumeric() || "._-/".contains(letter))
-    };
     let mut placement = spec.placement.clone();
     for found in paths
         .iter()
-        .filter(|found| found.is_directory && is_plain(found.path.reveal()))
+        .filter(|found| found.is_directory && is_plain_path(found.path.reveal()))
     {
         let root = spec.container().map_or("", |_| "/");
-        let dir = format!("{root}{}", found.path.reveal());
+        let dir = format!("{root}{}", found.path.reveal().trim_start_matches('/'));
         add_volume(&mut placement, taken, workload, spec, &dir);
     }
     (placement != spec.placement).then(|| placement.volumes_line())
@@ -169,7 +188,7 @@ fn add_volume(
     dir: &str,
 ) {
     let overlaps = |mount: &VolumeMount| {
-        let [mounted, dir] = [mount.path.as_str(), dir].map(std::path::Path::new);
+        let [mounted, dir] = [mount.path.as_str(), dir].map(Path::new);
         mounted.starts_with(dir) || dir.starts_with(mounted)
     };
     if placement.mounts.iter().any(overlaps) {
