@@ -83,7 +83,7 @@ impl VolumeProposal {
 
     /// Returns the build step that a workload needs if it mounts [`SQLITE_DIR`]. An uploaded file seeds the volume.
     pub(super) fn link_step(&self, spec: &WorkloadSpec) -> Option<Step> {
-        let file = Some(&self.path).filter(|_| self.is_file && mounts_sqlite_dir(spec))?;
+        let file = (self.is_file && mounts_sqlite_dir(spec)).then_some(&self.path)?;
         let name = file.rsplit('/').next()?;
         let up = "../".repeat(file.matches('/').count());
         let script = format!(

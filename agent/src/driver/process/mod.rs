@@ -43,7 +43,7 @@ use crate::logs::{retention, segments};
 use crate::node::devices::Devices;
 use crate::node::fingerprint::{self, DriverFingerprint};
 use crate::storage::artifacts::{ArtifactTree, Artifacts};
-use crate::storage::kept_files::{Selection, Source, WrittenFiles};
+use crate::storage::kept_files::{self, Source, WrittenFiles};
 use crate::storage::volumes;
 use crate::toolchains::{self, Selection, Toolchains};
 
@@ -464,7 +464,7 @@ fn uncover_app(run_dir: &Path) -> io::Result<Option<WrittenFiles>> {
         sources: vec![Source {
             path: app,
             at: PathBuf::new(),
-            selection: Selection::Changed,
+            selection: kept_files::Selection::Changed,
         }],
     }))
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::project::{Project, Service, flag};
 use super::secrets::has_placeholder;
 use super::volume_identity::{ANONYMOUS, Identity, Location, VolumeUse, path_inside};
-use super::{Format, files, known_images, options, paths};
+use super::{Format, files, options, paths};
 use crate::model::{Severity, parse_size};
 use crate::source::Node;
 

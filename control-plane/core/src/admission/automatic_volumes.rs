@@ -94,7 +94,7 @@ pub(super) fn data_search(
     paths: &[String],
     databases: bool,
 ) -> Option<DataSearch> {
-    let spec = state.spec_of(replica).filter(|spec| is_eligible(spec))?;
+    let spec = &*state.spec_of(replica).filter(|spec| is_eligible(spec))?;
     let is_running = replica.phase() == Phase::Running && state.is_node_up(replica.node);
     let status = replica.status.as_ref().filter(|_| is_running)?;
     let latest = status.started_at? + START_MAX;

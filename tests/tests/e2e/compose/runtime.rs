@@ -213,9 +213,12 @@ fn writable_files_are_kept_and_an_existing_service_keeps_what_it_wrote() {
         "services:\n  app:\n    image: {IMAGE}\n    command: sleep 100000\n    stop_grace_period: 0s\n    \
          volumes: [./app.db:/srv/app.db, ./state.json:/srv/state.json, ./app.conf:/srv/app.conf]\n"
     );
-    let upload = |text| {
+    let upload = |text: &str| {
         let files = ["app.db", "state.json", "app.conf"].map(|name| (name, text));
-        let dir = sandbox.project("shop", &[&files[..], &[("compose.yaml", &file)]].concat());
+        let dir = sandbox.project(
+            "shop",
+            &[&files[..], &[("compose.yaml", file.as_str())]].concat(),
+        );
         deploy(&sandbox, &dir).expect(0);
     };
     let read = || {

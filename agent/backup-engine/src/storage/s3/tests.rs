@@ -4,7 +4,6 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::backup::{RoleEndpoint, S3Credentials};
 use optimus_common::secret::SecretValue;
