@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use optimus_api_types::v1::{
-    ActionResponse, DeployRequest, DeployResponse, Deployment, DeploymentPhase, Workload,
-    WorkloadSettings,
+    ActionResponse, DeployRequest, DeployResponse, Deployment, DeploymentPhase, HazardName,
+    Workload, WorkloadSettings,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Name, WorkloadKey};
@@ -40,7 +40,7 @@ pub fn announce(terminal: &Terminal, dropped: &[WorkloadKey], kept: &[Name]) {
         (dropped.iter().cloned()).partition(|key| kept.contains(&key.workload));
     if !stopped.is_empty() {
         terminal.note(&format!(
-            "no longer in the project file, so stopped once the deploy has succeeded: {}",
+            "no longer in the project file, and stopped after a successful deploy: {}",
             names(&stopped)
         ));
     }
@@ -239,7 +239,8 @@ impl Blocker {
         }
         let key = &self.key;
         let path = format!("{}:stop", target::path(key));
-        let body = serde_json::json!({});
+        // The deploy that drops the workload has been admitted with its files.
+        let body = serde_json::json!({"accept": [HazardName::LostFiles]});
         session
             .client
             .post::<ActionResponse>(&path, &body, &format!("cannot stop {key}"))

@@ -381,10 +381,8 @@ pub(super) fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
 async fn stop(target: &Target, wait: &WaitArgs) -> Result<(), Failure> {
     let terminal = target.session.terminal;
     let (path, headline) = (target.path("stack:stop"), format!("cannot stop {target}"));
-    let stopped = target
-        .session
-        .client
-        .post(&path, &json!({}), &headline)
+    let stopped = Change::post(&path, &headline)
+        .send(&target.session, &json!({}))
         .await?;
     let response: StackActionResponse = stopped.value;
     for warning in &response.warnings {

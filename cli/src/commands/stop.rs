@@ -6,6 +6,7 @@ use std::fmt::Display;
 use optimus_api_types::v1::{ActionResponse, Allocation, Workload};
 use optimus_common::WorkloadKey;
 
+use crate::client::change::Change;
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
 use crate::commands::stack::join;
@@ -32,13 +33,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, "stop").await?;
     let path = target::path(&key);
-    let response = session
-        .client
-        .post::<ActionResponse>(
-            &format!("{path}:stop"),
-            &serde_json::json!({}),
-            &format!("cannot stop {key}"),
-        )
+    let response = Change::post(&format!("{path}:stop"), &format!("cannot stop {key}"))
+        .send::<ActionResponse>(&session, &serde_json::json!({}))
         .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;

@@ -48,7 +48,7 @@ fn dropped_workload_is_named_and_removed_only_with_a_confirmed_prune() {
     assert!(
         output
             .err
-            .contains("stopped once the deploy has succeeded: shop/dev/mailer"),
+            .contains("stopped after a successful deploy: shop/dev/mailer"),
         "{}",
         output.err
     );

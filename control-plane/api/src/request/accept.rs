@@ -17,7 +17,7 @@ use crate::problem::ApiError;
 
 const FIELD: &str = "accept";
 /// The operations that have the field: those that can be held, and those that share a body with one of them.
-const OPERATIONS: [&str; 23] = [
+const OPERATIONS: [&str; 25] = [
     "abort",
     "accept_pipeline_run",
     "approve",
@@ -38,6 +38,8 @@ const OPERATIONS: [&str; 23] = [
     "scale_workload",
     "set_secret",
     "start_stack",
+    "stop_stack",
+    "stop_workload",
     "update_shared_variables",
     "update_stack",
     "update_workload_settings",
@@ -79,7 +81,7 @@ pub(crate) fn document(document: &mut Value) {
     let field = json!({
         "type": "array",
         "items": { "$ref": "#/components/schemas/HazardName" },
-        "description": "The hazards to accept, for this change only. This needs the `deploy` permission.",
+        "description": "The hazards to accept, for this change only. Except for a stop, this needs the `deploy` permission.",
     });
     let mut shared = Vec::new();
     let paths = document["paths"].as_object_mut().into_iter().flatten();

@@ -43,7 +43,10 @@ pub(crate) async fn decide(
             missing: None,
         });
     };
-    if !ctx.accepted.is_empty() {
+    // Whoever may stop a workload must be able to do so in an emergency.
+    let only_stops =
+        (request.change.command.parts().iter()).all(|part| part.stopped_workload().is_some());
+    if !ctx.accepted.is_empty() && !only_stops {
         ctx.require(Permission::Deploy, &scope)?;
     }
     request.change.accepted.clone_from(&ctx.accepted);

@@ -1,12 +1,13 @@
 //! The hazards that the state and the request show. [`super::lost_files`] and the gates find the others.
 
+use optimus_common::WorkloadKey;
 use optimus_common::model::hazard::{Hazard, HazardName};
 use optimus_common::model::pipelines::DEFAULT_PIPELINE_ENVIRONMENT;
 
 use super::{Facts, Trial};
 use crate::reconciler::memory_missing_for_overlap;
 use crate::scheduler::SchedulerView;
-use crate::state::{BackupGate, DeploymentTrigger, SecretKey};
+use crate::state::{BackupGate, DeploymentTrigger, Release, SecretKey, State};
 
 /// Maximum number of hazards of one change. Further ones appear once these are accepted.
 pub(super) const LISTED_MAX: usize = 10;
@@ -25,19 +26,17 @@ pub(super) fn replaced_secrets(keys: &[SecretKey]) -> Option<Hazard> {
 
 /// Finds a live commit of production that the deployed history lacks.
 pub(super) fn older_code(trial: &Trial<'_>, history: &[String]) -> Option<Hazard> {
-    if history.is_empty() {
-        return None;
-    }
     let state = trial.before;
-    let deploys = trial
+    let mut deploys = trial
         .started()
         .filter(|(row, _)| row.trigger == DeploymentTrigger::Deploy);
-    let (key, live) = deploys.map(|(row, _)| &row.key).find_map(|key| {
-        let live = state.guarded_commit(key)?;
-        let is_known = history
-            .iter()
-            .any(|hash| live.sha.starts_with(hash.as_str()));
-        (!is_known).then_some((key, live))
+    let (key, live) = deploys.find_map(|(row, new)| {
+        let live = state.guarded_commit(&row.key)?;
+        let is_missing = match history {
+            [] => is_promoted_past(state, new, &live.sha),
+            _ => !(history.iter()).any(|hash| live.sha.starts_with(hash.as_str())),
+        };
+        is_missing.then_some((&row.key, live))
     })?;
     Some(Hazard::new(
         HazardName::OlderCode,
@@ -48,18 +47,43 @@ pub(super) fn older_code(trial: &Trial<'_>, history: &[String]) -> Option<Hazard
             live.message,
             live.author
         ),
-        "pull or merge that commit first",
+        "pull or merge that commit first, unless you have rewritten it",
     ))
 }
 
-impl crate::state::State {
-    /// Returns the live commit of a workload in `prod` or a protected environment.
-    pub fn guarded_commit(
-        &self,
-        key: &optimus_common::WorkloadKey,
-    ) -> Option<&optimus_common::commit::CommitInfo> {
-        let is_guarded =
-            key.environment.as_str() == DEFAULT_PIPELINE_ENVIRONMENT || self.is_protected(key);
+/// Returns whether `new` is promoted from a release that is older than the live commit's first one, which has bypassed that
+/// environment, as a hotfix does.
+fn is_promoted_past(state: &State, new: &Release, live: &str) -> bool {
+    let Some(origin) = &new.origin else {
+        return false;
+    };
+    let source = WorkloadKey {
+        environment: origin.environment.clone(),
+        ..new.key.clone()
+    };
+    let first_with_live = |key: &WorkloadKey| {
+        let releases = state.releases_of(key);
+        let same = releases.filter(|release| {
+            release
+                .commit
+                .as_ref()
+                .is_some_and(|commit| commit.sha == live)
+        });
+        same.map(|release| release.created_at).min()
+    };
+    let promoted = state.release(&source, origin.release);
+    first_with_live(&source).is_none()
+        && promoted.is_some_and(|release| {
+            release.commit.is_some() && Some(release.created_at) < first_with_live(&new.key)
+        })
+}
+
+impl State {
+    /// Returns the live commit of a workload in `prod`, `production` or a protected environment.
+    pub fn guarded_commit(&self, key: &WorkloadKey) -> Option<&optimus_common::commit::CommitInfo> {
+        let is_guarded = [DEFAULT_PIPELINE_ENVIRONMENT, "production"]
+            .contains(&key.environment.as_str())
+            || self.is_protected(key);
         let stable = self.workload(key).filter(|_| is_guarded)?.stable?;
         self.release(key, stable)?.commit.as_deref()
     }

@@ -49,7 +49,7 @@ pub fn file_searches(trial: &Trial<'_>) -> Vec<FileSearch> {
         })
     };
     let replaced = (trial.started()).flat_map(|(_, new)| trial.replaced_by(new).take(REPLICAS_MAX));
-    let stopped = (trial.dropped.iter()).flat_map(|key| trial.replicas_of(key).take(REPLICAS_MAX));
+    let stopped = (trial.stopped.iter()).flat_map(|key| trial.replicas_of(key).take(REPLICAS_MAX));
     (replaced.chain(stopped))
         .flat_map(|replica| {
             search(replica)

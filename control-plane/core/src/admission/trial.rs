@@ -21,7 +21,8 @@ pub struct Trial<'s> {
     pub(super) after: State,
     pub(super) now: Timestamp,
     workloads: BTreeSet<WorkloadKey>,
-    pub(super) dropped: Vec<WorkloadKey>,
+    /// The workloads whose replicas all stop.
+    pub(super) stopped: Vec<WorkloadKey>,
 }
 
 impl<'s> Trial<'s> {
@@ -44,17 +45,19 @@ impl<'s> Trial<'s> {
                     ApplyResult::Refused(_)
                 );
         }
+        let stops = change
+            .command
+            .parts()
+            .into_iter()
+            .filter_map(Command::stopped_workload);
+        let dropped = change.dropped.iter().filter(|_| is_applied);
         Trial {
             before,
             after: if is_applied { after } else { before.clone() },
             prepared,
             now,
             workloads,
-            dropped: if is_applied {
-                change.dropped.clone()
-            } else {
-                vec![]
-            },
+            stopped: stops.chain(dropped).cloned().collect(),
         }
     }
 

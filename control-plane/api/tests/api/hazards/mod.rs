@@ -255,3 +255,48 @@ fn has_accept(document: &Value, schema: &Value) -> bool {
             .chain(referenced)
             .any(|part| has_accept(document, part))
 }
+
+#[tokio::test]
+async fn stopping_is_held_for_written_files() {
+    for (path, mut body) in [
+        (format!("{WEB}:stop"), json!({})),
+        (format!("{WEB}:scale"), json!({"copies": 0})),
+        (format!("{PROD}/stack:stop"), json!({})),
+    ] {
+        let scene = Scene::new(LostFiles, Deploy).await;
+        let response = scene.cluster.server.post(&path, &body).await;
+        assert_eq!(names(&response.json()), [LostFiles], "{path}");
+        body["accept"] = json!([LostFiles]);
+        scene.post(&path, &body).await;
+        scene.cluster.settle().await;
+        assert!(scene.production().replicas.is_empty(), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn promotion_without_a_history_is_held_if_a_later_commit_went_straight_to_production() {
+    let scene = Scene::new(OlderCode, Deploy).await;
+    let deploy = async |version: u32, environment: &str| {
+        let mut request = scene.deploy_request(version, environment);
+        request["commit"] =
+            json!({"sha": version.to_string().repeat(40), "author": "ben", "message": "Edit"});
+        scene.post("/v1/deploy", &request).await;
+        scene.cluster.settle().await;
+    };
+    let path = format!("{PROD}:promote");
+    let promote = async || {
+        names(
+            &scene
+                .cluster
+                .server
+                .post(&path, &json!({"from": "staging"}))
+                .await
+                .json(),
+        )
+    };
+    deploy(2, "staging").await;
+    deploy(3, "prod").await;
+    assert_eq!(promote().await, [OlderCode]);
+    deploy(4, "staging").await;
+    assert_eq!(promote().await, []);
+}

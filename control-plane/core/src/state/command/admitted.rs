@@ -78,6 +78,7 @@ impl Command {
             | Command::Restart { key, .. }
             | Command::RefreshSecrets { key, .. }
             | Command::Scale { key, .. }
+            | Command::StopWorkload { key }
             | Command::Resize { key, .. }
             | Command::Override { key, .. }
             | Command::ControlDeployment { key, .. } = part
@@ -86,6 +87,17 @@ impl Command {
             }
         }
         keys
+    }
+
+    /// Returns the workload whose replicas this command stops, without a successor.
+    pub fn stopped_workload(&self) -> Option<&WorkloadKey> {
+        match self {
+            Command::StopWorkload { key }
+            | Command::Scale {
+                key, replicas: 0, ..
+            } => Some(key),
+            _ => None,
+        }
     }
 
     /// Returns the workloads of a deploy or a promotion.
