@@ -286,6 +286,13 @@ pub(super) fn deployment_reason(state: &State, row: &Deployment) -> Option<Reaso
                 let workload = key.workload.to_string();
                 Some(Reason::BackingUp { workload })
             }
+            deployments::update_backup::Verdict::Request
+                if row.phase == DeploymentPhase::Building =>
+            {
+                let first = row.backup.as_ref()?.workloads.first()?;
+                let workload = first.workload.to_string();
+                Some(Reason::BackingUp { workload })
+            }
             _ => waiting_for(state, row),
         },
     })
