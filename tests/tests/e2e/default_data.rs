@@ -8,7 +8,7 @@ use crate::compose::derive_image;
 use crate::engine::Engine;
 use crate::images::cluster;
 
-const WORKLOADS: [&str; 2] = ["shop/dev/app", "files/dev/store"];
+const WORKLOADS: [&str; 2] = ["shop/dev/shop", "files/dev/store"];
 const STORE: &str = "optimus-test/store:1";
 /// `add ROW` adds a row and prints all rows. Without arguments, it keeps the database open, so that commits stay in the WAL.
 const APP: &str = r#"import sqlite3, sys, time
@@ -102,10 +102,7 @@ fn nothing_is_lost_without_any_option() {
     team.each("rollback WORKLOAD --yes");
     team.check_and_write("rolled-back");
 
-    // The first backup needs no command. The next is due only tomorrow, so it is requested.
-    for workload in WORKLOADS {
-        team.sandbox.wait_until_settled(workload);
-    }
+    // The default schedule starts only after some minutes, so its first backup is requested.
     team.each("backup run WORKLOAD");
     for project in ["shop", "files"] {
         fs::remove_dir_all(team.sandbox.path(&format!("agent/volumes/{project}/dev"))).unwrap();
