@@ -468,6 +468,7 @@ fn placement(placement: &Placement) -> Value {
         "shared": null,
         "sizes": null,
         "mounts": null,
+        "file_mounts": null,
         "disk": text((placement.disk.0 > 0).then_some(placement.disk)),
         "volumes": placement.volume_entries(),
     });
