@@ -98,7 +98,7 @@ export function ImagePage() {
           <Field label="Memory" hint="Request..limit, or one size for both.">
             <Input name="memory" defaultValue="128M..512M" />
           </Field>
-          <Field label="Volume path" hint="Other files are lost when the container is replaced.">
+          <Field label="Volume path" hint="Needed only for data outside the image's own volumes.">
             <Input name="directory" placeholder="/data" />
           </Field>
           <Field label="Registry secret" hint="The name of a secret that holds USER:PASSWORD.">
