@@ -25,8 +25,9 @@ pub struct Assessment<'a> {
 pub fn protection<'a>(state: &'a State, key: &WorkloadKey, now: Timestamp) -> Assessment<'a> {
     let mut worst = protection_of_backups(state, key, now);
     let sources = host_paths::written(state, key);
-    let has_only_host_paths =
-        worst.point.is_none() && !sources.is_empty() && volumes_of(state, key).is_empty();
+    let has_other_data = !volumes_of(state, key).is_empty()
+        || (worst.point.is_some() && policy(state, key).is_some());
+    let has_only_host_paths = !sources.is_empty() && !has_other_data;
     let of_paths = (sources.iter()).map(|source| host_path_protection(state, key, source, now));
     let rank = |protection: &Protection| (protection.state, protection.possible_loss);
     match of_paths
@@ -36,7 +37,7 @@ pub fn protection<'a>(state: &'a State, key: &WorkloadKey, now: Timestamp) -> As
         Some(found) if has_only_host_paths || rank(&found) > rank(&worst.protection) => {
             worst.protection = found
         }
-        None if has_only_host_paths => worst.protection.state = ProtectionState::TurnedOff,
+        None if has_only_host_paths => worst = verdict(ProtectionState::TurnedOff, None),
         Some(_) | None => {}
     }
     worst
