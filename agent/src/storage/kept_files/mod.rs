@@ -159,7 +159,12 @@ impl KeptStore {
         let mut entries = read_entries(&self.workload_dir(key)).into_iter();
         let entry = entries.find(|entry| entry.record.summary.id == id);
         let entry = entry.ok_or_else(|| io::Error::other("the files are no longer kept"))?;
-        let inner = Path::new(".").join(&entry.record.dir).join(path);
+        // A trailing `/.` would leave the directory itself out of the archive.
+        let inner = match (entry.record.dir.as_str(), path) {
+            ("", ".") => PathBuf::from("."),
+            (dir, ".") => PathBuf::from(dir),
+            (dir, path) => Path::new(dir).join(path),
+        };
         Ok((ConfinedDir::open(&entry.dir.join(FILES))?, inner))
     }
 

@@ -60,6 +60,10 @@ impl Written {
             }
         }
         parts.sort_by_cached_key(|part| size(&part.path));
+        // Each replica had a complete directory, perhaps of a database, which must not be mixed with another.
+        if parts.last().is_some_and(Part::is_whole) {
+            parts.drain(..parts.len() - 1);
+        }
         Written { parts, owner }
     }
 
@@ -71,11 +75,7 @@ impl Written {
     /// volume's root.
     pub(in crate::storage) fn add_to(&self, volume: &Path) -> io::Result<()> {
         let _guard = IN_USE.read();
-        let is_whole = |part: &Part| {
-            let mut whole = part.entry.record.whole.iter();
-            whole.any(|path| part.at.starts_with(path))
-        };
-        if self.parts.iter().any(is_whole) {
+        if self.parts.last().is_some_and(Part::is_whole) {
             optimus_host::tree::remove_contents(volume)?;
         }
         let mut linker = Linker::new(self.owner);
@@ -119,6 +119,13 @@ impl Written {
             !listed.starts_with(&at) && count_files(&root.join(listed)) > 0
         });
         entry.save()
+    }
+}
+
+impl Part {
+    fn is_whole(&self) -> bool {
+        let mut whole = self.entry.record.whole.iter();
+        whole.any(|path| self.at.starts_with(path))
     }
 }
 

@@ -209,6 +209,18 @@ fn new_volume_takes_the_newest_files_once() {
 }
 
 #[test]
+fn whole_entry_can_be_downloaded_under_a_new_name() {
+    let node = Node::new();
+    node.run_writing("web", 1, "", "report=2 data/a=2");
+    let (root, inner) = node.store().open(&key("web"), "1", ".").unwrap();
+    let mut archive = Vec::new();
+    root.pack(&inner, &mut archive).unwrap();
+    let local = ConfinedDir::open(node.0.path()).unwrap();
+    local.unpack(Path::new("saved"), &archive[..]).unwrap();
+    assert_eq!(read(&node.path("saved")), "data/a=2 report=2");
+}
+
+#[test]
 fn volume_for_a_file_takes_its_journals() {
     let node = Node::new();
     node.run_writing("web", 1, "app.py=1", "shop.db=2 shop.db-wal=2 other=2");

@@ -159,7 +159,7 @@ fn describe(trial: &Trial<'_>, replica: &Alloc, paths: &[UnsavedPath]) -> Hazard
     }
 }
 
-/// Returns the `volumes` line that mounts the written directories, unless the spec has it.
+/// Returns the `volumes` line that mounts the written paths, unless the spec has it.
 fn volumes_line(
     workload: &Name,
     spec: &WorkloadSpec,
@@ -170,22 +170,30 @@ fn volumes_line(
     let mut placement = spec.placement.clone();
     for found in paths
         .iter()
-        .filter(|found| found.is_directory && is_plain_path(found.path.reveal()))
+        .filter(|found| is_plain_path(found.path.reveal()))
     {
         let root = spec.container().map_or("", |_| "/");
         let dir = format!("{root}{}", found.path.reveal().trim_start_matches('/'));
-        add_volume(&mut placement, taken, workload, spec, &dir);
+        add_volume(
+            &mut placement,
+            taken,
+            workload,
+            spec,
+            &dir,
+            found.is_directory,
+        );
     }
     (placement != spec.placement).then(|| placement.volumes_line())
 }
 
-/// Mounts a volume at `dir`, unless one is mounted there already.
+/// Mounts a volume at `dir`, which may also be a file, unless one is mounted there already.
 fn add_volume(
     placement: &mut Placement,
     taken: &[&Name],
     workload: &Name,
     spec: &WorkloadSpec,
     dir: &str,
+    is_directory: bool,
 ) {
     let overlaps = |mount: &VolumeMount| {
         let [mounted, dir] = [mount.path.as_str(), dir].map(Path::new);
@@ -211,6 +219,9 @@ fn add_volume(
     let has_several = most.or(spec.replicas).is_some_and(|count| count > 1);
     if has_several || spec.update.strategy != Strategy::Rolling {
         placement.shared.push(volume.clone());
+    }
+    if !is_directory {
+        placement.file_mounts.push(volume.clone());
     }
     placement.volumes.push(volume.clone());
     placement.mounts.push(VolumeMount {
@@ -238,7 +249,7 @@ mod tests {
         let (name, spec) = project.workloads.first_key_value().unwrap();
         let path = UnsavedPath {
             path: dir.into(),
-            is_directory: true,
+            is_directory: !dir.ends_with(".db"),
             files: 1,
             is_data: true,
         };
@@ -249,6 +260,7 @@ mod tests {
     fn line_keeps_the_other_volumes_and_mounts_the_directory() {
         for (fields, dir, expected) in [
             ("", "media", r#"["media at media"]"#),
+            ("", "shop.db", r#"["shop-db at file shop.db"]"#),
             (
                 "replicas = 2",
                 "a/Up_loads",
