@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::fs::Metadata;
 use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -59,6 +60,44 @@ pub(super) fn writable_layer(mounts: &str) -> Option<&Path> {
         .map(Path::new)
 }
 
+/// Returns a container's copies of uploads, each with its mount point relative to the root. `copies` is their directory,
+/// `ALLOC/ATTEMPT/mounts`. The mount table names it relative to its file system.
+pub(super) fn mounted_uploads(mounts: &str, copies: &Path) -> Vec<(PathBuf, PathBuf)> {
+    let parse = |line: &str| {
+        let mut fields = line.split(' ').skip(3).map(crate::isolation::unescape);
+        let source = PathBuf::from(fields.next()?);
+        let point = fields.next()?;
+        let copy = copies.join(source.file_name()?);
+        let is_ours = source.iter().rev().take(4).eq(copy.iter().rev().take(4));
+        is_ours.then(|| (copy, PathBuf::from(point.trim_start_matches('/'))))
+    };
+    mounts.lines().filter_map(parse).collect()
+}
+
+/// Returns the evident data in a container's directories, each given with its path in the container. Blocking.
+pub(super) fn scan_container(
+    dirs: &[(PathBuf, PathBuf)],
+    since: Timestamp,
+    skipped: &[String],
+    masker: &Masker,
+) -> Vec<UnsavedPath> {
+    let deadline = Instant::now() + DURATION_MAX;
+    let mut all = Contents::default();
+    for (dir, at) in dirs {
+        let name = at.file_name().unwrap_or_default().to_string_lossy();
+        if skipped.iter().any(|path| at.starts_with(path)) || is_disposable_dir(at, &name) {
+            continue;
+        }
+        let Some(mut scan) = Scan::open(dir, "", Wanted::Data, since, skipped) else {
+            continue; // an upload of a single file
+        };
+        scan.at.clone_from(at);
+        scan.deadline = deadline;
+        all.add_directory(at.clone(), is_data_dir(&name), scan.directory(at, 0));
+    }
+    all.into_paths(Wanted::Data, masker)
+}
+
 /// Returns the most important paths below `dir` of a tree that has only written files, evident data first. Blocking.
 pub(crate) fn summarize(root: &Path, dir: &str, masker: &Masker) -> Vec<UnsavedPath> {
     let mut paths = scan(root, dir, Wanted::Data, Timestamp(0), &[], masker);
@@ -77,32 +116,18 @@ pub(super) fn scan(
     skipped: &[String],
     masker: &Masker,
 ) -> Vec<UnsavedPath> {
-    let Ok(root) = ConfinedDir::open(app) else {
+    let Some(mut scan) = Scan::open(app, dir, wanted, since, skipped) else {
         return Vec::new(); // The run has no artifact, or has ended.
     };
-    let mut scan = Scan {
-        root,
-        base: Path::new(".").join(dir),
-        wanted,
-        skipped: skipped.iter().map(PathBuf::from).collect(),
-        since: SystemTime::UNIX_EPOCH + Duration::from_millis(since.0),
-        entries_left: ENTRIES_MAX,
-        deadline: Instant::now() + DURATION_MAX,
-    };
-    let to_unsaved = |written: Written| UnsavedPath {
-        path: masker.mask_text(&written.path.to_string_lossy()).into(),
-        is_directory: written.is_directory,
-        files: written.files,
-        is_data: wanted == Wanted::Data,
-    };
-    let found = scan.directory(Path::new(""), 0).written;
-    found.into_iter().map(to_unsaved).collect()
+    scan.directory(Path::new(""), 0).into_paths(wanted, masker)
 }
 
 struct Scan {
     root: ConfinedDir,
     /// The working directory, relative to `root`.
     base: PathBuf,
+    /// The path under which `base` is reported.
+    at: PathBuf,
     wanted: Wanted,
     skipped: Vec<PathBuf>,
     since: SystemTime,
@@ -127,9 +152,33 @@ struct Contents {
 }
 
 impl Scan {
+    fn open(
+        root: &Path,
+        dir: &str,
+        wanted: Wanted,
+        since: Timestamp,
+        skipped: &[String],
+    ) -> Option<Scan> {
+        Some(Scan {
+            root: ConfinedDir::open(root).ok()?,
+            base: Path::new(".").join(dir),
+            at: PathBuf::new(),
+            wanted,
+            skipped: skipped.iter().map(PathBuf::from).collect(),
+            since: SystemTime::UNIX_EPOCH + Duration::from_millis(since.0),
+            entries_left: ENTRIES_MAX,
+            deadline: Instant::now() + DURATION_MAX,
+        })
+    }
+
+    /// Returns where a reported path is, relative to `root`.
+    fn locate(&self, path: &Path) -> PathBuf {
+        self.base.join(path.strip_prefix(&self.at).unwrap_or(path))
+    }
+
     fn directory(&mut self, dir: &Path, depth: usize) -> Contents {
         let mut contents = Contents::default();
-        for (name, meta) in self.root.list(&self.base.join(dir)).into_iter().flatten() {
+        for (name, meta) in self.root.list(&self.locate(dir)).into_iter().flatten() {
             if self.entries_left == 0 || Instant::now() >= self.deadline {
                 break;
             }
@@ -189,7 +238,7 @@ impl Scan {
     fn is_database(&self, path: &Path) -> bool {
         let has_header = || {
             let mut header = [0; SQLITE_HEADER.len()];
-            let file = self.root.open_file(&self.base.join(path));
+            let file = self.root.open_file(&self.locate(path));
             file.and_then(|mut file| file.read_exact(&mut header))
                 .is_ok()
                 && header == *SQLITE_HEADER
@@ -198,14 +247,25 @@ impl Scan {
             || has_header()
     }
 
-    /// The time of creation reveals a file that was unpacked or copied with its old time of modification.
+    /// The time of the last change reveals a file that was unpacked or copied with its old time of modification.
     fn is_written(&self, meta: &Metadata) -> bool {
-        let times = [meta.modified(), meta.created()];
-        times.into_iter().flatten().any(|time| time > self.since)
+        let seconds = u64::try_from(meta.ctime()).unwrap_or(0);
+        let changed = SystemTime::UNIX_EPOCH + Duration::new(seconds, meta.ctime_nsec() as u32);
+        changed > self.since || meta.modified().is_ok_and(|time| time > self.since)
     }
 }
 
 impl Contents {
+    fn into_paths(self, wanted: Wanted, masker: &Masker) -> Vec<UnsavedPath> {
+        let to_unsaved = |written: Written| UnsavedPath {
+            path: masker.mask_text(&written.path.to_string_lossy()).into(),
+            is_directory: written.is_directory,
+            files: written.files,
+            is_data: wanted == Wanted::Data,
+        };
+        self.written.into_iter().map(to_unsaved).collect()
+    }
+
     /// Adds a subdirectory. `is_whole` says that a volume can take its place.
     fn add_directory(&mut self, path: PathBuf, is_whole: bool, inner: Contents) {
         self.written_files += inner.written_files;
@@ -336,6 +396,32 @@ mod tests {
         assert_eq!(
             writable_layer("1 0 8:1 /sub / rw - btrfs /dev/sda rw"),
             None
+        );
+    }
+
+    #[test]
+    fn data_in_a_mounted_directory_of_the_project_is_found() {
+        let root = tempfile::tempdir().unwrap();
+        let copies = root.path().join("id/1/mounts");
+        for path in [
+            "0/uploads/a",
+            "0/db.sqlite3",
+            "0/seeded.db",
+            "0/app.py",
+            "1/a",
+        ] {
+            fs::create_dir_all(copies.join(path).parent().unwrap()).unwrap();
+            fs::write(copies.join(path), "x").unwrap();
+        }
+        let mounts = "2 1 8:1 /allocs/id/1/mounts/0 /code rw - ext4 /dev/a rw\n\
+            3 1 8:1 /allocs/id/1/mounts/1 /srv/media rw - ext4 /dev/a rw\n\
+            4 1 8:1 /volumes/p/dev/0 /data rw - ext4 /dev/a rw";
+        let dirs = mounted_uploads(mounts, &copies);
+        let skipped = ["code/seeded.db".to_owned()];
+        let found = scan_container(&dirs, Timestamp(0), &skipped, &Masker::default());
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|found| found.path.reveal())),
+            ["code/uploads", "srv/media", "code/db.sqlite3"]
         );
     }
 

@@ -638,17 +638,15 @@ impl Run for ContainerHandle {
     ) -> Vec<UnsavedPath> {
         let mounts =
             std::fs::read_to_string(format!("/proc/{}/mountinfo", self.0.pid)).unwrap_or_default();
-        let Some((since, layer)) = data_since.zip(unsaved_files::writable_layer(&mounts)) else {
+        let Some(since) = data_since else {
             return Vec::new();
         };
-        unsaved_files::scan(
-            layer,
-            "",
-            Wanted::Data,
-            since.max(self.0.started_at),
-            skipped,
-            &self.masker(),
-        )
+        let layer = unsaved_files::writable_layer(&mounts);
+        let mut dirs = Vec::from_iter(layer.map(|layer| (layer.to_owned(), PathBuf::new())));
+        let copies = self.0.run_dir.join(super::mounts::UPLOADS_DIR);
+        dirs.extend(unsaved_files::mounted_uploads(&mounts, &copies));
+        let since = since.max(self.0.started_at);
+        unsaved_files::scan_container(&dirs, since, skipped, &self.masker())
     }
     fn written_data(&self, search: &optimus_common::attach::DataSearch) -> Vec<UnsavedPath> {
         let process = Path::new("/proc").join(self.0.pid.to_string());
