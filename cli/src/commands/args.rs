@@ -112,7 +112,7 @@ pub enum Command {
     /// Forward a local port to a replica
     #[command(after_help = forward::EXAMPLES)]
     PortForward(forward::Args),
-    /// Copy files to or from a replica, or recover those of one that has ended
+    /// Copy files to or from a replica, also one that has ended
     #[command(after_help = cp::EXAMPLES)]
     Cp(cp::Args),
     /// Send a signal to the main process of a replica

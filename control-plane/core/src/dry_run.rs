@@ -271,7 +271,9 @@ impl Simulation {
     fn record_changes(&mut self, plan: &crate::state::Plan) {
         let find_alloc = |id: &AllocId| self.state.allocs.get(id).cloned();
         let mut found: Vec<(WorkloadKey, PlannedChange)> = Vec::new();
-        for (id, reason) in &plan.stop {
+        // A replica can be stopped both for its slot and for a new volume.
+        let mut seen = std::collections::BTreeSet::new();
+        for (id, reason) in plan.stop.iter().filter(|(id, _)| seen.insert(*id)) {
             if let Some(a) = find_alloc(id).filter(|a| !a.is_release_step()) {
                 found.push((
                     a.key.clone(),

@@ -74,6 +74,14 @@ pub(super) fn world_with(
 }
 
 impl World {
+    /// Leaves `db` with only the backups that the test requests.
+    pub(super) fn unscheduled(mut self) -> Self {
+        let mut spec = self.state.target_spec_of(&key("db")).unwrap().clone();
+        crate::backups::without_default_schedule(&mut spec);
+        self.deploy("db", spec);
+        self
+    }
+
     pub(super) fn row(&self) -> Arc<BackupRow> {
         self.state
             .backups
@@ -725,7 +733,7 @@ fn removals(done: &[(BackupTask, NodeId)]) -> usize {
 
 #[test]
 fn deleting_backup_removes_copies_and_frees_data_after_a_week() {
-    let mut world = world(None, &[BUCKET]);
+    let mut world = world(None, &[BUCKET]).unscheduled();
     for _ in 0..2 {
         world.request_backup();
         world.settle_backups(|_| false);
@@ -811,7 +819,7 @@ fn deletion_is_immediate_but_pruning_waits_for_window() {
 
 #[test]
 fn manual_deletion_does_not_postpone_retention() {
-    let mut world = world(None, &[]);
+    let mut world = world(None, &[]).unscheduled();
     let back_up = |world: &mut World| {
         world.request_backup();
         removals(&world.settle_backups(|_| false))
@@ -828,7 +836,7 @@ fn manual_deletion_does_not_postpone_retention() {
 
 #[test]
 fn retention_on_down_node_does_not_block_new_backups() {
-    let mut world = world(Some("node:host-1"), &[]);
+    let mut world = world(Some("node:host-1"), &[]).unscheduled();
     world.apply(Command::NodeDown { node: host(1) });
     for _ in 0..3 {
         world.request_backup();

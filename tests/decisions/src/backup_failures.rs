@@ -125,7 +125,8 @@ fn check_of_one_destination_does_not_hide_the_failure_of_another() {
 fn failed_drill_of_a_copy_is_repeated_there_after_a_drill_of_the_original() {
     let mut world = world_with(None, &[BUCKET], |policy| {
         policy.restore_test = Some(DrillPolicy::default());
-    });
+    })
+    .unscheduled();
     world.run(3);
     request(&mut world, BackupTask::Backup, false);
     let [original, copy] = [None, Some(BUCKET)].map(|destination| BackupTask::Drill {

@@ -27,6 +27,12 @@ pub(super) fn policy() -> BackupPolicy {
     }
 }
 
+/// Exempts a workload from the default schedule, as a preview is, so that its backups run only when its own policy says so.
+pub(super) fn without_default_schedule(spec: &mut WorkloadSpec) {
+    let label = optimus_common::preview::PREVIEW_LABEL;
+    spec.labels.insert(label.to_owned(), "dev".to_owned());
+}
+
 /// A workload with a volume, and a model agent that completes or fails backup tasks.
 pub(super) struct BackupHarness {
     pub(super) world: World,
@@ -42,6 +48,14 @@ pub(super) struct BackupHarness {
 
 impl BackupHarness {
     pub(super) fn new(policy: BackupPolicy) -> Self {
+        Self::with(policy, |_| ())
+    }
+
+    fn unscheduled(policy: BackupPolicy) -> Self {
+        Self::with(policy, without_default_schedule)
+    }
+
+    fn with(policy: BackupPolicy, edit: fn(&mut WorkloadSpec)) -> Self {
         let mut world = World::new(1);
         let volume = VolumeKey {
             project: key("db").project,
@@ -58,6 +72,7 @@ impl BackupHarness {
             ..spec()
         };
         spec.placement.volumes = vec![Name::new("data").unwrap()];
+        edit(&mut spec);
         world.deploy("db", spec);
         world.run(3);
         BackupHarness {
@@ -233,7 +248,7 @@ fn manual_backups_do_not_displace_scheduled_ones() {
 
 #[test]
 fn backup_without_a_database_is_neither_selected_nor_counted() {
-    let mut harness = BackupHarness::new(keeping(2, None));
+    let mut harness = BackupHarness::unscheduled(keeping(2, None));
     for _ in 0..2 {
         harness.request(BackupTask::Backup);
         harness.advance_hours(1);
@@ -259,7 +274,7 @@ fn backup_without_a_database_is_neither_selected_nor_counted() {
 
 #[test]
 fn whole_repository_is_checked_in_four_weeks() {
-    let mut harness = BackupHarness::new(policy());
+    let mut harness = BackupHarness::unscheduled(policy());
     harness.request(BackupTask::Backup);
     harness.advance_hours(23);
     assert_eq!(
@@ -300,7 +315,7 @@ fn drills_follow_interval_and_retry_sooner_after_failure() {
         every: Span::secs(48 * 3600),
         ..DrillPolicy::default()
     };
-    let mut harness = BackupHarness::new(BackupPolicy {
+    let mut harness = BackupHarness::unscheduled(BackupPolicy {
         restore_test: Some(drill),
         rto: Some(Span::secs(600)),
         ..policy()
@@ -345,7 +360,7 @@ fn drills_follow_interval_and_retry_sooner_after_failure() {
 
 #[test]
 fn rpo_violation_and_recovery_are_each_reported_once() {
-    let mut harness = BackupHarness::new(BackupPolicy {
+    let mut harness = BackupHarness::unscheduled(BackupPolicy {
         rpo: Some(Span::secs(25 * 3600)),
         ..policy()
     });
@@ -608,7 +623,7 @@ fn leader_clock_ten_years_ahead_blocks_nothing() {
 
 #[test]
 fn point_in_time_selection_respects_rewinds() {
-    let mut harness = BackupHarness::new(policy());
+    let mut harness = BackupHarness::unscheduled(policy());
     let began = harness.world.now;
     for _ in 0..3 {
         harness.advance_hours(10);

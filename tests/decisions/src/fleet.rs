@@ -258,7 +258,7 @@ impl Fleet {
         if new.phase.is_terminal() {
             return None;
         }
-        let is_job = spec.kind == Kind::Job;
+        let is_job = spec.kind == Kind::Job || alloc.is_release_step();
         let end = began
             + spec
                 .timeout

@@ -22,8 +22,8 @@ fn request(replaces: bool) -> (World, Arc<BackupRun>) {
     support_databases(&mut world, 0, &["process"]);
     deploy(&mut world, SOURCE).unwrap();
     if replaces {
-        let other_version = COPY.replace("17", "15") + "backup = false";
-        deploy(&mut world, &other_version).unwrap();
+        let without_backups = format!("{COPY}backup = false");
+        deploy(&mut world, &without_backups).unwrap();
         world.run(30);
     }
     world.settle_backups(|_| false);
@@ -167,7 +167,7 @@ fn protected_environment_holds_the_database_for_another_approver() {
 }
 
 #[test]
-fn data_of_another_version_is_kept_for_a_matching_database() {
+fn data_of_anwithout_backups_is_kept_for_a_matching_database() {
     let restore = |version: u32| {
         let (mut world, run) = restoring();
         let outcome = BackupOutcome {
@@ -216,7 +216,7 @@ fn database_is_replaced_only_after_its_successor_is_fetched() {
     report(&mut world, &run, Ok(BackupOutcome::default()));
     assert_eq!(after(&mut world, 30, &run).phase, BackupPhase::Succeeded);
     let spec = world.state.target_spec_of(&key("old")).unwrap();
-    assert_eq!(spec.database.as_ref().unwrap().version, "17");
+    assert!(spec.backup.is_some(), "the successor has its own settings");
 }
 
 #[test]

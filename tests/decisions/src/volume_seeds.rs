@@ -80,7 +80,9 @@ fn shared_volume_waits_for_the_replicas_of_all_its_users() {
     start(&mut fleet, "api", pin);
     start(&mut fleet, "web", pin);
     fleet.deploy("api", app(DATA));
-    fleet.deploy("web", app(&format!("{DATA}\ndepends_on = ['api']")));
+    let mut web = app(DATA);
+    web.update.after = vec![key("api").workload];
+    fleet.deploy("web", web);
     fleet.advance(60);
     assert_eq!(volume_node(&fleet.state), Some(node(2)));
     assert_eq!([fleet.ready("api"), fleet.ready("web")], [1, 1]);

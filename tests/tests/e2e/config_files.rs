@@ -104,8 +104,8 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     let dir = project(&sandbox).display().to_string();
     // Other users must be able to traverse the sandbox to reach their files.
     std::fs::set_permissions(sandbox.dir.path(), std::fs::Permissions::from_mode(0o711)).unwrap();
-    secret(&sandbox, "set", "TLS_KEY", "zebra-one");
-    secret(&sandbox, "set", "DB_PASSWORD", "zebra-two");
+    secret(&sandbox, "set", "TLS_KEY", "okapi-one");
+    secret(&sandbox, "set", "DB_PASSWORD", "okapi-two");
     wait_for("the cluster takes files", || {
         (sandbox.run(&["deploy", &dir, "--no-wait"]).code == 0).then_some(())
     });
@@ -114,7 +114,7 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     let (replica, files) = running(&sandbox, "web");
     let pid = pid_of(&replica);
     let read = |name: &str| std::fs::read_to_string(files.join(name)).unwrap_or_default();
-    assert_eq!(read("key"), "zebra-one");
+    assert_eq!(read("key"), "okapi-one");
     assert_eq!(variable(pid, "TLS_KEY"), None);
     assert_eq!(
         variable(pid, "OPTIMUS_IDENTITY_VAULT"),
@@ -139,7 +139,7 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     let before = port(&sandbox);
     wait_for("the address of the database", || {
         read("app.conf")
-            .contains(&format!(":{before}\npassword = zebra-two\n"))
+            .contains(&format!(":{before}\npassword = okapi-two\n"))
             .then_some(())
     });
     sandbox.run(&["restart", "db"]).expect(0);
@@ -152,10 +152,10 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     });
     wait_for("a signal", || (reloads(&sandbox) > 0).then_some(()));
     let reloads_before = reloads(&sandbox);
-    let said = secret(&sandbox, "rotate", "TLS_KEY", "zebra-three");
+    let said = secret(&sandbox, "rotate", "TLS_KEY", "okapi-three");
     assert!(said.contains("updating web without a restart"), "{said}");
     wait_for("the new key", || {
-        (read("key") == "zebra-three").then_some(())
+        (read("key") == "okapi-three").then_some(())
     });
     wait_for("another signal", || {
         (reloads(&sandbox) > reloads_before).then_some(())
@@ -167,7 +167,7 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     // A rollback also updates the files without a restart.
     sandbox.run(&["rollback", "web", "--to", "1"]).expect(0);
     wait_for("the key of before", || {
-        (read("key") == "zebra-one").then_some(())
+        (read("key") == "okapi-one").then_some(())
     });
 
     let shown = sandbox
@@ -197,17 +197,17 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
             .contains("\"web-0\"")
     );
     let mut found = Vec::new();
-    find_files_containing(sandbox.dir.path(), "zebra-", &mut found);
+    find_files_containing(sandbox.dir.path(), "okapi-", &mut found);
     assert!(
         found.is_empty(),
         "secrets are stored in plain text: {found:?}"
     );
     let has_secret_in_args = |pid: &i32| {
         String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
-            .contains("zebra-")
+            .contains("okapi-")
     };
     assert!(
-        !pids_with("zebra-").iter().any(has_secret_in_args),
+        !pids_with("okapi-").iter().any(has_secret_in_args),
         "a secret appears in the arguments of a process"
     );
     for args in [
@@ -218,7 +218,7 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
         &["logs", "web"],
     ] {
         let said = sandbox.run(args).all();
-        assert!(!said.contains("zebra-"), "{args:?}: {said}");
+        assert!(!said.contains("okapi-"), "{args:?}: {said}");
     }
     sandbox.run(&["stop", "web"]).expect(0);
     wait_for("its files to be gone", || (!files.exists()).then_some(()));

@@ -88,6 +88,8 @@ fn settings_survive_deploys_until_the_file_changes_them() {
     run(
         &sandbox,
         &["rollback", "web", "--to", "1"],
-        "removes the domain shop.localhost",
+        "with the settings that are kept",
     );
+    let domains = sandbox.run(&["domains"]).expect(0).stdout;
+    assert!(domains.contains("shop.localhost"), "{domains}");
 }

@@ -138,7 +138,7 @@ fn product_code_deletes_trees_only_with_the_shared_function() {
 
 /// `apply` reaches these files of `core`, so they must decide an old log entry as its release did.
 const REACHED_BY_REPLAY: &str = "backups/overlaps.rs backups/pairs.rs backups/rescan.rs backups/restores.rs backups/shared_volumes.rs build_variables.rs \
-    deployments/dependencies.rs deployments/rehearsal.rs deployments/release_step.rs \
+    deployments/dependencies.rs deployments/rehearsal.rs deployments/release_step.rs deployments/restore.rs \
     deployments/rollback/running_data.rs deployments/watch.rs ingress/gates.rs ingress/ports.rs pipelines/history.rs \
     pipelines/mod.rs recorded_images.rs scheduler/conditions.rs scheduler/ingress_ports.rs stacks.rs state/artifacts.rs \
     state/builds.rs state/host_owners.rs state/initial_overrides.rs state/local_data.rs state/security_policy.rs \

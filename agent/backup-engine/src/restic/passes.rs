@@ -114,7 +114,7 @@ pub fn run_passes(
     let mut running = None;
     if let Some(freeze) = &request.freeze {
         let mut skips_freeze = false;
-        let barely_fits = freeze.timeout.as_duration() / 2;
+        let barely_fits = (freeze.timeout.as_duration() / 2).max(LONG_PASS / 2);
         for _ in 1..PASSES_MAX {
             if pass_start.elapsed() < LONG_PASS.min(barely_fits) {
                 break;

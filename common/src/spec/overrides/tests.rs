@@ -31,7 +31,11 @@ fn every_documented_example_can_be_set_and_reset() {
         release: 2,
     };
     let mut tried = 0;
-    for field in fields::FIELDS {
+    // Only the project file says which variables are defaults.
+    for field in fields::FIELDS
+        .iter()
+        .filter(|field| field.name != "env_defaults")
+    {
         for kind in ["service", "job"] {
             for base in ["run = 'app'", "run = 'app'\nport = 'auto'", "image = 'app'"] {
                 let wanted = parse(kind, &format!("{base}\n{}", field.example))
@@ -75,10 +79,21 @@ fn an_override_holds_one_key_of_a_table_that_the_file_has() {
         let Ok(change) = Change::new(&file, None, &wanted, &[]) else {
             continue;
         };
+        let mut wanted = wanted;
+        wanted.secrets.sort();
+        wanted.network.domains.sort();
         assert_eq!(change.spec, wanted, "{}", field.name);
         let table = field.name.split('.').next().unwrap();
-        let is_whole =
-            ["io", "metrics", "disconnect", "autoscale", "runs", "files"].contains(&table);
+        let is_whole = [
+            "io",
+            "metrics",
+            "disconnect",
+            "autoscale",
+            "runs",
+            "files",
+            "schedule",
+        ]
+        .contains(&table);
         assert!(is_whole || !change.set.contains(table), "{}", field.name);
         tried += 1;
     }

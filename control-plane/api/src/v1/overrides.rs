@@ -84,7 +84,7 @@ struct CompareQuery {
     to: Option<u64>,
 }
 
-/// Compare two retained releases of a workload, for example to preview a rollback.
+/// Compare two retained releases of a workload. To preview a rollback, which keeps some fields, use its dry run.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/changes", tag = "workloads",
     operation_id = "compare_releases", params(CompareQuery), responses((status = 200, body = ChangeReport)))]
 pub(crate) async fn compare_releases(ctx: Ctx) -> Result<Response, ApiError> {

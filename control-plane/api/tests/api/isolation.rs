@@ -67,7 +67,7 @@ async fn finish_build(server: &TestServer) {
     let build = server.store.state().builds.values().next().unwrap().clone();
     let succeed = BuildStep::Succeed {
         sources: Default::default(),
-        declared: None,
+        declared: Some(Default::default()),
         node: NODE,
         artifact: build.source,
         image: Some("app:1".into()),

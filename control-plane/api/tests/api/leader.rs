@@ -53,6 +53,7 @@ impl Cluster {
         for (name, value) in [
             (PROTOCOL_ATTRIBUTE, "99"),
             (RECORDED_IMAGES_ATTRIBUTE, "1"),
+            (optimus_common::spec::COMPOSE_ATTRIBUTE, "1"),
             (database::ATTRIBUTE, "1"),
         ] {
             facts.attributes.insert(name.into(), value.into());

@@ -92,11 +92,12 @@ async fn plans_deploys_and_rollbacks_report_overrides_and_removals() {
     mark_succeeded(&server, "prod").await;
 
     let preview = server.get(&format!("{WEB}/changes?to=1")).await.json();
-    assert_eq!(preview["removals"], json!([]));
-    assert_eq!(preview["overrides"][0]["field"], "domain.shop.test");
+    assert_eq!(preview["removals"], json!(["removes the domain shop.test"]));
+    let rollback = post(&server, &format!("{WEB}:rollback"), json!({"to": 1})).await;
+    assert_eq!(rollback["report"]["removals"], json!([]));
     assert_eq!(
-        post(&server, &format!("{WEB}:rollback"), json!({"to": 1})).await["report"],
-        preview
+        rollback["report"]["overrides"][0]["field"],
+        "domain.shop.test"
     );
     server.stop().await;
 }

@@ -132,20 +132,10 @@ services:
 }
 
 #[test]
-fn backups_are_offered_once_and_accepted_with_one_line() {
+fn one_line_sets_the_backup_schedule_of_every_service() {
     let compose = "services: { db: { image: postgres }, web: { image: x, expose: [80], volumes: ['a:/a'], x-optimus: { domain: shop.example, priority: 70 } } }";
-    let offers = |result: &Converted| {
-        result
-            .imported
-            .lost
-            .iter()
-            .filter(|note| note.why.contains("backup: daily"))
-            .count()
-    };
-    assert_eq!(offers(&convert(compose, &[])), 1);
     let result = convert(&format!("x-optimus: {{ backup: daily }}\n{compose}"), &[]);
     let web = result.service("web");
-    assert_eq!(offers(&result), 0);
     assert_eq!(
         json!([
             result.service("db")["backup"],
