@@ -300,3 +300,18 @@ async fn promotion_without_a_history_is_held_if_a_later_commit_went_straight_to_
     deploy(4, "staging").await;
     assert_eq!(promote().await, []);
 }
+
+#[tokio::test]
+async fn empty_volume_in_place_of_an_automatic_one_is_held() {
+    let cluster = crate::leader::Cluster::start().await;
+    let deploy = async |volume: &str| {
+        let file = format!("[service.web]\nimage = 'shop:1'\nvolumes = ['{volume} at /data']");
+        let request = json!(crate::support::read_project_file(&file, "prod"));
+        let response = cluster.server.post("/v1/deploy", &request).await.json();
+        cluster.settle().await;
+        names(&response)
+    };
+    let added = optimus_common::spec::image_volume_name(&"web".parse().unwrap(), "/data").unwrap();
+    assert_eq!(deploy(added.as_str()).await, []);
+    assert_eq!(deploy("data").await, [LostFiles]);
+}
