@@ -36,7 +36,7 @@ pub struct GlobalArgs {
         hide_possible_values = true
     )]
     pub color: ColorChoice,
-    /// Go ahead with a change that is held for these hazards, such as lost-files
+    /// Accept these hazards of a held change
     #[arg(long, global = true, value_name = "HAZARD", value_delimiter = ',')]
     pub accept: Vec<HazardName>,
 }

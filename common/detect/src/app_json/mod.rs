@@ -87,6 +87,7 @@ impl AppManifest {
         // Other environments count too, because a promotion would bring the add-ons to them.
         let runs_without = deployed.iter().any(|(key, spec)| {
             (spec.artifact.is_some() || spec.build.is_some())
+                && !optimus_common::model::pipelines::is_pipeline_job(spec)
                 && !labelled.contains(&key.environment)
         });
         if runs_without && !labelled.contains(environment) {

@@ -112,3 +112,19 @@ fn unusable_file_is_reported_and_that_of_another_tool_is_not() {
     assert!(notes(r#"{"env": {"KEY": {"generator": "uuid"}}}"#).contains("`generator` must be"));
     assert!(notes(r#"{"addons": "heroku-redis"}"#).contains("must be an array"));
 }
+
+#[test]
+fn build_job_of_a_pipeline_is_no_earlier_deploy() {
+    let (mut jobs, _) = deploy("{}", &Workloads::new(), &[]);
+    for job in jobs.values_mut() {
+        let label = optimus_common::model::pipelines::JOB_LABEL;
+        job.labels.insert(label.to_owned(), "web".to_owned());
+    }
+    let (workloads, notes) = deploy(r#"{"env": {"GREETING": "hello"}}"#, &jobs, &[]);
+    assert!(
+        workloads
+            .values()
+            .all(|spec| spec.env.contains_key("GREETING")),
+        "{notes}"
+    );
+}

@@ -185,8 +185,11 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
                 data_key,
             });
         }
-        if restart && !query.dry_run {
-            rollout = Rollout::plan(&ctx, state, &key, &mut commands);
+        if restart {
+            let planned = Rollout::plan(&ctx, state, &key, &mut commands);
+            if !query.dry_run {
+                rollout = planned;
+            }
         }
         let mut commands = commands.into_iter();
         Ok(commands.next().map(|first| {

@@ -98,7 +98,9 @@ pub fn is_needed(
     let is_deployed = has_own_code(spec)
         && stable(key).is_some_and(|stable| {
             let command = stable.spec.update.release.as_ref().map(|step| &step.run);
-            has_same_code(&stable.spec, spec) && command == Some(&step.run)
+            let has_tag_moved =
+                state.had(Feature::Admission) && stable.spec.has_other_image_than(spec);
+            has_same_code(&stable.spec, spec) && !has_tag_moved && command == Some(&step.run)
         });
     let databases = postgres_keys(key, spec);
     let has_no_data = !databases.is_empty() && databases.iter().all(|key| stable(key).is_none());

@@ -36,7 +36,10 @@ fn lost_host_has_the_predicted_impact() {
     let report = impact(&hosts, shop.data_host);
     assert_eq!(predicted(&report, "ingress")["outcome"], "at_risk");
     assert_eq!(predicted(&report, "shop/prod/db")["data_loss"], "none");
-    assert_eq!(predicted(&report, "shop/prod/files")["data_loss"], "all");
+    wait_for("the default copy of the backup on another host", || {
+        let report = impact(&hosts, shop.data_host);
+        (predicted(&report, "shop/prod/files")["data_loss"] == "recent").then_some(())
+    });
 
     shop::manage_records(&hosts);
     let rounds = std::env::var("OPTIMUS_LOST_HOSTS").map_or(1, |n| n.parse().unwrap());

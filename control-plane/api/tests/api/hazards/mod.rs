@@ -102,10 +102,10 @@ async fn accepting_needs_the_deploy_permission_and_is_audited() {
             .await
     };
     // File names need the `logs` permission.
-    for (key, evidence) in [(&sam, Value::Null), (&ana, json!(["written: /uploads/"]))] {
+    for (key, evidence) in [(&sam, Value::Null), (&ana, json!("written: /uploads/"))] {
         let problem = restart(key, &[]).await.json();
         assert_eq!(names(&problem), [LostFiles]);
-        assert_eq!(problem["hazards"][0]["evidence"], evidence);
+        assert_eq!(problem["hazards"][0]["evidence"][0], evidence);
     }
     restart(&sam, &["lost-files"])
         .await

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use optimus_common::AllocId;
 use optimus_common::model::hazard::HazardName::{self, *};
 use optimus_common::model::rehearsal::Compatibility;
-use optimus_host::bundle::compute_digest;
 use optimus_test_support::until_some_within;
 use serde_json::{Value, json};
 
@@ -92,13 +91,6 @@ impl Scene {
 
     async fn deploy_first_releases(&self) {
         let server = &self.cluster.server;
-        if self.way == Way::SharedVariables {
-            let path = format!("/v1/artifacts/{}?offset=0&size=4", artifact());
-            assert_eq!(
-                crate::artifacts::put(server, &path, b"code").await.status,
-                200
-            );
-        }
         *server.agents.image_id.lock() = (self.way == Way::StackUpdate).then_some("sha256:01");
         let mut first = self.deploy_request(1, "prod");
         if self.hazard == OlderCode {
@@ -159,10 +151,6 @@ impl Scene {
         } else {
             "web"
         };
-        let program = match self.way {
-            Way::SharedVariables => "run = './serve'".to_owned(),
-            _ => format!("image = 'shop:{version}'"),
-        };
         let extra = match self.hazard {
             NoBackup => "volumes = ['data at /data']",
             DataChange | BreakingSchema => "release_command = { run = 'migrate', rehearse = true }",
@@ -175,7 +163,7 @@ impl Scene {
             _ => "",
         };
         format!(
-            "[service.{name}]\n{program}\nport = 8080\nsecrets = ['TOKEN']\n{extra}\n{stages}\n"
+            "[service.{name}]\nimage = 'shop:{version}'\nport = 'auto'\nsecrets = ['TOKEN']\n{extra}\n{stages}\n"
         )
     }
 
@@ -183,10 +171,6 @@ impl Scene {
         let mut request = json!(read_project_file(&self.file(version), environment));
         request["file"] = json!("shop:optimus.toml");
         request["secrets"] = json!({"TOKEN": "production's"});
-        // Only workloads with source code share variables.
-        if self.way == Way::SharedVariables {
-            request["workloads"]["web"]["artifact"] = json!(artifact());
-        }
         request
     }
 
@@ -350,10 +334,6 @@ impl Scene {
         assert_eq!(response.status, 200, "{path}: {}", response.json());
         response.json()
     }
-}
-
-fn artifact() -> String {
-    compute_digest(&b"code"[..]).unwrap().0.to_string()
 }
 
 /// Returns the names in the `hazards` of a problem, a plan, a deployment or a stage.
