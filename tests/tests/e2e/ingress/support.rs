@@ -5,7 +5,6 @@
 //! `shop/prod/web`.
 
 use std::fs;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -185,13 +184,10 @@ impl IngressCluster {
 
     /// Deploys `tables`, the sections of a project file, to the project's `prod` environment, and waits for the result.
     pub fn try_deploy(&self, project: &str, tables: &str) -> CliOutput {
-        // Each set of workloads has its own file, because a deploy stops those that have left theirs.
-        let mut workloads = DefaultHasher::new();
-        let headers = tables.lines().filter(|line| line.starts_with('['));
-        headers.for_each(|line| line.hash(&mut workloads));
-        let text = format!("project = \"{project}\"\n{tables}");
-        self.write(&format!("{project}/optimus.toml"), &text);
-        let file = self.write(&format!("{project}/{:x}.toml", workloads.finish()), &text);
+        let file = self.write(
+            &format!("{project}/optimus.toml"),
+            &format!("project = \"{project}\"\n{tables}"),
+        );
         self.cli(&["deploy", &file, "--env", "prod", CLI_TIMEOUT])
     }
 

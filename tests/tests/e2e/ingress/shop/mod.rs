@@ -16,7 +16,7 @@ use optimus_tests::harness::wait_for;
 use super::acme::Daemon;
 use super::dns_records::partners::{self, RESOLVER_PORT, TSIG_SECRET};
 use super::hosts::HOSTS;
-use super::support::{IngressCluster, NodeOptions, app};
+use super::support::{CLI_TIMEOUT, IngressCluster, NodeOptions, app};
 use crate::databases::INSTALLS;
 use crate::databases::engines::debian_postgres;
 
@@ -90,7 +90,10 @@ impl Shop {
             }
         };
         on_other_nodes("cordon");
-        fixture.deploy("shop", &tables.concat());
+        // In the first file, these tables would stop `web` as a dropped workload.
+        let text = format!("project = 'shop'\n{}", tables.concat());
+        let file = fixture.write("clients/optimus.toml", &text);
+        (fixture.cli(&["deploy", &file, "--env", "prod", CLI_TIMEOUT])).expect(0);
         on_other_nodes("uncordon");
         fixture.wait_served(&format!("http://{DOMAIN}/"), &[]);
         shop.wait_until_whole(&fixture);
