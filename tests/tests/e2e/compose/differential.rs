@@ -4,11 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use optimus_tests::harness::{CliOutput, wait_for};
+use optimus_tests::harness::{CliOutput, Sandbox, wait_for};
 
 use super::{derive_image, exec, fixture};
 use crate::engine::Engine;
-use crate::images::cluster;
+use crate::images::start_cluster;
 
 /// The services that keep running.
 const OBSERVERS: [&str; 3] = ["my_store", "private", "confined"];
@@ -66,7 +66,8 @@ fn containers_observe_the_same_as_under_docker_compose() {
         "optimus-test/declares:1",
         &["VOLUME /declared", "ENV PORT=6543"],
     );
-    let sandbox = cluster(&engine, 50);
+    // A busy engine reports the first exit of `retried` later than a shortened startup check ends.
+    let sandbox = start_cluster(Sandbox::with_full_startup_check(), &engine, 50, "");
     let dir = sandbox.project("stack", &[(".env", "STORE_PASSWORD='p@ss $word'\n")]);
     for name in ["compose.yaml", "app.env", "observe.sh"] {
         fs::copy(fixture("stack").join(name), dir.join(name)).unwrap();

@@ -51,7 +51,16 @@ fn buildkit_config() -> String {
 
 /// Starts a single-node cluster with the given `node.toml` and waits until the node has detected the engine.
 fn cluster_with_config(engine: &Engine, ports: u16, config: &str) -> Sandbox {
-    let mut sandbox = Sandbox::new();
+    start_cluster(Sandbox::new(), engine, ports, config)
+}
+
+/// Like [`cluster_with_config`], in a sandbox with other settings.
+pub(crate) fn start_cluster(
+    mut sandbox: Sandbox,
+    engine: &Engine,
+    ports: u16,
+    config: &str,
+) -> Sandbox {
     sandbox.server();
     fs::create_dir_all(sandbox.path("agent")).unwrap();
     fs::write(sandbox.path("agent").join("node.toml"), config).unwrap();
