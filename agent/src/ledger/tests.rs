@@ -47,6 +47,7 @@ fn record(n: u128) -> AllocRecord {
         uncovered_volumes: vec![],
         answer: None,
         killed_after: None,
+        kept_data: false,
         full_host: None,
         image: None,
     };

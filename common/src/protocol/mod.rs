@@ -246,6 +246,7 @@ mod tests {
             uncovered_volumes: vec![],
             answer: None,
             killed_after: None,
+            kept_data: false,
             full_host: None,
             image: None,
         };

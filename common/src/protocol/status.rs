@@ -116,6 +116,9 @@ pub struct AllocStatus {
     /// The `stop.grace` after which the last run was killed, because it had not exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_after: Option<Span>,
+    /// Whether a run has ended with a database or uploads outside its volumes, which the node has kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept_data: bool,
     /// The node's memory at the replica's last OOM kill, if the node and not the replica had run out of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full_host: Option<Box<HostMemory>>,
@@ -157,6 +160,7 @@ impl AllocStatus {
             uncovered_volumes: vec![],
             answer: None,
             killed_after: None,
+            kept_data: false,
             full_host: None,
             image: None,
         }
@@ -166,6 +170,7 @@ impl AllocStatus {
     pub fn downgrade_to_version_9(&mut self) {
         self.answer = None;
         self.killed_after = None;
+        self.kept_data = false;
         self.full_host = None;
         if let Some(oom) = self.last_exit.as_mut().and_then(|exit| exit.oom.as_mut()) {
             oom.by_host = false;

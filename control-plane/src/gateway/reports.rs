@@ -327,6 +327,7 @@ mod tests {
             uncovered_volumes: vec![],
             answer: None,
             killed_after: None,
+            kept_data: false,
             full_host: None,
             image: None,
         }

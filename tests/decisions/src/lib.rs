@@ -423,6 +423,7 @@ impl World {
             uncovered_volumes: vec![],
             answer: None,
             killed_after: None,
+            kept_data: false,
             full_host: None,
             image: None,
         })

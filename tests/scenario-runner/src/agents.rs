@@ -303,6 +303,7 @@ impl Agents {
             uncovered_volumes: vec![],
             answer: None,
             killed_after: None,
+            kept_data: false,
             full_host: None,
             image: None,
         })

@@ -202,11 +202,20 @@ fn written_files_survive_a_crash_and_seed_a_new_volume() {
         shop.run(&format!("deploy {}", shop.dir.display()));
     };
     deploy("");
-    shop.exec("echo draft >report.txt");
+    shop.exec("echo draft >report.txt; echo rows >shop.db");
     shop.run("signal web USR1");
     wait_for("the files of the crashed run", || {
         let listed = shop.sandbox.run(&["cp", "--kept", "web"]).expect(0).stdout;
         listed.contains("report.txt").then_some(())
+    });
+    wait_for("the status and the events to name the kept files", || {
+        let says_so = |command| {
+            shop.sandbox
+                .run(&[command])
+                .all()
+                .contains("optimus cp --kept")
+        };
+        ["status", "events"].into_iter().all(says_so).then_some(())
     });
     let saved = shop.sandbox.path("saved.txt");
     shop.run(&format!("cp --kept web:report.txt {}", saved.display()));

@@ -92,6 +92,7 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         uncovered_volumes: vec![],
         answer: None,
         killed_after: None,
+        kept_data: false,
         full_host: None,
         image: None,
     };

@@ -128,6 +128,7 @@ fn status() -> AllocStatus {
         uncovered_volumes: vec![],
         answer: None,
         killed_after: None,
+        kept_data: false,
         full_host: None,
         image: None,
     }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
@@ -33,6 +34,7 @@ impl Worker {
         let is_replica =
             spec.kind != Kind::Job && alloc.index != ONE_OFF_SLOT && self.final_state.is_none();
         let was_stopped = is_replica && self.stop.is_cancelled();
+        let kept_data = Arc::clone(&self.kept_data);
         Box::pin(async move {
             let Some(written) = written.await else { return };
             let end = SystemTime::UNIX_EPOCH + Duration::from_millis(ended_at.0);
@@ -59,7 +61,11 @@ impl Worker {
             };
             run_blocking(move || {
                 let masker = masks::masker(&spec);
-                let summarize = |root: &Path| unsaved_files::summarize(root, spec.own_dir(), &masker);
+                let summarize = |root: &Path| {
+                    let paths = unsaved_files::summarize(root, spec.own_dir(), &masker);
+                    kept_data.fetch_or(is_replica && paths.iter().any(|path| path.is_data), Ordering::Relaxed);
+                    paths
+                };
                 if let Err(error) = store.keep(&alloc.key, record, &written, summarize) {
                     tracing::error!(alloc = %alloc.id, workload = %alloc.key, %error, "failed to keep the files that a replica has written");
                 }

@@ -22,6 +22,7 @@ mod shared_network;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -87,6 +88,8 @@ pub struct Worker {
     attempt: u32,
     skipped: u32,
     cleaning: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// Set by the cleanup of a run that has left data outside its volumes.
+    kept_data: Arc<AtomicBool>,
     files: FileState,
     health: HealthState,
     polling: PollState,
@@ -207,6 +210,7 @@ impl Worker {
             attempt,
             skipped,
             cleaning: FuturesUnordered::new(),
+            kept_data: Arc::default(),
             files,
             health: HealthState::default(),
             polling: PollState::default(),
@@ -247,7 +251,7 @@ impl Worker {
                 Wakeup::Fetching => {}
                 Wakeup::Services => self.refresh_files().await,
                 Wakeup::RestartDue => self.restart_for_changed_files().await,
-                Wakeup::Cleaned => continue,
+                Wakeup::Cleaned => {}
             }
             self.publish();
         }
@@ -543,6 +547,7 @@ impl Worker {
             }
             other_status => other_status,
         };
+        self.status.kept_data |= self.kept_data.load(Ordering::Relaxed);
         self.status.phase = phase;
         self.status.reason = self.fetch_status(phase).or(reason);
         self.status.restarts = self.attempt.saturating_sub(1 + self.skipped);

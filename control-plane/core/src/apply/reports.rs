@@ -181,6 +181,15 @@ impl Applier<'_> {
                 reason,
             );
         }
+        let is_ending = has_ended || new.phase == Phase::Stopping;
+        if new.kept_data && !old.is_some_and(|old| old.kept_data) && !is_ending {
+            self.event(
+                EventKind::ReplicaUpdated,
+                subject,
+                EventDetail::DataKept,
+                None,
+            );
+        }
         if new.started_at.is_some() && new.started_at != old.and_then(|o| o.started_at) {
             self.replica_event(
                 new.id,

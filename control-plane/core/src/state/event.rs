@@ -359,6 +359,8 @@ pub enum EventDetail {
     ReplicaKilled {
         grace: optimus_common::Span,
     },
+    /// The replica restarts without data that it wrote outside its volumes.
+    DataKept,
     /// Stands for `count` occurrences of an event. `last` is the newest of them.
     Repeated {
         count: u32,
@@ -565,6 +567,9 @@ impl fmt::Display for EventDetail {
             ReplicaStopped => "stopped",
             ReplicaExited => "ended",
             ReplicaFailed => "failed",
+            DataKept => {
+                "restarts without the data that it wrote outside its volumes; `optimus cp --kept` has the files for a week"
+            }
             ReplicaBackoff => "waiting to restart",
             ChildOomKill { kills, limit } => {
                 match kills {

@@ -37,6 +37,7 @@ pub const DNS_RECORD_CHANGED: &str = "dns_record_changed";
 pub const DNS_RECORD_FOREIGN: &str = "dns_record_foreign";
 pub const DNS_UPDATE_FAILING: &str = "dns_update_failing";
 pub const FAILOVER_BLOCKED: &str = "failover_blocked";
+pub const FILES_KEPT: &str = "files_kept";
 pub const IMAGE_OUTDATED: &str = "image_outdated";
 pub const JOB_FAILED: &str = "job_failed";
 pub const LIMITS_UNENFORCED: &str = "limits_unenforced";

@@ -19,6 +19,7 @@ mod deliveries;
 mod dns;
 mod failover;
 mod flapping;
+mod kept_files;
 mod live_alerts;
 mod local_data;
 mod maintenance;
@@ -201,6 +202,7 @@ impl<'a> Health<'a> {
             found.extend(local_data::problem(facts));
             found.extend(own_proxy::problem(facts));
             found.extend(volumes::not_kept(facts).or_else(|| volumes::not_backed_up(facts)));
+            found.extend(kept_files::notice(self, facts));
             found.extend(crashes::problem(self, facts));
             found.extend(replicas::problems(self, facts));
             standbys::add(self, facts, &mut found);

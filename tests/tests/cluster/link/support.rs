@@ -438,6 +438,7 @@ pub fn status(id: AllocId, seq: u64) -> AllocStatus {
         uncovered_volumes: vec![],
         answer: None,
         killed_after: None,
+        kept_data: false,
         full_host: None,
         image: None,
     }

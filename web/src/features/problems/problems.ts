@@ -43,6 +43,7 @@ const LABELS: Record<string, string> = {
   replicas_not_ready: "Degraded",
   volume_node_down: "Volume offline",
   volume_not_kept: "Data not kept",
+  files_kept: "Files left behind",
 };
 const TONES = { critical: "bad", warning: "warn", notice: "idle" } as const;
 
