@@ -135,13 +135,14 @@ impl WorkloadSpec {
                 .any(|mount| mount.volume == *volume && !mount.read_only)
     }
 
-    /// Returns whether the volume is the application's directory of uploads, to which several replicas can write safely.
-    fn holds_uploads(&self, volume: &Name) -> bool {
+    /// Returns whether several replicas can write to a volume safely: it has the application's uploads, or a deploy has added
+    /// it for those or for SQLite, which locks its file.
+    fn allows_writers(&self, volume: &Name) -> bool {
         self.placement.mounts.iter().any(|mount| {
             let name = mount.path.rsplit('/').next();
             mount.volume == *volume
                 && mount.is_relative()
-                && matches!(name, Some("media" | "upload" | "uploads"))
+                && (matches!(name, Some("media" | "upload" | "uploads")) || mount.is_automatic())
         })
     }
 
@@ -201,7 +202,7 @@ impl WorkloadSpec {
         let shared = placement
             .shared
             .iter()
-            .find(|volume| self.writes_to(volume) && !self.holds_uploads(volume));
+            .find(|volume| self.writes_to(volume) && !self.allows_writers(volume));
         let mounts = self.container().into_iter().flat_map(|found| &found.mounts);
         let local = mounts
             .filter(|mount| !mount.read_only)
@@ -258,5 +259,16 @@ mod tests {
                 "{fields}"
             );
         }
+    }
+
+    #[test]
+    fn automatic_sqlite_volume_gets_no_warning() {
+        let web = "web".parse().unwrap();
+        let mut spec = parse("volumes = ['shared data at /db']").unwrap();
+        let mount = super::super::VolumeMount::automatic(&web, "shop.db").unwrap();
+        spec.placement.volumes = vec![mount.volume.clone()];
+        spec.placement.shared = vec![mount.volume.clone()];
+        spec.placement.mounts = vec![mount];
+        assert_eq!(spec.overlap_warning(&web), None);
     }
 }
