@@ -103,7 +103,7 @@ impl WorkloadSpec {
     }
 
     /// Returns every path at which the workload mounts something of its own.
-    pub(super) fn mount_targets(&self) -> Vec<String> {
+    pub fn mount_targets(&self) -> Vec<String> {
         let volumes = self.placement.mounts.iter().map(|mount| &mount.path);
         let others = self.container().into_iter().flat_map(|container| {
             let mounts = container.mounts.iter().map(|mount| &mount.target);
@@ -121,7 +121,8 @@ impl WorkloadSpec {
         listed.any(|name| name == volume.as_str())
     }
 
-    fn writes_to(&self, volume: &Name) -> bool {
+    /// Returns whether the workload can change the files of one of its volumes.
+    pub fn writes_to(&self, volume: &Name) -> bool {
         // A process finds a volume without a mount path through a variable, but a container does not.
         let is_mounted = self.container().is_none()
             || self

@@ -8,14 +8,13 @@ use optimus_common::model::hazard::{Hazard, HazardName};
 use optimus_common::model::unsaved_files::UnsavedPath;
 use optimus_common::protocol::Phase;
 use optimus_common::spec::{
-    KEPT_FILES_ATTRIBUTE, Placement, Strategy, VolumeMount, WorkloadSpec, image_volume_name,
-    is_plain_path,
+    KEPT_FILES_ATTRIBUTE, Placement, Strategy, VolumeMount, WorkloadSpec, is_plain_path,
 };
 use optimus_common::{Name, Span, WorkloadKey};
 
 use super::{Facts, Trial, automatic_volumes};
 use crate::scheduler::volume_seeds::{VolumeSeed, inherited_path, upcoming_spec};
-use crate::state::{Alloc, State, VolumeKey, is_unbuilt};
+use crate::state::{Alloc, State, is_unbuilt};
 
 /// Maximum number of replicas that are searched: of one workload, and in all.
 pub(super) const REPLICAS_MAX: usize = 4;
@@ -103,43 +102,6 @@ pub(super) fn hazards(trial: &Trial<'_>, facts: &Facts) -> Vec<Hazard> {
         .into_iter()
         .map(|(replica, paths)| describe(trial, replica, paths))
         .collect()
-}
-
-/// Finds the paths at which a new, empty volume would take the place of one that a deploy has added.
-pub(super) fn replaced_volumes(trial: &Trial<'_>) -> Vec<Hazard> {
-    let state = trial.before;
-    let mut found = Vec::new();
-    for (_, new) in trial.started() {
-        let key = &new.key;
-        let exists = |mount: &VolumeMount| {
-            state
-                .volumes
-                .contains_key(&VolumeKey::of(key, &mount.volume))
-        };
-        let was_added = |mount: &VolumeMount| {
-            mount.is_automatic()
-                || image_volume_name(&key.workload, &mount.path).as_ref() == Some(&mount.volume)
-        };
-        let current = state
-            .target_spec_of(key)
-            .into_iter()
-            .flat_map(|spec| &spec.placement.mounts);
-        for old in current.filter(|mount| was_added(mount) && exists(mount)) {
-            let mut mounts = new.spec.placement.mounts.iter();
-            let Some(empty) = mounts
-                .find(|mount| Path::new(&old.path).starts_with(&mount.path) && !exists(mount))
-            else {
-                continue;
-            };
-            let VolumeMount { volume, path } = old;
-            found.push(Hazard::new(
-                HazardName::LostFiles,
-                format!("{} keeps {path} in volume {volume}, and the new volume {} starts without its files", key.workload, empty.volume),
-                format!("remove the new entry from `volumes`, or mount {volume} at {path} in its place"),
-            ));
-        }
-    }
-    found
 }
 
 fn describe(trial: &Trial<'_>, replica: &Alloc, paths: &[UnsavedPath]) -> Hazard {

@@ -12,6 +12,7 @@
 pub mod automatic_volumes;
 pub mod dropped;
 mod hazards;
+mod left_volumes;
 mod lost_files;
 mod requirements;
 mod trial;
@@ -117,7 +118,7 @@ pub fn admit(trial: &Trial<'_>, facts: &Facts, request: Request) -> Result<Verdi
     hazards.extend(hazards::replaced_secrets(&replaced_secrets));
     hazards.extend(hazards::older_code(trial, &history));
     hazards.extend(lost_files::hazards(trial, facts));
-    hazards.extend(lost_files::replaced_volumes(trial));
+    hazards.extend(left_volumes::hazards(trial));
     hazards.extend(hazards::downtime(trial, facts));
     change.backup = backup_gate(trial, &change.accepted);
     if !trial.before.supports(Feature::Admission) {

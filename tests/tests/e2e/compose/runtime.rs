@@ -199,9 +199,11 @@ fn changes_to_a_stack_keep_its_data_in_place() {
     );
 
     write("renamed", "volumes: ['up:/site/up']");
-    sandbox
-        .run(&["deploy", dir.to_str().unwrap(), "--prune", "--yes"])
-        .expect(0);
+    let rename = ["deploy", dir.to_str().unwrap(), "--prune", "--yes"];
+    let held = sandbox.run(&rename).expect(5).all();
+    assert!(held.contains("app keeps /data in volume"), "{held}");
+    let accepted = [&rename[..], &["--accept", "lost-files"]].concat();
+    sandbox.run(&accepted).expect(0);
     assert_eq!(read("renamed"), "named\n");
 }
 

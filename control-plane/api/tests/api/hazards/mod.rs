@@ -302,16 +302,38 @@ async fn promotion_without_a_history_is_held_if_a_later_commit_went_straight_to_
 }
 
 #[tokio::test]
-async fn empty_volume_in_place_of_an_automatic_one_is_held() {
-    let cluster = crate::leader::Cluster::start().await;
-    let deploy = async |volume: &str| {
-        let file = format!("[service.web]\nimage = 'shop:1'\nvolumes = ['{volume} at /data']");
-        let request = json!(crate::support::read_project_file(&file, "prod"));
-        let response = cluster.server.post("/v1/deploy", &request).await.json();
-        cluster.settle().await;
-        names(&response)
+async fn service_that_would_start_without_its_volume_is_held() {
+    let added = |name: &str| {
+        let volume = optimus_common::spec::image_volume_name(&name.parse().unwrap(), "/data");
+        format!("'{} at /data'", volume.unwrap())
     };
-    let added = optimus_common::spec::image_volume_name(&"web".parse().unwrap(), "/data").unwrap();
-    assert_eq!(deploy(added.as_str()).await, []);
-    assert_eq!(deploy("data").await, [LostFiles]);
+    let own = || "'data at /data'".to_owned();
+    for (before, name, after, expected) in [
+        (added("web"), "web", own(), &[LostFiles][..]),
+        (added("web"), "site", added("site"), &[LostFiles]),
+        (added("web"), "site", added("web"), &[]),
+        (own(), "web", String::new(), &[LostFiles]),
+        (own(), "web", "'data at /files'".to_owned(), &[]),
+        (own(), "web", "'restored at /data'".to_owned(), &[]),
+    ] {
+        let cluster = crate::leader::Cluster::start().await;
+        let deploy = async |name: &str, volumes: &str| {
+            let file = format!(
+                "[service.{name}]
+image = 'shop:1'
+volumes = [{volumes}]"
+            );
+            let mut request = json!(crate::support::read_project_file(&file, "prod"));
+            request["file"] = json!("shop:optimus.toml");
+            names(&cluster.server.post("/v1/deploy", &request).await.json())
+        };
+        assert_eq!(deploy("web", &before).await, []);
+        cluster.settle().await;
+        assert_eq!(
+            deploy(name, &after).await,
+            expected,
+            "{before}, then {name} with {after}"
+        );
+        cluster.server.stop().await;
+    }
 }
