@@ -112,6 +112,9 @@ pub(super) const COMPOSITE: &[&str] = &[
 
 /// Returns the fields in which two specs differ. `build` and `dir` cannot be overridden, and are not compared.
 pub fn changed_fields(a: &WorkloadSpec, b: &WorkloadSpec) -> Vec<String> {
+    if a == b {
+        return Vec::new();
+    }
     let mut fields: BTreeSet<String> = PLAIN
         .iter()
         .chain(COMPOSITE)
