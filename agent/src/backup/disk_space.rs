@@ -37,23 +37,38 @@ impl Backups {
         );
         let size = tokio::task::spawn_blocking(move || size_of(sources, &excluded)).await;
         let needed = size.unwrap_or_default().saturating_sub(stored);
-        let room = || nearest_room(&self.local_backups_dir);
-        let skipped = |cause: String| {
-            let message = format!(
-                "skipped, because {cause}; free some space, or run `optimus backup setup` to back up to a bucket"
-            );
-            failed(FailureKind::Storage, message)
-        };
-        if room() <= needed {
-            return skipped(format!(
-                "{} of new data would fill the node's disk",
-                Bytes(needed).human()
-            ));
-        }
-        match cancel_when(|| room() == 0, backup, requester).await {
-            Ok(event) | Err(event @ BackupEvent::Done(_)) => event,
-            Err(_) => skipped("the node's disk is nearly full".to_owned()),
-        }
+        run_within(
+            || nearest_room(&self.local_backups_dir),
+            needed,
+            backup,
+            requester,
+        )
+        .await
+    }
+}
+
+/// Runs a backup that may add `needed` bytes, and cancels it when no room is left.
+async fn run_within(
+    room: impl Fn() -> u64,
+    needed: u64,
+    backup: impl Future<Output = BackupEvent>,
+    requester: &Requester,
+) -> BackupEvent {
+    let skipped = |cause: String| {
+        let message = format!(
+            "skipped, because {cause}; free some space, or run `optimus backup setup` to back up to a bucket"
+        );
+        failed(FailureKind::Storage, message)
+    };
+    if room() <= needed {
+        return skipped(format!(
+            "{} of new data would fill the node's disk",
+            Bytes(needed).human()
+        ));
+    }
+    match cancel_when(|| room() == 0, backup, requester).await {
+        Ok(event) | Err(event @ BackupEvent::Done(_)) => event,
+        Err(_) => skipped("the node's disk is nearly full".to_owned()),
     }
 }
 
@@ -79,4 +94,34 @@ fn size_of(mut pending: Vec<PathBuf>, excluded: &[PathBuf]) -> u64 {
         }
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn backup_is_skipped_before_or_when_the_disk_fills() {
+        for (needed, room_later, starts, message) in [
+            (100, 100, false, "would fill the node's disk"),
+            (99, 0, true, "the node's disk is nearly full"),
+            (99, 1, true, "ran to its end"),
+        ] {
+            let (requester, _events) = Requester::new();
+            let (room, has_started) = (Cell::new(100), Cell::new(false));
+            let backup = async {
+                has_started.set(true);
+                room.set(room_later);
+                if room_later == 0 {
+                    requester.cancel.cancelled().await;
+                }
+                failed(FailureKind::Refused, "ran to its end".to_owned())
+            };
+            let event = run_within(|| room.get(), needed, backup, &requester).await;
+            assert!(format!("{event:?}").contains(message), "{event:?}");
+            assert_eq!(has_started.get(), starts);
+        }
+    }
 }
