@@ -23,9 +23,10 @@ use optimus_host::env::HostEnv;
 use optimus_server::Server;
 use tokio_util::sync::CancellationToken;
 
+use super::dev_data::DevData;
 use super::{
-    admin_context, create_agent_dirs, dev_agent_dir, host_name, init_logging, proxy, runner_path,
-    service, stop_replicas, sync_context_ca, warn_unenforced,
+    admin_context, create_agent_dirs, host_name, init_logging, proxy, runner_path, service,
+    stop_replicas, sync_context_ca, warn_unenforced,
 };
 use crate::commands::dev::DevConfig;
 use crate::commands::proxy::ListenAddresses;
@@ -166,11 +167,9 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
         shutdown.cancel();
         let _ = link.await;
         server.stop().await;
-        if dev_data.is_temporary {
-            dev_data.remove(toolchains);
-        } else {
+        if !dev_data.remove_if_unused(toolchains) {
             terminal.note(&format!(
-                "the data of an earlier run is kept; to start afresh, delete {}",
+                "the cluster and its volumes are kept for the next run; to start afresh, delete {}",
                 data_dir.display()
             ));
         }
@@ -233,64 +232,6 @@ async fn dev_agent(
     Ok((agent, link))
 }
 
-/// The data directory of `dev`.
-struct DevData {
-    dir: PathBuf,
-    agent_dir: PathBuf,
-    created: bool,
-    /// Whether `dev` created the cluster, and no run has had `--keep`. Only then is the data deleted on exit.
-    is_temporary: bool,
-}
-
-/// The file that marks a temporary cluster, so that the run after a crash still deletes it.
-const TEMPORARY: &str = "dev-temporary";
-const DEV_SUBDIRS: [&str; 2] = ["server", "agent"];
-
-impl DevData {
-    fn open(dir: &Path, keep: bool) -> anyhow::Result<Self> {
-        let is_new = !dir.exists();
-        std::fs::create_dir_all(dir)
-            .with_context(|| format!("failed to create {}", dir.display()))?;
-        let marker = dir.join(TEMPORARY);
-        let is_empty = DEV_SUBDIRS.iter().all(|subdir| !dir.join(subdir).exists());
-        let is_temporary = !keep && (is_empty || marker.exists());
-        match is_temporary {
-            true => std::fs::write(&marker, ""),
-            false if marker.exists() => std::fs::remove_file(&marker),
-            false => Ok(()),
-        }
-        .with_context(|| format!("failed to update {}", marker.display()))?;
-        let agent_dir =
-            dev_agent_dir::locate(dir).context("failed to create the agent's directory")?;
-        Ok(DevData {
-            dir: dir.to_owned(),
-            agent_dir,
-            created: is_new,
-            is_temporary,
-        })
-    }
-
-    /// Deletes the data, and the downloaded toolchains if they are kept elsewhere.
-    fn remove(self, toolchains: Option<PathBuf>) {
-        let subdirs = DEV_SUBDIRS.map(|subdir| self.dir.join(subdir));
-        for path in subdirs
-            .into_iter()
-            .chain([self.agent_dir])
-            .chain(toolchains)
-        {
-            if let Err(error) = optimus_host::tree::remove(&path)
-                && error.kind() != std::io::ErrorKind::NotFound
-            {
-                tracing::warn!(path = %path.display(), %error, "failed to remove");
-            }
-        }
-        let _ = std::fs::remove_file(self.dir.join(TEMPORARY));
-        if self.created {
-            let _ = std::fs::remove_dir(&self.dir);
-        }
-    }
-}
-
 fn print_banner(terminal: &Terminal, server: &Server, data: &DevData, keep: bool) {
     let data_dir = &data.dir;
     let paint = terminal.stderr_paint();
@@ -301,7 +242,7 @@ fn print_banner(terminal: &Terminal, server: &Server, data: &DevData, keep: bool
         server.api_addr,
         data_dir.join("server/admin.token").display(),
         data_dir.display(),
-        if data.is_temporary { ", removed on exit" } else { ", kept" },
+        if data.is_temporary { ", removed on exit unless a volume has files" } else { ", kept" },
     ));
     let end = if keep && !service::stops_workloads_on_exit() {
         "leaves the workloads running"

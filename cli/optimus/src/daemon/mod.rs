@@ -4,6 +4,7 @@
 pub mod allocator;
 mod dev;
 mod dev_agent_dir;
+mod dev_data;
 mod parent_dir;
 mod proxy;
 mod service;
