@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use optimus_api_types::v1::{SetBucketRequest, SetBucketResponse};
 use optimus_backup_engine::recovery;
+use optimus_backup_engine::storage::BucketRisks;
 use optimus_common::RunId;
 use optimus_common::env::Env;
 use optimus_common::secret::SecretValue;
@@ -23,8 +24,6 @@ use crate::files::{self, Files, STATES};
 const RETRIES: usize = 1;
 const NO_VERSIONING: &str = "turn on the bucket's versioning, because a compromised node can delete backups; \
     let old versions expire, for example after 30 days";
-const EXPIRY: &str = "a lifecycle rule of the bucket deletes objects, which destroys all backups, \
-    because new ones reuse old objects; remove the rule, or limit it to noncurrent versions";
 const VERSIONING_NOT_CHECKED: &str = "the bucket's versioning was not checked, because that setting cannot be read; \
     turn it on if your provider has it, because a compromised node can delete backups";
 const EXPIRY_NOT_CHECKED: &str = "the bucket's lifecycle rules were not checked, because they cannot be read; \
@@ -78,22 +77,12 @@ impl Admin {
             current.map_or_else(|| RunId(self.env.new_id()), |bucket| bucket.settings.owner);
         let files = Files::open(&to, &credentials, RETRIES)?;
         check_owner(&files, &to, current)?;
+        let mut warnings = check_settings(&files.objects.risks())?;
         let has_conditional_writes = match is_dry_run {
             true => None,
             false => Some(probe(&files, owner)?),
         };
-        let risks = files.objects.risks();
-        let warnings = [
-            match risks.has_expiry {
-                Some(has_expiry) => has_expiry.then_some(EXPIRY),
-                None => Some(EXPIRY_NOT_CHECKED),
-            },
-            match risks.is_versioned {
-                Some(is_versioned) => (!is_versioned).then_some(NO_VERSIONING),
-                None => Some(VERSIONING_NOT_CHECKED),
-            },
-            (has_conditional_writes == Some(false)).then_some(NO_CONDITIONAL_WRITES),
-        ];
+        warnings.extend((has_conditional_writes == Some(false)).then_some(NO_CONDITIONAL_WRITES));
 
         let identity = match current {
             Some(current) => self
@@ -139,7 +128,7 @@ impl Admin {
         };
         let response = SetBucketResponse {
             recovery_key: new_key.filter(|_| !is_dry_run),
-            warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),
+            warnings: warnings.into_iter().map(str::to_owned).collect(),
         };
         Ok((change, response))
     }
@@ -233,4 +222,37 @@ fn probe(files: &Files, owner: RunId) -> Result<bool, BucketError> {
     })?;
     deleted?;
     Ok(is_refused)
+}
+
+/// Refuses a bucket that would delete the backups, and returns the warnings about its other settings.
+fn check_settings(risks: &BucketRisks) -> Result<Vec<&'static str>, BucketError> {
+    let expiry = match risks.has_expiry {
+        Some(true) => return Err(BucketError::Expiry),
+        Some(false) => None,
+        None => Some(EXPIRY_NOT_CHECKED),
+    };
+    let versioning = match risks.is_versioned {
+        Some(is_versioned) => (!is_versioned).then_some(NO_VERSIONING),
+        None => Some(VERSIONING_NOT_CHECKED),
+    };
+    Ok(expiry.into_iter().chain(versioning).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_known_expiry_refuses_the_bucket() {
+        let check = |has_expiry| {
+            let risks = BucketRisks {
+                is_versioned: Some(true),
+                has_expiry,
+            };
+            check_settings(&risks).ok()
+        };
+        assert_eq!(check(Some(true)), None);
+        assert_eq!(check(Some(false)), Some(vec![]));
+        assert_eq!(check(None), Some(vec![EXPIRY_NOT_CHECKED]));
+    }
 }

@@ -20,6 +20,10 @@ pub enum BucketError {
     NoCredentials,
     #[error("the bucket did not return the test object that was written to it")]
     Probe,
+    #[error(
+        "a lifecycle rule of the bucket deletes objects, which would destroy all backups, because new ones reuse old objects"
+    )]
+    Expiry,
     #[error("{0} belongs to another cluster")]
     Foreign(String),
     #[error("the cluster is a restore that has not taken over its bucket")]
@@ -66,6 +70,7 @@ impl BucketError {
             Self::Foreign(_) => {
                 "use another bucket or prefix, or restore that cluster on a new host with `optimus setup --restore`"
             }
+            Self::Expiry => "remove the rule, or limit it to noncurrent versions",
             Self::Restoring => {
                 "finish the restore with `optimus setup --restore`; a test restore cannot write"
             }
