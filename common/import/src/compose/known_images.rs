@@ -104,6 +104,11 @@ pub(super) fn is_backend(service: &Service<'_>) -> bool {
         .is_some_and(|port| ![80, 1025, 3000, 3003, 8080, 9998].contains(port))
 }
 
+/// Returns whether the image is a backend that outside clients rarely use. MQTT, NATS, S3 and Prometheus often have some.
+pub(super) fn is_database(service: &Service<'_>) -> bool {
+    is_backend(service) && !matches!(lookup(service).0, [1883 | 4222 | 9000 | 9090])
+}
+
 pub(super) fn entrypoint(service: &Service<'_>) -> Option<&'static str> {
     let name = repository(service)?
         .trim_start_matches("docker.io/")

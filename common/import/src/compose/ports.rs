@@ -1,6 +1,6 @@
 //! Converts `ports` to host ports, and routes domains. Other services can reach every TCP port by name.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
@@ -18,12 +18,19 @@ const NOT_HTTP: [u16; 24] = [
     21, 22, 25, 53, 143, 389, 443, 465, 587, 993, 1025, 1433, 1883, 2181, 3306, 4222, 5432, 5672,
     6379, 8443, 9092, 9229, 11211, 27017,
 ];
+/// The ports of databases and queues, in whichever image they run.
+const DATABASE_PORTS: [u16; 12] = [
+    1433, 1521, 3306, 5432, 5672, 6379, 6432, 9042, 9200, 11211, 26257, 27017,
+];
 
 struct Published {
     target: u16,
     /// `None` lets the node choose.
     host: Option<u16>,
+    /// `None` stands for all addresses.
     address: Option<IpAddr>,
+    /// Whether the file names an address, which may be `0.0.0.0`.
+    has_address: bool,
     tcp: bool,
     udp: bool,
 }
@@ -35,6 +42,7 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     }
     service.set("all_ports", true);
     let mut published = read_published(project, &node.get("ports"));
+    keep_databases_local(project, service, &mut published);
     let port_variable = service
         .env
         .get("PORT")
@@ -59,18 +67,16 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
             service.is_routed() && service.routing.port.is_none_or(|routed| routed == **port)
         });
         let is_protected = service.routing.guard.is_some() || !service.routing.allow.is_empty();
-        if let Some(target) = routed.filter(|_| is_protected) {
-            let why = format!(
-                "the service needs UDP, so its route needs a host port, which would bypass the protection in its labels; to accept that, list {target} in `ports`"
-            );
-            project.note(Severity::Breaks, &node.get("ports"), why);
-            service.routing.domains.clear();
-        } else if let Some(&target) = routed {
-            project.warn(&node.get("ports"), format!("port {target} is also published on a free host port, because the service needs UDP"));
+        if is_protected && published.iter().any(|port| port.udp) {
+            let why = "the host ports of a protected site are closed; to open those for UDP, add `x-optimus: {open_ports: true}`";
+            project.warn(&node.get("ports"), why);
+        }
+        if let Some(&target) = routed {
             published.push(Published {
                 target,
                 host: None,
                 address: None,
+                has_address: false,
                 tcp: true,
                 udp: false,
             });
@@ -342,21 +348,46 @@ fn parse(text: &str) -> Option<Vec<Published>> {
     };
     let address = match parts.next().unwrap_or("").trim_matches(['[', ']']) {
         "" => None,
-        address => {
-            Some(address.parse::<IpAddr>().ok()?).filter(|address| !address.is_unspecified())
-        }
+        address => Some(address.parse::<IpAddr>().ok()?),
     };
     Some(
         targets
             .map(|target| Published {
                 target,
                 host: hosts.as_mut().and_then(Iterator::next),
-                address,
+                address: address.filter(|address| !address.is_unspecified()),
+                has_address: address.is_some(),
                 tcp: !udp,
                 udp,
             })
             .collect(),
     )
+}
+
+/// Moves the ports of a database to the loopback address, unless the file names an address. Files that were written for a
+/// laptop publish them for local tools.
+fn keep_databases_local(
+    project: &mut Project<'_>,
+    service: &Service<'_>,
+    published: &mut [Published],
+) {
+    let is_database = known_images::is_database(service);
+    for port in published {
+        // A port without a host port is closed anyway, but could get the default URL. A routed one is meant to have a URL.
+        let is_routed = port.host.is_none() && service.is_routed();
+        if port.has_address || is_routed || !(is_database || DATABASE_PORTS.contains(&port.target))
+        {
+            continue;
+        }
+        port.address = Some(Ipv4Addr::LOCALHOST.into());
+        let target = port.target;
+        let host = port.host.unwrap_or(target);
+        let protocol = if port.tcp { "" } else { "/udp" };
+        let why = format!(
+            "database port {host} is not open to other hosts; to open it, write \"0.0.0.0:{host}:{target}{protocol}\""
+        );
+        project.warn(&service.node.get("ports"), why);
+    }
 }
 
 /// Sets `container.bind`. It applies to all host ports, so other ports with an address of their own become private.

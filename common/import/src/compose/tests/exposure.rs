@@ -182,16 +182,23 @@ fn each_router_leads_to_its_own_port() {
 }
 
 #[test]
-fn protected_port_is_not_published_for_a_service_with_udp() {
+fn protected_port_stays_closed_for_a_service_with_udp() {
     let converted = convert(
         &service("R.middlewares=sso@file", "    ports: ['51820:51820/udp']\n"),
         &[],
     );
     assert_eq!(
         converted.workload("web").ports.len(),
-        1,
+        2,
         "{}",
         converted.text
     );
-    converted.assert_warns("web.ports", "would bypass the protection");
+    let web = converted.workload("web");
+    let is_protected = web.is_protected(false);
+    assert!(
+        web.ports
+            .iter()
+            .all(|port| !web.is_port_open(port, is_protected))
+    );
+    converted.assert_warns("web.ports", "open_ports: true");
 }

@@ -70,6 +70,39 @@ services:
 }
 
 #[test]
+fn database_port_without_an_address_is_not_opened() {
+    let compose = "
+services:
+  db: { image: postgres, ports: ['5432:5432'] }
+  moved: { image: 'redis:8', ports: ['7000:7000'] }
+  custom: { image: x, ports: [{ target: 3306, published: 13306 }] }
+  search: { image: elasticsearch, ports: ['9200:9200'] }
+  mixed: { image: x, ports: ['8080:8080', '27017:27017'] }
+  open: { image: postgres, ports: ['0.0.0.0:5433:5432'] }";
+    let result = convert(compose, &[]);
+    for name in ["db", "moved", "custom", "search"] {
+        assert_eq!(
+            result.service(name)["container"]["bind"],
+            "127.0.0.1",
+            "{name}"
+        );
+        assert!(!result.workload(name).is_web_service(), "{name}");
+    }
+    result.assert_warns("db.ports", "write \"0.0.0.0:5432:5432\"");
+    result.assert_warns("custom.ports", "write \"0.0.0.0:13306:3306\"");
+    let mixed = result.service("mixed");
+    assert_eq!(
+        json!([mixed["port"], mixed["expose"]]),
+        json!([8080, 27017])
+    );
+    let open = result.service("open");
+    assert_eq!(
+        json!([open["ports"], open["container"]["bind"]]),
+        json!([{ "p5432": 5433 }, null])
+    );
+}
+
+#[test]
 fn variable_names_with_dots_are_kept() {
     let result = convert(
         "services: { search: { image: 'elasticsearch:8', environment: [discovery.type=single-node] } }",

@@ -24,7 +24,7 @@ services:
     ports: ['8000:8000']
     environment: [POSTGRES_USER=$SERVICE_USER_DB, POSTGRES_PASSWORD=$SERVICE_PASSWORD_64_DB, 'POSTGRES_DB=${DB_NAME:-wiki}']
     healthcheck: { test: [CMD, pg_isready, -U, $POSTGRES_USER] }
-  worker: { image: wiki }
+  worker: { image: wiki, ports: ['8001:8001'] }
   setup: { image: wiki, exclude_from_hc: true }";
 
 const DOKPLOY: &str = r#"
@@ -90,7 +90,9 @@ fn coolify_variables_become_generated_secrets_and_urls() {
         db["health"]["command"][2],
         "exec pg_isready -U \"$SERVICE_USER_DB\""
     );
-    assert_eq!(db["ingress"]["default_url"], false);
+    assert_eq!(db["container"]["bind"], "127.0.0.1");
+    assert!(!result.workload("db").is_web_service());
+    assert_eq!(result.service("worker")["ingress"]["default_url"], false);
     assert_eq!(result.service("worker")["env"]["DB_NAME"], "wiki");
     assert_eq!(
         json!([
