@@ -31,7 +31,7 @@ FROM ${RUNTIME_IMAGE} AS runtime
 # New volumes inherit the owner and mode of these directories. Workloads run as their own users, who must traverse /var/lib/optimus.
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends git openssh-client tini \
-       ca-certificates libatomic1 libgcc-s1 libstdc++6 netbase tzdata zlib1g \
+       ca-certificates libatomic1 libgcc-s1 libstdc++6 netbase nftables tzdata zlib1g \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 65532 optimus \
     && useradd --uid 65532 --gid 65532 --no-log-init --home-dir /home/optimus --shell /usr/sbin/nologin optimus \

@@ -26,6 +26,7 @@ Requires: gawk
 Requires: util-linux
 Requires: tar
 Requires: findutils
+Requires: nftables
 Recommends: git-core
 Recommends: openssh-clients
 

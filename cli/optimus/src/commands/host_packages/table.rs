@@ -49,8 +49,8 @@ const CA_BUNDLES: [&str; 5] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// What downloaded runtimes and the scripts of databases need from the host, apart from glibc and a shell.
-pub const REQUIRED: [Package; 11] = [
+/// What the agent, downloaded runtimes and the scripts of databases need from the host, apart from glibc and a shell.
+pub const REQUIRED: [Package; 12] = [
     package(
         Data("CA certificates", &CA_BUNDLES),
         [
@@ -91,6 +91,8 @@ pub const REQUIRED: [Package; 11] = [
     package(Program("flock"), ["util-linux"; 3]),
     package(Program("tar"), ["tar"; 3]),
     package(Program("xargs"), ["findutils"; 3]),
+    // The agent closes the ports of replicas with it.
+    package(Program("nft"), ["nftables"; 3]),
 ];
 
 /// What gems, node-gyp and cgo need to build native code. node-gyp is written in Python.

@@ -118,7 +118,7 @@ fn missing_dependencies_get_one_command() {
         "/etc/protocols".to_owned(),
     ];
     files.extend(["gcc_s.so.1", "stdc++.so.6", "z.so.1"].map(|name| format!("/lib64/lib{name}")));
-    files.extend(["awk", "flock", "tar", "xargs"].map(|name| format!("/usr/bin/{name}")));
+    files.extend(["awk", "flock", "tar", "xargs", "nft"].map(|name| format!("/usr/bin/{name}")));
     let files: Vec<&str> = files.iter().map(String::as_str).collect();
     for (os_release, remedy) in [
         (
