@@ -109,7 +109,6 @@ async function openPrivateSite(world) {
   for (const [name, text] of Object.entries(siteFiles('{ auth = "login" }'))) writeFileSync(join(dir, name), text);
   const { status, stderr } = world.cli("deploy", "--env", "dev", dir);
   assert.equal(status, 0, stderr);
-  assert.match(stderr, /without authentication through host port/);
   const { page, context } = await stranger(world);
   const requested = `http://web.dev.private.localhost:${world.httpPort}/orders?page=2`;
   await page.goto(requested);

@@ -12,7 +12,7 @@ import { createAndConnectDatabase } from "./databases.mjs";
 import { canaryPromotion, environmentRules } from "./deployments.mjs";
 import { projectFileEditor } from "./editor.mjs";
 import { domainAndTraffic, loginThroughIngress } from "./ingress.mjs";
-import { environmentLoginClosesPorts, siteSettings } from "./site.mjs";
+import { environmentRequiresLogin, siteSettings } from "./site.mjs";
 import { errorsAndRequests, readLogs, searchLogs } from "./logs.mjs";
 import { newFromFileWithoutBaseDomain, newFromGit, newFromImage } from "./new.mjs";
 import { activityGroupsJobRuns, firingAlertIsProblem, healthBannerShowsServerProblems } from "./overview.mjs";
@@ -29,7 +29,7 @@ import { concurrentSecretWrites, twoFactorLogin } from "./two-factor.mjs";
 /** `make test` runs these: one for each feature of the console. */
 export const DEFAULT_TIER = [
   settingsSurvivePush,
-  environmentLoginClosesPorts,
+  environmentRequiresLogin,
   restoreAndDeleteBackup,
   invitedViewer,
   alertOnPhone,

@@ -25,41 +25,28 @@ async function edit(page, label, fill) {
   await page.reload();
 }
 
-const workload = (world, project) => JSON.parse(world.cli("api", `/v1/projects/${project}/envs/dev/workloads/web`).stdout);
-
-/** Returns the URL of the service's host port, which anyone can use. */
-async function openHostPort(world, project) {
-  const [url] = workload(world, project).endpoints;
-  assert.equal((await fetch(url)).status, 200);
-  return url;
-}
-
-/** Checks that the former host port `direct` refuses connections, and that the ingress admits only a user. */
-async function expectOnlyLogin(world, project, host, direct) {
-  await until("the host port to close", () => fetch(direct).then(() => false, ({ cause }) => cause?.code === "ECONNREFUSED"), undefined, 500);
-  assert.deepEqual(workload(world, project).spec.ports ?? [], []);
+/** Checks that the ingress admits only a user. */
+async function expectOnlyLogin(world, host) {
   await until("the login", async () => (await requestThroughIngress(world, host, "/")) === 401);
   const headers = { "x-optimus-site-token": world.cli("domains", "token", host).stdout.trim() };
   await until("the site", async () => (await requestThroughIngress(world, host, "/", headers)) === 200);
 }
 
-export async function environmentLoginClosesPorts(world, page) {
+export async function environmentRequiresLogin(world, page) {
   const dir = join(world.dir, "intranet");
   mkdirSync(dir, { recursive: true });
   writeFileSync(join(dir, "optimus.toml"), PROJECT.replace('"blog"', '"intranet"').replace(/^domain.*/m, 'port = "auto"'));
   try {
     const { status, stderr } = world.cli("deploy", "--env", "dev", dir);
     assert.equal(status, 0, stderr);
-    const direct = await openHostPort(world, "intranet");
     await page.goto(`${world.origin}/environments?project=intranet`);
     await choose(page, "Actions for intranet/dev", "Edit rules");
     const dialog = page.getByRole("dialog");
     await dialog.getByLabel("Require login").check();
-    await dialog.getByLabel("Close the open ports of web").waitFor();
     await noViolations(page, "the login rule");
     await dialog.getByRole("button", { name: "Save rules" }).click();
     await dialog.waitFor({ state: "detached" });
-    await expectOnlyLogin(world, "intranet", "web.dev.intranet.localhost", direct);
+    await expectOnlyLogin(world, "web.dev.intranet.localhost");
   } finally {
     world.cli("rm", "--yes", "intranet/dev/web");
   }
@@ -102,17 +89,10 @@ export async function siteSettings(world, page) {
     await page.getByRole("button", { name: "End maintenance" }).click();
     await page.getByRole("dialog").getByRole("button", { name: "End maintenance" }).click();
     await hasStatus(HOST, 200);
-    const direct = await openHostPort(world, "blog");
-    await edit(page, "Edit access", async (dialog) => {
-      await dialog.getByLabel("Require login").check();
-      await dialog.getByLabel("Close the open ports of web").uncheck();
-      await dialog.getByText("The ports of web will stay open").waitFor();
-      await dialog.getByLabel("Close the open ports of web").check();
-      await dialog.getByRole("region", { name: "Preview" }).getByText(/^expose/).first().waitFor();
-    });
-    await expectOnlyLogin(world, "blog", HOST, direct);
+    await edit(page, "Edit access", (dialog) => dialog.getByLabel("Require login").check());
+    await expectOnlyLogin(world, HOST);
     assert.equal(world.cli("deploy", "--env", "dev", dir).status, 0);
-    await expectOnlyLogin(world, "blog", HOST, direct);
+    await expectOnlyLogin(world, HOST);
   } finally {
     await visitor.context.close();
     world.cli("rm", "--yes", "blog/dev/web");

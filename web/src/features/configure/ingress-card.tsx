@@ -7,7 +7,6 @@ import { maintenanceAction, maintenancePath } from "../domains/maintenance-actio
 import { environmentPath } from "../environments/actions";
 import { type FormProps, settingsAction } from "./form";
 import { AccessForm, PagesForm, RedirectsForm, ResponsesForm } from "./ingress-forms";
-import { hasOpenPorts } from "./open-ports";
 import { Row } from "./row";
 import { type IngressValues, overridesOf, type Settings } from "./settings";
 
@@ -35,8 +34,8 @@ export function IngressCard({ workload, settings }: { workload: Key; settings: S
   const of = (...keys: string[]) => overridesOf(settings, ...keys.map((key) => `ingress.${key}`));
   const headers = Object.entries(ingress.headers ?? {}).map(([name, value]) => (value ? asCode(`${name}: ${value}`) : `${asCode(name)} is removed`));
   const isRequired = !!environment?.rules.require_login;
-  const isBypassed = (isRequired || ingress.auth === "login" || !!ingress.basic_auth) && hasOpenPorts(settings.values);
-  const access = [...describeAccess(ingress, isRequired), ...(isBypassed ? ["An open port bypasses authentication"] : [])];
+  const isBypassed = (isRequired || ingress.auth === "login" || !!ingress.basic_auth) && Object.keys(settings.values.publish ?? {}).length > 0;
+  const access = [...describeAccess(ingress, isRequired), ...(isBypassed ? ["A published port bypasses authentication"] : [])];
   const pages = [`Error page: ${ingress.error_page ? "custom" : "default"}`, `Maintenance page: ${ingress.maintenance_page ? "custom" : "default"}`];
   return (
     <Card flush title="Ingress">

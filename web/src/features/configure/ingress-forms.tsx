@@ -1,26 +1,14 @@
-import type { Environment } from "../../api/types";
 import { Checkbox, Field, Input, Textarea } from "../../ui/form";
-import { useGet } from "../../ui/query";
 import { TextFileField } from "../../ui/text-file-field";
-import { environmentPath } from "../environments/actions";
-import { ClosePortsField } from "./close-ports-field";
 import { ChangePreview, type FormProps } from "./form";
 import { formatHeaders, ingressChange, parseHeaders, parseList } from "./ingress";
-import { closePorts, hasOpenPorts } from "./open-ports";
 import { domainRoute } from "./settings";
 import { useDraft } from "./use-settings";
 
 export function AccessForm({ edit }: FormProps) {
-  const { values } = edit.base;
-  const { ingress = {} } = values;
-  const rules = useGet<Environment>(environmentPath(edit.workload.project, edit.workload.environment)).data?.rules;
-  const { draft, update, bind } = useDraft({ login: ingress.auth === "login", secret: ingress.basic_auth ?? "", exempt: ingress.auth_exempt?.join(", ") ?? "", closes: true });
+  const { ingress = {} } = edit.base.values;
+  const { draft, update, bind } = useDraft({ login: ingress.auth === "login", secret: ingress.basic_auth ?? "", exempt: ingress.auth_exempt?.join(", ") ?? "" });
   const wanted = { auth: draft.login ? "login" : undefined, basic_auth: draft.secret.trim() || undefined, auth_exempt: parseList(draft.exempt) };
-  const access = ingressChange(ingress, wanted);
-  const isBypassed = !!(draft.login || wanted.basic_auth || rules?.require_login) && hasOpenPorts(values);
-  const closing = closePorts(values);
-  const ports = isBypassed && draft.closes ? closing : undefined;
-  const names = [edit.workload.workload];
   return (
     <>
       <Checkbox label="Require login" hint={`Admits the Optimus users who can view ${edit.workload.environment}.`} checked={draft.login} onChange={(event) => update({ login: event.target.checked })} />
@@ -30,8 +18,7 @@ export function AccessForm({ edit }: FormProps) {
       <Field label="Exempt paths" hint="Path prefixes that need no authentication, separated by commas.">
         <Input placeholder="/webhooks" {...bind("exempt")} className="font-mono" />
       </Field>
-      {isBypassed && <ClosePortsField closable={closing ? names : []} others={closing ? [] : names} checked={draft.closes} onChange={(closes) => update({ closes })} />}
-      <ChangePreview edit={edit} change={{ set: { ...access.set, ...ports?.set }, unset: [...(access.unset ?? []), ...(ports?.unset ?? [])] }} />
+      <ChangePreview edit={edit} change={ingressChange(ingress, wanted)} />
     </>
   );
 }

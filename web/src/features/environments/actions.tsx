@@ -1,8 +1,7 @@
 import { optimus } from "../../api/client";
 import type { Environment } from "../../api/types";
-import type { Action, ActionRequest } from "../../ui/action";
+import type { Action } from "../../ui/action";
 import { Checkbox, Field, formText, Input } from "../../ui/form";
-import { RequireLogin } from "./require-login";
 
 export const NAME_PATTERN = "[a-z]([a-z0-9\\-]{0,61}[a-z0-9])?";
 
@@ -60,7 +59,7 @@ export function editRulesAction({ project, name, rules, revision }: Environment)
           <Input name="description" maxLength={500} defaultValue={rules.description ?? ""} />
         </Field>
         <ProtectedCheckbox checked={rules.protected} />
-        <RequireLogin place={{ project, environment: name }} wasRequired={rules.require_login} />
+        <Checkbox name="require_login" label="Require login" hint="Only users who may view this environment can open its sites, whatever the project file says." defaultChecked={rules.require_login} />
         <Field label="Paths exempt from login" hint="Path prefixes such as /webhooks, separated by spaces.">
           <Input name="login_exempt" defaultValue={rules.login_exempt?.join(" ")} />
         </Field>
@@ -87,14 +86,12 @@ export function editRulesAction({ project, name, rules, revision }: Environment)
       const until = new Date(formText(form, "until")).toJSON();
       const login = { require_login: form.has("require_login"), login_exempt: text("login_exempt")?.split(/,?\s+/) ?? [] };
       const maximum = { ...rules.maximum, copies: number("replicas"), cpu: number("cpu") };
-      const save: ActionRequest = {
+      return {
         method: "PUT",
         path: environmentPath(project, name),
         body: { ...rules, ...login, description, protected: isProtected, frozen: until ? { until, why } : undefined, maximum, if_revision: revision },
         cli: optimus("env", "set", `${project}/${name}`, isProtected ? "--protected" : "--unprotected", ["--description", description], ["--freeze-until", until], ["--reason", until && why], ["--max-replicas", maximum.copies], ["--max-cpu", maximum.cpu], ...loginFlags(rules, login)),
       };
-      // The new rules could freeze or hold the deployments that close the ports.
-      return [...(JSON.parse(formText(form, "close_ports") || "[]") as ActionRequest[]), save];
     },
     success: `Saved the rules of ${project}/${name}.`,
   };

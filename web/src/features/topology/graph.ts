@@ -65,7 +65,7 @@ function entriesOf({ spec, urls = [], endpoints = [] }: GraphWorkload, isBackend
   }));
   const [defaultUrl, endpoint] = [urls[0], endpoints[0]];
   if (domains.length === 0 && defaultUrl) entries.push({ title: withoutScheme(defaultUrl), detail: "Default URL", url: defaultUrl });
-  // Every host port is reachable from outside. Only those that are evidently meant for it are drawn.
+  // Only the host ports that are evidently meant for clients are drawn.
   if (entries.length === 0 && endpoint && (!isBackend || spec.ports?.some((port) => port.fixed))) {
     entries.push({ title: withoutScheme(endpoint), detail: endpoints.length > 1 ? `and ${endpoints.length - 1} more` : "Endpoint", url: endpoint });
   }

@@ -15,6 +15,12 @@ test("a replica's port stands in for a missing or unserved URL", () => {
   expect(chooseVisit({ ...web, url_warning: "port 80 is in use" }, [], "localhost")).toEqual({ url: "http://127.0.0.1:2000", note: expect.stringContaining("port 80") });
 });
 
+test("a closed port can be visited only from its own host", () => {
+  const closed = { ...web, urls: [], endpoints_closed: true };
+  expect(chooseVisit(closed, [], "server.example")).toEqual({ note: expect.stringContaining("only inside the cluster") });
+  expect(chooseVisit(closed, [], "localhost").url).toBe("http://127.0.0.1:2000");
+});
+
 test("a port that does not serve HTTP cannot be visited", () => {
   expect(chooseVisit({ ...web, urls: [], spec: { ports: [{ name: "sql" }] } }, [], "localhost").url).toBeUndefined();
 });
