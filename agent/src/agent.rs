@@ -452,12 +452,14 @@ impl Agent {
         let leave = self.ctx.runtime.leave.clone();
         let clock = Arc::clone(&self.ctx.runtime.env.clock);
         let proxy_facts = self.proxy_facts();
+        let firewall = self.ctx.networks.firewall_failure();
         self.ctx.runtime.spawn("facts", async move {
             let drivers = || [process.fingerprint(), container.fingerprint()];
             let gather = || fingerprint::gather(&node_info, process.cgroup(), &drivers(), toolchains.attributes());
             let update_loop = || async {
                 let mut changes = container.changes();
                 let mut proxy_facts = proxy_facts.clone();
+                let mut firewall = firewall.clone();
                 let mut search: BoxFuture<'_, ()> = Box::pin(toolchains.scan_once());
                 let mut facts = gather();
                 let mut conditions = Conditions::default();
@@ -465,6 +467,8 @@ impl Agent {
                 loop {
                     let engine = container.engine_available();
                     facts.conditions = conditions.update(conditions::sample(&node_info.data_dir, clock.now(), clock.monotonic(), engine));
+                    let cause = firewall.as_mut().and_then(|failure| failure.borrow_and_update().clone());
+                    facts.conditions.extend(cause.as_deref().map(conditions::ports_open));
                     facts.proxy = proxy_facts.as_mut().map(|facts| facts.borrow_and_update().clone());
                     published.set(facts.clone());
                     tokio::select! {
@@ -483,6 +487,7 @@ impl Agent {
                         }
                         () = toolchains.changed() => facts = gather(),
                         Some(()) = async { proxy_facts.as_mut()?.changed().await.ok() } => {}
+                        Some(()) = async { firewall.as_mut()?.changed().await.ok() } => {}
                         changed = changes.changed() => match changed {
                             Ok(()) => facts = gather(),
                             Err(_) => return,

@@ -100,8 +100,8 @@ impl Teardown {
         }
     }
 
-    /// Removes the agent's processes, containers, proxy, cgroups, overlays and config files. Their other mounts and network namespaces
-    /// end with them. Blocks while processes exit. The future is boxed, so that the drivers are not compiled again in the
+    /// Removes the agent's processes, containers, proxy, cgroups, overlays, config files and firewall rules. Their other mounts and
+    /// network namespaces end with them. Blocks while processes exit. The future is boxed, so that the drivers are not compiled again in the
     /// caller's crate.
     pub fn remove_workloads<'a>(
         &'a self,
@@ -135,6 +135,10 @@ impl Teardown {
         overlay::unmount_below(&self.data_dir).map_err(failed_to("unmount the overlays"))?;
         if !engine_responded && run_dirs.iter().any(|dir| dir.join(CONTAINER_FILE).exists()) {
             return Err(TeardownError::EngineDown);
+        }
+        if let Err(error) = optimus_proxy::nftables::remove(&self.data_dir.join(PROXY)).await {
+            // An agent that could not load its rules cannot remove them either.
+            tracing::warn!(%error, "failed to remove the firewall rules");
         }
         // The container driver only logs a cgroup that it fails to remove.
         remove_cgroups(&containers_cgroup(cgroup_owner))

@@ -569,11 +569,29 @@ pub fn kill_replicas(root: &Path, agent_logs: impl Iterator<Item = String>) {
         }
     }
     let _ = optimus_host::overlay::unmount_below(root); // the directory may be gone
+    remove_firewall_tables(root, 4);
     for owner in agent_logs.filter_map(|output| cgroup_owner(&output)) {
         remove_cgroups(&owner);
         remove_cgroups(&format!("{owner}-containers"));
         for memory in ["/run", "/dev/shm"] {
             let _ = fs::remove_dir_all(Path::new(memory).join(format!("{owner}.files")));
+        }
+    }
+}
+
+/// Removes the nftables tables of the killed agents whose proxy's directory is at most `depth` levels below `dir`.
+fn remove_firewall_tables(dir: &Path, depth: u32) {
+    use optimus_proxy::nftables::{RULES_FILE, table_name};
+    if dir.join(RULES_FILE).exists() {
+        // The table of an agent in another network namespace is not found, and ends with that namespace.
+        let _ = std::process::Command::new("nft")
+            .args(["delete", "table", "inet", &table_name(dir)])
+            .output();
+    } else if depth > 0 {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                remove_firewall_tables(&entry.path(), depth - 1);
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ mod connectivity;
 pub mod control;
 mod http;
 mod listeners;
+pub mod nftables;
 mod process;
 mod resolver;
 mod shared;

@@ -225,6 +225,8 @@ impl Manager {
             }
         }
         let keep: BTreeSet<AllocId> = inner.held.keys().copied().collect();
+        let is_known = |id| keep.contains(&id) || inner.orphans.contains_key(&id);
+        self.ctx.networks.retain_ports(is_known);
         // The workload of an orphan is unknown, so any uid may be its own.
         if forgotten && inner.orphans.is_empty() {
             workloads.extend(inner.held.values().map(|handle| handle.alloc.key.clone()));

@@ -103,6 +103,22 @@ pub fn holder(port: u16) -> Option<String> {
     Some(format!("{name} (pid {})", process.pid()))
 }
 
+/// Returns whether a UDP socket of the host has this port, and belongs to none of the processes that `pids` returns.
+pub fn has_other_udp_user(port: u16, pids: impl FnOnce() -> Vec<u32>) -> bool {
+    let entries = [procfs::net::udp(), procfs::net::udp6()]
+        .into_iter()
+        .flat_map(Result::unwrap_or_default);
+    let on_port = entries.filter(|entry| entry.local_address.port() == port);
+    let users: BTreeSet<u64> = on_port.map(|entry| entry.inode).collect();
+    if users.is_empty() {
+        return false;
+    }
+    let processes = (pids().into_iter().take(PIDS_MAX))
+        .filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok());
+    let own: BTreeSet<u64> = processes.flat_map(|found| socket_inodes(&found)).collect();
+    users.is_disjoint(&own)
+}
+
 /// Ports on which one of these processes listens, sorted, at most [`LISTENING_MAX`].
 pub fn listening(pids: &[u32]) -> Vec<u16> {
     let mut ports = BTreeSet::new();

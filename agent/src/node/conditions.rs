@@ -79,6 +79,14 @@ pub fn sample(
     }
 }
 
+/// Returns the condition of a node that has failed to close the ports of its replicas.
+pub fn ports_open(cause: &str) -> NodeCondition {
+    NodeCondition {
+        kind: "ports_open".to_owned(),
+        message: format!("the ports of its replicas are open to the outside: {cause}"),
+    }
+}
+
 /// Derives node conditions from successive samples.
 #[derive(Debug, Default)]
 pub struct Conditions {

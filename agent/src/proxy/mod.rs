@@ -5,6 +5,7 @@
 
 mod access_log;
 mod addresses;
+mod firewall;
 mod hosts;
 mod inspect;
 mod mounts;
@@ -34,6 +35,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::firewall::Firewall;
 pub use self::process::{detach_from_agent, shut_down_unsupervised};
 use self::reports::Reports;
 pub use self::runs::RunNetworks;
@@ -82,6 +84,7 @@ pub struct Proxy {
     table_changes: watch::Sender<()>,
     facts: watch::Sender<ProxyFacts>,
     reports: Reports,
+    firewall: Firewall,
     /// The tasks are separate from the agent's, because workers still use the proxy while they shut down.
     tasks: TaskTracker,
     closing: CancellationToken,
@@ -124,6 +127,7 @@ impl Proxy {
         };
         let proxy = Arc::new(Proxy {
             client: Client::new(dir.clone()),
+            firewall: Firewall::open(&dir),
             state: Mutex::new(State::new(
                 store.read_table(),
                 addresses,
@@ -154,6 +158,7 @@ impl Proxy {
             "proxy-logs",
             access_log::run(Arc::clone(&proxy), batches, access_log_size),
         );
+        proxy.spawn("firewall", firewall::run(Arc::clone(&proxy)));
         proxy.sync_within(STARTUP_WAIT).await;
         proxy
     }
@@ -236,12 +241,14 @@ impl Proxy {
         self.tasks.wait().await;
     }
 
-    /// Stops supervising the proxy, and makes it exit.
+    /// Stops supervising the proxy, makes it exit, and removes the firewall rules. All runs must have ended.
     pub async fn shut_down(&self) {
         self.close().await;
         if let Err(error) = process::shut_down(&self.client).await {
             tracing::debug!(%error, "failed to shut down the proxy");
         }
+        self.firewall.retain(|_| false);
+        self.update_firewall().await;
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -12,7 +12,7 @@ use optimus_common::spec::{ContainerNetwork, Driver as SpecDriver, WorkloadSpec}
 use optimus_common::{AllocId, Name, Reason, Span};
 use optimus_host::net::namespace::{NetworkNamespace, RESOLVER};
 use optimus_proxy::control::{ENGINE_RESOLVER, Run as Attachment, RunNetwork, has_engine_resolver};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::hosts::{self, HostsFile, LOCALHOST_ENTRIES, LookupBlock};
 use super::nsswitch::NSSWITCH_PATH;
@@ -107,6 +107,7 @@ impl RunNetworks {
             return driver.start(request).await;
         };
         let alloc = request.alloc.id;
+        proxy.close_ports(&request.alloc, &request.spec, None).await;
         let started = Box::pin(proxy.start_run(driver, request)).await;
         if started.is_err() {
             self.detach(alloc).await;
@@ -129,6 +130,35 @@ impl RunNetworks {
             .await;
     }
 
+    /// Opens or closes the host ports of a run whose spec has changed.
+    pub async fn update_ports(
+        &self,
+        alloc: &Arc<DesiredAlloc>,
+        spec: &Arc<WorkloadSpec>,
+        run: &Arc<dyn Run>,
+    ) {
+        if let Some(proxy) = &self.0 {
+            proxy.close_ports(alloc, spec, Some(run)).await;
+        }
+    }
+
+    /// Removes the firewall rules of the allocations that `keep` rejects.
+    pub fn retain_ports(&self, keep: impl Fn(AllocId) -> bool) {
+        if let Some(proxy) = &self.0 {
+            proxy.firewall.retain(keep);
+        }
+    }
+
+    /// Whether this node's firewall rules keep outside traffic from a host port right now.
+    pub fn is_port_closed(&self, port: u16, is_udp: bool) -> bool {
+        (self.0.as_ref()).is_some_and(|proxy| proxy.firewall.is_closed(port, is_udp))
+    }
+
+    /// Subscribes to the reason why host ports that should be closed are open.
+    pub fn firewall_failure(&self) -> Option<watch::Receiver<Option<String>>> {
+        self.0.as_ref().map(|proxy| proxy.firewall.failure())
+    }
+
     /// Forgets the run of an allocation, which frees the host ports that the proxy relayed for it.
     pub async fn detach(&self, alloc: AllocId) {
         let Some(proxy) = &self.0 else { return };
@@ -138,6 +168,7 @@ impl RunNetworks {
             state.pending.runs.insert(alloc);
         }
         proxy.sync().await;
+        proxy.firewall.retain(|other| other != alloc);
         proxy.remove_files(alloc);
     }
 
@@ -409,6 +440,7 @@ impl Proxy {
         hosts: Option<Arc<HostsFile>>,
         is_private: bool,
     ) {
+        self.close_ports(alloc, spec, Some(run)).await;
         let id = alloc.id;
         let alloc = Arc::clone(alloc);
         let spec = Arc::clone(spec);

@@ -239,6 +239,11 @@ async fn print_endpoints(session: &Session, keys: &[WorkloadKey]) -> Result<(), 
         for endpoint in endpoints::public(&workload) {
             session.terminal.line(&format!("{key} {endpoint}"))?;
         }
+        if endpoints::are_cluster_only(&workload) {
+            session.terminal.note(&format!(
+                "{key} is reachable only inside the cluster; give it a `domain`, or set `open_ports = true`"
+            ));
+        }
         let private = endpoints::private(&workload);
         if private.is_empty() {
             continue;

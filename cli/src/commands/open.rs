@@ -99,7 +99,7 @@ async fn workload_url(session: &Session, name: &str, in_console: bool) -> Result
     }
     let url = endpoints::public(&workload)
         .into_iter()
-        .find(|url| !url.contains('*'));
+        .find(|url| !url.contains('*') && !endpoints::are_cluster_only(&workload));
     url.ok_or_else(|| {
         Failure::new(Exit::Conflict, headline)
             .because("it has no URL, and no ready replica with a public port")

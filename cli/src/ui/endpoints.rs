@@ -18,6 +18,14 @@ pub fn public(workload: &Workload) -> Vec<String> {
         .collect()
 }
 
+/// Returns whether the addresses of [`public`] look reachable from other hosts, but are not.
+pub fn are_cluster_only(workload: &Workload) -> bool {
+    let is_remote = |url: &String| !url.contains("//127.0.0.1:");
+    workload.endpoints_closed
+        && workload.urls.is_empty()
+        && workload.endpoints.iter().any(is_remote)
+}
+
 /// Returns the exposed ports as other workloads address them, such as `db:5432`.
 pub fn private(workload: &Workload) -> Vec<String> {
     workload

@@ -106,7 +106,7 @@ impl ProxyFacts {
 /// A problem with a host. Its text does not change while the problem lasts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeCondition {
-    /// One of `disk_full`, `disk_low`, `memory_pressure`, `clock_jump`, `engine_down` or `reboot_required`.
+    /// One of `disk_full`, `disk_low`, `memory_pressure`, `clock_jump`, `engine_down`, `ports_open` or `reboot_required`.
     pub kind: String,
     #[serde(rename = "what")]
     pub message: String,

@@ -170,7 +170,10 @@ fn json_path(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
             .into_iter()
             .chain(field[1..].iter().cloned())
             .collect(),
-        ["expose" | "allow_from" | "publish" | "ingress", ..] => ["network".to_owned()]
+        [
+            "expose" | "allow_from" | "publish" | "open_ports" | "ingress",
+            ..,
+        ] => ["network".to_owned()]
             .into_iter()
             .chain(field.iter().cloned())
             .collect(),

@@ -69,8 +69,8 @@ fields! {
     "container.ports", "a table of ports", "the same as on the node", "container = { ports = { http = 80 } }", true,
         "The container port for each named port. Use it for images that ignore $PORT. For UDP, write \"53/udp\" or \"53/tcp+udp\".";
     "container.bind", "an IP address, or \"node\"", "the node's setting, or all addresses", "container = { bind = \"node\" }", true,
-        "The host address on which ports are published. \"node\" is the address of the replica's node. Docker bypasses ufw, so a port \
-         on all addresses is open to every network that the host is on.";
+        "The host address on which ports are published. \"node\" is the address of the replica's node. Docker bypasses ufw, so a fixed \
+         port on all addresses is open to every network that the host is on.";
     "container.capabilities", "a list of Linux capabilities", "none", "container = { capabilities = [\"IPC_LOCK\"] }", true,
         "Capabilities to add to the container. The node's configuration must allow them.";
     "container.ulimits", "a table of limits", "the engine's defaults", "container = { ulimits = { nofile = [1024, 65536], memlock = -1 } }", true,
@@ -185,8 +185,8 @@ fields! {
         "Times of day with a higher minimum. Each has a `window` and a `min`, and optionally `days` (as in cron; every day by \
          default) and a `timezone` (UTC by default).";
     "port", "\"auto\" or 1 to 65535", "none", "port = \"auto\"", true,
-        "The port that the process listens on. \"auto\" assigns a free port on the node and passes it in $PORT. A number is a fixed \
-         port, so only one replica fits on a node.";
+        "The port that the process listens on. \"auto\" assigns a free port on the node and passes it in $PORT; only the \
+         cluster can reach it. A number is a fixed port, which is open to the outside, and only one replica fits on a node.";
     "ports", "a table of ports", "none", "ports = { http = \"auto\", admin = 9000 }", true,
         "Several named ports, instead of `port`. Each is passed in $PORT_<NAME>, and the first also in $PORT.";
     "health", "\"/path\", \"tcp\", \"none\" or a table", "an answer or an open port; \"none\" without a port", "health = \"/healthz\"", true,
@@ -464,6 +464,9 @@ fields! {
     "publish", "a port number, or a table of them by port name", "none", "publish = 15432", true,
         "A TCP port that every ingress node opens and forwards to the workload's first port. A table publishes ports by name: \
          { sql = 15432 }. Ports 80 and 443 are reserved for `domain`. Use `ingress.allow` to restrict the clients.";
+    "open_ports", "true or false", "false", "open_ports = true", true,
+        "Lets hosts outside the cluster connect to the \"auto\" ports. If the service has a login, a password or an allow-list, it \
+         opens only the UDP ports of a container. Changes need no restart.";
     "ingress", "false or a table", "see its fields", "ingress = { max_body = \"10M\", rate_limit = \"100/s\" }", true,
         "How the ingress handles the workload's requests. false is short for { default_url = false }. Changes need no restart.";
     "ingress.default_url", "true or false", "true", "ingress = { default_url = false }", true,
@@ -609,7 +612,7 @@ impl Field {
             "schedule" | "timeout" | "runs" => &[Kind::Job],
             "replicas" => &[Kind::Service, Kind::Job],
             "domain" | "expose" | "all_ports" | "aliases" | "allow_from" | "publish"
-            | "ingress" => &[Kind::Service, Kind::Daemon],
+            | "open_ports" | "ingress" => &[Kind::Service, Kind::Daemon],
             "autoscale" => &[Kind::Service],
             "project" | "pipeline" | "database" | "secret" => &[],
             _ => ALL_KINDS,

@@ -75,6 +75,7 @@ fn remove_source_network(
     let NetworkSpec {
         domains,
         publish,
+        open_ports,
         allow_from,
         ingress,
         ..
@@ -100,6 +101,10 @@ fn remove_source_network(
     if !promoted.from_file && !allow_from.is_empty() {
         warn("`allow_from`".into());
         allow_from.clear();
+    }
+    if !promoted.from_file && *open_ports {
+        warn("`open_ports`".into());
+        *open_ports = false;
     }
 }
 

@@ -58,6 +58,7 @@ mod first_requests;
 mod fleet;
 mod full_nodes;
 mod host_owners;
+mod host_ports;
 mod impact;
 mod local_data;
 mod log_alerts;

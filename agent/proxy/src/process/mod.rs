@@ -61,6 +61,7 @@ pub fn run(dir: PathBuf) -> std::pin::Pin<Box<dyn Future<Output = io::Result<()>
             () = process.serve_control(socket) => {}
             () = process.sweep(&dir) => {}
             () = reachability::monitor(&process.shared) => {}
+            never = crate::nftables::keep_loaded(&dir) => match never {},
             () = process.stop.cancelled() => {}
             () = process.finish_connections() => {}
             () = process.follow_revocations(&dir) => {}

@@ -19,6 +19,7 @@ impl Worker {
             Ok(spec) => {
                 self.alloc = next;
                 self.spec = Arc::new(spec);
+                self.update_ports().await;
                 self.update_masks().await;
                 self.update_scraper();
                 self.apply_limits().await;
@@ -28,6 +29,13 @@ impl Worker {
                 tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "failed to read the new spec")
             }
         }
+    }
+
+    /// Opens or closes the run's host ports, as the current spec says.
+    pub(super) async fn update_ports(&mut self) {
+        let Some(run) = self.run.clone() else { return };
+        let networks = &self.ctx.networks;
+        networks.update_ports(&self.alloc, &self.spec, &run).await;
     }
 
     /// Makes the run mask the spec's secrets. It must precede a refresh of the config files, which may hand over new ones.

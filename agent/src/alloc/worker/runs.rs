@@ -264,7 +264,9 @@ impl Worker {
                 failpoint::hit("agent.running");
                 self.dispatch(Event::Started { attempt }).await;
                 self.update_masks().await;
-                self.apply_limits().await; // the limits may have changed during the start
+                // The spec may have changed during the start.
+                self.update_ports().await;
+                self.apply_limits().await;
                 self.refresh_files().await;
             }
             Err(StartError { reason, elsewhere }) => {

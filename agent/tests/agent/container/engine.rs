@@ -51,6 +51,8 @@ pub struct Engine {
     child: Option<Child>,
     /// CA certificates that the engine trusts. Without this, the test registry is not trusted.
     pub trust: Option<PathBuf>,
+    /// Whether Docker forwards published ports with iptables. Only an engine in a network namespace of its own may.
+    pub has_firewall_rules: bool,
     /// Held while Podman runs; see [`lock_podman`].
     _lock: Option<File>,
 }
@@ -77,6 +79,7 @@ impl Engine {
             _net: Some(net),
             child: None,
             trust: None,
+            has_firewall_rules: false,
             _lock: None,
         };
         engine.start();
@@ -98,6 +101,7 @@ impl Engine {
             _net: None,
             child: None,
             trust: None,
+            has_firewall_rules: false,
             _lock: Some(lock),
         };
         engine.start();
@@ -131,13 +135,9 @@ impl Engine {
                     .arg("--pidfile")
                     .arg(dir.join("pid"))
                     .args(["--bridge", &self.bridge]);
-                command.args([
-                    "--iptables=false",
-                    "--ip6tables=false",
-                    "--ip-forward=false",
-                    "--shutdown-timeout",
-                    "3",
-                ]);
+                command.arg(format!("--iptables={}", self.has_firewall_rules));
+                command.arg(format!("--ip-forward={}", self.has_firewall_rules));
+                command.args(["--ip6tables=false", "--shutdown-timeout", "3"]);
                 command
             }
             Kind::Podman => {

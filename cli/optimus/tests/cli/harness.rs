@@ -249,6 +249,7 @@ pub fn workload(text: &str) -> Workload {
             "http://127.0.0.1:20001".into(),
         ],
         urls: vec![],
+        endpoints_closed: false,
         url_warning: None,
         autoscaling: None,
         usage: None,

@@ -269,6 +269,10 @@ fn row(
         [one] => one.clone(),
         [first, rest @ ..] => format!("{first} +{}", rest.len()),
     };
+    let endpoint = match endpoints::are_cluster_only(workload) {
+        true => format!("{endpoint} (cluster only)"),
+        false => endpoint,
+    };
     let waiting = workload
         .deployment
         .as_ref()

@@ -57,6 +57,9 @@ pub struct Workload {
     pub reason: Option<ReasonView>,
     /// The URL (`http://address:port`) of each ready replica's first port.
     pub endpoints: Vec<String>,
+    /// Whether only the cluster's nodes can reach `endpoints`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub endpoints_closed: bool,
     /// The URLs at which the ingress serves the workload: those of its domains, then the default URL.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub urls: Vec<String>,

@@ -25,6 +25,7 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         allow_from,
         domains,
         publish,
+        open_ports,
         ingress,
         all_ports,
         aliases,
@@ -41,6 +42,7 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
             .map(|(field, count, _)| (field, count > 0))
             .chain([
                 ("ingress", !ingress.is_default()),
+                ("open_ports", *open_ports),
                 ("all_ports", *all_ports),
                 ("aliases", !aliases.is_empty()),
             ]);

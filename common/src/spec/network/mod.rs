@@ -28,6 +28,8 @@ use crate::units::Bytes;
 
 /// The node attribute of agents whose proxy supports `ingress.ports`.
 pub const DOMAIN_PORTS_ATTRIBUTE: &str = "agent.domain_ports";
+/// The label with which a server tells an agent that a release's dynamic ports are closed by default.
+pub const CLOSES_PORTS_LABEL: &str = "optimus-closes-ports";
 
 /// A workload's private ports, access grants and routes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -45,6 +47,9 @@ pub struct NetworkSpec {
     /// For each port name, the TCP port on which every ingress node accepts connections for it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub publish: BTreeMap<Name, u16>,
+    /// Whether hosts outside the cluster can connect to the dynamic host ports.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub open_ports: bool,
     #[serde(skip_serializing_if = "IngressPolicy::is_default")]
     pub ingress: IngressPolicy,
     /// Whether the service's name leads to every TCP port of a replica, and not only to the listed ones.

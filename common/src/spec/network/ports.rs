@@ -2,6 +2,7 @@
 
 use super::{ExposedPort, NetworkSpec, ServicePort};
 use crate::ids::Name;
+use crate::spec::PortProtocol;
 use crate::spec::types::{Driver, Kind, Port, WorkloadSpec};
 
 /// The name of the port that receives HTTP requests by default.
@@ -106,6 +107,23 @@ impl WorkloadSpec {
                 .or(port.fixed),
             Driver::Process => port.fixed,
         }
+    }
+
+    /// Returns whether a host port would bypass a login, a password or an allow-list. `has_gate` says that the ingress
+    /// requires authentication, which the environment can do whatever the spec says.
+    pub fn is_protected(&self, has_gate: bool) -> bool {
+        let ingress = &self.network.ingress;
+        !ingress.allow.is_empty() || (self.is_web_service() && (has_gate || ingress.is_private()))
+    }
+
+    /// Returns whether hosts outside the cluster may connect to a host port.
+    pub fn is_port_open(&self, port: &Port, is_protected: bool) -> bool {
+        if !is_protected {
+            return port.fixed.is_some() || self.network.open_ports;
+        }
+        // A UDP port does not lead to the site, and `publish` cannot take its place.
+        let protocol = (self.container()).and_then(|found| found.protocols.get(port.name.as_str()));
+        self.network.open_ports && protocol == Some(&PortProtocol::Udp)
     }
 
     /// Returns whether the spec has settings that servers below cluster level 5 cannot store.

@@ -41,6 +41,10 @@ impl SpecReader<'_> {
                 .get("ingress")
                 .map(|node| self.ingress(node))
                 .unwrap_or_default(),
+            open_ports: f
+                .get("open_ports")
+                .and_then(|node| self.flag("open_ports", node))
+                == Some(true),
             all_ports: f
                 .get("all_ports")
                 .and_then(|node| self.flag("all_ports", node))

@@ -82,6 +82,7 @@ plain_fields! {
     "logs" => logs;
     "memory" => resources.memory_request, resources.memory_limit;
     "metrics" => monitoring.metrics;
+    "open_ports" => network.open_ports;
     "pids" => resources.pids;
     "pool" => placement.pool;
     "ports" => ports;

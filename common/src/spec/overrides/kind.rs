@@ -65,6 +65,7 @@ kinds! {
         allow_from: Standing "allow_from",
         domains: Standing "domain",
         publish: Standing "publish",
+        open_ports: Standing "open_ports",
     }
     IngressPolicy {
         port: Code "ingress.port",

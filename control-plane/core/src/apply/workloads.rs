@@ -384,6 +384,7 @@ impl Applier<'_> {
                 release: number,
                 newest: number,
                 stable: None,
+                last_open_release: None,
                 replicas,
                 stopped: holds, // Nothing runs yet.
                 stop_cause: None,

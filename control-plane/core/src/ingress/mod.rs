@@ -8,6 +8,7 @@ mod default_hosts;
 pub mod dns;
 mod dns_settings;
 pub mod gates;
+pub mod host_ports;
 pub mod orders;
 mod ports;
 mod rotation;

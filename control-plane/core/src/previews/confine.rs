@@ -268,6 +268,7 @@ fn confine_network(network: &mut NetworkSpec, removed: &mut Removed) {
         allow_from,
         domains,
         publish,
+        open_ports,
         ingress,
         expose: _,
         all_ports: _,
@@ -282,6 +283,7 @@ fn confine_network(network: &mut NetworkSpec, removed: &mut Removed) {
         !take(&mut ingress.redirect_from).is_empty(),
     );
     removed.note("`publish`", !take(publish).is_empty());
+    removed.note("`open_ports`", take(open_ports));
     removed.note("`allow_from`", !take(allow_from).is_empty());
 }
 

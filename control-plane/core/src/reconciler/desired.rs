@@ -8,10 +8,12 @@ use optimus_common::commit::COMMIT_LABEL;
 use optimus_common::injected_bugs::is_injected;
 use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::secret::SecretValue;
+use optimus_common::spec::network::CLOSES_PORTS_LABEL;
 use optimus_common::spec::placement::AssignedDevice;
 use optimus_common::spec::{Kind, NO_SEED_LABEL, Placement, RunInput, RunPolicy, WorkloadSpec};
 use optimus_common::{NodeId, WorkloadKey};
 
+use crate::ingress::host_ports::closes_dynamic_ports;
 use crate::scheduler::volume_seeds::{inherited_path, upcoming_spec};
 use crate::state::{Alloc, Release, SecretKey, SecretVersion, State, VolumeKey};
 
@@ -107,6 +109,19 @@ fn with_commit(mut spec: Arc<WorkloadSpec>, release: &Release) -> Arc<WorkloadSp
     spec
 }
 
+/// Tells the agent to close the release's dynamic ports.
+fn with_closed_ports(
+    state: &State,
+    release: &Release,
+    mut spec: Arc<WorkloadSpec>,
+) -> Arc<WorkloadSpec> {
+    if !spec.ports.is_empty() && closes_dynamic_ports(state, release) {
+        let labels = &mut Arc::make_mut(&mut spec).labels;
+        labels.insert(CLOSES_PORTS_LABEL.to_owned(), "true".to_owned());
+    }
+    spec
+}
+
 /// Lists the volumes that have a history elsewhere: moved ones, and those that await a restore from attached backups. The
 /// agent would take them for new if the node has no files of them.
 fn with_unseeded_volumes(
@@ -172,6 +187,7 @@ pub fn agent_spec(
     let spec = with_secrets(state, release, open)?;
     let spec = crate::recorded_images::for_agent(state, release, spec);
     let spec = crate::deployments::first_request::for_agent(state, release, spec);
+    let spec = with_closed_ports(state, release, spec);
     let spec = with_unseeded_volumes(state, &release.key, spec);
     let spec = with_seed_sources(state, &release.key, spec);
     Some(with_commit(spec, release))

@@ -240,6 +240,8 @@ features! {
     ReplacingRestores = 10;
     /// The extra replica of a rolling update can exceed its node's reservations.
     SurgeBeyondReservations = 10;
+    /// Dynamic host ports are closed to the outside, unless a spec opens them.
+    ClosedPorts = 10;
     /// The ingress can block clients, and limit their requests for a path.
     ClientBlocking = 10;
     /// A release records that it was converted from a Compose file.

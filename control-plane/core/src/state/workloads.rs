@@ -28,6 +28,9 @@ pub struct Workload {
     /// The last release that was deployed successfully.
     #[serde(default)]
     pub stable: Option<u64>,
+    /// The newest release from before cluster version 10. Its dynamic ports are open, like those of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_open_release: Option<u64>,
     /// The desired number of replicas.
     #[serde(rename = "copies")]
     pub replicas: u32,

@@ -53,6 +53,14 @@ pub(super) fn of_node(health: &Health<'_>, node: &Node) -> Vec<Problem> {
                 let summary = condition.message.clone();
                 return Problem::new(codes::REBOOT_REQUIRED, Notice, summary, next_step).of_node(name);
             }
+            if condition.kind == codes::PORTS_OPEN {
+                let next_step = format!("install nftables on {name}, and run its agent as root");
+                // `optimus dev` without root has a loopback address, and enforces no limits either.
+                let is_dev = node.facts.address == "127.0.0.1" && !node.facts.unenforced.is_empty();
+                let severity = if is_dev { Notice } else { Warning };
+                let summary = condition.message.clone();
+                return Problem::new(codes::PORTS_OPEN, severity, summary, next_step).of_node(name);
+            }
             let is_risk = match condition.kind.as_str() {
                 "disk_low" | "memory_pressure" | "clock_jump" => true,
                 "engine_down" => !has_containers(state, node),

@@ -59,6 +59,7 @@ pub const PREVIEW_COMMENT_FAILED: &str = "preview_comment_failed";
 pub const PRIMARY_DOWN: &str = "primary_down";
 pub const PRIMARY_ERROR: &str = "primary_error";
 pub const OVERLOADED: &str = "overloaded";
+pub const PORTS_OPEN: &str = "ports_open";
 pub const PROXY_FAILING: &str = "proxy_failing";
 pub const QUORUM_AT_RISK: &str = "quorum_at_risk";
 pub const READINESS_FLAPPING: &str = "readiness_flapping";

@@ -1,7 +1,5 @@
 //! Detects private sites that can be reached without authentication, or that lock their visitors out.
 
-use std::net::IpAddr;
-
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
@@ -63,29 +61,19 @@ pub(super) fn problems(state: &State, key: &WorkloadKey) -> Vec<Problem> {
     found
 }
 
-/// Reports the ports that lead to the replicas without passing the gate.
+/// Reports the published ports, which lead to the replicas without passing the gate or an allow-list.
 fn bypass(spec: &WorkloadSpec) -> Option<Problem> {
-    let is_loopback_only = spec
-        .container()
-        .and_then(|container| container.bind.as_ref()?.parse::<IpAddr>().ok())
-        .is_some_and(|address| address.is_loopback());
-    let host_ports = spec
-        .ports
-        .iter()
-        .filter(|_| !is_loopback_only)
-        .map(|port| format!("host port `{}`", port.name));
-    let published = spec
-        .network
-        .publish
-        .values()
-        .map(|number| format!("published port {number}"));
-    let ports: Vec<String> = host_ports.chain(published).collect();
-    (!ports.is_empty()).then(|| {
+    let published = spec.network.publish.values();
+    let ports: Vec<String> = (published.map(|number| format!("published port {number}"))).collect();
+    (!ports.is_empty() && spec.network.ingress.allow.is_empty()).then(|| {
         Problem::new(
             codes::AUTH_BYPASS,
             ProblemSeverity::Notice,
-            format!("the service is private, but can be reached without authentication through {}", ports.join(", ")),
-            "use `expose` and `ingress.port` instead of `port` and `publish`, or block the ports in a firewall".into(),
+            format!(
+                "the service is private, but can be reached without authentication through {}",
+                ports.join(", ")
+            ),
+            "remove `publish`, or limit its clients with `ingress.allow`".into(),
         )
     })
 }

@@ -345,6 +345,7 @@ fn workload_of_orphan(row: &Alloc) -> api::Workload {
         deployment: None,
         reason: None,
         endpoints: vec![],
+        endpoints_closed: false,
         urls: vec![],
         url_warning: None,
         autoscaling: None,

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use optimus_api_types::v1::PublicAddress;
 use optimus_common::WorkloadKey;
-use optimus_common::spec::{ContainerNetwork, WorkloadSpec};
+use optimus_common::spec::{ContainerNetwork, Port, WorkloadSpec};
 use optimus_core::ingress::gates::is_login_required;
-use optimus_core::ingress::{default_host, url_of};
+use optimus_core::ingress::{default_host, host_ports, url_of};
 use optimus_core::state::State;
 
 pub fn public_addresses(
@@ -17,21 +17,32 @@ pub fn public_addresses(
     let current = state
         .workload(key)
         .and_then(|row| state.release(key, row.release));
-    let before = current.map_or_else(Vec::new, |release| addresses(state, key, &release.spec));
+    let before = current.map_or_else(Vec::new, |release| {
+        let is_open = |port: &Port| !host_ports::is_closed(state, release, port);
+        addresses(state, key, &release.spec, &is_open)
+    });
+    let is_protected = spec.is_protected(is_login_required(state, key));
     let to_api = |entry: (String, Vec<String>)| PublicAddress {
         workload: key.workload.clone(),
         is_new: !before.contains(&entry),
         address: entry.0,
         restrictions: entry.1,
     };
-    addresses(state, key, spec)
-        .into_iter()
-        .map(to_api)
-        .collect()
+    addresses(state, key, spec, &|port| {
+        spec.is_port_open(port, is_protected)
+    })
+    .into_iter()
+    .map(to_api)
+    .collect()
 }
 
 /// Returns each address with its restrictions.
-fn addresses(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> Vec<(String, Vec<String>)> {
+fn addresses(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    is_open: &dyn Fn(&Port) -> bool,
+) -> Vec<(String, Vec<String>)> {
     let ingress = &spec.network.ingress;
     let allowed: Vec<String> = ingress
         .allow
@@ -74,7 +85,7 @@ fn addresses(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> Vec<(Stri
         text.parse::<IpAddr>()
             .is_ok_and(|address| address.is_loopback())
     }) {
-        for port in &spec.ports {
+        for port in spec.ports.iter().filter(|port| is_open(port)) {
             let address = match port.fixed {
                 Some(number) => format!("port {number} of its node"),
                 None => format!("a free port of its node, for `{}`", port.name),

@@ -27,6 +27,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         release,
         newest: _,
         stable: _,
+        last_open_release: _,
         replicas: _,
         stopped: _,
         stop_cause: _,
@@ -94,6 +95,12 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
             .filter_map(|a| endpoint(state, a))
             .take(ENDPOINTS_SHOWN)
             .collect(),
+        endpoints_closed: current.is_some_and(|release| {
+            let first = release.spec.ports.first();
+            first.is_some_and(|port| {
+                optimus_core::ingress::host_ports::is_closed(state, release, port)
+            })
+        }),
         url_warning: super::url_warning::url_warning(state, row, &urls),
         urls,
         autoscaling: autoscale_status(state, row),

@@ -86,6 +86,7 @@ fn route(state: &mut State, host: &str) {
         release: number,
         newest: number,
         stable: None,
+        last_open_release: None,
         replicas: 1,
         stopped: false,
         stop_cause: None,

@@ -13,6 +13,7 @@ pub mod load;
 mod load_balancer;
 mod maintenance;
 mod names;
+pub mod outside;
 mod overload;
 mod partitions;
 mod ports;

@@ -125,6 +125,15 @@ impl IngressCluster {
         socket
     }
 
+    /// Restarts a node's engine with its default firewall rules.
+    pub fn enable_engine_firewall(&mut self, node: usize) {
+        let NodeEngine { engine, namespace } = &mut self.engines[node];
+        let engine = engine.as_mut().unwrap();
+        engine.stop();
+        engine.has_firewall_rules = true;
+        namespace.run(|| engine.start()).unwrap();
+    }
+
     pub fn engine(&self, node: usize) -> &Engine {
         self.engines[node].engine.as_ref().unwrap()
     }

@@ -8,6 +8,7 @@ mod git_host;
 mod git_server;
 mod gitea;
 mod hazards;
+mod port_scan;
 mod previews;
 mod private_sites;
 mod refs;

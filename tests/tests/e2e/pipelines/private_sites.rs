@@ -46,7 +46,7 @@ fn required_login_overrules_the_project_file_and_admits_checks() {
         .cli(&["domains", "token", &url_of("staging")])
         .stdout;
     expect("200", "/version", &format!(":{}", token.trim()));
-    for code in ["auth_bypass", "auth_settings_ignored", "login_unavailable"] {
+    for code in ["auth_settings_ignored", "login_unavailable"] {
         assert!(is_reported(code), "{code}");
     }
 

@@ -164,7 +164,7 @@ impl Fixture<GitServer> {
 
 impl<H: GitHost> Fixture<H> {
     /// `start_host` gets the address to listen on and the cluster's CA certificate.
-    fn start_with_host(
+    pub fn start_with_host(
         ingress: IngressCluster,
         start_host: impl FnOnce(Ipv4Addr, &str) -> H,
     ) -> Self {

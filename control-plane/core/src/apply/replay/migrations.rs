@@ -23,6 +23,9 @@ impl Applier<'_> {
         if gains(Feature::ComposeOrigins) {
             compose::record_origins(self.state);
         }
+        if gains(Feature::ClosedPorts) {
+            self.record_open_releases();
+        }
         if gains(Feature::UniformDefaults) {
             self.complete_preview_settings();
         }
@@ -40,6 +43,17 @@ impl Applier<'_> {
                 let overrides = Arc::make_mut(&mut release).overrides.iter_mut();
                 overrides.for_each(|overrides| Arc::make_mut(overrides).split_tables());
                 self.state.releases.insert(key, release);
+            }
+        }
+    }
+
+    /// Leaves the dynamic ports of the existing releases open, because clients may be using them.
+    fn record_open_releases(&mut self) {
+        for (key, mut row) in self.state.workloads.clone() {
+            let release = self.state.release(&key, row.release);
+            if release.is_some_and(|release| !release.spec.ports.is_empty()) {
+                Arc::make_mut(&mut row).last_open_release = Some(row.newest);
+                self.state.workloads.insert(key, row);
             }
         }
     }
