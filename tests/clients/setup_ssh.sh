@@ -109,7 +109,7 @@ check_create() {
 
 # Turns the host into a Debian 13 without Docker and a compiler. Its apt-get records its calls, and fails while /run/broken exists.
 remove_extras() {
-  rm -f /usr/{,local/}{bin,sbin}/{docker,dockerd,c++}
+  rm -f /usr/{,local/}{bin,sbin}/{docker,dockerd,c++,unattended-upgrade}
   printf 'ID=debian\nVERSION_ID=13\n' >/etc/os-release
   install -m 755 /dev/stdin /usr/bin/apt-get <<'SCRIPT'
 #!/bin/sh
@@ -141,10 +141,11 @@ check_join() {
   "$CLIENT" nodes | grep -E '^second +up '
   [ ! -e /run/apt-calls ] || fail "setup installed packages without a flag or a terminal"
 
-  # In a terminal, the user declines Docker and accepts the compiler.
+  # In a terminal, the user declines Docker and automatic updates, and accepts the compiler.
   agent=$(cat /run/agent.pid)
-  printf 'no\nyes\n' | SHELL=/bin/bash script --quiet --return --command "${CLIENT@Q} setup ${join[*]@Q}" /dev/null >output
+  printf 'no\nyes\nno\n' | SHELL=/bin/bash script --quiet --return --command "${CLIENT@Q} setup ${join[*]@Q}" /dev/null >output
   grep -F "Install Docker?" output
+  grep -F "Install automatic security updates?" output
   grep -E '^install .*confold build-essential$' /run/apt-calls
   [ "$(cat /run/agent.pid)" != "$agent" ] || fail "the agent was not restarted after the installation"
   "$CLIENT" setup "${join[@]}" --install-docker --install-compiler --json | python3 -m json.tool >/dev/null

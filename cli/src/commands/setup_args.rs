@@ -75,6 +75,13 @@ pub struct Args {
     /// Do not offer to install a compiler
     #[arg(long, conflicts_with = "install_compiler", help_heading = "Packages")]
     pub no_install_compiler: bool,
+    /// Switch on the distribution's automatic security updates, with unattended-upgrades or dnf-automatic [default: ask
+    /// in a terminal]
+    #[arg(long, help_heading = "Packages")]
+    pub auto_updates: bool,
+    /// Do not offer automatic security updates
+    #[arg(long, conflicts_with = "auto_updates", help_heading = "Packages")]
+    pub no_auto_updates: bool,
     /// Only print the first questions as JSON, so that `--ssh` can ask them on the user's machine
     #[arg(long, hide = true, conflicts_with = "ssh")]
     pub print_questions: bool,

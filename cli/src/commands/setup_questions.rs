@@ -15,21 +15,28 @@ const ATTEMPTS_MAX: usize = 5;
 /// The answer that skips a question.
 pub const SKIP: &str = "none";
 
-/// Software that some applications need, and that a node cannot download.
+/// Software from the host's distribution that setup installs on request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Extra {
     Docker,
     Compiler,
+    Updates,
 }
 
 impl Extra {
-    pub const ALL: [Extra; 2] = [Extra::Docker, Extra::Compiler];
+    pub const ALL: [Extra; 3] = [Extra::Docker, Extra::Compiler, Extra::Updates];
+
+    /// Returns whether this is only for builds and workloads, and so is of no use on a host that runs only a server.
+    pub fn needs_node(self) -> bool {
+        self != Extra::Updates
+    }
 
     pub fn name(self) -> &'static str {
         match self {
             Extra::Docker => "Docker",
             Extra::Compiler => "a C compiler",
+            Extra::Updates => "automatic security updates",
         }
     }
 
@@ -38,6 +45,7 @@ impl Extra {
         match self {
             Extra::Docker => "install-docker",
             Extra::Compiler => "install-compiler",
+            Extra::Updates => "auto-updates",
         }
     }
 
@@ -46,6 +54,7 @@ impl Extra {
         let (yes, no) = match self {
             Extra::Docker => (args.install_docker, args.no_install_docker),
             Extra::Compiler => (args.install_compiler, args.no_install_compiler),
+            Extra::Updates => (args.auto_updates, args.no_auto_updates),
         };
         (yes || no).then_some(yes)
     }
@@ -54,6 +63,9 @@ impl Extra {
         match self {
             Extra::Docker => "Images, Dockerfiles and Compose files need Docker.",
             Extra::Compiler => "Rails and other code with native extensions need a C compiler.",
+            Extra::Updates => {
+                "The distribution can install its security updates daily. It will not reboot, but an update of Docker restarts containers."
+            }
         }
     }
 }
@@ -96,6 +108,7 @@ impl Questions {
             match extra {
                 Extra::Docker => args.install_docker = is_accepted,
                 Extra::Compiler => args.install_compiler = is_accepted,
+                Extra::Updates => args.auto_updates = is_accepted,
             }
         }
         Ok(())

@@ -168,6 +168,8 @@ fn forwarded_options(args: &Args) -> Vec<String> {
         no_install_docker,
         install_compiler,
         no_install_compiler,
+        auto_updates,
+        no_auto_updates,
         print_questions: _,
         join: _,
         join_file: _,
@@ -186,6 +188,8 @@ fn forwarded_options(args: &Args) -> Vec<String> {
         ("--no-install-docker", no_install_docker),
         ("--install-compiler", install_compiler),
         ("--no-install-compiler", no_install_compiler),
+        ("--auto-updates", auto_updates),
+        ("--no-auto-updates", no_auto_updates),
     ];
     let given = switches.into_iter().filter(|(_, is_set)| **is_set);
     let mut options = Vec::from_iter(given.map(|(switch, _)| switch.to_owned()));

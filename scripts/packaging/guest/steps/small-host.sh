@@ -31,7 +31,7 @@ step_readme() {
   check "the README has commands" test -s commands
   : >"$TRANSCRIPT"
   # The home directory holds nothing but dist/.
-  type_answers 'Install Docker?' no 'Install a C compiler?' no \
+  type_answers 'Install Docker?' no 'Install a C compiler?' no 'Install automatic security updates?' no \
     'Base domain [' '' 'User name [' ana 'Password (' "$PASSWORD" 'Confirm password' "$PASSWORD" 'Bucket [' '' |
     (cd && TERM=dumb script --quiet --flush --return --command 'stty cols 120 rows 40; bash -e /srv/test/commands' "$TRANSCRIPT")
   check "the printed URL answers" printed_url_answers

@@ -9,6 +9,8 @@ use optimus_agent::toolchains::DEFAULT_PATH;
 use optimus_cli::ui::error::{Exit, Failure};
 use optimus_cli::ui::output::Terminal;
 
+use super::auto_updates::AutoUpdates;
+
 const APT_UPDATE: [&str; 2] = ["apt-get", "update"];
 const START_DOCKER: [&str; 4] = ["systemctl", "enable", "--now", "docker"];
 /// `apt-get update` cannot wait for its lock, which a new host's first automatic update holds.
@@ -61,6 +63,7 @@ pub struct Installation {
     manager: Manager,
     packages: Vec<&'static str>,
     pub(super) starts_docker: bool,
+    pub(super) auto_updates: Option<AutoUpdates>,
 }
 
 impl Installation {
@@ -71,6 +74,7 @@ impl Installation {
             manager,
             packages,
             starts_docker: false,
+            auto_updates: None,
         }
     }
 
@@ -79,6 +83,7 @@ impl Installation {
     pub fn and(mut self, other: Self) -> Self {
         self.packages.extend(other.packages);
         self.starts_docker |= other.starts_docker;
+        self.auto_updates = self.auto_updates.or(other.auto_updates);
         self
     }
 
@@ -123,6 +128,14 @@ impl Installation {
         if self.starts_docker {
             run(&START_DOCKER)?;
         }
+        if let Some(updates) = &self.auto_updates {
+            let file = updates.config.display();
+            terminal.note(&format!("switching automatic updates on in {file}"));
+            updates.configure().map_err(|error| {
+                Failure::new(Exit::Failed, format!("cannot write {file}: {error}"))
+            })?;
+            run(&updates.start_command())?;
+        }
         Ok(())
     }
 
@@ -140,6 +153,7 @@ impl fmt::Display for Installation {
             self.needs_update().then(|| APT_UPDATE.join(" ")),
             (!self.packages.is_empty()).then_some(install),
             self.starts_docker.then(|| START_DOCKER.join(" ")),
+            (self.auto_updates.as_ref()).map(|updates| updates.start_command().join(" ")),
         ];
         f.write_str(&Vec::from_iter(steps.into_iter().flatten()).join(" && "))
     }

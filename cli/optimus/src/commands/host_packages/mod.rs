@@ -1,6 +1,7 @@
 //! The host's packages that a node needs and cannot download. `optimus doctor` checks them, and `optimus setup`
 //! installs the optional ones on request.
 
+mod auto_updates;
 mod installation;
 mod table;
 #[cfg(test)]
@@ -123,6 +124,7 @@ impl System {
         match extra {
             Extra::Docker => self.missing_docker(),
             Extra::Compiler => self.missing_of(&COMPILER),
+            Extra::Updates => self.missing_auto_updates(),
         }
     }
 

@@ -54,8 +54,8 @@ impl Root {
         for program in ["apt-get", "dnf", "zypper", "systemctl"] {
             self.write(&format!("stand-ins/{program}"), &text);
         }
-        let [docker, compiler] =
-            Extra::ALL.map(|extra| self.system().missing(extra).unwrap().installation.unwrap());
+        let [docker, compiler] = [Extra::Docker, Extra::Compiler]
+            .map(|extra| self.system().missing(extra).unwrap().installation.unwrap());
         let terminal = Terminal::detect(ColorChoice::Never, false);
         let installation = docker.and(compiler);
         let result = installation.run_with(&dir, Duration::ZERO, &terminal);
@@ -226,11 +226,59 @@ fn image_installs_the_table() {
 }
 
 #[test]
+fn automatic_updates_are_enabled_once_and_keep_other_settings() {
+    let apt = "/etc/apt/apt.conf.d/20auto-upgrades";
+    let dnf = "/etc/dnf/automatic.conf";
+    let apt_off = "APT::Periodic::Unattended-Upgrade \"0\";\n";
+    let dnf_off =
+        "[commands]\nupgrade_type = default\napply_updates = no\n[email]\nemail_to = ana\n";
+    let dnf_on =
+        "[commands]\nupgrade_type = security\napply_updates = yes\n[email]\nemail_to = ana\n";
+    for (os_release, program, package, [file, before, after]) in [
+        (
+            UBUNTU,
+            "unattended-upgrade",
+            "unattended-upgrades",
+            [apt, apt_off, apt_off],
+        ),
+        (ROCKY, "dnf", "dnf-automatic", [dnf, dnf_off, dnf_on]),
+        (
+            FEDORA,
+            "dnf5",
+            "dnf5-plugin-automatic",
+            [dnf, dnf_off, dnf_on],
+        ),
+    ] {
+        let root = Root::new(os_release, &[&format!("/usr/bin/{program}")]);
+        root.write(file, before);
+        let missing = root.system().missing(Extra::Updates).unwrap();
+        assert!(
+            missing
+                .remedy()
+                .contains(&format!(" install {package} && systemctl enable --now "))
+        );
+        let updates = missing.installation.unwrap().auto_updates.unwrap();
+        for timer in &updates.start_command()[3..] {
+            root.write(
+                &format!("/etc/systemd/system/timers.target.wants/{timer}"),
+                "",
+            );
+        }
+        assert!(root.remedy(Extra::Updates).is_some(), "{package}");
+        updates.configure().unwrap();
+        assert_eq!(root.remedy(Extra::Updates), None);
+        assert_eq!(fs::read_to_string(root.system().path(file)).unwrap(), after);
+    }
+    let missing = Root::new(SUSE, &[]).system().missing(Extra::Updates);
+    assert_eq!(missing.unwrap().installation, None);
+}
+
+#[test]
 fn cloud_agents_get_both_extras() {
     // cloud-init needs Python, so its images have it.
     let system = Root::new(UBUNTU, &["/usr/bin/python3"]);
     let main = packaging_file("terraform/cloud-init/main.tf");
-    for extra in Extra::ALL {
+    for extra in [Extra::Docker, Extra::Compiler] {
         let remedy = system.remedy(extra).unwrap();
         let (_, rest) = remedy.split_once(" install ").unwrap();
         for name in rest.split([' ', '`']).take_while(|word| word.len() > 2) {

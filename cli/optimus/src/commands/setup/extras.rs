@@ -1,4 +1,4 @@
-//! Offers and installs Docker and a C compiler.
+//! Offers and installs Docker, a C compiler and automatic security updates.
 
 use optimus_cli::commands::setup_args::Args;
 use optimus_cli::commands::setup_questions::{Extra, Offer};
@@ -8,9 +8,11 @@ use optimus_cli::ui::output::Terminal;
 use crate::commands::host_packages::{Installation, System};
 
 /// Returns what the host lacks and its package manager has, unless a flag decides it.
-pub fn offers(args: &Args) -> Vec<Offer> {
+pub fn offers(args: &Args, has_agent: bool) -> Vec<Offer> {
     let system = System::local();
-    let open = Extra::ALL.into_iter().filter(|e| e.choice(args).is_none());
+    let open = Extra::ALL
+        .into_iter()
+        .filter(|e| e.choice(args).is_none() && (has_agent || !e.needs_node()));
     open.filter_map(|extra| {
         let command = system.missing(extra)?.installation?.to_string();
         Some(Offer { extra, command })
@@ -18,7 +20,7 @@ pub fn offers(args: &Args) -> Vec<Offer> {
     .collect()
 }
 
-/// Installs what is missing of `requested`. Returns whether there was anything to install.
+/// Installs what is missing of `requested`. Returns whether the agent gained a program.
 pub fn install(requested: &[Extra], terminal: &Terminal) -> Result<bool, Failure> {
     let system = System::local();
     let mut extras = Vec::new();
@@ -46,7 +48,7 @@ pub fn install(requested: &[Extra], terminal: &Terminal) -> Result<bool, Failure
                 Exit::Failed,
                 format!("the host still lacks {}", missing.names.join(", ")),
             )),
-            None => Ok(true),
+            None => Ok(extras.iter().any(|extra| extra.needs_node())),
         }
     });
     result.map_err(|failure| {
@@ -62,6 +64,7 @@ fn no_package(extra: Extra) -> Failure {
     let way = match extra {
         Extra::Docker => "follow https://docs.docker.com/engine/install/",
         Extra::Compiler => "install GCC with C++, make and Python 3",
+        Extra::Updates => "follow your distribution's manual",
     };
     Failure::new(Exit::Failed, format!("cannot install {}", extra.name()))
         .because("setup knows no package for this distribution")

@@ -47,10 +47,7 @@ pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     let mut services = plan::plan(&request, &host, now())?;
     let has_agent = plan::has_agent(&services);
     let first_questions = Questions {
-        offers: match has_agent {
-            true => extras::offers(args),
-            false => Vec::new(),
-        },
+        offers: extras::offers(args, has_agent),
         is_node: host.agent.membership.is_some(),
         private_address: plan::private_address(&host, &services),
     };

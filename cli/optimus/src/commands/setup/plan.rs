@@ -160,7 +160,8 @@ pub fn plan(request: &Request, host: &Host, now: Timestamp) -> Result<Vec<Servic
         }
         services.push(agent);
     }
-    match request.extras.first().filter(|_| !has_agent(&services)) {
+    let for_nodes = request.extras.iter().find(|extra| extra.needs_node());
+    match for_nodes.filter(|_| !has_agent(&services)) {
         Some(extra) => Err(
             Failure::usage(format!("--{} applies only to a node", extra.flag()))
                 .because("this host runs only a server, which neither builds nor runs workloads")
