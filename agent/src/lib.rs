@@ -12,6 +12,7 @@ mod database;
 pub mod driver;
 mod handlers;
 pub mod health;
+pub mod host_security;
 pub mod isolation;
 pub mod ledger;
 pub mod link;

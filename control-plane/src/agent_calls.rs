@@ -10,6 +10,7 @@ use futures_util::stream::{self, BoxStream};
 use optimus_common::attach::{AttachExit, AttachRequest, channel};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::model::disk::{DiskTask, DiskUsage};
+use optimus_common::model::host_security::HostSecurity;
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
     Attach, Blob, BuildLogRequest, BuildRequest, BuildUpdate, ImageInspection, LogChunk,
@@ -130,6 +131,9 @@ pub type FetchCall<'a> = Pin<Box<dyn Future<Output = Result<(), AgentCallError>>
 pub type DiskCall<'a> =
     Pin<Box<dyn Future<Output = Result<DiskUsage, AgentCallError>> + Send + 'a>>;
 
+pub type HostSecurityCall<'a> =
+    Pin<Box<dyn Future<Output = Result<HostSecurity, AgentCallError>> + Send + 'a>>;
+
 pub type ImageCall<'a> =
     Pin<Box<dyn Future<Output = Result<ImageInspection, AgentCallError>> + Send + 'a>>;
 
@@ -174,6 +178,8 @@ pub trait AgentCalls: Send + Sync + 'static {
     fn erase_volume(&self, node: NodeId, volume: VolumeDeleteRequest) -> FetchCall<'_>;
     /// Makes an agent measure its disk, or free space on it first. The caller sets the deadline.
     fn disk(&self, node: NodeId, task: DiskTask) -> DiskCall<'_>;
+    /// Returns what a node's host exposes, with the workload of each port.
+    fn host_security(&self, node: NodeId) -> HostSecurityCall<'_>;
     /// Starts a build on an agent, or follows one in progress. Dropping the receiver does not cancel the build.
     fn build(&self, node: NodeId, request: BuildRequest) -> BuildCall<'_>;
     /// Streams a build's logs, in the same form as a replica's logs.
@@ -229,6 +235,9 @@ impl AgentCalls for NoAgents {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     fn disk(&self, _node: NodeId, _task: DiskTask) -> DiskCall<'_> {
+        Box::pin(async { Err(AgentCallError::NotConnected) })
+    }
+    fn host_security(&self, _node: NodeId) -> HostSecurityCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     fn build(&self, _node: NodeId, _request: BuildRequest) -> BuildCall<'_> {

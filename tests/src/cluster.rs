@@ -646,6 +646,11 @@ fn command(topology: &Topology, host: usize, member: &Member, args: &[String]) -
         .env("XDG_DATA_HOME", member.dir.join("data"))
         .env("NO_COLOR", "1")
         .env("OPTIMUS_FETCH_TOOLCHAINS", "false")
+        .env(optimus_host::speedup::HOST_CHECK_SECONDS_ENV, "0")
+        .env(
+            optimus_agent::host_security::ROOT_ENV,
+            member.dir.join("host-root"),
+        )
         .env(
             optimus_host::speedup::STARTUP_CHECK_SPEEDUP_ENV,
             crate::harness::STARTUP_CHECK_SPEEDUP,

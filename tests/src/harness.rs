@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use optimus_host::speedup::{SPEEDUP_ENV, STARTUP_CHECK_SPEEDUP_ENV};
+use optimus_host::speedup::{HOST_CHECK_SECONDS_ENV, SPEEDUP_ENV, STARTUP_CHECK_SPEEDUP_ENV};
 pub use optimus_test_support::cgroup::Cgroup;
 use optimus_test_support::{Ports, cgroup};
 pub use optimus_test_support::{WAIT_TIMEOUT, process_environment, wait_for, wait_for_within};
@@ -241,6 +241,12 @@ impl Sandbox {
             .env("XDG_DATA_HOME", self.path("data"))
             .env("NO_COLOR", "1")
             .env("OPTIMUS_FETCH_TOOLCHAINS", "false")
+            // The machine's own ports, updates and sshd must not become notices.
+            .env(HOST_CHECK_SECONDS_ENV, "0")
+            .env(
+                optimus_agent::host_security::ROOT_ENV,
+                self.path("host-root"),
+            )
             .envs(
                 self.shortens_startup_check
                     .then_some((STARTUP_CHECK_SPEEDUP_ENV, STARTUP_CHECK_SPEEDUP)),

@@ -165,7 +165,7 @@ export async function start(optimus, examples, prepare = () => {}, ingress = {})
     child.once("exit", () => process.off("exit", interrupt));
     return child;
   };
-  const server = spawnLogged("dev", args, { ...env, OPTIMUS_TEST_STARTUP_CHECK_SPEEDUP: "10" });
+  const server = spawnLogged("dev", args, { ...env, OPTIMUS_TEST_STARTUP_CHECK_SPEEDUP: "10", OPTIMUS_TEST_HOST_ROOT: "/nonexistent" });
   const said = () => readFileSync(join(dir, "dev.log"), "utf8");
   const cli = (...words) => cliGiven("", ...words);
   /** The same with something on standard input. */

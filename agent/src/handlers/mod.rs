@@ -8,6 +8,7 @@ mod build;
 mod database_trial;
 pub mod disk;
 pub mod facts;
+mod host_security;
 mod lease;
 pub mod logs;
 mod metrics;
@@ -24,6 +25,7 @@ use self::backup::BackupRequests;
 use self::build::BuildRequests;
 use self::disk::DiskRequests;
 use self::facts::NodeFacts;
+use self::host_security::HostSecurityRequests;
 use self::logs::LogRequests;
 use self::metrics::MetricsRequests;
 use self::prefetch::PrefetchRequests;
@@ -72,6 +74,11 @@ pub fn create(
         volumes: Arc::new(VolumeRequests {
             volumes_dir: ctx.allocs_dir.with_file_name(VOLUMES),
         }),
+        host_security: Arc::new(HostSecurityRequests::new(
+            ctx.clone(),
+            disk.container.clone(),
+            disk.data_dir.clone(),
+        )),
         disk: Arc::new(disk),
         backups: Arc::new(BackupRequests {
             manager: manager.clone(),

@@ -8,9 +8,9 @@ use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channe
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
     Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame,
-    BuildUpdateFrame, DiskRequest, DiskResponse, ImageRequest, ImageResponse, Message,
-    OtlpStatusResponse, PeerRejection, PrefetchRequestFrame, PrefetchResponseFrame, Scrape,
-    ScrapeRequest, StreamChunk, VolumeDeleteResponse,
+    BuildUpdateFrame, DiskRequest, DiskResponse, HostSecurityResponse, ImageRequest, ImageResponse,
+    Message, OtlpStatusResponse, PeerRejection, PrefetchRequestFrame, PrefetchResponseFrame,
+    Scrape, ScrapeRequest, StreamChunk, VolumeDeleteResponse,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -107,6 +107,11 @@ pub(super) async fn serve(
             sent.and_then(|()| writer.finish())
         }
         Ok(Ok(Some(Message::DiskRequest(request)))) => disk(&handlers, request, &mut writer).await,
+        Ok(Ok(Some(Message::HostSecurityRequest(_)))) => {
+            let report = Blob::encode(&handlers.host_security.host_security().await);
+            let sent = writer.send(HostSecurityResponse { report }).await;
+            sent.and_then(|()| writer.finish())
+        }
         Ok(Ok(Some(_))) => {
             refuse(
                 &mut writer,

@@ -11,6 +11,7 @@ use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::model::disk::{DiskTask, DiskUsage};
+use optimus_common::model::host_security::HostSecurity;
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
     BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, ImageInspection,
@@ -45,6 +46,7 @@ pub struct Handlers {
     pub prefetch: Arc<dyn PrefetchHandler>,
     pub volumes: Arc<dyn VolumeHandler>,
     pub disk: Arc<dyn DiskHandler>,
+    pub host_security: Arc<dyn HostSecurityHandler>,
     pub backups: Arc<dyn BackupHandler>,
     pub builds: Arc<dyn BuildHandler>,
     pub connection_listeners: Vec<Arc<dyn ConnectionListener>>,
@@ -178,6 +180,11 @@ pub trait VolumeHandler: Send + Sync {
 pub trait DiskHandler: Send + Sync {
     /// Performs the task, and returns the usage afterwards.
     fn disk(&self, task: DiskTask) -> BoxFuture<'_, std::io::Result<DiskUsage>>;
+}
+
+/// Reports the host's open ports, security updates and SSH login.
+pub trait HostSecurityHandler: Send + Sync {
+    fn host_security(&self) -> BoxFuture<'_, HostSecurity>;
 }
 
 /// Runs backup operations and hosts repositories for other nodes.

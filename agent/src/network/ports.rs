@@ -184,7 +184,7 @@ fn host_sockets() -> Vec<TcpNetEntry> {
         .collect()
 }
 
-fn socket_inodes(process: &Process) -> BTreeSet<u64> {
+pub(crate) fn socket_inodes(process: &Process) -> BTreeSet<u64> {
     let Ok(fds) = process.fd() else {
         return BTreeSet::new();
     };

@@ -170,6 +170,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("preview_drain", Command("nodes drain")),
     ("cancel_drain", Command("nodes uncordon")),
     ("get_node_disk", Command("nodes disk")),
+    ("get_node_security", Command("nodes show")),
     ("prune_node", Command("nodes prune")),
     ("get_impact", Command("nodes impact")),
     ("get_rebalance", Command("rebalance")),

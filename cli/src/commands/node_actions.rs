@@ -11,6 +11,7 @@ use optimus_common::{Name, Span};
 
 use crate::client::Session;
 use crate::client::short_id::NodeArg;
+use crate::commands::nodes::security;
 use crate::flags::WaitArgs;
 use crate::ui::change_report::warn;
 use crate::ui::error::{Exit, Failure, escape_control};
@@ -202,9 +203,11 @@ pub async fn show(session: &Session, node: &NodeArg) -> Result<(), Failure> {
         .await?
         .value;
     let terminal = session.terminal;
+    let report = security::fetch(session, &row).await;
     if terminal.json {
-        terminal.json_document(&row)?;
-        return Ok(());
+        let mut document = serde_json::json!(row);
+        document["security"] = serde_json::json!(report.ok());
+        return Ok(terminal.json_document(&document)?);
     }
     let labels: Vec<String> = row
         .labels
@@ -272,8 +275,10 @@ pub async fn show(session: &Session, node: &NodeArg) -> Result<(), Failure> {
         .iter()
         .map(|(k, v)| format!("{k} = {}", escape_control(v)));
     let proxy = row.proxy.as_ref().map(describe_proxy).unwrap_or_default();
-    let groups: [(&str, Vec<String>); 4] = [
+    let groups: [(&str, Vec<String>); 6] = [
         ("proxy", proxy),
+        ("ports", security::describe_ports(&report)),
+        ("security", security::describe_checks(&report)),
         ("devices", devices.collect()),
         ("volumes", row.volumes.clone()),
         ("facts", attributes.collect()),

@@ -13,6 +13,8 @@ pub const SPEEDUP_ENV: &str = "OPTIMUS_TEST_SPEEDUP";
 pub const STARTUP_CHECK_SPEEDUP_ENV: &str = "OPTIMUS_TEST_STARTUP_CHECK_SPEEDUP";
 /// The environment variable that holds the seconds between two checks of an image's tag.
 pub const IMAGE_CHECK_SECONDS_ENV: &str = "OPTIMUS_TEST_IMAGE_CHECK_SECONDS";
+/// The environment variable that holds the seconds between two inspections of each host. 0 switches them off.
+pub const HOST_CHECK_SECONDS_ENV: &str = "OPTIMUS_TEST_HOST_CHECK_SECONDS";
 /// A higher factor would repeat work more often than agents take samples.
 const FACTOR_MAX: u32 = 10;
 
@@ -30,7 +32,16 @@ pub fn startup_check_factor() -> u32 {
 
 /// Returns the interval that a test has chosen for the daily check of images, which no factor would shorten enough.
 pub fn image_check_interval() -> Option<Duration> {
-    let text = std::env::var(IMAGE_CHECK_SECONDS_ENV)
+    read_seconds(IMAGE_CHECK_SECONDS_ENV)
+}
+
+/// Returns the interval that a test has chosen for the inspection of hosts.
+pub fn host_check_interval() -> Option<Duration> {
+    read_seconds(HOST_CHECK_SECONDS_ENV)
+}
+
+fn read_seconds(variable: &str) -> Option<Duration> {
+    let text = std::env::var(variable)
         .ok()
         .filter(|_| cfg!(debug_assertions))?;
     Some(Duration::from_secs(text.parse().ok()?))

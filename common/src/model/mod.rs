@@ -15,6 +15,7 @@ pub mod deployments;
 pub mod diagnosis;
 pub mod disk;
 pub mod hazard;
+pub mod host_security;
 pub mod kept_files;
 pub mod log_purge;
 pub mod notifications;

@@ -20,6 +20,7 @@ mod certificates;
 mod desired;
 mod disk;
 mod fingerprint;
+mod host_security;
 mod image;
 mod join;
 mod log_pull;
@@ -39,6 +40,7 @@ pub use certificates::*;
 pub use desired::*;
 pub use disk::*;
 pub use fingerprint::*;
+pub use host_security::*;
 pub use image::*;
 pub use join::*;
 pub use log_pull::*;
@@ -171,6 +173,8 @@ messages! {
         LogPullResponse = 106 v 1,
         DiskRequest = 120 v 1,
         DiskResponse = 121 v 1,
+        HostSecurityRequest = 130 v 1,
+        HostSecurityResponse = 131 v 1,
     }
 }
 

@@ -219,6 +219,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::node_maintenance => preview_drain, Nodes, Normal),
             route!(v1::node_disk => get_node_disk, Nodes, Normal),
             route!(v1::node_disk => prune_node, NodesAdmin, Normal),
+            route!(v1::node_security => get_node_security, Nodes, Normal),
             route!(v1::impact => get_impact, Nodes, Normal),
             route!(v1::node_maintenance => get_rebalance, Nodes, Normal),
             route!(v1::node_maintenance => set_rebalance, NodesAdmin, Normal),

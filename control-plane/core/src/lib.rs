@@ -41,6 +41,7 @@ pub mod ingress;
 pub mod jobs;
 pub mod observation;
 pub mod one_offs;
+pub mod open_ports;
 pub mod pipelines;
 pub mod previews;
 pub mod reconciler;

@@ -1,8 +1,10 @@
 //! The measurements that alert rules, the autoscaler and the Council read. They never enter the Raft log.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use optimus_common::gauge::{Gauge, Gauges};
+use optimus_common::model::host_security::HostSecurity;
 use optimus_common::workload_text::WorkloadText;
 use optimus_common::{AllocId, NodeId, Span, Timestamp, WorkloadKey};
 
@@ -32,6 +34,8 @@ pub struct Observation {
     /// The servers that responded, including this one.
     pub servers: BTreeSet<u64>,
     pub logs: LogFindings,
+    /// What each host exposed when this server last asked.
+    pub hosts: BTreeMap<NodeId, Arc<HostSecurity>>,
 }
 
 /// What the log history shows.

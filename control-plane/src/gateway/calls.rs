@@ -23,11 +23,11 @@ use optimus_host::transport::{FrameError, FrameReader, FrameWriter};
 use quinn::{RecvStream, SendStream};
 use tokio::sync::mpsc;
 
-use super::{Gateway, Shared, relay};
+use super::{Gateway, Shared, host_security, relay};
 use crate::agent_calls::{
     AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, DiskCall,
-    FetchCall, HistoryCall, ImageCall, LogCall, OtlpCall, RequestCountersCall, ScrapeCall,
-    UsagesCall,
+    FetchCall, HistoryCall, HostSecurityCall, ImageCall, LogCall, OtlpCall, RequestCountersCall,
+    ScrapeCall, UsagesCall,
 };
 use crate::breakers::Downstream;
 use crate::telemetry::cluster_usage::ClusterUsageHistory;
@@ -436,6 +436,10 @@ impl AgentCalls for Gateway {
                 _ => Err(AgentCallError::NotConnected),
             }
         })
+    }
+
+    fn host_security(&self, node: NodeId) -> HostSecurityCall<'_> {
+        Box::pin(host_security::ask(&self.shared, node))
     }
 
     fn backup(&self, node: NodeId, request: BackupRequest) -> BackupCall<'_> {

@@ -27,6 +27,7 @@ mod desired;
 mod discovery;
 mod grants;
 mod handshake;
+mod host_security;
 pub mod join;
 mod known_keys;
 pub mod leases;
@@ -126,6 +127,7 @@ struct Shared {
     leases: Arc<Leases>,
     usages: usage::UsageCache,
     recent_usage: observation::RecentUsage,
+    host_reports: host_security::Reports,
     /// Receives the observations of the cluster; set at server startup.
     telemetry: OnceLock<Telemetry>,
     /// Set at server startup. The history holds the gateway, so this reference is weak.
@@ -208,6 +210,7 @@ impl Gateway {
             leases,
             usages: usage::UsageCache::default(),
             recent_usage: observation::RecentUsage::default(),
+            host_reports: host_security::Reports::default(),
             telemetry: OnceLock::new(),
             log_history: OnceLock::new(),
             proxies: proxies::Proxies::default(),

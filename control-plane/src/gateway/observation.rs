@@ -50,6 +50,7 @@ impl Recorder {
                 history.watch_traffic(observation.congested());
                 observation.logs = history.findings();
             }
+            observation.hosts = shared.host_reports.lock().clone();
             telemetry.record(observation);
         }
     }

@@ -102,6 +102,7 @@ impl Monitor {
                     .skip(self.silent_servers)
                     .collect(),
                 logs: self.logs.clone(),
+                hosts: Default::default(),
                 ..Observation::default()
             };
             if let Some(change) = self.evaluator.evaluate(

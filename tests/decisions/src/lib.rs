@@ -59,6 +59,7 @@ mod fleet;
 mod full_nodes;
 mod host_owners;
 mod host_ports;
+mod host_security;
 mod impact;
 mod local_data;
 mod log_alerts;

@@ -434,6 +434,7 @@ impl Host {
             prefetch: Arc::new(Unsupported),
             volumes: Arc::new(Unsupported),
             disk: Arc::new(Unsupported),
+            host_security: Arc::new(Unsupported),
             backups: Arc::new(Unsupported),
             builds: Arc::new(Unsupported),
             connection_listeners: vec![],

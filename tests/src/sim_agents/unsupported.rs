@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use optimus_agent::attach::AttachChannels;
 use optimus_agent::link::handler::{
-    AttachHandler, BackupHandler, BuildHandler, DiskHandler, LeaseHandler, MetricsHandler,
-    OtlpHandler, PrefetchHandler, RoutingHandler, ServiceHandler, VolumeHandler,
+    AttachHandler, BackupHandler, BuildHandler, DiskHandler, HostSecurityHandler, LeaseHandler,
+    MetricsHandler, OtlpHandler, PrefetchHandler, RoutingHandler, ServiceHandler, VolumeHandler,
 };
 use optimus_agent::logs::LogError;
 use optimus_agent::metrics::collector::{QueryResult, Unavailable};
@@ -17,6 +17,7 @@ use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupFailure, BackupRequest, FailureKind};
 use optimus_common::model::disk::{DiskTask, DiskUsage};
+use optimus_common::model::host_security::HostSecurity;
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
     BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, ImageInspection, LogChunk,
@@ -100,6 +101,12 @@ impl VolumeHandler for Unsupported {
 impl DiskHandler for Unsupported {
     fn disk(&self, _task: DiskTask) -> BoxFuture<'_, std::io::Result<DiskUsage>> {
         Box::pin(async { Err(std::io::Error::other("this agent has no disk")) })
+    }
+}
+
+impl HostSecurityHandler for Unsupported {
+    fn host_security(&self) -> BoxFuture<'_, HostSecurity> {
+        Box::pin(async { HostSecurity::default() })
     }
 }
 

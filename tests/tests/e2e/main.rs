@@ -21,6 +21,7 @@ mod environments;
 mod everyday;
 mod exclusive;
 mod full_host;
+mod host_security;
 mod hostile;
 mod images;
 mod import;

@@ -2398,6 +2398,17 @@ pub fn messages() -> Vec<(&'static str, Message)> {
             .into(),
         ),
         (
+            "host_security_request",
+            optimus_common::protocol::HostSecurityRequest {}.into(),
+        ),
+        (
+            "host_security_response",
+            optimus_common::protocol::HostSecurityResponse {
+                report: Blob::encode(&7),
+            }
+            .into(),
+        ),
+        (
             "volume_erased",
             VolumeDeleteResponse {
                 error: Some("another run has it".into()),

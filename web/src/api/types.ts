@@ -46,6 +46,7 @@ export type RequestRoutes = Schemas["RequestRoutes"];
 export type RequestRoute = Schemas["RequestRoute"];
 export type RequestStats = Schemas["RequestStats"];
 export type DiskUsage = Schemas["DiskUsage"];
+export type HostSecurity = Schemas["HostSecurity"];
 export type ImpactReport = Schemas["ImpactReport"];
 export type HostImpact = Schemas["HostImpact"];
 export type Impact = Schemas["Impact"];

@@ -67,6 +67,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::create::ALLOC_LABEL;
 use self::engine::{CALL_TIMEOUT, Engine, EngineError, EngineState};
 use self::images::{ImageGcWatermarks, Images};
 use self::lease::LeaseWatchdog;
@@ -211,6 +212,10 @@ impl ContainerDriver {
         let engine = &self.shared.engine;
         let is_up = matches!(engine.state(), EngineState::Up(_));
         (is_up || engine.expected()).then_some(is_up)
+    }
+
+    pub fn engine(&self) -> &Engine {
+        &self.shared.engine
     }
 
     /// Returns the directory of the engine's images, if the engine responds.

@@ -106,6 +106,7 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     let server = signals
         .exit_during(status, Server::start(config, HostEnv::new()))
         .await?;
+    server.gateway.watch_hosts();
     let credentials = write_server_context(&server, socket);
     println!("Optimus server {}", env!("CARGO_PKG_VERSION"));
     let origin = if server.created_cluster {

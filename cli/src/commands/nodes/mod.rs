@@ -3,6 +3,7 @@
 mod disk;
 mod impact;
 pub(super) mod join_tokens;
+pub(super) mod security;
 pub(super) mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +44,7 @@ enum NodesCommand {
     /// List nodes
     #[command(after_help = "Examples:\n  optimus nodes ls")]
     Ls,
-    /// Show a node with its labels and drain progress
+    /// Show a node with its labels, open ports and drain progress
     #[command(after_help = "Examples:\n  optimus nodes show host-1")]
     Show {
         /// Name or ID of the node

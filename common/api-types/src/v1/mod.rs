@@ -78,6 +78,7 @@ pub use node_disk::*;
 pub use node_maintenance::*;
 pub use nodes::*;
 pub use operations::*;
+pub use optimus_common::model::host_security::{HostCheck, HostCheckStatus, HostSecurity};
 pub use overrides::*;
 pub use placement::*;
 pub use pools::*;

@@ -54,6 +54,7 @@ pub(crate) mod maintenance;
 pub(crate) mod needs;
 pub(crate) mod node_disk;
 pub(crate) mod node_maintenance;
+pub(crate) mod node_security;
 pub(crate) mod nodes;
 pub(crate) mod notifications;
 pub(crate) mod one_offs;

@@ -35,7 +35,7 @@ use optimus_common::{
 use optimus_control_plane::agent_calls::ScrapeCall;
 use optimus_control_plane::agent_calls::{
     AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, DiskCall, FetchCall,
-    HistoryCall, LogCall, NoAgents, RequestCountersCall, UsagesCall,
+    HistoryCall, HostSecurityCall, LogCall, NoAgents, RequestCountersCall, UsagesCall,
 };
 use optimus_control_plane::artifacts::catalog::CatalogEntry;
 use optimus_control_plane::artifacts::sources::{
@@ -342,6 +342,9 @@ impl AgentCalls for FakeAgents {
     }
     fn disk(&self, node: NodeId, task: DiskTask) -> DiskCall<'_> {
         NoAgents.disk(node, task)
+    }
+    fn host_security(&self, node: NodeId) -> HostSecurityCall<'_> {
+        NoAgents.host_security(node)
     }
     fn erase_volume(&self, node: NodeId, volume: VolumeDeleteRequest) -> FetchCall<'_> {
         NoAgents.erase_volume(node, volume)

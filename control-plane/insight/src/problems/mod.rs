@@ -19,6 +19,7 @@ mod deliveries;
 mod dns;
 mod failover;
 mod flapping;
+mod host_security;
 mod kept_files;
 mod live_alerts;
 mod local_data;
@@ -84,6 +85,7 @@ pub struct Health<'a> {
     tunnels: Vec<BlockedTunnel>,
     readiness_losses: OnceCell<flapping::Losses>,
     suspects: OnceCell<BTreeMap<WorkloadKey, Problem>>,
+    public_databases: OnceCell<host_security::PublicDatabases>,
     node_searches: Cell<u32>,
     /// Searches for a free node have their own limit, so that notices cannot use up that of failures.
     spread_searches: Cell<u32>,
@@ -120,6 +122,7 @@ impl<'a> Health<'a> {
             tunnels: blocked_tunnels(state),
             readiness_losses: OnceCell::new(),
             suspects: OnceCell::new(),
+            public_databases: OnceCell::new(),
             node_searches: Cell::new(0),
             spread_searches: Cell::new(0),
             in_maintenance: state
@@ -178,7 +181,13 @@ impl<'a> Health<'a> {
                 found.extend(is_unprotected.then(unprotected::no_snapshots));
                 Some(found)
             }
-            AlertSubject::Node(id) => state.nodes.get(id).map(|node| cluster::of_node(self, node)),
+            AlertSubject::Node(id) => state.nodes.get(id).map(|node| {
+                [
+                    cluster::of_node(self, node),
+                    host_security::of_node(self, node),
+                ]
+                .concat()
+            }),
             AlertSubject::Repository(project) => state
                 .repository(project)
                 .map(|row| repositories::problems(state, row)),
@@ -221,6 +230,7 @@ impl<'a> Health<'a> {
         }
         if !facts.row.stopped {
             found.extend(new_errors::problem(self.observation, facts.row));
+            found.extend(host_security::of_workload(self, key).cloned());
             found.extend(unprotected::volumes(facts));
             found.extend(private_sites::problems(self.state, key));
             found.extend(stacks::problems(facts));
@@ -258,6 +268,7 @@ impl<'a> Health<'a> {
             || self.has_recorded_problem(key)
             || optimus_core::stack_updates::outdated_image(self.state, key).is_some()
             || self.suspected(key).is_some()
+            || host_security::of_workload(self, key).is_some()
             || (may_be_private && !private_sites::problems(self.state, key).is_empty())
             || (has_references && !references::problems(self.state, key, self.now).is_empty())
             || references::outdated_secret(self.state, key).is_some()

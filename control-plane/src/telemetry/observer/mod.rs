@@ -87,6 +87,7 @@ impl Observer {
             still_rejecting: self.rejections.unrecovered(state),
             servers,
             logs: Default::default(),
+            hosts: BTreeMap::new(),
         }
     }
 

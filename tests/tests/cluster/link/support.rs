@@ -460,6 +460,7 @@ impl FakeWorkloads {
             prefetch: Arc::new(Unsupported),
             volumes: Arc::new(Unsupported),
             disk: Arc::new(Unsupported),
+            host_security: Arc::new(Unsupported),
             backups: Arc::new(Unsupported),
             builds: Arc::new(Unsupported),
             connection_listeners: vec![self.clone()],

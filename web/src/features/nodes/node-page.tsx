@@ -21,6 +21,7 @@ import { ReservationStats } from "./capacity-stats";
 import { NodeDisk } from "./disk";
 import { NodeImpact } from "./impact";
 import { NodeDetails } from "./node-details";
+import { NodeSecurity } from "./security";
 import { NodeStatusBadge } from "./status";
 
 export function NodePage() {
@@ -59,6 +60,7 @@ export function NodePage() {
             <Card flush title="Replicas">
               <ReplicaTable node={name} />
             </Card>
+            {node.phase !== "down" && <NodeSecurity node={node.id} />}
             {node.phase !== "down" && <NodeDisk node={node.id} />}
             {node.phase !== "down" && <NodeImpact node={node.id} />}
             <div className="grid grid-cols-1 items-start gap-4 lg:grid-cols-2">

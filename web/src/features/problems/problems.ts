@@ -41,6 +41,7 @@ const LABELS: Record<string, string> = {
   local_data_split: "Data is split",
   pipeline_held: "Deploy held",
   replicas_not_ready: "Degraded",
+  ssh_password_login: "SSH password login",
   volume_node_down: "Volume offline",
   volume_not_kept: "Data not kept",
   files_kept: "Files left behind",

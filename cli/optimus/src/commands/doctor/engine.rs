@@ -13,18 +13,23 @@ use crate::commands::host_packages::{Missing, System};
 
 const SOCKET_VARIABLE: &str = "OPTIMUS_CONTAINER_ENGINE";
 
-pub async fn check(agent: &Agent) -> Check {
-    let configured = match agent.instance.running() {
+/// Connects to the engine that the agent uses, or would use.
+pub async fn open(agent: Option<&Agent>) -> Engine {
+    let configured = match agent.and_then(|agent| agent.instance.running()) {
         Some(process) => process.variable(SOCKET_VARIABLE),
         None => std::env::var(SOCKET_VARIABLE).ok(),
     };
-    let engine = Engine::open(
+    Engine::open(
         configured
             .filter(|path| !path.is_empty())
             .map(PathBuf::from),
         HostEnv::new(),
     )
-    .await;
+    .await
+}
+
+pub async fn check(agent: &Agent) -> Check {
+    let engine = open(Some(agent)).await;
     let info = match engine.state() {
         EngineState::Up(connection) => Ok(EngineInfo::clone(&connection.facts)),
         EngineState::Down(reason) => Err(reason),

@@ -8,6 +8,7 @@ mod certificates;
 mod cluster;
 mod disk;
 mod engine;
+mod host_security;
 mod kernel;
 mod packages;
 mod ports;
@@ -90,6 +91,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         checks.push(Verdict::skipped(reason).of("agent"));
     }
     checks.extend(ports::check(&host));
+    if !host.roles().is_empty() {
+        let client = session.as_ref().ok().map(|session| &session.client);
+        checks.extend(Box::pin(host_security::check(&host, client)).await);
+    }
     checks.extend(disk::check(&host));
 
     if let Some(token) = &token {
