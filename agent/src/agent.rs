@@ -29,6 +29,7 @@ use crate::driver::container::images::ImageGcWatermarks;
 use crate::driver::container::{ContainerConfig, ContainerDriver, containers_cgroup};
 use crate::driver::dynamic_user::WorkloadUser;
 use crate::driver::mock::MockDriver;
+use crate::driver::process::volume_users::close_volume_dirs;
 use crate::driver::process::{ProcessConfig, ProcessDriver};
 use crate::handlers;
 use crate::handlers::facts::NodeFacts;
@@ -304,6 +305,10 @@ impl Agent {
             volumes_dir,
             artifacts: Arc::clone(&artifacts),
         };
+        // Without the ledger, the users of running processes are unknown.
+        if !ledger_state.rebuilt {
+            close_volume_dirs(&process, ledger_state.desired.values());
+        }
         let process = Arc::new(ProcessDriver::new(process, env.clone()));
         // The proxy must start after the process driver, which may move the agent into a leaf cgroup.
         let proxy = match proxy {

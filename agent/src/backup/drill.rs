@@ -4,8 +4,6 @@
 //! the restored volumes where a replica sees its own. To achieve that, they are put in a scratch environment that no user
 //! can name.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 
 use optimus_common::backup::{
@@ -154,14 +152,6 @@ impl Backups {
                     bytes: restored.bytes,
                     total_bytes: Some(restored.bytes),
                 }));
-            // Let workload users traverse the directory, as for their own volumes.
-            if let Err(error) = fs::set_permissions(&scratch.dir, fs::Permissions::from_mode(0o711))
-            {
-                return failed(
-                    FailureKind::Storage,
-                    format!("{}: {error}", scratch.dir.display()),
-                );
-            }
             if let Err(reason) = run_check(
                 request,
                 drill,

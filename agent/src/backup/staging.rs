@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, mkdirat, renameat_with, statat
 use rustix::io::Errno;
 
 use super::{database_volume, directories, new_database, previous_data};
-use crate::storage::volumes::{PRE_RESTORE_PREFIX, mounts};
+use crate::storage::volumes::{PRE_RESTORE_PREFIX, create_environment_dir, mounts};
 
 /// The journal in a staging directory: the inodes that are to leave it or, for a restore alongside, their new names. No
 /// volume can have this name.
@@ -133,11 +133,7 @@ impl Staging {
     /// Prepares for a restore and removes the leftovers of an earlier attempt. Must not be called after the restore is
     /// committed.
     pub fn clear(&self) -> io::Result<()> {
-        // Same mode as for any volume directory: users traverse it to reach their own.
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o711)
-            .create(&self.volumes)?;
+        create_environment_dir(&self.volumes)?;
         if self.previous_dir().is_dir() {
             let _locks = self.lock_volumes(&self.previous_dir())?;
             self.roll_back(&self.dir(), &self.previous_dir())?; // a previous agent died during the swap

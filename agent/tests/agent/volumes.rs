@@ -238,6 +238,66 @@ fn a_volume_belongs_to_the_user_of_its_workload() {
 }
 
 #[test]
+fn only_the_users_of_an_environment_enter_its_directory() {
+    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::process::CommandExt;
+
+    const STRANGER: u32 = 54_321;
+    let set_mode =
+        |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    let mut node = Node::with(|config| config.workload_user = Some("nobody".into()));
+    let data_dir = node.config.data_dir.clone();
+    for dir in [node.dir.path(), &data_dir, &data_dir.join("allocs")] {
+        set_mode(dir, 0o711);
+    }
+    let mut spec = shell("echo started; exec sleep 600");
+    spec.placement.volumes = vec!["data".parse().unwrap()];
+    let alloc = desired(1, &spec);
+    node.add_desired([alloc.clone()]);
+    wait_for("the workload has started", || {
+        node.logs(alloc.id, None).first().cloned()
+    });
+
+    // A container's volume has the mode of its image.
+    let [used, unused] = ["dev", "old"].map(|name| data_dir.join("volumes/p").join(name));
+    for dir in [&used, &unused] {
+        volumes::prepare(&dir.join("pages"), None).unwrap();
+        set_mode(&dir.join("pages"), 0o755);
+    }
+    let own = fs::metadata(used.join("data")).unwrap().uid();
+    let enters = |uid: u32, dir: &Path| {
+        let mut command = std::process::Command::new("ls");
+        command
+            .arg(dir.join("pages"))
+            .uid(uid)
+            .gid(uid)
+            .current_dir("/");
+        command.output().unwrap().status.success()
+    };
+    let access = || {
+        [
+            enters(own, &used),
+            enters(STRANGER, &used),
+            enters(own, &unused),
+        ]
+    };
+    assert_eq!(access(), [true, false, false]);
+
+    // An agent closes the directories that it finds open, but not to the processes that run.
+    node.crash();
+    rustix::fs::removexattr(&used, "system.posix_acl_access").unwrap();
+    for dir in [&used, &unused] {
+        set_mode(dir, 0o711);
+    }
+    assert_eq!(access(), [true; 3]);
+    node.start();
+    assert_eq!(access(), [true, false, false]);
+
+    volumes::access::allow(&used, &[(STRANGER, STRANGER)]).unwrap();
+    assert_eq!(access(), [true, true, false]);
+}
+
+#[test]
 fn ownership_change_covers_only_the_previous_owners_files_in_the_volume() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("p/dev/data");

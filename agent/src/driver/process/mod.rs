@@ -12,6 +12,7 @@ pub mod prepare;
 mod run;
 pub(crate) mod sandbox;
 pub mod supervisor;
+pub(crate) mod volume_users;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -366,6 +366,9 @@ fn prepare_volumes(
         )
         .assign(&volume.dir, owner, volumes::prepare)
         .map_err(failed)?;
+        if let Some(parent) = volume.dir.parent() {
+            volumes::access::allow(parent, owner.as_slice()).map_err(failed)?;
+        }
         link_file(request, &volume, app, owner)?;
         if let Some(path) = app_path {
             if users::current().uid == 0 {
@@ -399,7 +402,10 @@ fn prepare_volumes(
             }
             // The volume is used at its host path, so the user must be able to traverse to it.
             None => {
-                for ancestor in volume.dir.ancestors().filter(|_| switch_user) {
+                // The mode of the environment's directory does not show its ACL.
+                let ancestors = (volume.dir.ancestors())
+                    .filter(|dir| switch_user && Some(*dir) != volume.dir.parent());
+                for ancestor in ancestors {
                     if !may_enter(&fs::metadata(ancestor).map_err(failed)?, user) {
                         let why = format!(
                             "user {} has no permission to traverse {}; set its mode to 711",

@@ -7,6 +7,7 @@
 //! A process's runner holds a volume's lock until all processes of the run have exited. For a container the agent holds it, and
 //! takes it again after a restart. An in-place restore holds it while it swaps the volumes. A backup takes no lock.
 
+pub mod access;
 pub(crate) mod last_use;
 pub mod mounts;
 pub(crate) mod ownership;
@@ -18,7 +19,7 @@ pub(crate) mod trash;
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown, fchown};
 use std::path::{Path, PathBuf};
 
 use optimus_common::Name;
@@ -177,20 +178,17 @@ fn is_sole_user(volume: &AllocVolume, alloc: &DesiredAlloc, spec: &WorkloadSpec)
 /// Creates a volume for a process if it is missing, and sets its owner.
 pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     create_parent(dir)?;
-    if let Some(parent_dir) = dir.parent() {
-        // Users can traverse to their own volume but cannot list others.
-        let mode = fs::metadata(parent_dir)?.mode() & 0o7777;
-        if mode & 0o011 != 0o011 {
-            fs::set_permissions(parent_dir, fs::Permissions::from_mode(mode | 0o011))?;
-        }
-    }
     create_owned(dir, owner)
 }
 
-/// Creates the directory of a volume's environment. It is closed to the host's users until a process needs it, because
-/// the volumes of containers have the modes of their images.
+/// Creates the directory of a volume's environment.
 pub fn create_parent(dir: &Path) -> io::Result<()> {
-    for (depth, mode) in [(2, 0o711), (1, 0o700)] {
+    dir.parent().map_or(Ok(()), create_environment_dir)
+}
+
+/// Creates the directory of an environment's volumes, which is closed until a process [needs it](access).
+pub fn create_environment_dir(dir: &Path) -> io::Result<()> {
+    for (depth, mode) in [(1, 0o711), (0, 0o700)] {
         if let Some(ancestor) = dir.ancestors().nth(depth) {
             fs::DirBuilder::new()
                 .recursive(true)
