@@ -31,6 +31,7 @@ pub mod metric;
 pub mod model;
 pub mod otlp;
 pub mod preview;
+pub mod privilege;
 pub mod protocol;
 pub mod reason;
 pub mod routing;

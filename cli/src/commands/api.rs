@@ -185,6 +185,8 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("remove_environment_quota", Command("quota rm")),
     ("get_security_policy", Command("policy show")),
     ("set_security_policy", Command("policy forbid")),
+    ("grant_privileges", Command("policy grant")),
+    ("revoke_privileges", Command("policy revoke")),
     ("list_pools", Command("pool ls")),
     ("get_pool", Command("pool show")),
     ("set_pool", Command("pool set")),

@@ -1,9 +1,10 @@
-//! `optimus policy`: manages the security policies of projects.
+//! `optimus policy`: grants privileges to workloads, and forbids them in projects.
 
 use std::collections::BTreeMap;
 
-use optimus_api_types::security_policy::SecurityPolicyStatus;
-use optimus_common::Name;
+use optimus_api_types::security_policy::{GrantRequest, SecurityPolicyStatus};
+use optimus_common::privilege::Privilege;
+use optimus_common::{Name, WorkloadKey};
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
@@ -11,8 +12,9 @@ use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
+  optimus policy grant shop/prod/web mount:/srv/media
   optimus policy forbid shop root sandbox-none host-mounts
-  optimus policy show shop  # Also lists the workloads that violate it
+  optimus policy show shop  # Also lists grants and violations
   optimus policy allow shop host-mounts";
 
 #[derive(Debug, clap::Args)]
@@ -23,16 +25,24 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum PolicyCommand {
-    /// Show a project's security policy and the workloads that violate it
+    /// Show a project's security policy, its grants and the workloads that violate it
     #[command(after_help = "Examples:\n  optimus policy show shop")]
     Show {
         /// The project
         project: Name,
     },
+    /// Let developers and pipelines deploy a workload with privileges
+    #[command(
+        after_help = "Examples:\n  optimus policy grant shop/prod/web root sandbox-none\n  optimus policy grant shop/prod/proxy network:host mount-ro:/run/docker.sock"
+    )]
+    Grant(GrantArgs),
+    /// Revoke a grant; a workload keeps what it uses until it is deployed without it
+    #[command(after_help = "Examples:\n  optimus policy revoke shop/prod/web root")]
+    Revoke(GrantArgs),
     /// Forbid privileges; running replicas are not stopped
     #[command(after_help = "Examples:\n  optimus policy forbid shop root sandbox-none host-mounts")]
     Forbid(ChangeArgs),
-    /// Allow privileges again
+    /// Stop forbidding privileges; they still need a grant
     #[command(after_help = "Examples:\n  optimus policy allow shop host-mounts")]
     Allow(ChangeArgs),
 }
@@ -43,23 +53,46 @@ struct ChangeArgs {
     project: Name,
     /// The privileges to change
     #[arg(required = true, value_delimiter = ',')]
+    privileges: Vec<Rule>,
+}
+
+#[derive(Debug, clap::Args)]
+struct GrantArgs {
+    /// The workload, as project/env/name; it need not exist yet
+    #[arg(value_parser = parse_workload)]
+    workload: WorkloadKey,
+    /// root, user:NAME, sandbox-none, network:NAME, mount:PATH, mount-ro:PATH, device:PATH, device-ro:PATH, capability:NAME,
+    /// privileged, host-pid or host-root
+    #[arg(required = true)]
     privileges: Vec<Privilege>,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum Privilege {
+enum Rule {
     Root,
     SandboxNone,
     HostMounts,
 }
 
-impl Privilege {
+impl Rule {
     fn field(self) -> &'static str {
         match self {
-            Privilege::Root => "forbid_root",
-            Privilege::SandboxNone => "forbid_sandbox_none",
-            Privilege::HostMounts => "forbid_host_mounts",
+            Rule::Root => "forbid_root",
+            Rule::SandboxNone => "forbid_sandbox_none",
+            Rule::HostMounts => "forbid_host_mounts",
         }
+    }
+}
+
+fn parse_workload(text: &str) -> Result<WorkloadKey, &'static str> {
+    let names: Option<Vec<Name>> = text.split('/').map(|part| Name::new(part).ok()).collect();
+    match names.as_deref() {
+        Some([project, environment, workload]) => Ok(WorkloadKey {
+            project: project.clone(),
+            environment: environment.clone(),
+            workload: workload.clone(),
+        }),
+        _ => Err("use project/env/name, such as shop/prod/web"),
     }
 }
 
@@ -72,6 +105,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             client
                 .get::<SecurityPolicyStatus>(&path(project), &[], "cannot read the security policy")
                 .await?
+        }
+        PolicyCommand::Grant(grant) | PolicyCommand::Revoke(grant) => {
+            let verb = match args.command {
+                PolicyCommand::Grant(_) => "grant",
+                _ => "revoke",
+            };
+            let key = &grant.workload;
+            let request = GrantRequest {
+                environment: key.environment.clone(),
+                workload: key.workload.clone(),
+                privileges: grant.privileges.iter().cloned().collect(),
+            };
+            let path = format!("{}:{verb}", path(&key.project));
+            let headline = format!("cannot {verb} the privileges of {key}");
+            client.post(&path, &request, &headline).await?
         }
         PolicyCommand::Forbid(change) | PolicyCommand::Allow(change) => {
             let forbids = matches!(args.command, PolicyCommand::Forbid(_));
@@ -100,11 +148,30 @@ fn show(status: &SecurityPolicyStatus, terminal: Terminal) -> Result<(), Failure
     terminal.paragraph(&format!("{:<13} {}", "project", status.project))?;
     let rules = status.policy.rules();
     for (privilege, is_forbidden) in rules {
-        let verdict = if is_forbidden { "forbidden" } else { "allowed" };
+        let verdict = if is_forbidden {
+            "forbidden"
+        } else {
+            "needs a grant"
+        };
         terminal.paragraph(&format!("{privilege:<13} {verdict}"))?;
     }
-    if !status.policy.forbid_root && rules.iter().any(|(_, is_forbidden)| *is_forbidden) {
-        terminal.note("warning: root is allowed, and a process that runs as root can circumvent the other rules");
+    if !status.grants.is_empty() {
+        terminal.line("")?;
+    }
+    for grant in &status.grants {
+        let state = match (grant.explicit, grant.in_use) {
+            (true, true) => "granted, in use",
+            (true, false) => "granted, not in use",
+            (false, _) => "granted until a deploy drops it",
+        };
+        terminal.paragraph(&format!("{} {}: {state}", grant.key, grant.privilege))?;
+    }
+    if status.grants_total as usize > status.grants.len() {
+        terminal.note(&format!(
+            "only {} of {} grants are listed",
+            status.grants.len(),
+            status.grants_total
+        ));
     }
     if status.violations.is_empty() {
         return Ok(());

@@ -43,6 +43,7 @@ fn form_of(path: &str, command: &Command) -> Option<Form> {
         }
         "env show" | "env create" | "env set" | "env diff" | "env rm" => Form::Path(2),
         "volume inspect" | "volume create" | "volume move" | "volume rm" => Form::Path(3),
+        "policy grant" | "policy revoke" => Form::Path(3),
         _ if command
             .get_arguments()
             .any(|arg| arg.get_long() == Some("in")) =>

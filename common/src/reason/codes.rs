@@ -153,6 +153,9 @@ codes! {
     CHANGE_HELD = "OPT-2526", "the change is held",
         "The change has a harmful side effect that the request did not ask for, so nothing was changed. Remove the cause, or \
          repeat the request with `--accept` and the hazard's name.";
+    PRIVILEGE_NOT_GRANTED = "OPT-2530", "privilege not granted",
+        "The workload would get a privilege on its node, such as root or a host path, so nothing was changed. Remove the setting, \
+         or have a cluster administrator deploy it or run `optimus policy grant`. Previews get no privileges.";
     RUN_TIMED_OUT = "OPT-2601", "the run timed out",
         "An attempt of the job run was stopped because it exceeded `timeout`. Raise `timeout`, or check the logs to see what it was \
          waiting for.";

@@ -48,6 +48,8 @@ pub struct ApiErrorInner {
     pub errors: Vec<FieldError>,
     /// The hazards that hold the change.
     pub hazards: Vec<optimus_api_types::v1::Hazard>,
+    /// The grants that the change lacks.
+    pub required_grants: Vec<optimus_common::privilege::PrivilegeGrant>,
     pub retry_after: Option<Duration>,
     /// The `Allow` header of a 405 response.
     pub allow: Option<String>,
@@ -68,6 +70,7 @@ impl ApiError {
             hint: None,
             errors: Vec::new(),
             hazards: Vec::new(),
+            required_grants: Vec::new(),
             retry_after: None,
             allow: None,
             upgrade: None,
@@ -200,6 +203,7 @@ impl ApiError {
                 .collect(),
             errors: self.errors.clone(),
             hazards: self.hazards.clone(),
+            required_grants: self.required_grants.clone(),
             retryable,
         }
     }
@@ -264,6 +268,10 @@ impl DerefMut for ApiError {
 impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> Self {
         let (status, code) = match refusal {
+            Refusal::Forbidden(error) => return (*error).into(),
+            Refusal::NotGranted(_) | Refusal::PrivilegedPreview(_) => {
+                (StatusCode::FORBIDDEN, code::PRIVILEGE_NOT_GRANTED)
+            }
             Refusal::ForeignImage(_) => (StatusCode::FORBIDDEN, code::FORBIDDEN),
             Refusal::MissingSecrets { .. } | Refusal::MissingVolumes { .. } => {
                 (StatusCode::CONFLICT, code::MISSING_DEPENDENCY)
@@ -272,7 +280,11 @@ impl From<Refusal> for ApiError {
             | Refusal::UnusablePassword(_)
             | Refusal::SecondWriter(_) => (StatusCode::CONFLICT, code::CONFLICT),
         };
-        ApiError::new(status, code, refusal.to_string()).hint(refusal.hint())
+        let mut error = ApiError::new(status, code, refusal.to_string()).hint(refusal.hint());
+        if let Refusal::NotGranted(grants) = refusal {
+            error.required_grants = grants;
+        }
+        error
     }
 }
 

@@ -233,6 +233,8 @@ pub fn table() -> &'static [Route] {
             route!(v1::quotas => remove_environment_quota, Quotas, Normal),
             route!(v1::security_policy => get_security_policy, View, Normal),
             route!(v1::security_policy => set_security_policy, Admin, Normal),
+            route!(v1::security_policy => grant_privileges, Admin, Normal),
+            route!(v1::security_policy => revoke_privileges, Admin, Normal),
             route!(v1::pools => list_pools, Nodes, Normal),
             route!(v1::pools => get_pool, Nodes, Normal),
             route!(v1::pools => set_pool, NodesAdmin, Normal),

@@ -44,6 +44,7 @@ pub mod one_offs;
 pub mod open_ports;
 pub mod pipelines;
 pub mod previews;
+pub mod privileges;
 pub mod reconciler;
 pub mod recorded_images;
 pub mod replication;

@@ -9,6 +9,7 @@ use optimus_api_types::v1::{
     NeedsResponse, Problem, ReadFileRequest, ReadFileResponse, SecretRequest,
 };
 use optimus_common::artifact::Digest;
+use optimus_common::privilege::PrivilegeGrant;
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::access::{Permissions, Scope};
 use optimus_core::state::VolumeKey;
@@ -141,6 +142,7 @@ impl CallError {
             errors,
             retryable,
             hazards,
+            required_grants,
             ..
         } = problem;
         // A detail of several lines quotes the project file, and is unreadable as a run's one-line reason.
@@ -153,6 +155,9 @@ impl CallError {
             if !message.contains(&error.message) {
                 message = format!("{message}; `{}`: {}", error.pointer, error.message);
             }
+        }
+        if !required_grants.is_empty() {
+            message = format!("{message}; {}", PrivilegeGrant::hint(&required_grants));
         }
         CallError {
             status,

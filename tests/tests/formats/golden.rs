@@ -624,6 +624,29 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         (
+            "change_grant",
+            Command::ChangeGrant {
+                key: key(),
+                privileges: [
+                    "root",
+                    "user:www-data",
+                    "sandbox-none",
+                    "network:host",
+                    "mount:/srv",
+                    "mount-ro:/etc/ssl",
+                    "device:/dev/fuse",
+                    "device-ro:/dev/sda",
+                    "capability:NET_ADMIN",
+                    "privileged",
+                    "host-pid",
+                    "host-root",
+                ]
+                .map(|text| text.parse().unwrap())
+                .into(),
+                is_granted: true,
+            },
+        ),
+        (
             "set_maintenance",
             Command::SetMaintenance {
                 key: key(),

@@ -67,6 +67,9 @@ pub struct Problem {
     /// The hazards that hold a change. To accept them, repeat the request with their names in `accept`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hazards: Vec<super::Hazard>,
+    /// The grants that the change lacks. A cluster administrator makes each with `security-policy:grant`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub required_grants: Vec<optimus_common::privilege::PrivilegeGrant>,
 }
 
 /// A reason, in both human-readable and structured form.

@@ -61,6 +61,7 @@ pub(crate) async fn decide(
     let mut searches = admission::file_searches(&trial);
     searches.retain(|_| !request.is_automatic && !ctx.accepted.contains(&HazardName::LostFiles));
     let facts = Facts {
+        is_administrator: ctx.principal().may(Permission::Admin, &Scope::Everything),
         written: search_all(ctx, &searches, |replica| replica.id).await,
         usage: ctx.shared.deps.telemetry.latest(now),
         unusable_passwords: unusable_passwords(ctx, &trial.prepared, &request.change.command),

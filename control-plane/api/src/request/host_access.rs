@@ -5,6 +5,7 @@
 
 use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
+use optimus_core::privileges;
 use optimus_core::state::host_owners::HostOwner;
 use optimus_core::state::{Command, DeploymentAction, ObjectRef, Proposal, State};
 
@@ -92,7 +93,11 @@ fn pin_revision(state: &State, key: WorkloadKey, command: Command) -> Command {
     let mut releases = state
         .releases
         .range((key.clone(), 0)..=(key.clone(), u64::MAX));
-    if releases.all(|(_, release)| state.host_owners(&key, &release.spec).is_empty()) {
+    let needs_no_rights = |spec: &WorkloadSpec| {
+        state.host_owners(&key, spec).is_empty()
+            && privileges::missing(state, &key, spec, privileges::used_by(spec)).is_empty()
+    };
+    if releases.all(|(_, release)| needs_no_rights(&release.spec)) {
         return command;
     }
     let object = ObjectRef::Workload(key);

@@ -40,6 +40,7 @@ mod overrides;
 mod pipelines;
 mod placement;
 mod previews;
+mod privileges;
 mod prometheus;
 mod reads;
 mod resume;

@@ -288,7 +288,7 @@ async fn polled_pull_request_reports_its_status_after_a_failure_and_is_closed() 
 }
 
 /// Adds a preview without a run.
-fn add_preview(server: &TestServer, number: u64, expires_at: Timestamp) {
+pub fn add_preview(server: &TestServer, number: u64, expires_at: Timestamp) {
     let pull_request = PullRequestInfo {
         number,
         title: "Fix".into(),

@@ -11,6 +11,7 @@
 
 pub mod automatic_volumes;
 pub mod dropped;
+mod grants;
 mod hazards;
 mod left_volumes;
 mod lost_files;
@@ -48,7 +49,7 @@ pub struct Request {
     pub is_automatic: bool,
 }
 
-/// What only the nodes or the keys can tell. A fact that is missing is unknown, and holds nothing.
+/// What only the nodes, the keys or the credential can tell. A fact that is missing is unknown, and holds nothing.
 #[derive(Debug, Default)]
 pub struct Facts {
     /// The answers to the [`file_searches`].
@@ -56,6 +57,8 @@ pub struct Facts {
     pub usage: Option<Arc<Observation>>,
     /// Those of the [`new_site_passwords`] that admit no user.
     pub unusable_passwords: BTreeSet<SecretKey>,
+    /// Whether the caller administers the whole cluster, so that the change grants the privileges that it uses.
+    pub is_administrator: bool,
 }
 
 /// A change that is not refused. It may be committed if it has no hazards.
@@ -105,6 +108,10 @@ pub fn admit(trial: &Trial<'_>, facts: &Facts, request: Request) -> Result<Verdi
         is_automatic,
     } = request;
     let specs = requirements::requested_specs(&trial.prepared, &change.command)?;
+    // A pipeline's rollback returns to the release that ran before its deploy.
+    if !is_automatic {
+        grants::check(trial, facts, &specs)?;
+    }
     requirements::check_images(&trial.prepared, &specs)?;
     let missing = match requirements::check_dependencies(&trial.prepared, &specs) {
         Err(missing) if !is_draft => return Err(missing),

@@ -4,13 +4,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use optimus_common::privilege::PrivilegeGrant;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::database::password_owner;
 use optimus_common::{Name, WorkloadKey};
 
 use super::Facts;
 use crate::shared_writers::SecondWriter;
-use crate::state::{Command, EnvironmentKey, SecretKey, State, VolumeKey, is_unbuilt};
+use crate::state::{
+    Command, CommandError, EnvironmentKey, SecretKey, State, VolumeKey, is_unbuilt,
+};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
@@ -32,10 +35,17 @@ pub enum Refusal {
     UnusablePassword(SecretKey),
     #[error(transparent)]
     SecondWriter(Box<SecondWriter>),
+    #[error("{}, which only a cluster administrator can grant", needs(.0))]
+    NotGranted(Vec<PrivilegeGrant>),
+    #[error("{} needs {}, and previews get no privileges", .0.key, .0.arguments())]
+    PrivilegedPreview(Box<PrivilegeGrant>),
+    /// The project's security policy forbids a privilege that also lacks a grant.
+    #[error(transparent)]
+    Forbidden(Box<CommandError>),
 }
 
 /// The specs that a command asks for, with the overrides that they keep.
-type Specs<'c> = Vec<(&'c WorkloadKey, Arc<WorkloadSpec>)>;
+pub(super) type Specs<'c> = Vec<(&'c WorkloadKey, Arc<WorkloadSpec>)>;
 
 impl Refusal {
     pub fn hint(&self) -> String {
@@ -63,8 +73,15 @@ impl Refusal {
                 format!("store the password itself: {}", set(&key.name, &key.scope))
             }
             Self::SecondWriter(conflict) => conflict.hint.clone(),
+            Self::NotGranted(grants) => PrivilegeGrant::hint(grants),
+            Self::PrivilegedPreview(_) | Self::Forbidden(_) => "remove the setting".to_owned(),
         }
     }
+}
+
+fn needs(grants: &[PrivilegeGrant]) -> String {
+    let each = (grants.iter()).map(|grant| format!("{} needs {}", grant.key, grant.arguments()));
+    Vec::from_iter(each).join(", and ")
 }
 
 fn listed(kind: &str, names: &[String]) -> String {

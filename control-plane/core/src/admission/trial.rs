@@ -9,7 +9,7 @@ use optimus_common::{Timestamp, WorkloadKey};
 
 use crate::state::command::Admitted;
 use crate::state::{
-    Actor, Alloc, ApplyResult, Command, Deployment, Release, State, can_update_in_place,
+    Actor, Alloc, ApplyResult, Command, Deployment, Release, State, Workload, can_update_in_place,
 };
 
 /// The states before and after a change.
@@ -61,22 +61,33 @@ impl<'s> Trial<'s> {
         }
     }
 
-    /// Returns the deployments that the change creates, except those that end with their rehearsal.
-    pub(super) fn started(&self) -> impl Iterator<Item = (&Arc<Deployment>, &Arc<Release>)> {
+    /// Returns the workloads that the change creates or modifies, or makes follow a rollback.
+    pub(super) fn changed(&self) -> impl Iterator<Item = &Workload> {
         // The rollback of a whole deploy reaches workloads that its command does not name.
         let is_whole = self.workloads.len() == 1;
         let named = self.workloads.iter().filter(move |_| !is_whole);
         let beside = (self.workloads.iter().filter(move |_| is_whole))
             .flat_map(|key| self.after.workloads_in(&key.project, &key.environment));
+        let starts_to_follow = |key: &WorkloadKey| {
+            self.after.pending_rollbacks.get(key) != self.before.pending_rollbacks.get(key)
+        };
         (named
             .filter_map(|key| self.after.workload(key))
             .chain(beside))
-        .filter(|row| row.revision > self.before.index)
-        .flat_map(|row| row.held.into_iter().chain(row.deployment))
-        .filter(|id| !self.before.deployments.contains_key(id))
-        .filter_map(|id| self.after.deployments.get(&id))
-        .filter(|row| (row.rehearsal.as_ref()).is_none_or(|gate| gate.mode != RehearsalMode::Only))
-        .filter_map(|row| Some((row, self.after.release(&row.key, row.release)?)))
+        .filter(move |row| row.revision > self.before.index || starts_to_follow(&row.key))
+        .map(|row| -> &Workload { row })
+    }
+
+    /// Returns the deployments that the change creates, except those that end with their rehearsal.
+    pub(super) fn started(&self) -> impl Iterator<Item = (&Arc<Deployment>, &Arc<Release>)> {
+        self.changed()
+            .flat_map(|row| row.held.into_iter().chain(row.deployment))
+            .filter(|id| !self.before.deployments.contains_key(id))
+            .filter_map(|id| self.after.deployments.get(&id))
+            .filter(|row| {
+                (row.rehearsal.as_ref()).is_none_or(|gate| gate.mode != RehearsalMode::Only)
+            })
+            .filter_map(|row| Some((row, self.after.release(&row.key, row.release)?)))
     }
 
     /// Returns the running replicas that `new` replaces, and does not update in place.

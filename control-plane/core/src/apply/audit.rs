@@ -226,6 +226,16 @@ fn audit_subject(command: &Command) -> Option<AuditSubject> {
             change: PipelineChange::Accept { names, .. },
             ..
         } => AuditSubject::Accepting(names.clone(), None),
+        Command::ChangeGrant {
+            key, privileges, ..
+        } => AuditSubject::Grant(
+            key.clone(),
+            privileges
+                .iter()
+                .take(GRANTED_PRIVILEGES_MAX)
+                .cloned()
+                .collect(),
+        ),
         Command::Patch { item } => AuditSubject::Workloads(vec![item.key.clone()]),
         // A deployment that awaits approval has changed nothing that a snapshot would show.
         Command::Deploy { items }

@@ -353,6 +353,11 @@ impl Applier<'_> {
             Command::SetSecurityPolicy { project, policy } => {
                 self.set_security_policy(&project, policy)
             }
+            Command::ChangeGrant {
+                key,
+                privileges,
+                is_granted,
+            } => self.change_grant(key, privileges, is_granted),
             Command::SetPool { pool } => self.set_pool(pool),
             Command::RemovePool { name } => self.remove_pool(&name),
             Command::SetVolume { volume } => self.set_volume(volume),

@@ -1,8 +1,11 @@
-//! Applies changes to the security policies of projects, and enforces them on existing releases.
+//! Applies changes to security policies and grants, and enforces policies on existing releases.
 //!
 //! A new policy stops no replica. The cluster's own actions, such as replacing a lost replica or starting a workload
 //! again after a backup, are therefore not checked.
 
+use std::collections::BTreeSet;
+
+use optimus_common::privilege::Privilege;
 use optimus_common::security_policy::SecurityPolicy;
 use optimus_common::{DeploymentId, Name};
 
@@ -43,6 +46,35 @@ impl Applier<'_> {
         let workloads: Vec<Workload> = rows.map(|row| Workload::clone(row)).collect();
         for workload in workloads {
             self.enforce_on_held(workload);
+        }
+        self.done()
+    }
+
+    pub(super) fn change_grant(
+        &mut self,
+        key: WorkloadKey,
+        privileges: BTreeSet<Privilege>,
+        is_granted: bool,
+    ) -> ApplyResult {
+        let grants = &mut self.state.privilege_grants;
+        let old = grants.get(&key).cloned().unwrap_or_default();
+        let new = match is_granted {
+            true => &old | &privileges,
+            false => &old - &privileges,
+        };
+        if new == old {
+            return self.unchanged();
+        }
+        if new.len() > GRANTED_PRIVILEGES_MAX {
+            return too_many("privileges of a workload", GRANTED_PRIVILEGES_MAX as u64);
+        }
+        if old.is_empty() && grants.len() >= PRIVILEGE_GRANTS_MAX {
+            return too_many("workloads with a grant", PRIVILEGE_GRANTS_MAX as u64);
+        }
+        if new.is_empty() {
+            grants.remove(&key);
+        } else {
+            grants.insert(key, new);
         }
         self.done()
     }

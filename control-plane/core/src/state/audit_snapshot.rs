@@ -38,6 +38,8 @@ pub enum AuditSubject {
     AcceptedInvitation(InvitationId),
     /// The hazards that the request has accepted, and its other subject.
     Accepting(HazardNames, Option<Box<AuditSubject>>),
+    /// The privileges that were granted to a workload, or revoked.
+    Grant(WorkloadKey, Vec<optimus_common::privilege::Privilege>),
 }
 
 impl fmt::Display for AuditSubject {
@@ -57,6 +59,14 @@ impl fmt::Display for AuditSubject {
                     .as_ref()
                     .map_or_default(|subject| format!("{subject}, "));
                 write!(f, "{subject}accepting {}", HazardName::join(names))
+            }
+            AuditSubject::Grant(key, privileges) => {
+                let names = joined(
+                    privileges
+                        .iter()
+                        .map(|privilege| Some(privilege.to_string())),
+                );
+                write!(f, "{names} for {key}")
             }
             AuditSubject::Issuer(url) => f.write_str(url),
             AuditSubject::Key { id, user } => write!(f, "{id} of {user}"),

@@ -254,6 +254,8 @@ features! {
     EnvironmentValues = 10;
     /// Administrators include or exempt host paths, and a WAL without a retention expires when it is large.
     HostPathsAndWalHorizons = 10;
+    /// An administrator can grant privileges to a workload ahead of its deploy.
+    PrivilegeGrants = 10;
     /// A change is one command with its secrets and records, has hazards and a backup gate, and records its commit and first visit.
     Admission = 10;
     /// Volumes are backed up daily without a policy, and copied to another node.

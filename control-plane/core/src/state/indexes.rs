@@ -262,6 +262,7 @@ impl State {
         self.verdicts.remove(key);
         self.remove_members(key, |_| true);
         self.pending_rollbacks.remove(key);
+        self.privilege_grants.remove(key);
         self.indexes.claims.set(key, BTreeSet::new());
         let environment = EnvironmentKey::for_workload(key);
         if let Some(count) = self.indexes.workloads.get_mut(&environment) {

@@ -9,6 +9,10 @@ use super::{CommandError, Feature, State};
 
 /// Maximum number of projects with a security policy.
 pub const SECURITY_POLICIES_MAX: usize = 10_000;
+/// Maximum number of workloads with a stored grant.
+pub const PRIVILEGE_GRANTS_MAX: usize = 10_000;
+/// Maximum number of privileges in a stored grant.
+pub const GRANTED_PRIVILEGES_MAX: usize = 256;
 
 /// The capabilities whose effects stay inside a container. `apply` depends on this list, so a change needs a [`Feature`].
 const CONFINED_CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID IPC_LOCK KILL NET_BIND_SERVICE SETFCAP \

@@ -67,6 +67,10 @@ pub struct State {
     /// The security policies of the projects that forbid anything.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub security_policies: OrdMap<Name, optimus_common::security_policy::SecurityPolicy>,
+    /// The privileges that administrators have granted ahead of a deploy. A grant ends with its workload or environment.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub privilege_grants:
+        OrdMap<WorkloadKey, std::collections::BTreeSet<optimus_common::privilege::Privilege>>,
     /// Settings of the pools that have any.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub pools: OrdMap<optimus_common::Name, Arc<Pool>>,

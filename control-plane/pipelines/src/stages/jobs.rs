@@ -7,6 +7,7 @@ use optimus_api_types::pipelines::{
     CI_ENVIRONMENT, ISOLATED_ENVIRONMENT, JOB_LABEL, StageBuild, StageJob, StageKind,
 };
 use optimus_api_types::v1::{DeployRequest, RunPhase};
+use optimus_common::privilege::PrivilegeGrant;
 use optimus_common::spec::{InheritedFields, WorkloadSpec, promote_spec};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::access::{Permission, Scope};
@@ -14,7 +15,7 @@ use optimus_core::pipelines::runs_with_expired_jobs;
 use optimus_core::state::{
     PipelineChange, PipelineRun, SecretKey, StageRecord, StageStep, State, Workload, is_unbuilt,
 };
-use optimus_core::{build_variables, endpoints, ingress};
+use optimus_core::{build_variables, endpoints, ingress, privileges};
 use optimus_insight::view;
 
 use super::context::{self, Stage, StageError, StageResult, job_environment};
@@ -303,6 +304,18 @@ async fn create(
         });
         spec.labels
             .insert(JOB_LABEL.to_owned(), workload.to_string());
+        // The workload's grant in another environment must not reach the tests of every branch.
+        let key = stage.workload_key(&request.spec.environment, &workload);
+        let granted = privileges::granted(&stage.state, &key);
+        let privileges = privileges::remove_ungranted(&mut spec, &granted);
+        if !privileges.is_empty() && stage.record().spec.kind != StageKind::Build {
+            let grant = PrivilegeGrant { key, privileges };
+            record.notes.push(format!(
+                "The job runs without {}; if it needs that, {}",
+                grant.arguments(),
+                PrivilegeGrant::hint(std::slice::from_ref(&grant))
+            ));
+        }
         request.spec.workloads.insert(name, spec);
     }
     // Recording comes first, so that no job exists without a run that will remove it.

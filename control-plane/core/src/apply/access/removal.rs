@@ -44,11 +44,18 @@ impl Applier<'_> {
         let ending = self
             .holds_grants(&key)
             .then(|| self.scope_ending_with(&key));
-        let result = self.remove_environment(key);
-        if let Some(ending) = ending
-            && !matches!(result, ApplyResult::Refused(_))
-        {
+        let result = self.remove_environment(key.clone());
+        if matches!(result, ApplyResult::Refused(_)) {
+            return result;
+        }
+        if let Some(ending) = ending {
             self.revoke_scope(&ending);
+        }
+        let granted = self.state.privilege_grants.clone();
+        for workload in granted.keys() {
+            if EnvironmentKey::for_workload(workload) == key {
+                self.state.privilege_grants.remove(workload);
+            }
         }
         result
     }

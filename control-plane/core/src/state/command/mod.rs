@@ -492,6 +492,12 @@ pub enum Command {
     },
     /// Applies a change with everything that belongs to it, or nothing if a part is refused.
     Admitted(Box<Admitted>),
+    /// Adds privileges to a workload's stored grant, or removes them. The workload need not exist yet.
+    ChangeGrant {
+        key: WorkloadKey,
+        privileges: std::collections::BTreeSet<optimus_common::privilege::Privilege>,
+        is_granted: bool,
+    },
 }
 
 impl Command {

@@ -119,6 +119,7 @@ impl Gated for Command {
             Self::PurgeLogs { .. } => Feature::LogPurges,
             Self::FlushEvents { .. } => Feature::EventRepeats,
             Self::SetSecurityPolicy { .. } => Feature::SecurityPolicies,
+            Self::ChangeGrant { .. } => Feature::PrivilegeGrants,
             Self::Override { change, .. } => {
                 let mut fields = change.set.iter().chain(&change.reset);
                 let has_leaves = fields.any(|field| table_of(field).is_some());
