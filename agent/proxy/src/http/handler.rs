@@ -14,6 +14,7 @@ use optimus_common::routing::PROXY_TOKEN_HEADER;
 
 use super::Connection;
 use super::access_line::AccessLine;
+use super::dot_segments::has_parent_segment;
 use super::forward::forward;
 use super::gate::{self, Revocation};
 use super::grpc;
@@ -186,6 +187,12 @@ fn route(
     })?;
     let host = normalize(authority.host());
     let path = request.uri().path();
+    if has_parent_segment(path) {
+        return Err(Box::new(error(
+            StatusCode::BAD_REQUEST,
+            "the request's path has a `..` segment",
+        )));
+    }
     if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
         && let Some((challenge, _)) = table
             .challenges

@@ -3,6 +3,7 @@
 mod abandoned;
 mod access_line;
 mod compress;
+mod dot_segments;
 mod early_response;
 mod forward;
 pub mod framing;

@@ -323,6 +323,15 @@ async fn only_unambiguous_paths_are_exempt() {
         "/hooksx",
         "/Hooks",
         "//hooks",
+        "/hooks/./a",
+        "/hooks/%61",
+        "/hooks//a",
+        "/hooks;/a",
+        "/a?/hooks",
+    ] {
+        assert_eq!(visit(&proxy, path, &[]).await.status(), 401, "{path}");
+    }
+    for path in [
         "/hooks/..",
         "/hooks/../a",
         "/hooks/%2e%2e/a",
@@ -330,12 +339,10 @@ async fn only_unambiguous_paths_are_exempt() {
         "/hooks/..;/a",
         "/hooks/x%2f..%2f..",
         "/hooks/x\\..\\..",
-        "/hooks//a",
-        "/hooks;/a",
         "/a/../hooks",
-        "/a?/hooks",
+        "/public/../a",
     ] {
-        assert_eq!(visit(&proxy, path, &[]).await.status(), 401, "{path}");
+        assert_eq!(visit(&proxy, path, &[]).await.status(), 400, "{path}");
     }
     assert_eq!(
         visit(&proxy, "/hooks", &[("x_original_url", "/a")])

@@ -10,9 +10,9 @@ use optimus_common::spec::network::IngressPolicy;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use crate::backend::echo;
-use crate::client::{fetch, get, request};
-use crate::harness::{HOST, HTTP_IP, Proxy, name, service, web, within};
+use crate::backend::{echo, full};
+use crate::client::{connect_http2, fetch, get, request};
+use crate::harness::{HOST, HTTP_IP, Proxy, certificate, name, service, web, within};
 
 #[tokio::test]
 async fn requests_are_routed_by_host_wildcard_and_path() {
@@ -58,6 +58,33 @@ async fn requests_are_routed_by_host_wildcard_and_path() {
             .body(),
         "site /api/users"
     );
+}
+
+#[tokio::test]
+async fn dot_segments_cannot_leave_a_route() {
+    let mut proxy = Proxy::start().await;
+    let replica = proxy.replica(echo("api").await);
+    let api = service("api", HOST, "/api", vec![replica]);
+    proxy.put([Entry::Service(api)]).await;
+    let cases = [
+        ("/api/v1..v2?from=../a", 200),
+        ("/api/../admin", 400),
+        ("/api/%2e%2e/admin", 400),
+        ("/api/..\\admin", 400),
+        ("/api/..;/admin", 400),
+    ];
+    for (target, status) in cases {
+        let response = fetch(proxy.http(), request(HOST, target)).await;
+        assert_eq!(response.status().as_u16(), status, "HTTP/1.1 {target}");
+    }
+
+    proxy.put([Entry::Certificate(certificate(HOST))]).await;
+    let mut sender = connect_http2(proxy.https()).await;
+    for (target, status) in cases {
+        let request = http::Request::get(format!("https://{HOST}{target}")).body(full(""));
+        let response = within(sender.send_request(request.unwrap())).await.unwrap();
+        assert_eq!(response.status().as_u16(), status, "HTTP/2 {target}");
+    }
 }
 
 #[tokio::test]
