@@ -261,6 +261,9 @@ pub struct Service {
     /// Further names in the service's own environment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
+    /// The hosts whose responses tell search engines not to index them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub noindex_hosts: Vec<String>,
 }
 
 impl Service {

@@ -157,6 +157,7 @@ fn service(number: u32, backend_port: u16) -> Result<Service> {
         unready: vec![],
         aliases: vec![],
         fails_over: false,
+        noindex_hosts: vec![],
         redirects: Default::default(),
         maintenance: None,
         replicas: vec![Replica {

@@ -336,6 +336,7 @@ mod fixtures {
             unready: vec![],
             aliases: vec![],
             fails_over: false,
+            noindex_hosts: vec![],
             redirects: Default::default(),
             maintenance: None,
             replicas: vec![],

@@ -12,7 +12,8 @@ use optimus_common::{NodeId, Span, WorkloadKey};
 use crate::endpoints;
 use crate::ingress::gates::{gate_of, services_with_changed_gates};
 use crate::ingress::{
-    is_ingress_node, is_out_of_service, published_ports_of, redirects_of, route_rivals, routes_of,
+    is_ingress_node, is_out_of_service, noindex_hosts, published_ports_of, redirects_of,
+    route_rivals, routes_of,
 };
 use crate::previews::{effective_grants, services_with_changed_grants};
 use crate::standby;
@@ -53,6 +54,7 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
         policy.hold = policy.hold.max(WAKE_HOLD_MIN);
     }
     let mut routes = routes_of(state, key);
+    let noindex_hosts = noindex_hosts(state, key, &routes);
     let mut gate = gate_of(state, key).map(Box::new);
     if let Some(gate) = &mut gate {
         gate.routes = std::mem::take(&mut routes);
@@ -89,6 +91,7 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
         maintenance,
         all_ports: spec.network.all_ports,
         aliases: spec.network.aliases.clone(),
+        noindex_hosts,
     })
 }
 

@@ -665,6 +665,46 @@ fn flat_hosts_are_reserved_and_lead_to_their_workloads() {
     );
 }
 
+#[test]
+fn default_url_is_indexable_only_as_the_only_address_of_production() {
+    let mut world = World::new(1);
+    configure(&mut world, serde_json::json!({"base_domain": "apps.test"})).unwrap();
+    let noindex = |world: &World, key: &WorkloadKey| {
+        let service = optimus_core::routing_table::service(&world.state, key);
+        service.unwrap().noindex_hosts
+    };
+    let site = |environment: &str, name: &str| WorkloadKey {
+        environment: Name::new(environment).unwrap(),
+        ..key_in("shop", name)
+    };
+    for (key, domains, expected) in [
+        (site("prod", "web"), vec![], vec![]),
+        (
+            site("prod", "api"),
+            vec!["shop.test"],
+            vec!["api.prod.shop.apps.test"],
+        ),
+        (site("live", "web"), vec![], vec!["web.live.shop.apps.test"]),
+    ] {
+        deploy_all(&mut world, vec![(key.clone(), web(&domains))]).unwrap();
+        assert_eq!(noindex(&world, &key), expected, "{key}");
+    }
+
+    let live = site("live", "web");
+    let before = world.state.clone();
+    world.apply(Command::SetEnvironment {
+        key: SecretScope::for_workload(&live),
+        rules: optimus_common::environment::EnvironmentRules {
+            protected: true,
+            ..Default::default()
+        },
+        if_revision: None,
+    });
+    assert!(noindex(&world, &live).is_empty());
+    let affected = optimus_core::routing_table::affected(&before, &world.state);
+    assert!(affected.services.contains(&live));
+}
+
 fn private_web() -> WorkloadSpec {
     let mut spec = web(&[]);
     spec.network.ingress.basic_auth = Some("USERS".to_owned());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use http::header::{self, HeaderValue};
+use http::header::{self, HeaderName, HeaderValue};
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body, Incoming};
@@ -31,6 +31,7 @@ use crate::table::body::{ClientBody, RequestBody};
 use crate::upstream::Attempts;
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+const ROBOTS_TAG: HeaderName = HeaderName::from_static("x-robots-tag");
 /// Maximum number of access log lines between two collections, which the agent makes once a second. Further requests
 /// are only counted.
 const ACCESS_LOG_MAX: usize = 5000;
@@ -48,6 +49,8 @@ struct Routed {
     /// The token to present, if the backend is the API.
     api_token: Option<HeaderValue>,
     is_trusted_peer: bool,
+    /// Whether search engines must not index the host.
+    is_noindex: bool,
     request_id: RequestId,
     user_agent: Option<HeaderValue>,
 }
@@ -120,8 +123,12 @@ pub async fn handle(
             let is_private = routed.backend.is_private();
             let filter = ResponseFilter::new(&routed.backend, &request, routed.origin.is_https);
             let mut response = serve(&connection, &routed, request).await;
-            // The filter runs later, so that `ingress.headers` can remove the ID.
+            // The filter runs later, so that `ingress.headers` can remove these headers.
             routed.request_id.add_to_response(response.headers_mut());
+            if routed.is_noindex {
+                let noindex = HeaderValue::from_static("noindex");
+                response.headers_mut().append(ROBOTS_TAG, noindex);
+            }
             let mut response = match filter {
                 Some(filter) => filter.apply(response),
                 None => response,
@@ -246,7 +253,10 @@ fn route(
         .filter(|_| backend.service.is_none());
     let port = (backend.service.as_ref())
         .and_then(|service| service.policy.port_for(service.all_routes(), &host, prefix));
+    let is_noindex = (backend.service.as_ref())
+        .is_some_and(|service| service.noindex_hosts.iter().any(|own| *own == *host));
     Ok(Routed {
+        is_noindex,
         port: port.cloned(),
         backend: Arc::clone(backend),
         origin,

@@ -182,6 +182,7 @@ pub fn service(workload: &str, host: &str, path: &str, replicas: Vec<Replica>) -
         unready: vec![],
         aliases: vec![],
         fails_over: false,
+        noindex_hosts: vec![],
         redirects: Default::default(),
         maintenance: None,
         replicas,

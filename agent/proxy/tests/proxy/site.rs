@@ -168,3 +168,26 @@ async fn private_response_stays_private() {
         .collect();
     assert_eq!(values, ["max-age=60", "private"]);
 }
+
+#[tokio::test]
+async fn only_listed_hosts_send_noindex_and_site_headers_overrule_it() {
+    const DEFAULT_HOST: &str = "web.prod.shop.test";
+    let mut proxy = Proxy::start().await;
+    let mut site = web(vec![proxy.replica(echo("web").await)]);
+    site.routes.push(DEFAULT_HOST.parse().unwrap());
+    site.noindex_hosts = vec![DEFAULT_HOST.into()];
+    proxy.put([Entry::Service(site.clone())]).await;
+    let address = proxy.http();
+    let tag = async |host: &str| {
+        let response = fetch(address, request(host, "/")).await;
+        response.headers().get("x-robots-tag").cloned()
+    };
+    assert_eq!(tag(HOST).await, None);
+    assert_eq!(tag("Web.Prod.Shop.Test.:80").await.unwrap(), "noindex");
+
+    site.policy
+        .headers
+        .insert("X-Robots-Tag".into(), "all".into());
+    proxy.put([Entry::Service(site)]).await;
+    assert_eq!(tag(DEFAULT_HOST).await.unwrap(), "all");
+}

@@ -2,7 +2,6 @@
 
 use optimus_common::WorkloadKey;
 use optimus_common::model::hazard::{Hazard, HazardName};
-use optimus_common::model::pipelines::DEFAULT_PIPELINE_ENVIRONMENT;
 
 use super::{Facts, Trial};
 use crate::reconciler::memory_missing_for_overlap;
@@ -79,12 +78,12 @@ fn is_promoted_past(state: &State, new: &Release, live: &str) -> bool {
 }
 
 impl State {
-    /// Returns the live commit of a workload in `prod`, `production` or a protected environment.
+    /// Returns the live commit of a workload in [production](State::is_production).
     pub fn guarded_commit(&self, key: &WorkloadKey) -> Option<&optimus_common::commit::CommitInfo> {
-        let is_guarded = [DEFAULT_PIPELINE_ENVIRONMENT, "production"]
-            .contains(&key.environment.as_str())
-            || self.is_protected(key);
-        let stable = self.workload(key).filter(|_| is_guarded)?.stable?;
+        let stable = self
+            .workload(key)
+            .filter(|_| self.is_production(key))?
+            .stable?;
         self.release(key, stable)?.commit.as_deref()
     }
 }

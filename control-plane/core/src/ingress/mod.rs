@@ -30,7 +30,8 @@ pub(crate) use ports::check_ports;
 pub use rotation::is_out_of_service;
 pub use routes::is_alias;
 pub use routes::{
-    has_route, host_routes, hosts, published_ports_of, redirects_of, route_rivals, routes_of,
+    has_route, host_routes, hosts, noindex_hosts, published_ports_of, redirects_of, route_rivals,
+    routes_of,
 };
 pub use settings::{is_ingress_node, updated_settings};
 pub use tunnels::{BlockedTunnel, blocked_tunnels};

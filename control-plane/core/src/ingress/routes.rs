@@ -61,6 +61,19 @@ pub fn routes_of(state: &State, key: &WorkloadKey) -> Vec<Route> {
     routes
 }
 
+/// Returns the hosts among a workload's `routes` that search engines must not index: its default hosts, unless they are
+/// production's only address.
+pub fn noindex_hosts(state: &State, key: &WorkloadKey, routes: &[Route]) -> Vec<String> {
+    let settings = &state.ingress.settings;
+    let own = [default_host(settings, key), nested_host(settings, key)];
+    let is_default = |host: &&String| own.iter().flatten().any(|own| own == *host);
+    let hosts = || routes.iter().map(|route| &route.host);
+    if state.is_production(key) && hosts().all(|host| is_default(&host)) {
+        return vec![];
+    }
+    hosts().filter(is_default).cloned().collect()
+}
+
 /// Returns whether a private workload's alias would serve plain HTTP although its flat host serves HTTPS.
 fn exposes_credentials(state: &State, key: &WorkloadKey, alias: &str) -> bool {
     gate_of(state, key).is_some()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::model::deployments::DeploymentPhase::{Succeeded, Superseded};
+use optimus_common::model::pipelines::DEFAULT_PIPELINE_ENVIRONMENT;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +50,12 @@ impl State {
     /// Returns whether deployments to the workload's environment need approval.
     pub fn is_protected(&self, key: &WorkloadKey) -> bool {
         self.rules_of(key).is_some_and(|rules| rules.protected)
+    }
+
+    /// Returns whether a workload is in `prod`, `production` or a protected environment.
+    pub fn is_production(&self, key: &WorkloadKey) -> bool {
+        [DEFAULT_PIPELINE_ENVIRONMENT, "production"].contains(&key.environment.as_str())
+            || self.is_protected(key)
     }
 
     /// Returns whether an environment is the preview of a pull request.
