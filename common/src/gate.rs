@@ -50,6 +50,9 @@ pub struct Gate {
 pub struct LoginSettings {
     /// The URL of the API domain, if there is one.
     pub console_url: Option<String>,
+    /// The console at a server's own address, where visitors log in if there is no API domain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_url: Option<String>,
     #[serde(with = "serde_bytes")]
     pub public_key: Vec<u8>,
     /// Set while any site requires login.

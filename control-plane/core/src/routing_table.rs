@@ -149,7 +149,7 @@ pub fn api_route(state: &State, roots: Vec<Vec<u8>>, token: String) -> Option<Ap
 }
 
 /// Replaces a wildcard address with loopback. A server that advertises no address is known only to its own host.
-fn dialable(address: &str) -> String {
+pub fn dialable(address: &str) -> String {
     match address.parse::<SocketAddr>() {
         Ok(parsed) if parsed.ip().is_unspecified() => {
             format!("{}:{}", Ipv4Addr::LOCALHOST, parsed.port())

@@ -319,6 +319,7 @@ impl Network {
     ) -> Result<Self, StartError> {
         let settings = identity.peer_settings(Arc::new(identity.members().clone()));
         let agents = GatewayConfig {
+            allow_hosts: config.allow_hosts.clone(),
             listen: config.agent_listen,
             advertise: config.advertise.clone(),
             admin: admin.clone(),

@@ -93,6 +93,8 @@ pub struct GatewayConfig {
     pub listen: SocketAddr,
     /// The `host:port` addresses to put in join tokens, preferred one first. If empty, the listen address is used.
     pub advertise: Vec<String>,
+    /// The further hosts that the API accepts. Behind NAT, one of them is the server's public address.
+    pub allow_hosts: Vec<String>,
     /// The admin token, which is given to joining servers.
     pub admin: AdminToken,
 }
@@ -118,6 +120,7 @@ struct Shared {
     endpoint: Endpoint,
     identity: Arc<Identity>,
     advertise: Vec<String>,
+    allow_hosts: Vec<String>,
     admin: AdminToken,
     admission: Arc<Admission>,
     sessions: Arc<Sessions>,
@@ -201,6 +204,7 @@ impl Gateway {
             endpoint: endpoint.clone(),
             identity,
             advertise,
+            allow_hosts: config.allow_hosts,
             admin: config.admin,
             admission: Admission::new(),
             relayed_repositories: repositories::RelayLimits::default(),

@@ -203,10 +203,9 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Leaves out notices. The cluster has no API domain, and the warning about that must not pass for a failure either.
+    /// Leaves out notices.
     pub fn from_api(problem: problems::Problem) -> Option<Self> {
-        let is_listed =
-            problem.severity != ProblemSeverity::Notice && problem.code != "login_unavailable";
+        let is_listed = problem.severity != ProblemSeverity::Notice;
         is_listed.then_some(Problem {
             has_alert: !problem.alerts.is_empty(),
             code: problem.code,

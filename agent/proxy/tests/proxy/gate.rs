@@ -29,6 +29,7 @@ pub fn settings_with(seed: u8, visitors: Option<Visitors>) -> Entry {
     Entry::Settings(Settings {
         login: Some(LoginSettings {
             console_url: Some("https://console.test".into()),
+            server_url: Some("https://192.0.2.1:7600".into()),
             public_key: key(seed).public_key().as_ref().to_vec(),
             visitors: visitors.map(Into::into),
         }),
@@ -266,6 +267,26 @@ async fn login_behind_a_load_balancer_stays_on_https() {
         let response = visit(&proxy, "/", &headers).await;
         let location = response.headers()["location"].to_str().unwrap();
         assert!(location.starts_with(expected), "{configured}: {location}");
+    }
+}
+
+#[tokio::test]
+async fn login_without_an_api_domain_uses_a_server_or_stays_closed() {
+    let mut proxy = start().await;
+    for (server_url, status) in [(Some("https://192.0.2.1:7600"), 303), (None, 403)] {
+        let mut entry = settings(1);
+        if let Entry::Settings(settings) = &mut entry {
+            let login = settings.login.as_mut().unwrap();
+            login.console_url = None;
+            login.server_url = server_url.map(str::to_owned);
+        }
+        proxy.put([entry]).await;
+        let headers = [("accept", "text/html"), ("x-forwarded-proto", "https")];
+        let response = visit(&proxy, "/", &headers).await;
+        assert_eq!(response.status().as_u16(), status);
+        let location = response.headers().get("location");
+        let console = location.and_then(|url| url.to_str().ok()?.split("/site-login?").next());
+        assert_eq!(console, server_url);
     }
 }
 

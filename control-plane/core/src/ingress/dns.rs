@@ -61,7 +61,7 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     (!is_local).then_some(address)
 }
 
-fn is_public(address: &IpAddr) -> bool {
+pub(super) fn is_public(address: &IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => {
             // Carrier-grade NAT (RFC 6598), benchmarking (RFC 2544) and reserved addresses.

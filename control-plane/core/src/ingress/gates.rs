@@ -76,11 +76,13 @@ fn has_private_previews(state: &State, project: &Name) -> bool {
 /// Returns the login settings for ingress nodes.
 pub fn login_settings(
     state: &State,
+    server_url: Option<String>,
     public_key: Vec<u8>,
     visitors: Option<Arc<Visitors>>,
 ) -> LoginSettings {
     LoginSettings {
         console_url: api_url(state),
+        server_url,
         public_key,
         visitors,
     }

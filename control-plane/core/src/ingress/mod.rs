@@ -35,4 +35,4 @@ pub use routes::{
 };
 pub use settings::{is_ingress_node, updated_settings};
 pub use tunnels::{BlockedTunnel, blocked_tunnels};
-pub use urls::{api_url, public_url, url_of, urls_of};
+pub use urls::{api_url, public_url, server_url, url_of, urls_of};

@@ -1,10 +1,13 @@
 //! Builds the URLs that users see.
 
+use std::net::{IpAddr, SocketAddr};
+
 use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
 
 use super::certificates::{is_localhost, wildcard_for};
 use super::default_hosts::default_host;
+use super::dns::is_public;
 use super::routes::{is_alias, routes_of};
 use crate::state::State;
 
@@ -59,6 +62,23 @@ pub fn api_url(state: &State) -> Option<String> {
     url_of(state, host)
 }
 
+/// Returns the URL at which browsers reach a server whose API has the address `api`. Behind NAT, that is the public
+/// address among the server's `allow_hosts`.
+pub fn server_url(api: &str, allow_hosts: &[String]) -> String {
+    let Ok(mut address) = api.parse::<SocketAddr>() else {
+        return format!("https://{api}");
+    };
+    let own = address.ip();
+    if !own.is_loopback() && !is_public(&own) {
+        let mut allowed = allow_hosts
+            .iter()
+            .filter_map(|host| host.parse::<IpAddr>().ok());
+        let public = allowed.find(|ip| !ip.is_loopback() && is_public(ip));
+        address.set_ip(public.unwrap_or(own));
+    }
+    format!("https://{address}")
+}
+
 /// Returns whether a host has a certificate or can get one.
 fn uses_https(state: &State, host: &str) -> bool {
     let ingress = &state.ingress;
@@ -77,4 +97,23 @@ fn uses_https(state: &State, host: &str) -> bool {
             || ingress.acme_certificates.contains_key(host)
             || ingress.acme_certificates.contains_key(&wildcard_for(host))
             || is_supplied())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_behind_nat_is_reached_at_its_public_address() {
+        let allowed = ["cp.test", "127.0.0.1", "10.0.0.9", "203.0.113.7"].map(str::to_owned);
+        for (api, expected) in [
+            ("10.0.0.5:7600", "https://203.0.113.7:7600"),
+            ("198.51.100.1:7600", "https://198.51.100.1:7600"),
+            ("[::1]:7600", "https://[::1]:7600"),
+            ("cp.test:7600", "https://cp.test:7600"),
+        ] {
+            assert_eq!(server_url(api, &allowed), expected);
+        }
+        assert_eq!(server_url("10.0.0.5:7600", &[]), "https://10.0.0.5:7600");
+    }
 }

@@ -24,14 +24,6 @@ pub(super) fn problems(state: &State, key: &WorkloadKey) -> Vec<Problem> {
         ..
     } = key;
     let mut found: Vec<Problem> = bypass(&release.spec).into_iter().collect();
-    if gate.login && release.spec.is_web_service() && state.ingress.settings.api_domain.is_none() {
-        found.push(Problem::new(
-            codes::LOGIN_UNAVAILABLE,
-            ProblemSeverity::Warning,
-            "visitors cannot log in, because the cluster has no API domain".into(),
-            "optimus domains set --api-domain HOST".into(),
-        ));
-    }
     if let Some(name) = &gate.basic_auth
         && !state
             .secrets

@@ -16,7 +16,7 @@ use optimus_common::routing::{Certificate, Entry, EntryKey, Peer, SecretBytes};
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 use optimus_core::ingress::gates::login_settings;
 use optimus_core::ingress::visitors::visitors;
-use optimus_core::ingress::{CertificateInUse, certificates_in_use};
+use optimus_core::ingress::{CertificateInUse, certificates_in_use, server_url};
 use optimus_core::routing_table;
 use optimus_core::state::State;
 use optimus_host::telemetry::ErrorChain;
@@ -154,6 +154,7 @@ impl Builder {
         &mut self,
         state: Arc<State>,
         identity: &Identity,
+        server_url: Option<String>,
         now: Timestamp,
         recheck: bool,
     ) -> bool {
@@ -198,7 +199,12 @@ impl Builder {
             self.site_key = identity.site_public_key();
         }
         self.update_visitors(&state, now);
-        let login = login_settings(&state, self.site_key.clone(), self.visitors.clone());
+        let login = login_settings(
+            &state,
+            server_url,
+            self.site_key.clone(),
+            self.visitors.clone(),
+        );
         for (entries, api, login) in [
             (&mut self.tables.ingress, api, Some(login)),
             (&mut self.tables.internal, None, None),
@@ -354,7 +360,11 @@ impl SharedTable {
             if recheck {
                 builder.recheck_at = now + RECHECK_INTERVAL;
             }
-            let changed = builder.update(state, &shared.identity, clock.now(), recheck);
+            // Visitors log in at this server, which is known to be running.
+            let own = state.servers.get(&shared.store.status().server);
+            let url =
+                own.map(|row| server_url(&routing_table::dialable(&row.api), &shared.allow_hosts));
+            let changed = builder.update(state, &shared.identity, url, clock.now(), recheck);
             if changed || is_batch_due(&builder) {
                 builder.has_arrivals = false;
                 builder.published_at = now;

@@ -232,6 +232,7 @@ impl Cluster {
             .unwrap();
             world.store.finish_bootstrap();
             let config = GatewayConfig {
+                allow_hosts: vec![],
                 listen: "127.0.0.1:0".parse().unwrap(),
                 advertise: vec![wire.address.to_string()],
                 admin: AdminToken::generate(&*test.env.entropy),

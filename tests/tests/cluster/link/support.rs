@@ -308,6 +308,7 @@ impl Server {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let gateway = loop {
             let config = GatewayConfig {
+                allow_hosts: vec![],
                 listen,
                 advertise: vec![],
                 admin: AdminToken::generate(&*test.env.entropy),

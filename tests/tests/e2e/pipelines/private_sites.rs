@@ -46,9 +46,19 @@ fn required_login_overrules_the_project_file_and_admits_checks() {
         .cli(&["domains", "token", &url_of("staging")])
         .stdout;
     expect("200", "/version", &format!(":{}", token.trim()));
-    for code in ["auth_settings_ignored", "login_unavailable"] {
-        assert!(is_reported(code), "{code}");
-    }
+    // The cluster has no API domain, so a browser logs in at the server's own address.
+    let browser = [
+        "-o",
+        "/dev/null",
+        "-w",
+        "%{redirect_url}",
+        "-H",
+        "Accept: text/html",
+    ];
+    let login = fixture.ingress.curl(0, &url_of("staging"), &browser).stdout;
+    let console = format!("{}/site-login?", fixture.cluster_url());
+    assert!(login.starts_with(&console), "{login}");
+    assert!(is_reported("auth_settings_ignored"));
 
     fixture.cli(&["env", "set", "shop/staging", "--no-require-login"]);
     expect("200", "/version", ":");

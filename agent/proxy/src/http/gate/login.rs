@@ -43,17 +43,16 @@ impl Visit<'_> {
     }
 
     fn start_login_for(&self, target: &str) -> Reply {
-        let Some(console) = self.settings.and_then(|login| login.console_url.as_ref()) else {
+        let Some(console) = self.console_url() else {
             return refuse(
                 StatusCode::FORBIDDEN,
-                "this site requires login, but the cluster has no API domain",
+                "this site requires login, but the ingress does not know the address of the console",
             );
         };
         // Tabs that log in at the same time share one nonce.
         let nonce = self
             .nonce()
             .map_or_else(|| format!("{:032x}", rand::random::<u128>()), str::to_owned);
-        let console = self.console_url(console);
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("url", &self.url(target))
             .append_pair("state", &login_state(&nonce))
@@ -63,9 +62,17 @@ impl Visit<'_> {
         response
     }
 
-    /// The console shares this site's ingress, so an HTTPS visitor reaches it on the same port. Behind a load balancer,
+    fn console_url(&self) -> Option<String> {
+        let settings = self.settings?;
+        match &settings.console_url {
+            Some(configured) => Some(self.api_domain_url(configured)),
+            None => settings.server_url.clone(),
+        }
+    }
+
+    /// The API domain shares this site's ingress, so an HTTPS visitor reaches it on the same port. Behind a load balancer,
     /// neither that port nor the scheme is the ingress's own. A console at `localhost` is never behind one.
-    fn console_url(&self, configured: &str) -> String {
+    fn api_domain_url(&self, configured: &str) -> String {
         let uri = configured.parse::<Uri>().unwrap_or_default();
         let is_remote = |host: &&str| host.rsplit('.').next() != Some("localhost");
         match uri.host().filter(is_remote) {

@@ -41,6 +41,7 @@ async fn servers_reach_each_other_on_the_agent_port() {
     ));
     let bind = |serving| {
         let config = GatewayConfig {
+            allow_hosts: vec![],
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             advertise: vec![],
             admin: AdminToken::generate(&*env.entropy),
