@@ -67,9 +67,10 @@ pub struct PreviewSettings {
     pub max: u32,
     /// The quota of each preview. The default is 10 replicas.
     pub quota: QuotaLimits,
-    /// Whether every preview requires login at the ingress, whatever its project file says.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub require_login: bool,
+    /// Whether every preview requires login at the ingress, whatever its project file says. A request that omits it gets
+    /// `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub require_login: Option<bool>,
     /// Whether a preview gets the default environment's workers and jobs, empty databases and the references to them.
     /// If a request omits this or one of the next two, a new connection gets `true`, and an existing one keeps its value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,7 +94,7 @@ impl Default for PreviewSettings {
             expiry: Span::secs(7 * 24 * 3600),
             max: 10,
             quota,
-            require_login: false,
+            require_login: None,
             inherit: None,
             comment: None,
             scale_to_zero: None,

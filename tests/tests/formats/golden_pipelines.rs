@@ -54,7 +54,7 @@ fn connect() -> PipelineChange {
                 enabled: true,
                 expiry: Span::secs(3600),
                 max: 3,
-                require_login: false,
+                require_login: None,
                 inherit: None,
                 comment: None,
                 scale_to_zero: None,

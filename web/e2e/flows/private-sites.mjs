@@ -1,4 +1,4 @@
-// Private sites: a connection requires login for its previews, and a pull request tries to turn it off.
+// Private sites: previews require login by default, and a pull request tries to turn it off.
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { createHmac } from "node:crypto";
@@ -13,7 +13,7 @@ const PASSWORD = "correct horse battery";
 
 async function openPullRequest(world, context, repository) {
   // The git server runs in this process, and could not answer during a synchronous call.
-  const { stdout } = await promisify(execFile)(world.optimus, ["repo", "connect", repository.url, "--host=gitea", "--previews", "--preview-login", "--json"], { env: world.env });
+  const { stdout } = await promisify(execFile)(world.optimus, ["repo", "connect", repository.url, "--host=gitea", "--previews", "--json"], { env: world.env });
   repository.git("update-ref", "refs/pull/7/head", "HEAD");
   const head = { ref: "feature", sha: String(repository.git("rev-parse", "HEAD")).trim(), repo: { id: 1 } };
   const data = JSON.stringify({ action: "opened", pull_request: { number: 7, state: "open", title: "Open the site", user: { login: "owner" }, head, base: { ref: "main", repo: head.repo } } });

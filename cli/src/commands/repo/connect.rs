@@ -90,9 +90,10 @@ pub struct Args {
     /// Deploy each pull request to a preview environment
     #[arg(long)]
     previews: bool,
-    /// Require login for all previews, whatever their project file says
-    #[arg(long, requires = "previews")]
-    preview_login: bool,
+    /// Require login for all previews; `false` makes them public [default: true]
+    #[arg(long, value_name = "BOOL", requires = "previews")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    preview_login: Option<bool>,
     /// Remove a preview this long after its last run [default: 7d]
     #[arg(long, value_name = "TIME", requires = "previews")]
     preview_expiry: Option<Span>,

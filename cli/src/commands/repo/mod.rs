@@ -189,10 +189,10 @@ fn print(repository: &Repository, terminal: Terminal) -> Result<(), Failure> {
             "at most {}; each expires after {}{}",
             previews.max,
             previews.expiry,
-            if previews.require_login {
+            if previews.require_login == Some(true) {
                 "; login required"
             } else {
-                ""
+                "; public"
             }
         )
     } else {

@@ -67,7 +67,8 @@ pub fn is_login_required(state: &State, key: &WorkloadKey) -> bool {
 
 fn has_private_previews(state: &State, project: &Name) -> bool {
     match state.repository(project) {
-        Some(repository) => repository.settings.previews.require_login,
+        Some(repository) => (repository.settings.previews.require_login)
+            .unwrap_or_else(|| state.had(Feature::PrivatePreviews)),
         // Previews outlive their connection for a moment, and must not become public.
         None => state.had(Feature::PrivateSites),
     }

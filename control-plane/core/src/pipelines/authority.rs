@@ -208,7 +208,7 @@ pub fn widened_access(old: &RepositorySettings, new: &RepositorySettings) -> Vec
             changes.push(format!("this changes the {setting} from {old} to {new}"));
         }
     }
-    if old.previews.require_login && !new.previews.require_login {
+    if old.previews.require_login != Some(false) && new.previews.require_login == Some(false) {
         changes.push("this stops requiring login for previews".to_owned());
     }
     for author in &old.untrusted_authors {

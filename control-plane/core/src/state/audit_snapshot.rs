@@ -405,6 +405,8 @@ impl AuditSnapshot {
                     .previews
                     .enabled
                     .then(|| format!("up to {} previews", settings.previews.max)),
+                (settings.previews.require_login == Some(false))
+                    .then(|| "public previews".to_owned()),
             ]),
             AuditSnapshot::Ingress(settings) => format_ingress(settings),
             AuditSnapshot::Certificate {

@@ -248,6 +248,8 @@ features! {
     ComposeOrigins = 10;
     /// Services and git connections from earlier releases get the same defaults as new ones.
     UniformDefaults = 10;
+    /// Previews require login unless their connection turns it off.
+    PrivatePreviews = 10;
     /// An override holds one key of a table, and a rollback keeps the standing fields.
     FieldKinds = 10;
     /// A spec records its default variables and `secrets = "all"`, and new image services get the shared variables.

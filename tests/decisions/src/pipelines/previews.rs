@@ -176,3 +176,24 @@ fn preview_gets_only_the_initial_variables_of_the_template_and_a_fork_gets_none(
         assert_eq!(Vec::from_iter(merged.env.into_values()), expected);
     }
 }
+
+#[test]
+fn previews_require_login_unless_the_connection_makes_them_public() {
+    let mut world = World::with_repository();
+    deploy_preview(&mut world, pull(5, 'a', false));
+    let site = |environment| WorkloadKey {
+        project: shop(),
+        environment,
+        ..key("web")
+    };
+    let needs_login = |world: &World, environment| {
+        optimus_core::ingress::gates::is_login_required(&world.state, &site(environment))
+    };
+    for (require_login, expected) in [(None, true), (Some(false), false), (Some(true), true)] {
+        let mut settings = settings();
+        settings.previews.require_login = require_login;
+        world.connect_repository(settings);
+        assert_eq!(needs_login(&world, preview_environment(5)), expected);
+        assert!(!needs_login(&world, Name::new("prod").unwrap()));
+    }
+}

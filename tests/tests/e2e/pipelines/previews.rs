@@ -32,7 +32,7 @@ fn prepare_project(fixture: &Fixture<impl GitHost>) {
 fn start() -> Fixture {
     let fixture = Fixture::start(1, 1);
     prepare_project(&fixture);
-    fixture.connect_with_webhook(&["--previews"]);
+    fixture.connect_with_webhook(&["--previews", "--preview-login=false"]);
     fixture
 }
 
@@ -46,10 +46,11 @@ fn wait_for_removal(fixture: &Fixture<impl GitHost>, environment: &str) {
         "{environments:?}"
     );
     wait_for("the preview's URL to stop working", || {
-        fixture
-            .fetch(environment, "/version")
-            .is_none()
-            .then_some(())
+        let response = fixture
+            .ingress
+            .curl(0, &url_of(environment), &["--include"]);
+        // The ingress closes its port with the last route.
+        (response.code != 0 || response.stdout.starts_with("HTTP/1.1 404")).then_some(())
     });
 }
 
@@ -99,11 +100,18 @@ fn deliveries_create_and_remove_a_preview() {
         "source:succeeded build:succeeded test:succeeded deploy:succeeded"
     );
     assert_eq!(run.preview_url, Some(url_of("pr-7")));
-    fixture.wait_for_version("pr-7", "proposed");
-    assert_eq!(
-        fixture.fetch("pr-7", "/key").as_deref(),
-        Some("key of preview")
-    );
+    let visit = |path: &str, args: &[&str]| {
+        let url = url_of("pr-7") + path;
+        fixture.ingress.curl(0, &url, args).stdout
+    };
+    let refusal = wait_for("the preview to ask for a login", || {
+        Some(visit("/version", &["--include"])).filter(|text| text.starts_with("HTTP/1.1 401"))
+    });
+    assert!(refusal.contains("x-robots-tag: noindex"), "{refusal}");
+    let token = fixture.cli(&["domains", "token", &url_of("pr-7")]).stdout;
+    let credentials = format!(":{}", token.trim());
+    assert_eq!(visit("/version", &["-u", &credentials]), "proposed");
+    assert_eq!(visit("/key", &["-u", &credentials]), "key of preview");
     assert!(fixture.deployments("prod").is_empty());
     let line = r#"echo $SITE ${#TOKEN} $(redis-cli --no-auth-warning -u "$CACHE" ping)"#;
     let seen = fixture

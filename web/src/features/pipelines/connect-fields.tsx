@@ -119,7 +119,7 @@ function PreviewFields({ repository, isSuggested }: FieldsProps & { isSuggested:
   return (
     <>
       <Checkbox name="previews" checked={enabled} onChange={(event) => setEnabled(event.target.checked)} label="Deploy pull requests to preview environments" hint="Pull requests from forks need approval and receive no secrets." />
-      {enabled && <Checkbox name="preview_login" defaultChecked={repository?.previews.require_login} label="Require login for previews" hint="Only users who may view a preview can open it. A pull request cannot turn this off." />}
+      {enabled && <Checkbox name="preview_login" defaultChecked={repository?.previews.require_login ?? true} label="Require login for previews" hint="Only users who may view a preview can open it. A pull request cannot turn this off." />}
       {enabled && Object.entries(PREVIEW_OPTIONS).map(([name, text]) => <Checkbox key={name} name={name} defaultChecked={!wasEnabled || !!repository?.previews[name as keyof typeof PREVIEW_OPTIONS]} {...text} />)}
       {enabled && (
         <div className="grid grid-cols-2 items-end gap-3 sm:grid-cols-3">

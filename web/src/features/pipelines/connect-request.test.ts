@@ -34,3 +34,12 @@ test("a cleared preview option is turned off, and not left as it was", () => {
   expect(body).toMatchObject({ previews: { inherit: true, comment: false, scale_to_zero: false } });
   expect(cli).toContain("--preview-inherit true --preview-comment false --preview-scale-to-zero false");
 });
+
+test("previews are public only if the login is cleared", () => {
+  const closed = connectRequest(form({ previews: "on", preview_login: "on" }));
+  expect(closed.body).toMatchObject({ previews: { require_login: true } });
+  expect(closed.cli).not.toContain("--preview-login");
+  const open = connectRequest(form({ previews: "on" }));
+  expect(open.body).toMatchObject({ previews: { require_login: false } });
+  expect(open.cli).toContain("--preview-login=false");
+});

@@ -40,7 +40,7 @@ export function connectRequest(form: FormData, previous?: Repository["previews"]
   const refRules = text("allowed_refs")?.replace(/,\s+/g, ",").split(/\s+/);
   const allowed_refs = refRules && parseRefRules(refRules);
   const enabled = form.has("previews");
-  const require_login = form.has("preview_login") || undefined;
+  const require_login = form.has("preview_login");
   const options = { inherit: form.has("inherit"), comment: form.has("comment"), scale_to_zero: form.has("scale_to_zero") };
   const previews = enabled ? { enabled, require_login, ...options, expiry, max, quota: { ...previous?.quota, cpu, memory: memory && parseBytes(memory), copies } } : { ...previous, enabled };
   const fields = Object.entries(TEXT_FIELDS);
@@ -60,7 +60,7 @@ export function connectRequest(form: FormData, previous?: Repository["previews"]
       ...(refRules ?? []).map((rule): [string, string] => ["--allow-ref", rule]),
       ["--untrusted-author", untrusted_authors?.join(",")],
       enabled && "--previews",
-      require_login && "--preview-login",
+      enabled && !require_login && "--preview-login=false",
       ...Object.entries(enabled ? options : {}).map(([name, value]): [string, string] => [`--preview-${name.replaceAll("_", "-")}`, String(value)]),
       ["--preview-expiry", expiry],
       ["--preview-max", max],

@@ -80,7 +80,7 @@ export function RepositoryCard({ repository, title = repository.project, onStart
             ["Triggers", triggers(repository)],
             ["Credentials", [repository.git_host ? `Stored token ${repository.git_host}` : has_token && "Access token", deploy_key && "Deploy key"].filter(Boolean).join(" · ") || "None"],
             ["Identity", <span key="identity">{identity} <Tag>{role}</Tag></span>],
-            ["Previews", previews.enabled ? `Up to ${count(previews.max ?? 0, "preview", "previews")}, expiring after ${humane(previews.expiry ?? "")}${previews.require_login ? ", login required" : ""}` : "Disabled"],
+            ["Previews", previews.enabled ? `Up to ${count(previews.max ?? 0, "preview", "previews")}, expiring after ${humane(previews.expiry ?? "")}${previews.require_login ? ", login required" : ", public"}` : "Disabled"],
             ["Updated", <span key="updated"><Time at={changed_at} /> by {person(connected_by)}</span>],
           ]}
         />

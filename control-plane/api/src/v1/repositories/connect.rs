@@ -160,11 +160,13 @@ pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiErro
     committed.respond(&ctx, &response)
 }
 
-/// Fills in the options that a request omits. They are on for a new connection, and an existing one keeps its own.
+/// Fills in the options that a request omits. They are on for a new connection, and an existing one keeps its own,
+/// except that previews are public only if the request says so.
 fn complete_previews(state: &State, project: &Name, requested: PreviewSettings) -> PreviewSettings {
     let on = Some(true);
     let previous = state.repository(project).map(|row| &row.settings.previews);
     PreviewSettings {
+        require_login: requested.require_login.or(on),
         inherit: requested.inherit.or(previous.map_or(on, |row| row.inherit)),
         comment: requested.comment.or(previous.map_or(on, |row| row.comment)),
         scale_to_zero: requested

@@ -58,11 +58,12 @@ impl Applier<'_> {
         }
     }
 
-    /// Turns on the preview options that a connection of release 0.4.0 or earlier has never set.
+    /// Turns on the preview options that a connection of an earlier release has never set.
     fn complete_preview_settings(&mut self) {
         let repositories = &mut self.state.pipelines.repositories;
         for (project, mut row) in repositories.clone() {
             let previews = &mut Arc::make_mut(&mut row).settings.previews;
+            previews.require_login.get_or_insert(true);
             previews.inherit.get_or_insert(true);
             previews.comment.get_or_insert(true);
             previews.scale_to_zero.get_or_insert(true);

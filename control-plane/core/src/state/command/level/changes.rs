@@ -415,7 +415,11 @@ impl Gated for PipelineChange {
                     Feature::Pipelines,
                     [
                         (Feature::PipelineTrust, limits_trust),
-                        (Feature::PrivateSites, settings.previews.require_login),
+                        (Feature::PrivateSites, previews.require_login == Some(true)),
+                        (
+                            Feature::PrivatePreviews,
+                            previews.require_login == Some(false),
+                        ),
                         (
                             Feature::ConsoleProjects,
                             options.iter().any(Option::is_some),
