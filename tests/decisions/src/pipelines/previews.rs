@@ -197,3 +197,29 @@ fn previews_require_login_unless_the_connection_makes_them_public() {
         assert!(!needs_login(&world, Name::new("prod").unwrap()));
     }
 }
+
+#[test]
+fn upgrade_closes_existing_previews() {
+    let mut world = World::at_version(1, 9);
+    world.connect_repository(settings());
+    deploy_preview(&mut world, pull(5, 'a', false));
+    let site = WorkloadKey {
+        project: shop(),
+        environment: preview_environment(5),
+        ..key("web")
+    };
+    crate::domains::deploy_all(&mut world, vec![(site.clone(), crate::domains::web(&[]))]).unwrap();
+    let before = world.state.clone();
+    world.apply(Command::RaiseVersion {
+        to: optimus_core::state::LEVEL,
+    });
+
+    let has_gate = |state: &State| optimus_core::ingress::gates::gate_of(state, &site).is_some();
+    assert!(
+        !has_gate(&before),
+        "old log entries must replay as they ran"
+    );
+    assert!(has_gate(&world.state));
+    let affected = optimus_core::routing_table::affected(&before, &world.state);
+    assert!(affected.services.contains(&site));
+}

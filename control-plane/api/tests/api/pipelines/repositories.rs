@@ -311,3 +311,23 @@ async fn repository_is_hidden_from_other_projects_and_single_environments() {
     );
     server.stop().await;
 }
+
+#[tokio::test]
+async fn previews_are_public_only_while_the_request_says_so() {
+    let server = start_upgraded().await;
+    let host = GitHost::start().await;
+    for (previews, requires_login) in [
+        (json!({"enabled": true}), true),
+        (json!({"enabled": true, "require_login": false}), false),
+        (json!({"enabled": true}), true),
+    ] {
+        let request = json!({"url": host.url(), "token": "t0ken", "previews": previews});
+        let response = server.post(REPOSITORY, &request).await.json();
+        let stored = &response["repository"]["previews"]["require_login"];
+        assert_eq!(stored, requires_login, "{response}");
+        let is_widened = response["widened_access"]
+            .to_string()
+            .contains("login for previews");
+        assert_eq!(is_widened, !requires_login, "{response}");
+    }
+}
