@@ -305,7 +305,7 @@ pub enum Command {
     /// Show the client and server versions
     #[command(after_help = version::EXAMPLES)]
     Version(version::Args),
-    /// Serve static files from a directory
+    /// Serve a static site or a PHP application from a directory
     #[command(hide = true, after_help = serve::EXAMPLES)]
     Serve(serve::Args),
     /// Copy the one executable jar from a directory (a step of Java builds)

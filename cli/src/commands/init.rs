@@ -37,7 +37,7 @@ pub struct Args {
     /// Ignore any Dockerfile, for clusters where no node runs containers
     #[arg(long)]
     no_containers: bool,
-    /// Also write a Dockerfile and a .dockerignore for the detected project, for system packages or a production PHP server
+    /// Also write a Dockerfile and a .dockerignore for the detected project, for example to add system packages
     #[arg(long, conflicts_with_all = ["explain", "no_containers", "template"])]
     dockerfile: bool,
     /// Skip detection and write a template with every field

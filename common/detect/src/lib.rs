@@ -33,6 +33,7 @@ mod php;
 mod php_extensions;
 mod php_server;
 mod ports;
+pub mod private_files;
 mod procfile;
 mod project_toml;
 mod python;

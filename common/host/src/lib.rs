@@ -23,6 +23,7 @@ pub mod net;
 pub mod open_files;
 #[cfg(target_os = "linux")]
 pub mod overlay;
+pub mod php;
 pub mod resolve;
 pub mod safe_tar;
 pub mod spawn;

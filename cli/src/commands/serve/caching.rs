@@ -116,7 +116,8 @@ fn has_content_hash(path: &str) -> bool {
 mod tests {
     use tower::ServiceExt as _;
 
-    use super::super::{Site, router};
+    use super::super::site::SiteKind;
+    use super::super::tests::static_router;
     use super::*;
 
     #[test]
@@ -144,10 +145,7 @@ mod tests {
     #[tokio::test]
     async fn page_is_revalidated_by_its_content_and_a_missing_asset_is_not_cached() {
         let dir = tempfile::tempdir().unwrap();
-        let site = router(Site {
-            dir: dir.path().into(),
-            app: true,
-        });
+        let site = static_router(dir.path(), SiteKind::SinglePage);
         let get = |path: &str, name: &str, value: &str| {
             site.clone().oneshot(
                 Request::get(path)

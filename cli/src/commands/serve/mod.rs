@@ -1,25 +1,37 @@
-//! `optimus serve`: a static file server. Static site workloads run it too.
+//! `optimus serve`: the web server of static sites and PHP applications.
 
 mod caching;
+mod htaccess;
+mod php;
+mod site;
+#[cfg(test)]
+mod tests;
 
-use std::path::{Path, PathBuf};
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode, Uri, header};
-use axum::response::{IntoResponse, Response};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::{Extension, Router};
 use tower::ServiceExt;
 use tower_http::compression::CompressionLayer;
-use tower_http::services::{ServeDir, ServeFile};
+use tower_http::services::ServeFile;
 
+use self::site::{Site, SiteKind, Target};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus serve public      # Serve public/ on $PORT, or 8080
-  optimus serve dist --app  # Serve index.html for unknown paths";
+  optimus serve public        # Serve public/ on $PORT, or 8080
+  optimus serve dist --app    # Serve index.html for unknown paths
+  optimus serve public --php  # Run PHP scripts with PHP-FPM";
+
+const UNSUPPORTED_RULE_HINT: &str = "remove the rule, and protect the service with `ingress.auth`, `ingress.allow` or `ingress.deny` in optimus.toml";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -27,208 +39,169 @@ pub struct Args {
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// Serve index.html for paths that match no file (for single-page applications)
-    #[arg(long)]
+    #[arg(long, conflicts_with = "php")]
     app: bool,
+    /// Run PHP scripts, and index.php for paths that match no file
+    #[arg(long)]
+    php: bool,
+    /// Number of PHP workers [default: one per 128 MiB of the memory limit, at least 2]
+    #[arg(long, value_name = "N", requires = "php", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    workers: Option<u16>,
+    /// PHP extension without which the application must not start (repeatable)
+    #[arg(long = "extension", value_name = "NAME", requires = "php")]
+    extensions: Vec<String>,
     /// Port to listen on
     #[arg(long, env = "PORT", default_value_t = 8080)]
     port: u16,
 }
 
-struct Site {
-    dir: PathBuf,
-    app: bool,
+struct Server {
+    site: Site,
+    workers: Option<php::Workers>,
 }
 
 pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
-    let Args { dir, app, port } = args;
-    let failed = |error: std::io::Error| {
-        Failure::new(Exit::Failed, format!("cannot serve {}", dir.display()))
-            .because(error.to_string())
-    };
-    let root = dir.canonicalize().map_err(failed)?;
+    let headline = format!("cannot serve {}", args.dir.display());
+    let failure = |cause: String| Failure::new(Exit::Failed, headline.clone()).because(cause);
+    let failed = |error: std::io::Error| failure(error.to_string());
+    let root = args.dir.canonicalize().map_err(failed)?;
     if !root.is_dir() {
-        return Err(
-            Failure::usage(format!("cannot serve {}", dir.display())).because("not a directory")
-        );
+        return Err(Failure::usage(headline.clone()).because("not a directory"));
     }
-    let listener = tokio::net::TcpListener::bind(("0.0.0.0", port))
+    let kind = match (args.php, args.app) {
+        (true, _) => SiteKind::Php,
+        (_, true) => SiteKind::SinglePage,
+        _ => SiteKind::Static,
+    };
+    let site = Site::new(root, kind);
+    // Failing here keeps the previous release, where a site that denies every request would replace it.
+    if let Target::UnsupportedRule(rule) = site.locate(&Request::new(()).into_parts().0) {
+        return Err(failure(rule).hint(UNSUPPORTED_RULE_HINT));
+    }
+    let count = args.workers.unwrap_or_else(php::default_worker_count);
+    let pool = match args.php {
+        true => Some(php::Pool::start(count, &args.extensions).await),
+        false => None,
+    };
+    let pool = pool
+        .transpose()
+        .map_err(|error| failure(error.to_string()))?;
+    let workers = pool.as_ref().map(|pool| php::Workers::new(pool, count));
+
+    let listener = tokio::net::TcpListener::bind(("0.0.0.0", args.port))
         .await
         .map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
-    terminal.note(&format!("serving {} on http://{address}", dir.display()));
-    let stop = async {
-        let term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate());
-        let Ok(mut term) = term else {
-            return std::future::pending().await;
-        };
-        tokio::select! {
-            _ = term.recv() => {}
-            _ = tokio::signal::ctrl_c() => {}
-        }
+    terminal.note(&format!(
+        "serving {} on http://{address}",
+        args.dir.display()
+    ));
+    // PHP's output arrives in pieces, each of which would otherwise wait for an acknowledgement.
+    let listener =
+        axum::serve::ListenerExt::tap_io(listener, |stream| _ = stream.set_nodelay(true));
+    let service =
+        router(Server { site, workers }).into_make_service_with_connect_info::<SocketAddr>();
+    let serving = axum::serve(listener, service).with_graceful_shutdown(stop_requested());
+    let Some(mut pool) = pool else {
+        return serving.await.map_err(failed);
     };
-    axum::serve(listener, router(Site { dir: root, app }))
-        .with_graceful_shutdown(stop)
-        .await
-        .map_err(failed)
+    tokio::select! {
+        result = serving.into_future() => result.map_err(failed)?,
+        status = pool.exited() => return Err(failure(format!("PHP stopped ({})", status.map_err(failed)?))),
+    }
+    pool.stop().await;
+    Ok(())
 }
 
-fn router(site: Site) -> Router {
+async fn stop_requested() {
+    let term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate());
+    let Ok(mut term) = term else {
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        _ = term.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+}
+
+fn router(server: Server) -> Router {
+    let server = Arc::new(server);
     Router::new()
-        .fallback(handle_request)
-        .with_state(Arc::new(site))
-        .layer(axum::middleware::from_fn(caching::add_headers))
+        .fallback(serve_static)
+        .with_state(server.clone())
+        .layer(middleware::from_fn(caching::add_headers))
+        .layer(middleware::from_fn_with_state(server, dispatch))
         .layer(CompressionLayer::new())
 }
 
-async fn handle_request(State(site): State<Arc<Site>>, request: Request) -> Response {
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return (
+/// Finds the request's target. A script runs here, because it sets its own cache headers.
+async fn dispatch(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
+    let (head, body) = request.into_parts();
+    let shared = server.clone();
+    let located = tokio::task::spawn_blocking(move || (shared.site.locate(&head), head));
+    let Ok((target, head)) = located.await else {
+        return error_page(StatusCode::INTERNAL_SERVER_ERROR);
+    };
+    let mut request = Request::from_parts(head, body);
+    if let (Target::Script(script), Some(workers)) = (&target, &server.workers) {
+        return workers.run(&server.site.root, script, request).await;
+    }
+    request.extensions_mut().insert(target);
+    next.run(request).await
+}
+
+async fn serve_static(
+    State(server): State<Arc<Server>>,
+    Extension(target): Extension<Target>,
+    request: Request,
+) -> Response {
+    match target {
+        Target::Forbidden => error_page(StatusCode::FORBIDDEN),
+        Target::UnsupportedRule(rule) => {
+            log(&format!(
+                "denied {}: {rule}; {UNSUPPORTED_RULE_HINT}",
+                request.uri().path()
+            ));
+            error_page(StatusCode::FORBIDDEN)
+        }
+        Target::Directory => add_slash(request.uri()),
+        _ if !matches!(*request.method(), Method::GET | Method::HEAD) => (
             StatusCode::METHOD_NOT_ALLOWED,
             [(header::ALLOW, "GET, HEAD")],
         )
-            .into_response();
-    }
-    let path = request.uri().path().to_owned();
-    if is_hidden(&path) {
-        return not_found(&site.dir, request).await;
-    }
-    let found = serve_file(&site.dir, clone_request(&request, None)).await;
-    if found.status() != StatusCode::NOT_FOUND {
-        return found;
-    }
-    let last = path.rsplit('/').next().unwrap_or("");
-    if last.contains('.') {
-        return not_found(&site.dir, request).await; // a missing asset gets no page fallback
-    }
-    if !last.is_empty() {
-        let page = serve_file(
-            &site.dir,
-            clone_request(&request, Some(&format!("{path}.html"))),
-        )
-        .await;
-        if page.status() != StatusCode::NOT_FOUND {
-            return page;
+            .into_response(),
+        Target::File(path) => serve_file(path, request).await,
+        Target::NotFound | Target::Script(_) => {
+            let page = server.site.root.join("404.html");
+            if !page.is_file() {
+                return error_page(StatusCode::NOT_FOUND);
+            }
+            // The request's conditional headers refer to another file.
+            let response = serve_file(page, Request::new(Body::empty())).await;
+            (StatusCode::NOT_FOUND, response).into_response()
         }
     }
-    if site.app {
-        serve_file(&site.dir, clone_request(&request, Some("/index.html"))).await
-    } else {
-        not_found(&site.dir, request).await
-    }
 }
 
-/// Returns whether a path has a component that starts with a dot, such as `.git` or `.env`. `.well-known` is allowed.
-fn is_hidden(path: &str) -> bool {
-    // `ServeDir` percent-decodes the path before it splits it, so an encoded dot or slash counts as a plain one.
-    let decoded = path
-        .replace("%2e", ".")
-        .replace("%2E", ".")
-        .replace("%2f", "/")
-        .replace("%2F", "/");
-    decoded
-        .split(['/', '\\'])
-        .any(|part| part.starts_with('.') && part != ".well-known")
+/// Redirects to a directory. A second leading slash would name another host.
+fn add_slash(uri: &Uri) -> Response {
+    let path = uri.path().trim_start_matches(['/', '\\']);
+    let query = uri.query().map(|query| format!("?{query}"));
+    Redirect::temporary(&format!("/{path}/{}", query.unwrap_or_default())).into_response()
 }
 
-/// Copies the request without its body, optionally with another path.
-fn clone_request(request: &Request, path: Option<&str>) -> Request {
-    let mut cloned = Request::new(Body::empty());
-    *cloned.method_mut() = request.method().clone();
-    *cloned.headers_mut() = request.headers().clone();
-    *cloned.uri_mut() = path
-        .and_then(|path| path.parse::<Uri>().ok())
-        .unwrap_or_else(|| request.uri().clone());
-    cloned
-}
-
-async fn serve_file(dir: &Path, request: Request) -> Response {
-    match ServeDir::new(dir).oneshot(request).await {
+async fn serve_file(path: PathBuf, request: Request) -> Response {
+    match ServeFile::new(path).oneshot(request).await {
         Ok(response) => response.into_response(),
         Err(never) => match never {},
     }
 }
 
-/// Responds with 404, using the site's `404.html` if it exists.
-async fn not_found(dir: &Path, request: Request) -> Response {
-    let page = dir.join("404.html");
-    if !page.is_file() {
-        return (StatusCode::NOT_FOUND, "not found\n").into_response();
-    }
-    let mut request = clone_request(&request, None);
-    request.headers_mut().clear(); // conditional headers refer to the requested page, not this one
-    match ServeFile::new(page).oneshot(request).await {
-        Ok(response) => (StatusCode::NOT_FOUND, response.into_response()).into_response(),
-        Err(never) => match never {},
-    }
+fn error_page(status: StatusCode) -> Response {
+    let reason = status.canonical_reason().unwrap_or_default().to_lowercase();
+    (status, format!("{reason}\n")).into_response()
 }
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    async fn get(site: &Path, app: bool, path: &str) -> (u16, String) {
-        let request = Request::builder().uri(path).body(Body::empty()).unwrap();
-        let response = router(Site {
-            dir: site.to_owned(),
-            app,
-        })
-        .oneshot(request)
-        .await
-        .unwrap();
-        let status = response.status().as_u16();
-        let body = axum::body::to_bytes(response.into_body(), 1 << 20)
-            .await
-            .unwrap();
-        (status, String::from_utf8_lossy(&body).into_owned())
-    }
-
-    #[tokio::test]
-    async fn pages_are_served_and_dotfiles_are_not() {
-        let site = tempfile::tempdir().unwrap();
-        let root = site.path().join("site");
-        for (file, text) in [
-            ("site/index.html", "home"),
-            ("site/about.html", "about"),
-            ("site/a/index.html", "a"),
-            ("site/.env", "secret"),
-            ("site/a/.env", "secret"),
-            ("site/a/.git/config", "secret"),
-            ("outside", "secret"),
-            ("site/.well-known/x", "known"),
-        ] {
-            let path = site.path().join(file);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-        }
-        for (path, status, text) in [
-            ("/", 200, "home"),
-            ("/about", 200, "about"),
-            ("/a/", 200, "a"),
-            ("/.env", 404, "not found\n"),
-            ("/%2eenv", 404, "not found\n"),
-            ("/a/.env", 404, "not found\n"),
-            ("/a%2f.env", 404, "not found\n"),
-            ("/a%2F%2Eenv", 404, "not found\n"),
-            ("/a%2f.git%2fconfig", 404, "not found\n"),
-            ("/a%2findex.html", 200, "a"),
-            ("/../outside", 404, "not found\n"),
-            ("/%2e%2e/outside", 404, "not found\n"),
-            ("/.well-known/x", 200, "known"),
-            ("/none", 404, "not found\n"),
-        ] {
-            assert_eq!(
-                get(&root, false, path).await,
-                (status, text.to_owned()),
-                "{path}"
-            );
-        }
-        assert_eq!(
-            get(&root, true, "/orders/7").await,
-            (200, "home".to_owned())
-        );
-        assert_eq!(get(&root, true, "/assets/gone.js").await.0, 404);
-        std::fs::write(root.join("404.html"), "lost").unwrap();
-        assert_eq!(get(&root, false, "/none").await, (404, "lost".to_owned()));
-    }
+fn log(message: &str) {
+    let _ = writeln!(std::io::stderr(), "{message}");
 }

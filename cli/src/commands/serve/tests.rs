@@ -1,0 +1,248 @@
+#![allow(clippy::unwrap_used)]
+
+use std::path::Path;
+
+use tempfile::TempDir;
+
+use super::*;
+
+pub(super) fn static_router(root: &Path, kind: SiteKind) -> Router {
+    router(Server {
+        site: Site::new(root.to_owned(), kind),
+        workers: None,
+    })
+}
+
+async fn get(root: &Path, kind: SiteKind, path: &str) -> (u16, String) {
+    let request = Request::get(path).body(Body::empty()).unwrap();
+    let response = static_router(root, kind).oneshot(request).await.unwrap();
+    let status = response.status().as_u16();
+    let body = axum::body::to_bytes(response.into_body(), 1 << 20).await;
+    (status, String::from_utf8_lossy(&body.unwrap()).into_owned())
+}
+
+fn write(root: &Path, file: &str, text: &str) {
+    let path = root.join(file);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, text).unwrap();
+}
+
+/// Creates a site with empty files, whose names are separated by spaces.
+fn site(kind: SiteKind, files: &str) -> (TempDir, Site) {
+    let dir = tempfile::tempdir().unwrap();
+    for file in files.split_whitespace() {
+        write(dir.path(), file, "");
+    }
+    let site = Site::new(dir.path().to_owned(), kind);
+    (dir, site)
+}
+
+/// Checks the target of each request, which is a path with an optional method before it.
+#[track_caller]
+fn assert_targets(site: &Site, cases: &[(&str, &str)]) {
+    for (request, expected) in cases {
+        let (method, path) = request.split_once(' ').unwrap_or(("GET", request));
+        let built = Request::builder().method(method).uri(path).body(());
+        let found = match site.locate(&built.unwrap().into_parts().0) {
+            Target::File(_) => "file".to_owned(),
+            Target::Script(script) => format!("{} {}", script.name, script.path_info),
+            Target::Directory => "redirect".to_owned(),
+            Target::NotFound => "404".to_owned(),
+            Target::Forbidden => "403".to_owned(),
+            Target::UnsupportedRule(_) => "unsupported".to_owned(),
+        };
+        assert_eq!(found.trim_end(), *expected, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn pages_are_served_and_dotfiles_are_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("site");
+    for (file, text) in [
+        ("index.html", "home"),
+        ("about.html", "about"),
+        ("a/index.html", "a"),
+        (".env", "secret"),
+        ("a/.env", "secret"),
+        ("a/.git/config", "secret"),
+        ("../outside", "secret"),
+        (".well-known/x", "known"),
+    ] {
+        write(&root, file, text);
+    }
+    for (path, status, text) in [
+        ("/", 200, "home"),
+        ("/about", 200, "about"),
+        ("/a", 307, ""),
+        ("/a/", 200, "a"),
+        ("/.env", 404, "not found\n"),
+        ("/%2eenv", 404, "not found\n"),
+        ("/a/.env", 404, "not found\n"),
+        ("/a%2f.env", 404, "not found\n"),
+        ("/a%2F%2Eenv", 404, "not found\n"),
+        ("/a%2f.git%2fconfig", 404, "not found\n"),
+        ("/a%2findex.html", 200, "a"),
+        ("/../outside", 404, "not found\n"),
+        ("/%2e%2e/outside", 404, "not found\n"),
+        ("/.well-known/x", 200, "known"),
+        ("/none", 404, "not found\n"),
+    ] {
+        assert_eq!(
+            get(&root, SiteKind::Static, path).await,
+            (status, text.to_owned()),
+            "{path}"
+        );
+    }
+    let app = SiteKind::SinglePage;
+    assert_eq!(get(&root, app, "/orders/7").await, (200, "home".to_owned()));
+    assert_eq!(get(&root, app, "/assets/gone.js").await.0, 404);
+    write(&root, "404.html", "lost");
+    assert_eq!(
+        get(&root, SiteKind::Static, "/none").await,
+        (404, "lost".to_owned())
+    );
+}
+
+#[test]
+fn databases_dumps_and_source_are_never_served() {
+    let private = "backup.sql a/Dump.SQL.gz shop.sqlite shop.db-wal shop.sqlite3-journal config.php.bak config.php~ \
+        config.php.txt config.php_old CONFIG.PHP db.inc app.py prod.env debug.log composer.lock optimus.toml backup-1.tar.gz \
+        .git/hook.php";
+    let public = "sql.js highlight.sql.min.js db.json robots.txt app.zip install.sh acme.inc.pdf a.db/logo.png a.dbf";
+    for kind in [SiteKind::Static, SiteKind::Php] {
+        let (dir, site) = site(kind, &format!("{private} {public} config.php"));
+        write(dir.path(), "store.dat", "SQLite format 3\0rows");
+        for (files, expected) in [
+            (private, "404"),
+            ("store.dat %62ackup.%73ql", "404"),
+            (public, "file"),
+        ] {
+            for file in files.split_whitespace() {
+                assert_targets(&site, &[(&format!("/{file}"), expected)]);
+            }
+        }
+        let script = if kind == SiteKind::Php {
+            "/config.php"
+        } else {
+            "404"
+        };
+        assert_targets(&site, &[("/config.php", script)]);
+    }
+}
+
+#[test]
+fn php_paths_lead_to_a_script_or_to_the_front_controller() {
+    let (_dir, site) = site(
+        SiteKind::Php,
+        "index.php api.php admin/index.php docs/index.html a/uploads/x.php a/uploads/x.png vendor/a/b.php",
+    );
+    assert_targets(
+        &site,
+        &[
+            ("/", "/index.php"),
+            ("/2026/hello/", "/index.php"),
+            ("/sitemap.xml", "/index.php"),
+            ("/export/orders.sql", "/index.php"),
+            ("/api.php/users/a%20b.db", "/api.php /users/a b.db"),
+            ("/admin", "redirect"),
+            ("//admin//", "/admin/index.php"),
+            ("/docs/", "file"),
+            ("/a/uploads/x.png", "file"),
+            ("/a/uploads/x.png/y.php", "/index.php"),
+            ("/a/uploads/x.php", "403"),
+            ("/vendor/a/b.php", "403"),
+            ("/api.php%00.png", "404"),
+        ],
+    );
+}
+
+#[test]
+fn deeper_directories_and_file_sections_override_access_rules() {
+    let (dir, site) = site(
+        SiteKind::Php,
+        "index.php a.yml old/a.txt old/open/a.txt plugin/a.js plugin/b.js plugin/index.php files/a.php files/a.txt",
+    );
+    let root = "<FilesMatch \"\\.ya?ml$|^\\.(?!well-known)\">\r\n Require all denied\r\n</FilesMatch>\r\n\
+        <LimitExcept GET POST>\nDeny from all\n</LimitExcept>\nRedirectMatch 404 ^/gone";
+    let plugin = "<IfModule !mod_authz_core.c>\nDeny from all\n</IfModule>\n<IfModule mod_authz_core.c>\nRequire all denied\n\
+        </IfModule>\n<Files a.*>\nRequire all granted\n</Files>";
+    write(dir.path(), ".htaccess", root);
+    write(dir.path(), "plugin/.htaccess", plugin);
+    write(dir.path(), "old/.htaccess", "order allow,deny");
+    write(dir.path(), "old/open/.htaccess", "Allow from all");
+    write(dir.path(), "files/.htaccess", "php_flag engine off");
+    assert_targets(
+        &site,
+        &[
+            ("HEAD /", "/index.php"),
+            ("PUT /", "403"),
+            ("/a.yml", "403"),
+            ("/gone/a", "403"),
+            ("/old/a.txt", "403"),
+            ("/%6fld//a.txt", "403"),
+            ("/old/open/a.txt", "file"),
+            ("/plugin/a.js", "file"),
+            ("/plugin/b.js", "403"),
+            ("/plugin/", "403"),
+            ("/plugin/index.php/a.js", "403"),
+            ("/files/a.php", "403"),
+            ("/files/a.txt", "file"),
+        ],
+    );
+    write(dir.path(), "files/.htaccess", "deny from all");
+    assert_targets(&site, &[("/files/a.txt", "403")]);
+}
+
+#[test]
+fn rewrite_rules_that_hide_files_are_enforced() {
+    let (dir, site) = site(
+        SiteKind::Php,
+        "index.php a.css content/a.txt core/install.php core/lib/a.php lib/a.txt lib/open.txt blog/index.php",
+    );
+    let front = "RewriteCond %{REQUEST_FILENAME} !-f\nRewriteCond %{REQUEST_FILENAME} !-d\nRewriteRule ^ index.php [L]";
+    let rules = r#"RewriteEngine On
+        RewriteCond %{ENV:UNKNOWN} ^$
+        RewriteRule ^ https://shop.example [R=301,L]
+        RewriteRule ^lib/open - [L]
+        RewriteRule !^lib/ - [S=1]
+        RewriteRule . - [F]
+        RewriteRule ^content/ index.php [L]
+        RewriteCond %{QUERY_STRING} author= [NC,OR]
+        RewriteCond %{REQUEST_METHOD} =TRACE
+        RewriteRule ^ - [R=404]
+        RewriteCond %{REQUEST_URI} !^/(core|blog)/[^/]*\.php$
+        RewriteRule "^.+/.*\.php($|/)" - [F]"#;
+    write(dir.path(), ".htaccess", &format!("{rules}\n{front}"));
+    write(dir.path(), "blog/.htaccess", front);
+    assert_targets(
+        &site,
+        &[
+            ("/", "/index.php"),
+            ("/a.css", "file"),
+            ("/a.css?AUTHOR=1", "403"),
+            ("/lib/a.txt", "403"),
+            ("/lib/open.txt", "file"),
+            ("/content/a.txt", "/index.php"),
+            ("/core/install.php", "/core/install.php"),
+            ("/core/lib/a.php", "403"),
+            ("/blog/hello", "/blog/index.php"),
+        ],
+    );
+}
+
+#[test]
+fn restriction_that_cannot_be_evaluated_denies_the_request() {
+    for rules in [
+        "AuthType Basic\nRequire valid-user",
+        "Order deny,allow\nDeny from all\nAllow from 192.0.2.7",
+        "Order allow,deny\nAllow from all\nDeny from 192.0.2.7",
+        "<If \"%{TIME_HOUR} > 17\">\nRequire all denied\n</If>",
+        "<FilesMatch \"(\">\nRequire all denied\n</FilesMatch>",
+        "RewriteCond %{TIME_HOUR} >17\nRewriteRule ^ - [F]",
+    ] {
+        let (dir, site) = site(SiteKind::Static, "index.html admin/index.html");
+        write(dir.path(), "admin/.htaccess", rules);
+        assert_targets(&site, &[("/", "file"), ("/admin/", "unsupported")]);
+    }
+}
