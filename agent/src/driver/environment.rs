@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use optimus_common::commit::{COMMIT_LABEL, COMMIT_VARIABLE};
 use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT, RELEASE_SLOT};
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::php_site::{MEMORY_LIMIT_VARIABLE, serves_php};
 use optimus_common::spec::processes::DYNO;
 use optimus_common::{Bytes, Reason};
 
@@ -96,6 +97,12 @@ pub fn build(
             (spec.resources.memory_limit.0 / WEB_MEMORY.0)
                 .max(1)
                 .to_string(),
+        );
+    }
+    if serves_php(&spec.run) {
+        set(
+            MEMORY_LIMIT_VARIABLE,
+            (spec.resources.memory_limit.0 >> 20).to_string(),
         );
     }
     for (key, value) in &spec.env {

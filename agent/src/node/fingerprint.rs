@@ -144,6 +144,10 @@ fn attributes(
             "1".to_owned(),
         ),
         (
+            optimus_common::spec::php_site::PHP_SITES_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
+        (
             optimus_common::spec::network::DOMAIN_PORTS_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),

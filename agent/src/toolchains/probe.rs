@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use optimus_common::spec::php_site::PHP_FPM;
+use optimus_host::php::{FastCgiServer, PRINT_PROGRAM};
 use tokio::process::Command;
 
 use super::DEFAULT_PATH;
@@ -165,7 +167,7 @@ pub async fn can_build(tool: &str, program: &Path) -> bool {
     }
 }
 
-/// Returns a PHP's extensions as Composer names them, separated by commas.
+/// Returns a PHP's extensions as Composer names them, separated by commas. Its FastCGI server counts as one.
 pub async fn php_extensions(php: &Path) -> Option<String> {
     let output = program_output(php, &["-m"]).await?;
     let names = output
@@ -177,7 +179,10 @@ pub async fn php_extensions(php: &Path) -> Option<String> {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
     };
-    let names: std::collections::BTreeSet<String> = names.filter(is_name).collect();
+    let mut names: std::collections::BTreeSet<String> = names.filter(is_name).collect();
+    let program = program_output(php, &PRINT_PROGRAM).await?;
+    let server = FastCgiServer::beside(Path::new(program.trim()));
+    names.extend(server.map(|_| PHP_FPM.to_owned()));
     Some(Vec::from_iter(names).join(","))
 }
 

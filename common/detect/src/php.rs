@@ -1,12 +1,12 @@
 //! Detects PHP projects: Laravel, and any application with an `index.php`.
 //!
-//! They run on PHP's built-in server with several workers, because PHP-FPM needs a separate FastCGI web server.
+//! They run on PHP-FPM, behind `optimus serve`.
 
 use optimus_common::spec::build::toolchains::PHP_EXTENSIONS_VARIABLE;
 
 use serde_json::Value;
 
-use super::php_server::{DEVELOPMENT_SERVER_NOTE, is_development_server};
+use super::php_server::{DEVELOPMENT_SERVER_NOTE, command as serve, is_development_server};
 use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, START_HINT, node, versions};
 
@@ -19,13 +19,8 @@ const INDEXES: [&str; 6] = [
     "webroot/index.php",
     "index.php",
 ];
-/// The server, with settings that do not depend on the node's `php.ini`: errors go to the log, and `$_ENV` is filled.
-const SERVER: &str =
-    "php -d display_errors=0 -d log_errors=1 -d variables_order=EGPCS -S 0.0.0.0:$PORT -t";
 /// Matches the launchers of Heroku's PHP buildpack and their options, which exist only there.
 const HEROKU_SERVER: &str = r"(?:\S*/)?heroku-php-(?:apache2|nginx)(?: -[CcFilp] \S+| -v)*";
-/// The variable that sets the number of the built-in server's workers.
-pub(super) const WORKERS_VARIABLE: &str = "PHP_CLI_SERVER_WORKERS";
 
 pub(super) fn is_wordpress(tree: &SourceTree<'_>) -> bool {
     tree.has("wp-settings.php")
@@ -76,7 +71,6 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     };
     let (version, because) = version(tree, &composer);
     draft.tool("php", version, because, AtRun::SameMinor);
-    draft.run_env(&[(WORKERS_VARIABLE, "4")]);
     let is_symfony = composer
         .pointer("/require/symfony~1framework-bundle")
         .is_some();
@@ -108,7 +102,12 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if tree.has("artisan") {
         laravel(tree, draft);
     } else if let Some((dir, index)) = root {
-        draft.set_web_start(format!("{SERVER} {dir}"), index);
+        let needs = if is_wordpress(tree) {
+            " --extension mysqli"
+        } else {
+            ""
+        };
+        draft.set_web_start(serve(dir) + needs, index);
     } else {
         draft.no_start = Some(DetectError::new(
             "detected a PHP project, but found no index.php at the root or in public/",
@@ -118,24 +117,14 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if is_wordpress(tree) {
         wordpress(tree, draft);
     }
-    let server = SERVER.replace('$', "$$");
-    draft.rewrite_procfile(
-        &format!(r"{HEROKU_SERVER} ([\w./]\S*)"),
-        &format!("{server} ${{1}}"),
-    );
-    draft.rewrite_procfile(HEROKU_SERVER, &format!("{server} ."));
+    draft.rewrite_procfile(&format!(r"{HEROKU_SERVER} ([\w./]\S*)"), &serve("${1}"));
+    draft.rewrite_procfile(HEROKU_SERVER, &serve("."));
     let commands = draft.commands();
     if commands
         .iter()
         .any(|command| is_development_server(command))
     {
         draft.notes.push(DEVELOPMENT_SERVER_NOTE.into());
-    }
-    if commands
-        .iter()
-        .any(|command| command.ends_with(&format!("{SERVER} .")))
-    {
-        draft.notes.push("every file of the project can be downloaded: move index.php and the public files to public/".into());
     }
     Ok(())
 }
@@ -174,10 +163,6 @@ fn wordpress(tree: &SourceTree<'_>, draft: &mut Draft) {
                 .into(),
         );
     }
-    draft.notes.push(
-        "WordPress needs mysqli and gd, which a downloaded PHP lacks: install PHP with them on the nodes (php-cli, php-mysql, php-gd)"
-            .into(),
-    );
 }
 
 fn laravel(tree: &SourceTree<'_>, draft: &mut Draft) {
@@ -197,11 +182,7 @@ fn laravel(tree: &SourceTree<'_>, draft: &mut Draft) {
         "storage/logs",
     ];
     draft.step("directories", "Laravel writes there", &dirs);
-    // Without --no-reload, the server gets neither the environment nor its workers.
-    draft.set_web_start(
-        "php artisan serve --host=0.0.0.0 --port=$PORT --no-reload",
-        "artisan",
-    );
+    draft.set_web_start(serve("public"), "artisan");
     // A Procfile decides for itself when to migrate.
     if draft.procfile.is_none() && tree.has_dir("database/migrations") {
         draft.release = Some((

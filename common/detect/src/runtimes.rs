@@ -86,6 +86,9 @@ fn programs(script: &str, depth: usize) -> Option<Vec<String>> {
             ["sh" | "bash", "-c", inner, ..] if depth < NESTING_MAX => {
                 found.extend(programs(inner, depth + 1)?);
             }
+            ["optimus", "serve", options @ ..] if options.contains(&"--php") => {
+                found.push("php".into())
+            }
             [program, ..] => found.push((*program).to_owned()),
             [] => {}
         }
@@ -323,9 +326,14 @@ mod tests {
             ("php -S 0.0.0.0:$PORT -t public", true),
             ("php artisan serve --port=$PORT", true),
             ("php artisan queue:work", false),
+            ("optimus serve public --php", false),
         ] {
             let warnings = deployed(&[], &format!("run = '{run}'")).warnings.join("\n");
-            assert_eq!(warnings.contains("init --dockerfile"), is_reported, "{run}");
+            assert_eq!(
+                warnings.contains("development server"),
+                is_reported,
+                "{run}"
+            );
         }
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         .into_iter()
         .find(|name| name.ends_with(".php"))
     {
-        draft.notes.push(format!("{script} will be served as text, not executed: add an index.php to deploy the site as PHP"));
+        draft.notes.push(format!("{script} will be neither executed nor served: add an index.php to deploy the site as PHP"));
     }
     let enables_fallback = |line: &str| line.split_whitespace().eq(["index_fallback:", "true"]);
     if tree

@@ -119,9 +119,42 @@ fn php_that_the_default_source_lacks_is_not_downloadable() {
         assert_eq!(need(&world, &build(range, "")), "", "{range}");
     }
     let ubuntu = downloading(&[("os.name", "ubuntu"), ("os.version", "24.04")]);
-    assert!(need(&ubuntu, &php_83).contains("`sudo apt-get install php-cli`"));
+    assert!(need(&ubuntu, &php_83).contains("`sudo apt-get install php-cli php-fpm`"));
     let custom = downloading(&[(CUSTOM_ATTRIBUTE, "php")]);
     assert_eq!(need(&custom, &php_83), "");
+}
+
+#[test]
+fn php_site_needs_fpm_and_its_extensions_on_the_node() {
+    let needs = |world: &World, options: &str| {
+        let text = format!(
+            "[service.web]\nrun = 'optimus serve . --php {options}'\nconstraints = ['toolchain.php exists']"
+        );
+        let mut spec = parse(world, &text);
+        spec.artifact = Some(SOURCE);
+        let need = view::planned_need(&world.state, &key("web"), &spec);
+        need.map_or_else(String::new, |need| need.detail.to_string())
+    };
+    let with_php = |extensions| {
+        downloading(&[
+            ("toolchain.php", "8.2.7"),
+            (PHP_EXTENSIONS_ATTRIBUTE, extensions),
+        ])
+    };
+    assert_eq!(
+        needs(&with_php("core,mysqli"), ""),
+        "web needs PHP-FPM, but host-0 has PHP 8.2.7 without it; \
+         run `sudo apt-get install php8.2-fpm` on host-0, and restart its agent"
+    );
+    assert_eq!(
+        needs(&with_php("core,fpm,mysqli"), "--extension mysqli"),
+        ""
+    );
+    assert_eq!(needs(&downloading(&[]), ""), "");
+    assert!(
+        needs(&downloading(&[]), "--extension mysqli")
+            .contains("php8.2-cli php8.2-fpm php8.2-mysql`")
+    );
 }
 
 #[test]
@@ -130,7 +163,7 @@ fn php_extensions_are_missing_only_if_that_is_known() {
     assert_eq!(
         need(&downloading(&[]), &app),
         "web needs the PHP extensions gd, pdo_mysql, but host-0 can provide only a PHP without them; \
-         run `optimus init --dockerfile` to build an image instead"
+         run `sudo apt-get install php8.2-cli php8.2-fpm php8.2-gd php8.2-mysql` on host-0, and restart its agent"
     );
     let host_php = ("toolchain.php", "8.2.7");
     let without_mysql = (PHP_EXTENSIONS_ATTRIBUTE, "core,dom,gd");

@@ -22,8 +22,8 @@ use self::servers::Site;
 use super::docker::HEADER;
 use super::tree::{Listing, SourceTree};
 use super::{
-    DetectError, Detected, FRAMEWORK_MEMORY, Options, Port, Process, complete, php, php_server,
-    quoting, runtimes,
+    DetectError, Detected, FRAMEWORK_MEMORY, Options, Port, Process, complete, php_server, quoting,
+    runtimes,
 };
 
 /// The port of an application that reads `$PORT`.
@@ -154,7 +154,7 @@ struct Image<'a> {
     /// The start command of the first process, as it runs in the image.
     command: String,
     site: Option<Site>,
-    /// The document root, if Apache replaces PHP's development server.
+    /// The document root, if Apache serves a PHP application.
     document_root: Option<String>,
 }
 
@@ -177,12 +177,12 @@ impl<'a> Image<'a> {
             (!is_own, position.unwrap_or(RUNTIMES.len()))
         });
         let run = found.processes[0].run.as_deref().unwrap_or_default();
-        let site = Site::of(run);
         let is_php = tools
             .iter()
             .find(|tool| tool.at_run != AtRun::No)
             .is_some_and(|tool| tool.name == "php");
-        let php = php_server::split_development_server(run).filter(|_| is_php);
+        let php = php_server::split_server(run).filter(|_| is_php);
+        let site = Site::of(run).filter(|_| php.is_none());
         let command = match (&site, &php) {
             (Some(_), _) => servers::NGINX_COMMAND.to_owned(),
             (_, Some(("", _))) => servers::APACHE_COMMAND.to_owned(),
@@ -335,7 +335,6 @@ impl<'a> Image<'a> {
             "USER appuser".into(),
         ];
         let env = self.found.env.iter();
-        let env = env.filter(|(name, _)| *name != php::WORKERS_VARIABLE);
         lines.extend(env.map(|(name, value)| format!("ENV {}", pair(name, value))));
         if let Some(port) = self.port() {
             lines.push(format!("ENV PORT={port}\nEXPOSE {port}"));

@@ -1,9 +1,10 @@
-//! The web servers that replace PHP's development server and `optimus serve` in an image.
+//! The web servers that replace `optimus serve` in an image.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::private_files;
 use crate::tree::SourceTree;
 
 pub(super) const APACHE_COMMAND: &str = "apache2-foreground";
@@ -72,6 +73,11 @@ pub(super) fn apache(root: &str) -> Vec<String> {
     let root = in_app(root);
     let document_root = format!("DocumentRoot \"{root}\"");
     let directory = format!("<Directory \"{root}\">");
+    // A rule for files, unlike one for URLs, leaves the application's routes alone.
+    let private = format!(
+        "<If \"-f %{{REQUEST_FILENAME}} && %{{REQUEST_URI}} =~ m#{}#\">",
+        private_files::pattern(true)
+    );
     let lines = [
         "ServerName localhost",
         "MaxRequestWorkers 10",
@@ -86,8 +92,9 @@ pub(super) fn apache(root: &str) -> Vec<String> {
         "  Require all granted",
         "  FallbackResource /index.php",
         "</Directory>",
-        r"RedirectMatch 404 /\.(?!well-known/)",
-        r"RedirectMatch 404 ^/(composer\.(json|lock)|Dockerfile|Procfile)$",
+        &private,
+        "  Redirect 404",
+        "</If>",
         // Frameworks publish assets in a `vendor` directory of their own document root.
         if root == "/app" {
             "RedirectMatch 404 ^/vendor/"
@@ -125,6 +132,10 @@ impl Site {
         let root = format!("    root \"{}\";", self.dir);
         let missing = if self.is_app { "/index.html" } else { "=404" };
         let files = format!("    location / {{ try_files $uri $uri/ $uri.html {missing}; }}");
+        let private = format!(
+            "    location ~ \"{}\" {{ return 404; }}",
+            private_files::pattern(false)
+        );
         write_file(
             "/etc/nginx/site.conf",
             &[
@@ -146,7 +157,7 @@ impl Site {
                 "    index index.html index.htm;",
                 &root,
                 &files,
-                r"    location ~ /\.(?!well-known/) { return 404; }",
+                &private,
                 "  }",
                 "}",
             ],

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use super::{BuildPlan, Tool};
 use crate::spec::database::Engine;
+use crate::spec::php_site::is_extension_name;
 use crate::spec::placement::{ComparisonOperator, ValuePredicate};
 use crate::spec::{Attribute, Constraint, Driver, WorkloadSpec};
 
@@ -50,7 +51,7 @@ const PHP_NOT_BUILT: (&str, &str) = ("8.3", "8.5");
 /// A version in the series that [`DOWNLOADED_PHP_EXTENSIONS`] describes.
 const DOWNLOADED_PHP: &str = "8.5.99";
 /// The extensions of conda-forge's PHP.
-const DOWNLOADED_PHP_EXTENSIONS: &str = "bcmath,bz2,calendar,core,ctype,curl,date,dom,exif,fileinfo,filter,ftp,gmp,hash,\
+const DOWNLOADED_PHP_EXTENSIONS: &str = "bcmath,bz2,calendar,core,ctype,curl,date,dom,exif,fileinfo,filter,fpm,ftp,gmp,hash,\
     iconv,intl,json,lexbor,libxml,mbstring,openssl,pcntl,pcre,pdo,pdo_pgsql,pdo_sqlite,pgsql,phar,posix,random,readline,\
     reflection,session,shmop,simplexml,soap,sockets,sodium,spl,sqlite3,standard,sysvmsg,sysvsem,sysvshm,tokenizer,uri,xml,\
     xmlreader,xmlwriter,xsl,zend-opcache,zip,zlib";
@@ -79,11 +80,7 @@ pub fn is_downloadable(tool: &str) -> bool {
 
 /// Returns the extensions that a plan needs from PHP. Names that no extension can have are ignored.
 pub fn php_extensions(plan: &BuildPlan) -> Vec<&str> {
-    let is_name = |name: &&str| {
-        let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-".contains(c);
-        (1..=64).contains(&name.len()) && name.chars().all(is_plain)
-    };
-    let names = list(&plan.env, PHP_EXTENSIONS_VARIABLE).filter(is_name);
+    let names = list(&plan.env, PHP_EXTENSIONS_VARIABLE).filter(|name| is_extension_name(name));
     names.take(super::ITEMS_MAX).collect()
 }
 

@@ -10,6 +10,7 @@ use optimus_common::spec::build::toolchains::{
 };
 use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 use optimus_common::spec::database::{Database, DatabaseDriver};
+use optimus_common::spec::php_site::{self, PHP_FPM};
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{Driver, WorkloadSpec};
 
@@ -127,8 +128,10 @@ impl<'a> Needs<'a> {
         }
     }
 
-    pub fn of_run(spec: &WorkloadSpec) -> Self {
+    pub fn of_run(spec: &'a WorkloadSpec) -> Self {
         Needs {
+            // A host's PHP without FPM is not replaced by a download, which would lack some of its extensions.
+            php_extensions: php_site::required_extensions(&spec.run),
             needs_engine: spec.driver != Driver::Process,
             tools: Requirement::for_run(spec),
             ..Needs::default()
@@ -257,13 +260,18 @@ fn describe_engine(node: &Node) -> Description {
 
 fn describe_extensions(node: &Node, php: &Requirement, names: &[&str]) -> Description {
     let (need, them) = match names {
+        [PHP_FPM] => ("PHP-FPM".to_owned(), "it"),
         [name] => (format!("the PHP extension {name}"), "it"),
         _ => (format!("the PHP extensions {}", names.join(", ")), "them"),
     };
     let host_version = node.facts.attributes.get("toolchain.php");
     let Some(version) = host_version.filter(|version| php.accepts(version)) else {
         let lack = format!("can provide only a PHP without {them}");
-        return (need, lack, NeedFix::UseDockerfile);
+        let command = packages::install_php(node, php, names);
+        let fix = command.map_or(NeedFix::UseDockerfile, |command| {
+            install(node, need.clone(), Some(command))
+        });
+        return (need, lack, fix);
     };
     let command = packages::install_php_extensions(node, version, names);
     let fix = install(node, need.clone(), command);

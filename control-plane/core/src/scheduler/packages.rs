@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use optimus_common::spec::build::toolchains::Requirement;
+use optimus_common::spec::php_site::PHP_FPM;
 
 use crate::state::Node;
 
@@ -39,7 +40,7 @@ pub fn packaged_series(node: &Node, tool: &str) -> Option<&'static str> {
 pub(super) fn install_tool(node: &Node, tool: &Requirement) -> Option<String> {
     let series = packaged_series(node, &tool.tool)?;
     let package = match tool.tool.as_str() {
-        "php" => "php-cli",
+        "php" => "php-cli php-fpm",
         _ => "mariadb-server",
     };
     apt_install(node, package).filter(|_| tool.accepts(&format!("{series}.0")))
@@ -50,6 +51,13 @@ pub(super) fn install_docker(node: &Node) -> Option<String> {
         "fedora" => Some("sudo dnf install moby-engine".into()),
         _ => apt_install(node, "docker.io"),
     }
+}
+
+/// Returns the command that installs the distribution's PHP with these extensions, if its version is acceptable.
+pub(super) fn install_php(node: &Node, php: &Requirement, names: &[&str]) -> Option<String> {
+    let series =
+        packaged_series(node, "php").filter(|series| php.accepts(&format!("{series}.0")))?;
+    install_php_extensions(node, series, &[&["cli", PHP_FPM][..], names].concat())
 }
 
 pub(super) fn install_php_extensions(node: &Node, php: &str, names: &[&str]) -> Option<String> {

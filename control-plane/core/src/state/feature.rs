@@ -302,6 +302,11 @@ features! {
         name: optimus_common::spec::FILE_VOLUMES_ATTRIBUTE,
         reason: "a volume for a single file requires a newer agent",
     };
+    /// `optimus serve` can run PHP.
+    PhpSites = 10, agent: AgentCapability::Attribute {
+        name: optimus_common::spec::php_site::PHP_SITES_ATTRIBUTE,
+        reason: "`optimus serve --php` requires a newer agent",
+    };
     /// Each domain can lead to its own port.
     DomainPorts = 9, agent: AgentCapability::Attribute {
         name: optimus_common::spec::network::DOMAIN_PORTS_ATTRIBUTE,

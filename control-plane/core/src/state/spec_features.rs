@@ -3,6 +3,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use optimus_common::security_policy::NON_ROOT_LABEL;
+use optimus_common::spec::php_site::serves_php;
 use optimus_common::spec::{Driver, HostAccess, Kind, WorkloadSpec};
 
 use super::Feature;
@@ -18,7 +19,7 @@ pub(crate) fn required_features(
     let WorkloadSpec {
         kind,
         driver,
-        run: _,
+        run,
         artifact,
         dir: _,
         env: _,
@@ -112,6 +113,7 @@ pub(crate) fn required_features(
     require(Feature::Subpaths, &|| spec.subpaths().next().is_some());
     require(Feature::AppVolumes, &|| spec.has_app_volumes());
     require(Feature::FileVolumes, &|| !placement.file_mounts.is_empty());
+    require(Feature::PhpSites, &|| serves_php(run));
     require(Feature::CpuRanges, &|| resources.cpu_request.is_some());
     require(Feature::Databases, &|| {
         spec.secret_generators().next().is_some() || !spec.bound_names().is_empty()

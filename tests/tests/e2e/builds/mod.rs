@@ -1,9 +1,10 @@
 //! End-to-end tests of source builds on a node, using the real binary. These need only Python with pip; the tests that
-//! need other toolchains are in [`languages`].
+//! need other toolchains are in [`languages`] and [`php`].
 
 mod heroku;
 mod languages;
 pub(crate) mod layers;
+mod php;
 mod toolchains;
 mod variables;
 

@@ -20,6 +20,12 @@ install() {
   expect 'Success!' browse '/wp-admin/install.php?step=2' \
     --data "weblog_title=Blog&user_name=ana&admin_password=$PASSWORD&admin_password2=$PASSWORD&admin_email=ana@example.test"
   expect 'Log Out' browse /wp-login.php --data "log=ana&pwd=$PASSWORD&redirect_to=$URL/wp-admin/profile.php"
+  # WordPress offers this structure, without /index.php, only on a server that routes unknown paths to it.
+  expect 'value="/%postname%/"' browse /wp-admin/options-permalink.php
+  local nonce
+  nonce=$(browse /wp-admin/options-permalink.php | grep --only-matching --perl-regexp 'name="_wpnonce" value="\K\w+')
+  expect 'Permalink structure updated' browse /wp-admin/options-permalink.php \
+    --data "_wpnonce=$nonce&selection=/%25postname%25/&permalink_structure=/%25postname%25/"
 }
 
 show() { browse /wp-login.php; }
@@ -35,5 +41,6 @@ write_data() {
 
 check_data() {
   expect "\"rendered\":\"$1\"" rest posts
+  expect "<title>$1 " browse "/$1/"
   expect "content of $1" browse "$(rest media | tr -d "\\\\" | grep --only-matching "/wp-content/uploads/[0-9/]*$1.txt" | sed -n 1p)"
 }
