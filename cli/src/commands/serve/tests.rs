@@ -207,6 +207,7 @@ fn rewrite_rules_that_hide_files_are_enforced() {
         RewriteRule ^lib/open - [L]
         RewriteRule !^lib/ - [S=1]
         RewriteRule . - [F]
+        RewriteRule ^core/install\.php core/install.php?rewritten [L]
         RewriteRule ^content/ index.php [L]
         RewriteCond %{QUERY_STRING} author= [NC,OR]
         RewriteCond %{REQUEST_METHOD} =TRACE

@@ -139,6 +139,9 @@ pub(super) fn evaluate(rules: &[Rule], dir: &str, subject: &Subject<'_>) -> Verd
         match (&rule.effect, rule.applies(relative_path, subject)) {
             (Effect::Deny, Some(true)) => return Verdict::Denied,
             (Effect::Deny, None) => return Verdict::unsupported(dir, &rule.line),
+            // Drupal rewrites its installer to itself, only to add a query.
+            (Effect::PassToScript, _)
+                if rule.line.argument(1).split('?').next() == Some(relative_path) => {}
             (Effect::PassToScript, Some(true)) => return Verdict::PassToScript(dir.to_owned()),
             (Effect::Skip(count @ 1..), Some(true)) => _ = rules.nth(count - 1),
             _ => {}
