@@ -159,6 +159,7 @@ impl Proxy {
             access_log::run(Arc::clone(&proxy), batches, access_log_size),
         );
         proxy.spawn("firewall", firewall::run(Arc::clone(&proxy)));
+        proxy.spawn("listeners", firewall::watch_listeners(Arc::clone(&proxy)));
         proxy.sync_within(STARTUP_WAIT).await;
         proxy
     }

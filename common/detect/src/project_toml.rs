@@ -177,10 +177,13 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
             "port = \"auto\"",
             "a free port on the node, passed in $PORT",
         ),
-        Port::Fixed(port) => add(
-            &format!("port = {port}"),
-            "the process ignores $PORT, so only one replica fits on a node",
-        ),
+        Port::Fixed(port) => {
+            add(
+                &format!("port = {port}"),
+                "the process ignores $PORT, so only one replica fits on a node",
+            );
+            add("open_ports = false", "visitors come through the ingress");
+        }
         Port::None => {}
     }
     if let Some(port) = process.inner_port {

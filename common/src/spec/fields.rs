@@ -464,9 +464,9 @@ fields! {
     "publish", "a port number, or a table of them by port name", "none", "publish = 15432", true,
         "A TCP port that every ingress node opens and forwards to the workload's first port. A table publishes ports by name: \
          { sql = 15432 }. Ports 80 and 443 are reserved for `domain`. Use `ingress.allow` to restrict the clients.";
-    "open_ports", "true or false", "false", "open_ports = true", true,
-        "Lets hosts outside the cluster connect to the \"auto\" ports. If the service has a login, a password or an allow-list, it \
-         opens only the UDP ports of a container. Changes need no restart.";
+    "open_ports", "true or false", "only fixed ports are open", "open_ports = true", true,
+        "Whether hosts outside the cluster can connect to the host ports, including those that a process does not declare. If the \
+         service has a login, a password or an allow-list, true opens only the UDP ports of a container. Changes need no restart.";
     "ingress", "false or a table", "see its fields", "ingress = { max_body = \"10M\", rate_limit = \"100/s\" }", true,
         "How the ingress handles the workload's requests. false is short for { default_url = false }. Changes need no restart.";
     "ingress.default_url", "true or false", "true", "ingress = { default_url = false }", true,

@@ -102,9 +102,9 @@ fn remove_source_network(
         warn("`allow_from`".into());
         allow_from.clear();
     }
-    if !promoted.from_file && *open_ports {
+    if !promoted.from_file && *open_ports == Some(true) {
         warn("`open_ports`".into());
-        *open_ports = false;
+        *open_ports = None;
     }
 }
 

@@ -37,11 +37,14 @@ fn plan_lists_only_the_ports_that_will_be_open() {
     };
     let mut spec = spec();
     assert!(!listed(&spec));
-    spec.network.open_ports = true;
+    spec.network.open_ports = Some(true);
     assert!(listed(&spec));
-    spec.network.open_ports = false;
+    spec.network.open_ports = None;
     spec.ports[0].fixed = Some(8080);
     assert!(listed(&spec));
+    spec.network.open_ports = Some(false);
+    assert!(!listed(&spec));
+    spec.network.open_ports = None;
     spec.network.ingress.basic_auth = Some("GUESTS".into());
     assert!(!listed(&spec));
 }

@@ -3,13 +3,14 @@
 //! A port is in the table from just before its run starts until the run has ended. A port that another program holds is
 //! never in it. The table outlives the agent, so the runs' ports are stored until the next agent has adopted the runs.
 
+mod listeners;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use optimus_common::AllocId;
@@ -20,6 +21,7 @@ use optimus_proxy::nftables;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+pub(super) use self::listeners::watch_listeners;
 use self::rules::{RunPorts, Socket};
 use super::{Proxy, run_blocking};
 use crate::driver::Run;
@@ -35,6 +37,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Firewall {
     runs: Mutex<BTreeMap<AllocId, RunPorts>>,
+    /// The runs that are processes, which can listen on any port of the host.
+    processes: Mutex<BTreeMap<AllocId, Weak<dyn Run>>>,
     /// The addresses of the nodes that are known by a host name.
     resolved: Mutex<BTreeMap<String, Vec<IpAddr>>>,
     /// The sockets that the kernel's table closes.
@@ -67,6 +71,7 @@ impl Firewall {
     /// Opens the ports of the allocations that `keep` rejects.
     pub fn retain(&self, keep: impl Fn(AllocId) -> bool) {
         self.runs.lock().retain(|alloc, _| keep(*alloc));
+        self.processes.lock().retain(|alloc, _| keep(*alloc));
         self.changed.notify_one();
     }
 
@@ -88,7 +93,10 @@ impl Proxy {
         spec: &Arc<WorkloadSpec>,
         run: Option<&Arc<dyn Run>>,
     ) {
-        if alloc.ports.is_empty() {
+        let process = run
+            .filter(|_| spec.container().is_none())
+            .map(Arc::downgrade);
+        if alloc.ports.is_empty() && process.is_none() {
             return;
         }
         let id = alloc.id;
@@ -98,13 +106,29 @@ impl Proxy {
         let inspect = move || {
             let run = run.as_deref();
             let mut owned = rules::sockets(&alloc, &spec, run.and_then(|run| run.bind_address()));
-            owned.retain(|socket| !is_foreign(socket, &spec, run));
+            let mut foreign = owned.clone();
+            foreign.retain(|socket| is_foreign(socket, &spec, run));
+            // A run whose TCP port is taken will not start, so it has no UDP port of that number either.
+            owned.retain(|socket| {
+                let covers = |other: &Socket| !other.is_udp && other.port == socket.port;
+                !foreign.contains(socket) && !foreign.iter().any(covers)
+            });
             RunPorts::new(&alloc, &spec, &owned)
         };
-        if let Some(ports) = run_blocking(inspect).await {
-            self.firewall.runs.lock().insert(id, ports);
-            self.update_firewall().await;
+        let Some(mut ports) = run_blocking(inspect).await else {
+            return;
+        };
+        {
+            let mut runs = self.firewall.runs.lock();
+            if let Some(known) = runs.remove(&id).filter(|_| process.is_some()) {
+                ports.listeners = known.listeners;
+            }
+            runs.insert(id, ports);
         }
+        if let Some(process) = process {
+            self.firewall.processes.lock().insert(id, process);
+        }
+        self.update_firewall().await;
     }
 
     /// Brings the kernel's table up to date.
@@ -115,7 +139,7 @@ impl Proxy {
         let closed: BTreeSet<Socket> = {
             let state = self.state();
             let closed = (runs.values()).flat_map(|run| run.closed(state.service(&run.workload)));
-            closed.copied().collect()
+            closed.collect()
         };
         if written.runs.as_ref() != Some(&runs) {
             self.store_ports(&runs);

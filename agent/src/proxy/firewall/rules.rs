@@ -23,17 +23,26 @@ pub struct Socket {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunPorts {
     pub workload: WorkloadKey,
+    /// The sockets that the run's processes have been found to listen on.
+    pub listeners: BTreeSet<Socket>,
+    declared: Vec<u16>,
     is_job: bool,
-    /// The sockets that are closed in any case.
-    closed: BTreeSet<Socket>,
-    /// The sockets that are closed while the routing table protects the service.
-    closed_behind_gate: BTreeSet<Socket>,
+    without_gate: Closed,
+    /// Applies while the routing table protects the service.
+    behind_gate: Closed,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Closed {
+    sockets: BTreeSet<Socket>,
+    /// Whether the listeners on ports that the spec does not declare are closed too.
+    undeclared: bool,
 }
 
 impl RunPorts {
     /// `owned` are the sockets of [`sockets`] that no other program uses.
     pub fn new(alloc: &DesiredAlloc, spec: &WorkloadSpec, owned: &[Socket]) -> Self {
-        let closed = |has_gate: bool| -> BTreeSet<Socket> {
+        let closed = |has_gate: bool| -> Closed {
             let is_protected = spec.is_protected(has_gate);
             let applies = is_protected || spec.labels.contains_key(CLOSES_PORTS_LABEL);
             let is_closed = |name: &str| {
@@ -43,22 +52,30 @@ impl RunPorts {
             let ports = alloc.ports.iter().filter(|(name, _)| is_closed(name));
             let numbers: Vec<u16> = ports.map(|(_, number)| *number).collect();
             let sockets = owned.iter().filter(|socket| numbers.contains(&socket.port));
-            sockets.copied().collect()
+            Closed {
+                sockets: sockets.copied().collect(),
+                undeclared: is_protected || (applies && spec.network.open_ports != Some(true)),
+            }
         };
         RunPorts {
             workload: alloc.key.clone(),
+            listeners: BTreeSet::new(),
+            declared: alloc.ports.iter().map(|(_, number)| *number).collect(),
             is_job: spec.kind == Kind::Job,
-            closed: closed(false),
-            closed_behind_gate: closed(true),
+            without_gate: closed(false),
+            behind_gate: closed(true),
         }
     }
 
     /// A replica can arrive before the routing table does. Its service counts as protected until then.
-    pub fn closed(&self, service: Option<&Service>) -> &BTreeSet<Socket> {
-        match service.map_or(!self.is_job, |service| service.gate.is_some()) {
-            true => &self.closed_behind_gate,
-            false => &self.closed,
-        }
+    pub fn closed(&self, service: Option<&Service>) -> BTreeSet<Socket> {
+        let closed = match service.map_or(!self.is_job, |service| service.gate.is_some()) {
+            true => &self.behind_gate,
+            false => &self.without_gate,
+        };
+        let undeclared = (self.listeners.iter())
+            .filter(|socket| closed.undeclared && !self.declared.contains(&socket.port));
+        closed.sockets.iter().chain(undeclared).copied().collect()
     }
 }
 
@@ -201,14 +218,14 @@ mod tests {
     fn dynamic_ports_are_closed_unless_the_file_opens_them() {
         let mut spec = site();
         assert_eq!(closed(&spec, Some(&public()), None), DYNAMIC);
-        spec.network.open_ports = true;
+        spec.network.open_ports = Some(true);
         assert_eq!(closed(&spec, Some(&public()), None), "");
     }
 
     #[test]
     fn protected_site_has_no_open_port_even_before_the_table_arrives() {
         let mut spec = site();
-        spec.network.open_ports = true;
+        spec.network.open_ports = Some(true);
         assert_eq!(closed(&spec, Some(&gated()), None), ALL);
         assert_eq!(closed(&spec, None, None), ALL);
         spec.network.ingress.allow = vec!["10.0.0.0/8".parse().unwrap()];
@@ -224,6 +241,29 @@ mod tests {
     }
 
     #[test]
+    fn undeclared_listener_is_closed_unless_the_file_opens_it() {
+        let closed = |spec: &WorkloadSpec, service: Service| -> Vec<u16> {
+            let alloc = DesiredAlloc {
+                ports: vec![("admin".into(), 9000)],
+                ..desired(1, spec)
+            };
+            let mut ports = RunPorts::new(&alloc, spec, &[]);
+            ports.listeners.extend([5555, 9000].map(|port| Socket {
+                port,
+                is_udp: false,
+                address: None,
+            }));
+            let sockets = ports.closed(Some(&service));
+            sockets.iter().map(|socket| socket.port).collect()
+        };
+        let mut spec = site();
+        assert_eq!(closed(&spec, public()), [5555]);
+        spec.network.open_ports = Some(true);
+        assert!(closed(&spec, public()).is_empty());
+        assert_eq!(closed(&spec, gated()), [5555]);
+    }
+
+    #[test]
     fn container_is_closed_only_where_it_is_published() {
         let mut container = Container::from_image("vpn:1");
         container.protocols = [("admin".to_owned(), PortProtocol::Udp)].into();
@@ -231,7 +271,7 @@ mod tests {
         spec.driver = Driver::Container(Box::new(container));
         assert_eq!(closed(&spec, Some(&gated()), None), "9000/udp 20000/tcp");
         assert_eq!(closed(&spec, Some(&gated()), Some("127.0.0.1")), "");
-        spec.network.open_ports = true;
+        spec.network.open_ports = Some(true);
         assert_eq!(closed(&spec, Some(&gated()), None), "20000/tcp");
     }
 

@@ -42,7 +42,7 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
             .map(|(field, count, _)| (field, count > 0))
             .chain([
                 ("ingress", !ingress.is_default()),
-                ("open_ports", *open_ports),
+                ("open_ports", open_ports.is_some()),
                 ("all_ports", *all_ports),
                 ("aliases", !aliases.is_empty()),
             ]);

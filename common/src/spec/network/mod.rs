@@ -47,9 +47,9 @@ pub struct NetworkSpec {
     /// For each port name, the TCP port on which every ingress node accepts connections for it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub publish: BTreeMap<Name, u16>,
-    /// Whether hosts outside the cluster can connect to the dynamic host ports.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub open_ports: bool,
+    /// Whether hosts outside the cluster can connect to the host ports. If unset, they can reach only the fixed ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub open_ports: Option<bool>,
     #[serde(skip_serializing_if = "IngressPolicy::is_default")]
     pub ingress: IngressPolicy,
     /// Whether the service's name leads to every TCP port of a replica, and not only to the listed ones.

@@ -119,11 +119,11 @@ impl WorkloadSpec {
     /// Returns whether hosts outside the cluster may connect to a host port.
     pub fn is_port_open(&self, port: &Port, is_protected: bool) -> bool {
         if !is_protected {
-            return port.fixed.is_some() || self.network.open_ports;
+            return self.network.open_ports.unwrap_or(port.fixed.is_some());
         }
         // A UDP port does not lead to the site, and `publish` cannot take its place.
         let protocol = (self.container()).and_then(|found| found.protocols.get(port.name.as_str()));
-        self.network.open_ports && protocol == Some(&PortProtocol::Udp)
+        self.network.open_ports == Some(true) && protocol == Some(&PortProtocol::Udp)
     }
 
     /// Returns whether the spec has settings that servers below cluster level 5 cannot store.

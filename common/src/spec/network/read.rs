@@ -43,8 +43,7 @@ impl SpecReader<'_> {
                 .unwrap_or_default(),
             open_ports: f
                 .get("open_ports")
-                .and_then(|node| self.flag("open_ports", node))
-                == Some(true),
+                .and_then(|node| self.flag("open_ports", node)),
             all_ports: f
                 .get("all_ports")
                 .and_then(|node| self.flag("all_ports", node))

@@ -283,7 +283,7 @@ fn confine_network(network: &mut NetworkSpec, removed: &mut Removed) {
         !take(&mut ingress.redirect_from).is_empty(),
     );
     removed.note("`publish`", !take(publish).is_empty());
-    removed.note("`open_ports`", take(open_ports));
+    removed.note("`open_ports`", open_ports.take() == Some(true));
     removed.note("`allow_from`", !take(allow_from).is_empty());
 }
 

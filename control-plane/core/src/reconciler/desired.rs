@@ -109,13 +109,14 @@ fn with_commit(mut spec: Arc<WorkloadSpec>, release: &Release) -> Arc<WorkloadSp
     spec
 }
 
-/// Tells the agent to close the release's dynamic ports.
+/// Tells the agent to close the release's dynamic ports, and those that its processes do not declare.
 fn with_closed_ports(
     state: &State,
     release: &Release,
     mut spec: Arc<WorkloadSpec>,
 ) -> Arc<WorkloadSpec> {
-    if !spec.ports.is_empty() && closes_dynamic_ports(state, release) {
+    let can_listen = !spec.ports.is_empty() || spec.container().is_none();
+    if can_listen && closes_dynamic_ports(state, release) {
         let labels = &mut Arc::make_mut(&mut spec).labels;
         labels.insert(CLOSES_PORTS_LABEL.to_owned(), "true".to_owned());
     }

@@ -289,7 +289,7 @@ fn network(spec: &WorkloadSpec) -> Value {
         "allow_from": grants.collect::<Value>(),
         "domain": network.domains.iter().map(ToString::to_string).collect::<Value>(),
         "publish": network.publish,
-        "open_ports": network.open_ports.then_some(true),
+        "open_ports": network.open_ports,
         "ingress": without(with(json!(ingress), limits), json!(IngressPolicy::default())),
     });
     with(ports, rest)

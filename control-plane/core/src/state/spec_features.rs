@@ -156,7 +156,7 @@ pub(crate) fn required_features(
         let mut rules = monitoring.alerts.values();
         rules.any(|rule| rule.search.is_some())
     });
-    require(Feature::ClosedPorts, &|| network.open_ports);
+    require(Feature::ClosedPorts, &|| network.open_ports.is_some());
     require(Feature::DomainPorts, &|| !network.ingress.ports.is_empty());
     require(Feature::ClientBlocking, &|| {
         !network.ingress.deny.is_empty() || !network.ingress.path_limits.is_empty()

@@ -90,6 +90,10 @@ fn replica_ports_are_closed_to_the_outside_even_without_the_agent() {
     let tables = [
         echo("closed", "port = 'auto'"),
         echo("open", "port = 'auto'\nopen_ports = true"),
+        format!(
+            "[service.worker]\nrun = 'env PORT=5555 /usr/bin/python3 echo.py'\ncpu = '0.01..1'\nupdate.min_ready = '1s'\n{}\n",
+            on_node(0)
+        ),
         echo("private", "port = 8080\ningress.auth = 'login'"),
     ];
     cluster.deploy("shop", &tables.concat());
@@ -100,6 +104,11 @@ fn replica_ports_are_closed_to_the_outside_even_without_the_agent() {
     });
     assert_eq!(answers(closed), [false; 4]);
     assert_eq!(answers(8080), [false; 4]);
+    wait_for("the undeclared port to be closed", || {
+        let rules = on_host(&cluster, 0, "nft list ruleset");
+        (rules.matches("5555").count() >= 2).then_some(())
+    });
+    assert_eq!(answers(5555), [false; 4]);
     let from_host = cluster.namespace(0).run(|| accepts(addresses[0], closed));
     assert!(from_host.unwrap());
 

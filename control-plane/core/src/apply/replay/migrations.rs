@@ -50,11 +50,8 @@ impl Applier<'_> {
     /// Leaves the dynamic ports of the existing releases open, because clients may be using them.
     fn record_open_releases(&mut self) {
         for (key, mut row) in self.state.workloads.clone() {
-            let release = self.state.release(&key, row.release);
-            if release.is_some_and(|release| !release.spec.ports.is_empty()) {
-                Arc::make_mut(&mut row).last_open_release = Some(row.newest);
-                self.state.workloads.insert(key, row);
-            }
+            Arc::make_mut(&mut row).last_open_release = Some(row.newest);
+            self.state.workloads.insert(key, row);
         }
     }
 
