@@ -34,6 +34,8 @@ pub enum Privilege {
     Privileged,
     HostPid,
     HostRoot,
+    /// Backups go to a host directory. The agent writes there as root, and follows the symlinks that it finds.
+    BackupDirectory(String),
 }
 
 /// Privileges of one workload.
@@ -42,7 +44,7 @@ pub struct PrivilegeGrant {
     #[serde(flatten)]
     pub key: WorkloadKey,
     /// Each is `root`, `user:NAME`, `sandbox-none`, `network:NAME`, `mount:PATH`, `mount-ro:PATH`, `device:PATH`,
-    /// `device-ro:PATH`, `capability:NAME`, `privileged`, `host-pid` or `host-root`.
+    /// `device-ro:PATH`, `backup:PATH`, `capability:NAME`, `privileged`, `host-pid` or `host-root`.
     #[schema(value_type = Vec<String>)]
     pub privileges: BTreeSet<Privilege>,
 }
@@ -50,7 +52,7 @@ pub struct PrivilegeGrant {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a privilege; use root, user:NAME, sandbox-none, network:NAME, mount:/PATH, mount-ro:/PATH, device:/PATH, \
-     device-ro:/PATH, capability:NAME, privileged, host-pid or host-root"
+     device-ro:/PATH, backup:/PATH, capability:NAME, privileged, host-pid or host-root"
 )]
 pub struct UnknownPrivilege(String);
 
@@ -63,6 +65,10 @@ impl Privilege {
     pub fn device(path: &str, read_only: bool) -> Self {
         let path = normalize_host_path(path).display().to_string();
         Privilege::Device { path, read_only }
+    }
+
+    pub fn backup_directory(path: &str) -> Self {
+        Privilege::BackupDirectory(normalize_host_path(path).display().to_string())
     }
 
     /// Returns whether `granted` allows this. A path does not cover those below it, which a workload can turn into symlinks.
@@ -122,6 +128,7 @@ impl fmt::Display for Privilege {
             Privilege::Privileged => f.write_str("privileged"),
             Privilege::HostPid => f.write_str("host-pid"),
             Privilege::HostRoot => f.write_str("host-root"),
+            Privilege::BackupDirectory(path) => write!(f, "backup:{path}"),
         }
     }
 }
@@ -152,6 +159,7 @@ impl FromStr for Privilege {
             Some(("mount-ro", path)) if is_absolute(path) => Privilege::mount(path, true),
             Some(("device", path)) if is_absolute(path) => Privilege::device(path, false),
             Some(("device-ro", path)) if is_absolute(path) => Privilege::device(path, true),
+            Some(("backup", path)) if is_absolute(path) => Privilege::backup_directory(path),
             Some(_) => return Err(unknown()),
         })
     }
@@ -184,6 +192,7 @@ mod tests {
     fn each_privilege_has_one_spelling() {
         for (text, canonical) in [
             ("user:root", "root"),
+            ("backup:/mnt/disk/", "backup:/mnt/disk"),
             ("capability:net_admin", "capability:NET_ADMIN"),
             ("mount-ro:/var/run/docker.sock", "mount-ro:/run/docker.sock"),
             ("mount:/srv//a:b/", "mount:/srv/a:b"),

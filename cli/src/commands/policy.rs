@@ -62,7 +62,7 @@ struct GrantArgs {
     #[arg(value_parser = parse_workload)]
     workload: WorkloadKey,
     /// root, user:NAME, sandbox-none, network:NAME, mount:PATH, mount-ro:PATH, device:PATH, device-ro:PATH, capability:NAME,
-    /// privileged, host-pid or host-root
+    /// backup:PATH, privileged, host-pid or host-root
     #[arg(required = true)]
     privileges: Vec<Privilege>,
 }

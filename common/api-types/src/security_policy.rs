@@ -55,7 +55,7 @@ pub struct GrantRequest {
     pub environment: Name,
     pub workload: Name,
     /// Each is `root`, `user:NAME`, `sandbox-none`, `network:NAME`, `mount:PATH`, `mount-ro:PATH`, `device:PATH`,
-    /// `device-ro:PATH`, `capability:NAME`, `privileged`, `host-pid` or `host-root`.
+    /// `device-ro:PATH`, `backup:PATH`, `capability:NAME`, `privileged`, `host-pid` or `host-root`.
     #[schema(value_type = Vec<String>)]
     pub privileges: BTreeSet<Privilege>,
 }

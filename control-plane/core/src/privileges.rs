@@ -33,6 +33,13 @@ pub fn remove_ungranted(
     if spec.runtime.sandbox == Some(SandboxProfile::None) && !keeps(Privilege::SandboxNone) {
         spec.runtime.sandbox = None;
     }
+    if let Some(backup) = &mut spec.backup {
+        let mut may_use = |to: &str| !to.starts_with('/') || keeps(Privilege::backup_directory(to));
+        backup.to.take_if(|to| !may_use(to.as_str()));
+        backup
+            .secondary_destinations
+            .retain(|to| may_use(to.as_str()));
+    }
     let container = match &mut spec.driver {
         Driver::Container(container) => container,
         Driver::Process => {

@@ -19,7 +19,11 @@ const PROCESS: &str = "run = 'serve'";
 const ROOT: &str = "run = 'serve'\nuser = 'root'";
 
 /// The settings of a service, and the privileges that they need.
-const CASES: [(&str, &str); 14] = [
+const CASES: [(&str, &str); 15] = [
+    (
+        "run = 'serve'\nvolumes = ['data']\nbackup.to = '/mnt/disk'",
+        "backup:/mnt/disk",
+    ),
     (ROOT, "root"),
     ("run = 'serve'\nuser = 'postgres'", "user:postgres"),
     ("run = 'serve'\nsandbox = 'none'", "sandbox-none"),
