@@ -12,6 +12,9 @@ use optimus_common::{Name, WorkloadKey};
 
 use crate::state::{State, is_confined_capability};
 
+/// The host files that any container may read. Compose files often mount them for the time zone.
+const PUBLIC_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
 /// Returns the privileges that `spec` uses. Root inside an ordinary container is none.
 pub fn used_by(spec: &WorkloadSpec) -> BTreeSet<Privilege> {
     remove_ungranted(&mut spec.clone(), &BTreeSet::new())
@@ -57,6 +60,7 @@ pub fn remove_ungranted(
         container.network = ContainerNetwork::Bridge;
     }
     container.mounts.retain(|mount| match &mount.source {
+        MountSource::Path(path) if mount.read_only && PUBLIC_FILES.contains(&path.as_str()) => true,
         MountSource::Path(path) => keeps(Privilege::mount(path, mount.read_only)),
         MountSource::Volume(_) | MountSource::Upload(_) => true,
     });

@@ -279,6 +279,13 @@ async fn harmless_changes_do_not_combine_into_a_privilege() {
 }
 
 #[tokio::test]
+async fn reading_the_time_zone_needs_no_grant() {
+    let team = Team::start().await;
+    let settings = "image = 'a:1'\ncontainer.mounts = ['/etc/localtime:/etc/localtime:ro', '/etc/timezone:/etc/timezone:ro']";
+    accepted(&team.deploy(&team.developer, "prod", settings).await);
+}
+
+#[tokio::test]
 async fn grant_is_kept_but_not_widened() {
     let team = Team::start().await;
     let mounting = |mount: &str| format!("image = 'a:1'\ncontainer.mounts = ['{mount}']");
@@ -286,6 +293,7 @@ async fn grant_is_kept_but_not_widened() {
         .await;
     for (mount, needed) in [
         ("/srv/a:/a", "mount:/srv/a"),
+        ("/etc/localtime:/a", "mount:/etc/localtime"),
         ("/srv:/a:ro", "mount-ro:/srv"),
         ("/srv/a/link:/a:ro", "mount-ro:/srv/a/link"),
     ] {
