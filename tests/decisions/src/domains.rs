@@ -705,6 +705,40 @@ fn default_url_is_indexable_only_as_the_only_address_of_production() {
     assert!(affected.services.contains(&live));
 }
 
+#[test]
+fn login_page_is_on_https_and_a_loopback_console_is_reported() {
+    use optimus_core::ingress::gates::{is_login_unreachable, login_settings};
+
+    let mut world = World::new(1);
+    deploy(&mut world, "shop", "web", web(&["shop.test"])).unwrap();
+    deploy(&mut world, "shop", "local", web(&["shop.localhost"])).unwrap();
+    let is_unreachable =
+        |world: &World, name: &str| is_login_unreachable(&world.state, &key_in("shop", name));
+    assert!(!is_unreachable(&world, "web"));
+    for (id, row) in world.state.servers.clone() {
+        let mut row = ServerRow::clone(&row);
+        row.api = "127.0.0.1:7600".into();
+        world.state.servers.insert(id, Arc::new(row));
+    }
+    assert!(is_unreachable(&world, "web"));
+    assert!(!is_unreachable(&world, "local"));
+
+    let console = |world: &World| login_settings(&world.state, None, vec![], None).console_url;
+    configure(
+        &mut world,
+        serde_json::json!({"api_domain": "console.test", "acme": false}),
+    )
+    .unwrap();
+    assert_eq!(console(&world).as_deref(), Some("https://console.test"));
+    assert!(!is_unreachable(&world, "web"));
+    configure(
+        &mut world,
+        serde_json::json!({"fallback_certificate": "off"}),
+    )
+    .unwrap();
+    assert_eq!(console(&world), None);
+}
+
 fn private_web() -> WorkloadSpec {
     let mut spec = web(&[]);
     spec.network.ingress.basic_auth = Some("USERS".to_owned());

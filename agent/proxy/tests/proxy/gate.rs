@@ -273,7 +273,13 @@ async fn login_behind_a_load_balancer_stays_on_https() {
 #[tokio::test]
 async fn login_without_an_api_domain_uses_a_server_or_stays_closed() {
     let mut proxy = start().await;
-    for (server_url, status) in [(Some("https://192.0.2.1:7600"), 303), (None, 403)] {
+    for (server_url, client, status) in [
+        (Some("https://192.0.2.1:7600"), "198.51.100.1", 303),
+        (Some("https://127.0.0.1:7600"), "127.0.0.1", 303),
+        (Some("https://127.0.0.1:7600"), "198.51.100.1", 403),
+        (Some("https://[::1]:7600"), "198.51.100.1", 403),
+        (None, "127.0.0.1", 403),
+    ] {
         let mut entry = settings(1);
         if let Entry::Settings(settings) = &mut entry {
             let login = settings.login.as_mut().unwrap();
@@ -281,12 +287,16 @@ async fn login_without_an_api_domain_uses_a_server_or_stays_closed() {
             login.server_url = server_url.map(str::to_owned);
         }
         proxy.put([entry]).await;
-        let headers = [("accept", "text/html"), ("x-forwarded-proto", "https")];
+        let headers = [
+            ("accept", "text/html"),
+            ("x-forwarded-proto", "https"),
+            ("x-forwarded-for", client),
+        ];
         let response = visit(&proxy, "/", &headers).await;
         assert_eq!(response.status().as_u16(), status);
         let location = response.headers().get("location");
         let console = location.and_then(|url| url.to_str().ok()?.split("/site-login?").next());
-        assert_eq!(console, server_url);
+        assert_eq!(console, server_url.filter(|_| status == 303));
     }
 }
 

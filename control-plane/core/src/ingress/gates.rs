@@ -1,6 +1,7 @@
 //! Decides which services are private.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
@@ -9,7 +10,8 @@ use optimus_common::{Name, WorkloadKey};
 
 use super::certificates::wildcard_for;
 use super::routes::serving_specs;
-use super::{api_url, host_routes};
+use super::urls::login_url;
+use super::{host_routes, is_localhost, routes_of};
 use crate::endpoints;
 use crate::state::{Feature, State};
 
@@ -74,6 +76,19 @@ fn has_private_previews(state: &State, project: &Name) -> bool {
     }
 }
 
+/// Returns whether a site has visitors on other hosts, but its login page is at a server that only its own host reaches.
+pub fn is_login_unreachable(state: &State, key: &WorkloadKey) -> bool {
+    let is_local = |api: &str| {
+        api.parse::<SocketAddr>()
+            .is_ok_and(|address| address.ip().is_loopback() || address.ip().is_unspecified())
+    };
+    login_url(state).is_none()
+        && state.servers.values().any(|row| is_local(&row.api))
+        && routes_of(state, key)
+            .iter()
+            .any(|route| !is_localhost(&route.host))
+}
+
 /// Returns the login settings for ingress nodes.
 pub fn login_settings(
     state: &State,
@@ -82,7 +97,7 @@ pub fn login_settings(
     visitors: Option<Arc<Visitors>>,
 ) -> LoginSettings {
     LoginSettings {
-        console_url: api_url(state),
+        console_url: login_url(state),
         server_url,
         public_key,
         visitors,

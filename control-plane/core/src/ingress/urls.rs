@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use optimus_common::WorkloadKey;
+use optimus_common::routing::FallbackCertificate;
 use optimus_common::spec::WorkloadSpec;
 
 use super::certificates::{is_localhost, wildcard_for};
@@ -60,6 +61,25 @@ pub fn api_url(state: &State) -> Option<String> {
         return Some(format!("https://{host}"));
     }
     url_of(state, host)
+}
+
+/// Returns the URL at which the API domain serves the login page. The API refuses plain HTTP, so a domain without a
+/// certificate needs the fallback certificate.
+pub(super) fn login_url(state: &State) -> Option<String> {
+    let settings = &state.ingress.settings;
+    let host = settings.api_domain.as_ref()?;
+    let url = api_url(state)?;
+    if is_localhost(host) || url.starts_with("https://") {
+        return Some(url);
+    }
+    if matches!(settings.fallback_certificate, FallbackCertificate::Off) {
+        return None;
+    }
+    let (_, https_port) = state.ingress_ports();
+    Some(match https_port.filter(|port| *port != 443) {
+        Some(port) => format!("https://{host}:{port}"),
+        None => format!("https://{host}"),
+    })
 }
 
 /// Returns the URL at which browsers reach a server whose API has the address `api`. Behind NAT, that is the public

@@ -43,6 +43,7 @@ pub const JOB_FAILED: &str = "job_failed";
 pub const LIMITS_UNENFORCED: &str = "limits_unenforced";
 pub const LOCAL_DATA_NOT_TIED: &str = "local_data_not_tied";
 pub const LOCAL_DATA_SPLIT: &str = "local_data_split";
+pub const LOGIN_UNAVAILABLE: &str = "login_unavailable";
 pub const NEW_ERROR: &str = "new_error";
 pub const NODE_CONDITION: &str = "node_condition";
 pub const NODE_DOWN: &str = "node_down";

@@ -3,7 +3,7 @@
 use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::WorkloadKey;
 use optimus_common::spec::WorkloadSpec;
-use optimus_core::ingress::gates::gate_of;
+use optimus_core::ingress::gates::{gate_of, is_login_unreachable};
 use optimus_core::state::{SecretKey, State};
 
 use super::codes;
@@ -24,6 +24,14 @@ pub(super) fn problems(state: &State, key: &WorkloadKey) -> Vec<Problem> {
         ..
     } = key;
     let mut found: Vec<Problem> = bypass(&release.spec).into_iter().collect();
+    if gate.login && is_login_unreachable(state, key) {
+        found.push(Problem::new(
+            codes::LOGIN_UNAVAILABLE,
+            ProblemSeverity::Notice,
+            "visitors on other hosts cannot log in, because the console has only a loopback address".into(),
+            "optimus domains set --api-domain HOST".into(),
+        ));
+    }
     if let Some(name) = &gate.basic_auth
         && !state
             .secrets

@@ -84,6 +84,7 @@ export function nextPage(problem: HealthProblem): Destination {
   if (code === "delivery_failing") return { label: "View receivers", needs: ["webhooks"], link: { to: "/alerts", search: { tab: "receivers" } } };
   if (code === "single_point_of_failure") return { label: "View impact", needs: ["nodes"], link: { to: "/nodes" } };
   if (code === "no_recovery_key" || code.startsWith("bucket_")) return { label: "View backups", link: { to: "/backups" } };
+  if (code === "login_unavailable") return { label: "View ingress", needs: ["cluster:admin"], link: { to: "/domains", search: { tab: "ingress" } } };
   if (code === "auth_secret_missing" || code === "secret_rolled_back") return { label: "View secrets", link: { to: "/secrets" } };
   if (code.startsWith("certificate_")) return { label: "View domain", link: { to: "/domains", search: { host: /domains show (\S+)$/.exec(step)?.[1] } } };
   const [, number, project] = /^optimus pipelines show (\d+) -p (\S+)$/.exec(step) ?? [];

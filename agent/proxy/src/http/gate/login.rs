@@ -6,6 +6,7 @@
 //! The session cookie holds the nonce and the token. A token that leaks from a URL therefore opens nothing, and nobody
 //! can log another browser in under their own name.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::{Method, StatusCode, Uri, header};
@@ -43,10 +44,10 @@ impl Visit<'_> {
     }
 
     fn start_login_for(&self, target: &str) -> Reply {
-        let Some(console) = self.console_url() else {
+        let Some(console) = self.console_url().filter(|url| self.can_reach(url)) else {
             return refuse(
                 StatusCode::FORBIDDEN,
-                "this site requires login, but the ingress does not know the address of the console",
+                "this site requires login, but its login page has no address that you can reach; an administrator can set one with `optimus domains set --api-domain HOST`",
             );
         };
         // Tabs that log in at the same time share one nonce.
@@ -68,6 +69,14 @@ impl Visit<'_> {
             Some(configured) => Some(self.api_domain_url(configured)),
             None => settings.server_url.clone(),
         }
+    }
+
+    /// A console on loopback is only for visitors on its host, or those who reach this site through `localhost` too.
+    fn can_reach(&self, console: &str) -> bool {
+        let uri = console.parse::<Uri>().unwrap_or_default();
+        !uri.host().is_some_and(is_loopback)
+            || self.origin.client.to_canonical().is_loopback()
+            || is_loopback(self.authority.host())
     }
 
     /// The API domain shares this site's ingress, so an HTTPS visitor reaches it on the same port. Behind a load balancer,
@@ -145,6 +154,11 @@ impl Visit<'_> {
             self.origin.is_https,
         )
     }
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.rsplit('.').next() == Some("localhost") || address.is_ok_and(|ip| ip.is_loopback())
 }
 
 /// The signature is not checked, because the result only decides whether to start a login.
