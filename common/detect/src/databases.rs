@@ -162,7 +162,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, processes: &[Process]) -> Vec<Datab
         process
             .run
             .as_ref()
-            .is_some_and(|run| run.starts_with("optimus serve "))
+            .is_some_and(|run| super::site::is_static_server(run))
     };
     if processes.iter().all(is_site) {
         return vec![];

@@ -18,7 +18,7 @@ pub(super) fn add(tree: &SourceTree<'_>, draft: &mut Draft) {
     let is_site = draft
         .commands()
         .iter()
-        .all(|command| command.starts_with("optimus serve "))
+        .all(|command| super::site::is_static_server(command))
         && draft.build.dockerfile.is_none();
     if tree.has(".env") && !is_site && !is_env_ignored(tree) {
         draft.notes.push(ENV_FILE.into());

@@ -256,7 +256,7 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
     if process
         .run
         .as_ref()
-        .is_none_or(|run| !run.starts_with("optimus serve "))
+        .is_none_or(|run| !super::site::is_static_server(run))
     {
         add(
             "secrets = \"all\"",

@@ -87,7 +87,7 @@ fn programs(script: &str, depth: usize) -> Option<Vec<String>> {
                 found.extend(programs(inner, depth + 1)?);
             }
             ["optimus", "serve", options @ ..] if options.contains(&"--php") => {
-                found.push("php".into())
+                found.push("php".into());
             }
             [program, ..] => found.push((*program).to_owned()),
             [] => {}

@@ -68,6 +68,11 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     Ok(())
 }
 
+/// Returns whether a command only serves files, and so needs no secrets, database or volume.
+pub(super) fn is_static_server(command: &str) -> bool {
+    command.starts_with("optimus serve ") && !command.contains(" --php")
+}
+
 /// Serves a single-page application: any path that is not a file is routed to the application.
 pub(super) fn serve_app(draft: &mut Draft, dir: &str, because: &str) {
     draft.set_web_start(format!("optimus serve {dir} --app"), because);

@@ -95,7 +95,7 @@ pub(super) fn check(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Dete
     let commands = draft.commands();
     let serves_pages = commands
         .iter()
-        .all(|command| command.starts_with("optimus serve "));
+        .all(|command| super::site::is_static_server(command));
     let is_misread = match draft.build.language.as_deref() {
         Some("static") => serves_pages && !tree.has("Staticfile"),
         // A bundler with its own index.html builds a site, even from a language that compiles to JavaScript.

@@ -207,7 +207,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
         process
             .run
             .as_ref()
-            .is_some_and(|run| run.starts_with("optimus serve "))
+            .is_some_and(|run| super::site::is_static_server(run))
     });
     let other = (settings.is_none() && !is_site && !is_laravel && !is_rails)
         .then(|| sqlite::find(tree, language.as_deref()))

@@ -182,7 +182,7 @@ impl<'a> Image<'a> {
             .find(|tool| tool.at_run != AtRun::No)
             .is_some_and(|tool| tool.name == "php");
         let php = php_server::split_server(run).filter(|_| is_php);
-        let site = Site::of(run).filter(|_| php.is_none());
+        let site = Site::of(run);
         let command = match (&site, &php) {
             (Some(_), _) => servers::NGINX_COMMAND.to_owned(),
             (_, Some(("", _))) => servers::APACHE_COMMAND.to_owned(),

@@ -120,6 +120,9 @@ pub(super) struct Site {
 impl Site {
     pub fn of(command: &str) -> Option<Site> {
         let words = shell_words::split(command.strip_prefix("optimus serve")?).ok()?;
+        if words.iter().any(|word| word == "--php") {
+            return None;
+        }
         let dir = words.iter().find(|word| !word.starts_with('-'));
         Some(Site {
             dir: in_app(dir.map_or(".", String::as_str)),
