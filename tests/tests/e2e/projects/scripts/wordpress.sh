@@ -2,12 +2,17 @@ generate() {
   cp --recursive /opt/optimus-test/wordpress/. .
   # Debian links some files to other packages, which this test does not need.
   find . -type l -delete
+  # Debian packages the themes separately.
+  mkdir --parents wp-content/themes/plain
+  echo '/* Theme Name: Plain */' >wp-content/themes/plain/style.css
+  echo '<title><?php single_post_title(); ?></title>' >wp-content/themes/plain/index.php
   cat >wp-config.php <<'PHP'
 <?php
 define('DB_HOST', getenv('WORDPRESS_DB_HOST'));
 define('DB_NAME', getenv('WORDPRESS_DB_NAME'));
 define('DB_USER', getenv('WORDPRESS_DB_USER'));
 define('DB_PASSWORD', getenv('WORDPRESS_DB_PASSWORD'));
+define('WP_DEFAULT_THEME', 'plain');
 $table_prefix = 'wp_';
 // No update checks, and no other requests.
 define('WP_HTTP_BLOCK_EXTERNAL', true);
@@ -41,6 +46,6 @@ write_data() {
 
 check_data() {
   expect "\"rendered\":\"$1\"" rest posts
-  expect "<title>$1 " browse "/$1/"
+  expect "<title>$1</title>" browse "/$1/"
   expect "content of $1" browse "$(rest media | tr -d "\\\\" | grep --only-matching "/wp-content/uploads/[0-9/]*$1.txt" | sed -n 1p)"
 }
