@@ -31,7 +31,8 @@ pub const EXAMPLES: &str = "Examples:
   optimus serve dist --app    # Serve index.html for unknown paths
   optimus serve public --php  # Run PHP scripts with PHP-FPM";
 
-const UNSUPPORTED_RULE_HINT: &str = "remove the rule, and protect the service with `ingress.auth`, `ingress.allow` or `ingress.deny` in optimus.toml";
+const UNSUPPORTED_RULE_HINT: &str =
+    "remove the rule; to require a password, set `ingress.auth` in optimus.toml";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -73,9 +74,10 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         (_, true) => SiteKind::SinglePage,
         _ => SiteKind::Static,
     };
-    let site = Site::new(root, kind);
-    // Failing here keeps the previous release, where a site that denies every request would replace it.
-    if let Target::UnsupportedRule(rule) = site.locate(&Request::new(()).into_parts().0) {
+    let mut site = Site::new(root, kind);
+    site.is_project_root = std::env::current_dir().is_ok_and(|dir| dir == site.root);
+    // Failing here keeps the previous release, which a site that locks its visitors out would replace.
+    if let Some(rule) = site.find_unsupported_rule() {
         return Err(failure(rule).hint(UNSUPPORTED_RULE_HINT));
     }
     let count = args.workers.unwrap_or_else(php::default_worker_count);
@@ -163,6 +165,10 @@ async fn serve_static(
                 request.uri().path()
             ));
             error_page(StatusCode::FORBIDDEN)
+        }
+        Target::Redirect(status, location) => {
+            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::FOUND);
+            (status, [(header::LOCATION, location)]).into_response()
         }
         Target::Directory => add_slash(request.uri()),
         _ if !matches!(*request.method(), Method::GET | Method::HEAD) => (

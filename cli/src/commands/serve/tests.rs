@@ -45,7 +45,11 @@ fn assert_targets(site: &Site, cases: &[(&str, &str)]) {
         let built = Request::builder().method(method).uri(path).body(());
         let found = match site.locate(&built.unwrap().into_parts().0) {
             Target::File(_) => "file".to_owned(),
-            Target::Script(script) => format!("{} {}", script.name, script.path_info),
+            Target::Script(script) if script.query.is_empty() => {
+                format!("{} {}", script.name, script.path_info)
+            }
+            Target::Script(script) => format!("{}?{}", script.name, script.query),
+            Target::Redirect(status, location) => format!("{status} {location}"),
             Target::Directory => "redirect".to_owned(),
             Target::NotFound => "404".to_owned(),
             Target::Forbidden => "403".to_owned(),
@@ -108,7 +112,7 @@ async fn pages_are_served_and_dotfiles_are_not() {
 fn databases_dumps_and_source_are_never_served() {
     let private = "backup.sql a/Dump.SQL.gz shop.sqlite shop.db-wal shop.sqlite3-journal config.php.bak config.php~ \
         config.php.txt config.php_old CONFIG.PHP db.inc app.py prod.env debug.log composer.lock optimus.toml backup-1.tar.gz \
-        .git/hook.php";
+        .git/hook.php id_rsa server.key a/key.pem terraform.tfstate.1 sessions/sess_abc";
     let public = "sql.js highlight.sql.min.js db.json robots.txt app.zip install.sh acme.inc.pdf a.db/logo.png a.dbf";
     for kind in [SiteKind::Static, SiteKind::Php] {
         let (dir, site) = site(kind, &format!("{private} {public} config.php"));
@@ -135,7 +139,7 @@ fn databases_dumps_and_source_are_never_served() {
 fn php_paths_lead_to_a_script_or_to_the_front_controller() {
     let (_dir, site) = site(
         SiteKind::Php,
-        "index.php api.php admin/index.php docs/index.html a/uploads/x.php a/uploads/x.png vendor/a/b.php",
+        "index.php api.php admin/index.php docs/index.html a/uploads/x.php a/uploads/x.png Upload/x.php vendor/a/b.php",
     );
     assert_targets(
         &site,
@@ -151,6 +155,7 @@ fn php_paths_lead_to_a_script_or_to_the_front_controller() {
             ("/a/uploads/x.png", "file"),
             ("/a/uploads/x.png/y.php", "/index.php"),
             ("/a/uploads/x.php", "403"),
+            ("/Upload/x.php", "403"),
             ("/vendor/a/b.php", "403"),
             ("/api.php%00.png", "404"),
         ],
@@ -202,7 +207,7 @@ fn rewrite_rules_that_hide_files_are_enforced() {
     );
     let front = "RewriteCond %{REQUEST_FILENAME} !-f\nRewriteCond %{REQUEST_FILENAME} !-d\nRewriteRule ^ index.php [L]";
     let rules = r#"RewriteEngine On
-        RewriteCond %{ENV:UNKNOWN} ^$
+        RewriteCond %{HTTPS} off
         RewriteRule ^ https://shop.example [R=301,L]
         RewriteRule ^lib/open - [L]
         RewriteRule !^lib/ - [S=1]
@@ -225,7 +230,7 @@ fn rewrite_rules_that_hide_files_are_enforced() {
             ("/lib/a.txt", "403"),
             ("/lib/open.txt", "file"),
             ("/content/a.txt", "/index.php"),
-            ("/core/install.php", "/core/install.php"),
+            ("/core/install.php", "/core/install.php?rewritten"),
             ("/core/lib/a.php", "403"),
             ("/blog/hello", "/blog/index.php"),
         ],
@@ -236,8 +241,7 @@ fn rewrite_rules_that_hide_files_are_enforced() {
 fn restriction_that_cannot_be_evaluated_denies_the_request() {
     for rules in [
         "AuthType Basic\nRequire valid-user",
-        "Order deny,allow\nDeny from all\nAllow from 192.0.2.7",
-        "Order allow,deny\nAllow from all\nDeny from 192.0.2.7",
+        "Order deny,allow\nDeny from all\nAllow from office.example",
         "<If \"%{TIME_HOUR} > 17\">\nRequire all denied\n</If>",
         "<FilesMatch \"(\">\nRequire all denied\n</FilesMatch>",
         "RewriteCond %{TIME_HOUR} >17\nRewriteRule ^ - [F]",
@@ -245,5 +249,81 @@ fn restriction_that_cannot_be_evaluated_denies_the_request() {
         let (dir, site) = site(SiteKind::Static, "index.html admin/index.html");
         write(dir.path(), "admin/.htaccess", rules);
         assert_targets(&site, &[("/", "file"), ("/admin/", "unsupported")]);
+        // Whether a rewrite rule can be evaluated depends on the request.
+        let is_found = site.find_unsupported_rule().is_some();
+        assert_eq!(is_found, !rules.starts_with("Rewrite"), "{rules}");
+    }
+}
+
+#[test]
+fn project_root_serves_only_what_pages_use() {
+    let private = "auth.json config.yml deploy.sh www.tar.gz backups/site.tar.gz vendor/composer/installed.json notes";
+    let public = "a.css img/a.PNG robots.txt terms.pdf manifest.json uploads/a.zip assets/a.json .well-known/x";
+    let (_dir, mut site) = site(SiteKind::Php, &format!("{private} {public}"));
+    site.is_project_root = true;
+    for (files, expected) in [(private, "404"), (public, "file")] {
+        for file in files.split_whitespace() {
+            assert_targets(&site, &[(&format!("/{file}"), expected)]);
+        }
+    }
+}
+
+#[test]
+fn rewrites_and_redirects_are_followed() {
+    let (dir, site) = site(SiteKind::Php, "index.php product.php about.php dump.sql");
+    let rules = r"Redirect 301 /old https://shop.example/new%20one
+        RewriteCond %{ENV:REDIRECT_STATUS} ^$
+        RewriteRule ^index\.php$ %{ENV:BASE}/ [R=301,L]
+        RewriteCond %{REQUEST_FILENAME} !-d
+        RewriteCond %{REQUEST_URI} (.+)/$
+        RewriteRule ^ %1 [L,R=301]
+        RewriteRule ^product/([0-9]+)$ product.php?id=$1 [QSA,L]
+        RewriteRule ^export$ dump.sql [L]
+        RewriteRule ^(loop.*)$ $1x [L]
+        RewriteCond %{REQUEST_FILENAME}.php -f
+        RewriteRule ^ %{REQUEST_FILENAME}.php [L]
+        RewriteCond %{REQUEST_FILENAME} !-f
+        RewriteRule ^(.+)$ index.php?url=$1 [L]";
+    write(dir.path(), ".htaccess", rules);
+    assert_targets(
+        &site,
+        &[
+            ("/", "/index.php"),
+            ("/index.php", "301 /"),
+            ("/product/5?a=1", "/product.php?id=5&a=1"),
+            ("/about", "/about.php"),
+            ("/a/b%26c", "/index.php?url=a/b%26c"),
+            ("/orders/?page=2", "301 /orders?page=2"),
+            ("/%5Cother.example/", "301 /%5Cother.example"),
+            ("/old/a", "301 https://shop.example/new%20one/a"),
+            ("/export", "404"),
+            ("/loop", "unsupported"),
+        ],
+    );
+}
+
+#[test]
+fn address_rules_apply_to_the_client_that_the_ingress_reports() {
+    for (rules, admits_listed) in [
+        (
+            "Order allow,deny\nDeny from 192.0.2.7\nAllow from all",
+            false,
+        ),
+        ("Deny from all\nAllow from 192.0.2", true),
+        ("Require ip 2001:db8::/32 192.0.2.0/24", true),
+        (
+            "<RequireAll>\nRequire all granted\nRequire not ip 192.0.2.7\n</RequireAll>",
+            false,
+        ),
+    ] {
+        let (dir, site) = site(SiteKind::Static, "index.html");
+        write(dir.path(), ".htaccess", rules);
+        let admits = |client: &str| {
+            let request = Request::get("/").header("x-real-ip", client).body(());
+            site.locate(&request.unwrap().into_parts().0) != Target::Forbidden
+        };
+        assert_eq!(admits("192.0.2.7"), admits_listed, "{rules}");
+        assert_eq!(admits("198.51.100.1"), !admits_listed, "{rules}");
+        assert_eq!(site.find_unsupported_rule(), None);
     }
 }

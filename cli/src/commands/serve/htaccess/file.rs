@@ -1,4 +1,4 @@
-//! Reads the directives of one `.htaccess` file that restrict access. All others are ignored.
+//! Reads the directives of one `.htaccess` file that restrict access, rewrite or redirect. All others are ignored.
 
 use axum::http::Method;
 use fancy_regex::Regex;
@@ -11,8 +11,8 @@ pub(super) struct AccessFile {
     /// The directives outside `<Files>` sections.
     pub directives: Vec<Directive>,
     pub sections: Vec<FilesSection>,
-    /// The paths that `Redirect` and `RedirectMatch` answer with an error.
-    pub refused_paths: Vec<Regex>,
+    /// `Redirect` and `RedirectMatch`, as rules for the whole path.
+    pub redirects: Vec<rewrite::Rule>,
     /// Set if the file has rewrite rules, which replace those of the directories above it.
     pub rewrites: Option<Vec<rewrite::Rule>>,
     /// The first restriction whose scope cannot be evaluated.
@@ -71,18 +71,34 @@ impl AccessFile {
                 name if name.starts_with("</") => _ = scopes.pop(),
                 name if name.starts_with('<') => scopes.push(file.enter(scope, &line)),
                 _ if scope.is_skipped => {}
+                "rewriteengine" if line.argument(0).eq_ignore_ascii_case("off") => {
+                    file.rewrites.get_or_insert_default();
+                }
                 "rewritecond" => conditions.push(line),
                 "rewriterule" => {
                     let rule = rewrite::Rule::new(line, &conditions, scope.is_unknown);
                     file.rewrites.get_or_insert_default().push(rule);
                     conditions.clear();
                 }
-                "redirect" | "redirectmatch" => file.add_redirect(line),
+                "redirect" | "redirectmatch" => file.add_redirect(line, scope.is_unknown),
                 _ if access::is_directive(&line) => file.add_directive(scope, line),
                 _ => {}
             }
         }
         file
+    }
+
+    /// Returns the first access directive that cannot be evaluated.
+    pub fn first_unsupported(&self) -> Option<&Line> {
+        let in_sections = self.sections.iter().flat_map(|section| &section.directives);
+        let mut lines = self
+            .directives
+            .iter()
+            .chain(in_sections)
+            .map(|directive| &directive.line);
+        self.unsupported
+            .as_ref()
+            .or(lines.find(|line| !access::is_supported(line)))
     }
 
     /// Returns the scope inside a section. The server counts as Apache 2.4 with every module.
@@ -135,22 +151,27 @@ impl AccessFile {
         });
     }
 
-    fn add_redirect(&mut self, line: Line) {
-        let status = line.argument(0);
-        let is_error = status.parse::<u16>().is_ok_and(|status| status >= 400);
-        if !is_error && !status.eq_ignore_ascii_case("gone") {
-            return;
-        }
-        let pattern = match line.name.as_str() {
-            "redirect" => format!(
-                "^{}(/|$)",
-                fancy_regex::escape(line.argument(1).trim_end_matches('/'))
-            ),
-            _ => line.argument(1).to_owned(),
+    fn add_redirect(&mut self, mut line: Line, is_conditional: bool) {
+        let status = rewrite::status(line.argument(0));
+        let first = usize::from(status.is_some());
+        let path = line.argument(first);
+        let url = line.argument(first + 1).replace('%', "\\%");
+        let (pattern, target) = match line.name.as_str() {
+            "redirect" => {
+                let rest = if path.ends_with('/') {
+                    "(.*)"
+                } else {
+                    "(/.*|)"
+                };
+                (
+                    format!("^{}{rest}$", fancy_regex::escape(path)),
+                    format!("{url}$1"),
+                )
+            }
+            _ => (path.to_owned(), url),
         };
-        match syntax::regex(&pattern, false) {
-            Some(paths) => self.refused_paths.push(paths),
-            None => _ = self.unsupported.get_or_insert(line),
-        }
+        line.arguments = vec![pattern, target, format!("[R={}]", status.unwrap_or(302))];
+        self.redirects
+            .push(rewrite::Rule::new(line, &[], is_conditional));
     }
 }

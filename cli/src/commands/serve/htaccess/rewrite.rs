@@ -1,11 +1,13 @@
-//! The rewrite rules that keep a file from a visitor: those that answer with an error, or pass the request to a script.
-//! No URL is rewritten or redirected.
+//! Evaluates rewrite rules. The first rule that changes the URL ends the pass, and the caller starts the next one.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use fancy_regex::Regex;
+use percent_encoding::utf8_percent_encode;
 
 use super::syntax::{self, Line};
+use super::template::{self, Context, Groups, INVALID_IN_URL};
 use super::{Subject, Verdict};
 
 pub(super) struct Rule {
@@ -16,9 +18,11 @@ pub(super) struct Rule {
     line: Line,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Deny,
-    PassToScript,
+    Rewrite,
+    Redirect(u16),
     /// Skips this many of the following rules.
     Skip(usize),
 }
@@ -39,26 +43,53 @@ enum TestKind {
     Equals(String),
     IsFile,
     IsDirectory,
+    IsLink,
     Unknown,
 }
 
-/// Returns the flags of a rule or a condition, in lowercase.
-fn flags(line: &Line) -> Vec<String> {
+/// Returns the values of the flags that have one of these names. A flag without a value has an empty one.
+fn flag_values<'a>(line: &'a Line, names: &[&str]) -> Vec<&'a str> {
     let list = line.argument(2).trim_matches(['[', ']']).split(',');
-    list.map(|flag| flag.trim().to_ascii_lowercase()).collect()
+    list.map(|flag| flag.split_once('=').unwrap_or((flag, "")))
+        .filter(|(name, _)| {
+            names
+                .iter()
+                .any(|known| name.trim().eq_ignore_ascii_case(known))
+        })
+        .map(|(_, value)| value)
+        .collect()
 }
 
 fn has_flag(line: &Line, names: &[&str]) -> bool {
-    flags(line)
-        .iter()
-        .any(|flag| names.contains(&flag.as_str()))
+    !flag_values(line, names).is_empty()
 }
 
-fn flag_value(line: &Line, names: &[&str]) -> Option<String> {
-    flags(line).iter().find_map(|flag| {
-        let (name, value) = flag.split_once('=').unwrap_or((flag, ""));
-        names.contains(&name).then(|| value.to_owned())
-    })
+/// Converts a status, which is a number or one of Apache's names.
+pub(super) fn status(text: &str) -> Option<u16> {
+    match text.to_ascii_lowercase().as_str() {
+        "permanent" => Some(301),
+        "temp" => Some(302),
+        "seeother" => Some(303),
+        "gone" => Some(410),
+        number => number.parse().ok(),
+    }
+}
+
+impl Effect {
+    fn of(line: &Line) -> Effect {
+        let redirect = flag_values(line, &["r", "redirect"]).pop();
+        let redirect = redirect.map(|text| status(text).unwrap_or(302));
+        let skipped = flag_values(line, &["s", "skip"]).pop();
+        let has_target = line.argument(1) != "-";
+        match redirect {
+            _ if has_flag(line, &["f", "forbidden", "g", "gone"]) => Effect::Deny,
+            Some(400..) => Effect::Deny,
+            Some(code) if has_target => Effect::Redirect(code),
+            None if has_target => Effect::Rewrite,
+            _ if has_flag(line, &["l", "last", "end"]) => Effect::Skip(usize::MAX),
+            _ => Effect::Skip(skipped.and_then(|count| count.parse().ok()).unwrap_or(0)),
+        }
+    }
 }
 
 impl Rule {
@@ -78,43 +109,68 @@ impl Rule {
                 test,
             }]);
         }
-        let target = line.argument(1);
-        let redirect = flag_value(&line, &["r", "redirect"]);
-        let is_error = redirect
-            .as_ref()
-            .is_some_and(|status| status.starts_with(['4', '5']));
-        let effect = if is_error || has_flag(&line, &["f", "forbidden", "g", "gone"]) {
-            Effect::Deny
-        } else if redirect.is_none() && target.contains(".php") && !target.contains("://") {
-            Effect::PassToScript
-        } else if target == "-" && has_flag(&line, &["l", "last", "end"]) {
-            Effect::Skip(usize::MAX)
-        } else {
-            let count = flag_value(&line, &["s", "skip"]).and_then(|count| count.parse().ok());
-            Effect::Skip(count.unwrap_or(0))
-        };
         Rule {
             pattern: Test::new(line.argument(0), &line),
             conditions: groups,
-            effect,
+            effect: Effect::of(&line),
             line,
         }
     }
 
     /// Returns whether the rule applies, or `None` if that cannot be evaluated.
-    fn applies(&self, relative_path: &str, subject: &Subject<'_>) -> Option<bool> {
-        let groups = self.conditions.iter().map(|group| {
-            let holds = |condition: &Condition| {
-                condition.test.holds(&expand(&condition.template, subject)?)
-            };
-            decide(group.iter().map(holds), true)
-        });
-        decide(
-            [self.pattern.holds(relative_path)]
-                .into_iter()
-                .chain(groups),
-            false,
-        )
+    fn applies(&self, path: &str, context: &mut Context<'_>) -> Option<bool> {
+        context.rule = Groups::default();
+        context.condition = Groups::default();
+        context.is_strict = self.effect == Effect::Deny;
+        let matches = self.pattern.holds(path, true, &mut context.rule);
+        let groups = self
+            .conditions
+            .iter()
+            .map(|group| decide(group.iter().map(|condition| condition.holds(context)), true));
+        decide([matches].into_iter().chain(groups), false)
+    }
+
+    /// Returns the verdict of a rule that changes the URL, or `None` if it cannot be followed. A relative target is
+    /// below `dir`.
+    fn follow(&self, dir: &str, context: &Context<'_>) -> Option<Verdict> {
+        let subject = context.subject;
+        let target = context.expand(self.line.argument(1), true)?;
+        let keeps_query = !has_flag(&self.line, &["qsd", "qsdiscard"]);
+        let old_query = if keeps_query { subject.query } else { "" };
+        let appends_query = has_flag(&self.line, &["qsa", "qsappend"]) && !old_query.is_empty();
+        let (path, query) = match target.split_once('?') {
+            Some((path, query)) if appends_query => (path, format!("{query}&{old_query}")),
+            Some((path, query)) => (path, query.to_owned()),
+            None => (target.as_str(), old_query.to_owned()),
+        };
+        let root = template::encode(&format!("{}/", subject.root.display()));
+        let is_external = path.starts_with("http://") || path.starts_with("https://");
+        let path = match path.strip_prefix(root.as_str()) {
+            _ if is_external => path.to_owned(),
+            Some(below) if self.line.argument(1).starts_with("%{") => {
+                format!("/{}", below.trim_start_matches('/'))
+            }
+            // A second leading slash would name another host.
+            _ if path.starts_with('/') => format!("/{}", path.trim_start_matches('/')),
+            _ => format!("{}{path}", template::encode(dir)),
+        };
+        let code = match self.effect {
+            _ if has_flag(&self.line, &["p", "proxy"]) => return None,
+            Effect::Redirect(code) => code,
+            _ if is_external => 302,
+            _ => {
+                let is_final = has_flag(&self.line, &["end"]);
+                return Some(Verdict::Rewrite {
+                    path,
+                    query,
+                    is_final,
+                });
+            }
+        };
+        let separator = if query.is_empty() { "" } else { "?" };
+        let location = format!("{path}{separator}{query}");
+        let location = utf8_percent_encode(&location, INVALID_IN_URL).to_string();
+        Some(Verdict::Redirect(code, location))
     }
 }
 
@@ -131,20 +187,35 @@ fn decide(results: impl Iterator<Item = Option<bool>>, decisive: bool) -> Option
     whole
 }
 
-/// Evaluates the rules of the file in `dir`.
-pub(super) fn evaluate(rules: &[Rule], dir: &str, subject: &Subject<'_>) -> Verdict {
-    let relative_path = subject.path.strip_prefix(dir).unwrap_or_default();
+/// Evaluates the rules of the file in `dir`, whose patterns are matched against `path`.
+pub(super) fn evaluate(rules: &[Rule], dir: &str, path: &str, subject: &Subject<'_>) -> Verdict {
+    let mut context = Context {
+        subject,
+        rule: Groups::default(),
+        condition: Groups::default(),
+        env: BTreeMap::new(),
+        is_strict: false,
+    };
     let mut rules = rules.iter();
     while let Some(rule) = rules.next() {
-        match (&rule.effect, rule.applies(relative_path, subject)) {
-            (Effect::Deny, Some(true)) => return Verdict::Denied,
-            (Effect::Deny, None) => return Verdict::unsupported(dir, &rule.line),
-            // Drupal rewrites its installer to itself, only to add a query.
-            (Effect::PassToScript, _)
-                if rule.line.argument(1).split('?').next() == Some(relative_path) => {}
-            (Effect::PassToScript, Some(true)) => return Verdict::PassToScript(dir.to_owned()),
-            (Effect::Skip(count @ 1..), Some(true)) => _ = rules.nth(count - 1),
-            _ => {}
+        match rule.applies(path, &mut context) {
+            Some(true) => {}
+            None if rule.effect == Effect::Deny => return Verdict::unsupported(dir, &rule.line),
+            _ => continue,
+        }
+        for assignment in flag_values(&rule.line, &["e", "env"]) {
+            let (name, value) = assignment.split_once(':').unwrap_or((assignment, ""));
+            let value = context.expand(value, true).unwrap_or_default();
+            context.env.insert(name.to_owned(), value);
+        }
+        match rule.effect {
+            Effect::Deny => return Verdict::Denied,
+            Effect::Skip(0) => {}
+            Effect::Skip(count) => _ = rules.nth(count - 1),
+            Effect::Rewrite | Effect::Redirect(_) => {
+                let verdict = rule.follow(dir, &context);
+                return verdict.unwrap_or_else(|| Verdict::unsupported(dir, &rule.line));
+            }
         }
     }
     Verdict::Granted
@@ -158,8 +229,9 @@ impl Condition {
             _ if line.argument(0).eq_ignore_ascii_case("expr") => test.kind = TestKind::Unknown,
             "-f" | "-F" | "-s" => test.kind = TestKind::IsFile,
             "-d" => test.kind = TestKind::IsDirectory,
+            "-l" | "-L" | "-h" => test.kind = TestKind::IsLink,
             _ if pattern.starts_with('=') => {
-                test.kind = TestKind::Equals(pattern[1..].replace("\"\"", ""))
+                test.kind = TestKind::Equals(pattern[1..].replace("\"\"", ""));
             }
             _ if pattern.starts_with(['-', '<', '>']) => test.kind = TestKind::Unknown,
             _ => {}
@@ -168,6 +240,12 @@ impl Condition {
             template: line.argument(0).to_owned(),
             test,
         }
+    }
+
+    fn holds(&self, context: &mut Context<'_>) -> Option<bool> {
+        let text = context.expand(&self.template, false)?;
+        let is_decoded = template::is_decoded(&self.template);
+        self.test.holds(&text, is_decoded, &mut context.condition)
     }
 }
 
@@ -184,51 +262,26 @@ impl Test {
         }
     }
 
-    fn holds(&self, text: &str) -> Option<bool> {
+    /// Tests a text. A regular expression that matches it replaces `groups`.
+    fn holds(&self, text: &str, is_decoded: bool, groups: &mut Groups) -> Option<bool> {
         let holds = match &self.kind {
-            TestKind::Matches(regex) => regex.is_match(text).ok()?,
+            TestKind::Matches(regex) => {
+                let found = regex.captures(text).ok()?;
+                if let Some(found) = &found {
+                    let texts = found
+                        .iter()
+                        .map(|group| group.map_or("", |group| group.as_str()));
+                    let texts = texts.map(str::to_owned).collect();
+                    *groups = Groups { texts, is_decoded };
+                }
+                found.is_some()
+            }
             TestKind::Equals(expected) => text.eq_ignore_ascii_case(expected),
             TestKind::IsFile => Path::new(text).is_file(),
             TestKind::IsDirectory => Path::new(text).is_dir(),
+            TestKind::IsLink => Path::new(text).is_symlink(),
             TestKind::Unknown => return None,
         };
         Some(holds != self.is_negated)
     }
-}
-
-/// Replaces the variables in a template. Returns `None` for an unknown variable or a back-reference.
-fn expand(template: &str, subject: &Subject<'_>) -> Option<String> {
-    if template.contains('$') {
-        return None;
-    }
-    let mut parts = template.split('%');
-    let mut text = parts.next()?.to_owned();
-    for part in parts {
-        let (name, rest) = part.strip_prefix('{')?.split_once('}')?;
-        text += &variable(name, subject)?;
-        text += rest;
-    }
-    Some(text)
-}
-
-fn variable(name: &str, subject: &Subject<'_>) -> Option<String> {
-    let head = subject.head;
-    let header = |name: &str| {
-        let value = head.headers.get(name.replace('_', "-"));
-        value.map_or_else(String::new, |value| {
-            String::from_utf8_lossy(value.as_bytes()).into_owned()
-        })
-    };
-    Some(match name {
-        "REQUEST_URI" => subject.path.to_owned(),
-        "REQUEST_FILENAME" | "SCRIPT_FILENAME" => {
-            format!("{}{}", subject.root.display(), subject.file)
-        }
-        "DOCUMENT_ROOT" => subject.root.display().to_string(),
-        "REQUEST_METHOD" => head.method.to_string(),
-        "QUERY_STRING" => head.uri.query().unwrap_or_default().to_owned(),
-        "THE_REQUEST" => format!("{} {} HTTP/1.1", head.method, head.uri),
-        "REMOTE_ADDR" | "REMOTE_HOST" => header("x-real-ip"),
-        _ => header(name.strip_prefix("HTTP_").or(name.strip_prefix("HTTP:"))?),
-    })
 }

@@ -52,10 +52,7 @@ pub(super) fn of_request(head: &Parts, root: &Path, script: &Script, length: u64
                 .map_or("/", |target| target.as_str())
                 .to_owned(),
         ),
-        (
-            "QUERY_STRING",
-            head.uri.query().unwrap_or_default().to_owned(),
-        ),
+        ("QUERY_STRING", script.query.clone()),
         ("DOCUMENT_ROOT", root.to_string()),
         ("SCRIPT_FILENAME", format!("{root}{}", script.name)),
         ("SCRIPT_NAME", script.name.clone()),
@@ -124,6 +121,7 @@ mod tests {
         let script = Script {
             name: "/index.php".into(),
             path_info: "/a".into(),
+            query: "b=1".into(),
         };
         let variables = of_request(&head, Path::new("/app"), &script, 5);
         for (name, expected) in [
