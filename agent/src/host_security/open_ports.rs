@@ -169,16 +169,10 @@ fn identify(process: &Process) -> Option<Owner> {
     let replica = replica_in(&cgroups.unwrap_or_default());
     let (kind, name) = match replica {
         Some(alloc) => (PortOwner::Workload, replica_name(alloc)),
-        None if program == "optimus" => {
-            let arguments = process.cmdline().unwrap_or_default();
-            let is_role = |word: &&String| ["server", "agent", "proxy"].contains(&word.as_str());
-            let name = match arguments.iter().find(is_role) {
-                Some(role) => format!("Optimus {role}"),
-                None => "Optimus".to_owned(),
-            };
-            (PortOwner::Optimus, name)
-        }
-        None => (PortOwner::Program, program),
+        None => match optimus_name(&program, &process.cmdline().unwrap_or_default()) {
+            Some(name) => (PortOwner::Optimus, name),
+            None => (PortOwner::Program, program),
+        },
     };
     Some(Owner {
         kind,
@@ -186,6 +180,17 @@ fn identify(process: &Process) -> Option<Owner> {
         replica,
         is_database,
     })
+}
+
+/// Names a process if it is a part of Optimus. The proxy renames its process.
+fn optimus_name(program: &str, arguments: &[String]) -> Option<String> {
+    let is_role = |word: &&String| ["server", "agent"].contains(&word.as_str());
+    match (program, arguments.iter().find(is_role)) {
+        ("optimus-proxy", _) => Some("Optimus proxy".to_owned()),
+        ("optimus", Some(role)) => Some(format!("Optimus {role}")),
+        ("optimus", None) => Some("Optimus".to_owned()),
+        _ => None,
+    }
 }
 
 /// Finds the cgroup of a run, which is named `ALLOCATION.ATTEMPT`, in the contents of `/proc/PID/cgroup`.
@@ -308,6 +313,15 @@ mod tests {
             "15432/tcp container old-db on 0.0.0.0, :: true",
         ];
         assert_eq!(Vec::from_iter(lines), expected);
+    }
+
+    #[test]
+    fn parts_of_optimus_are_recognised() {
+        let arguments = ["optimus", "agent"].map(str::to_owned);
+        let name = |program| optimus_name(program, &arguments);
+        assert_eq!(name("optimus").unwrap(), "Optimus agent");
+        assert_eq!(name("optimus-proxy").unwrap(), "Optimus proxy");
+        assert_eq!(name("nginx"), None);
     }
 
     #[test]

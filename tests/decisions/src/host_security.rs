@@ -5,7 +5,7 @@ use optimus_common::model::host_security::{
 };
 use optimus_core::open_ports::assign_workloads;
 
-use super::alerts::running_site;
+use super::alerts::{running_site, site};
 use super::problems::list;
 use super::*;
 
@@ -20,6 +20,24 @@ fn database(port: u16, address: &str) -> OpenPort {
         workload: None,
         is_database: true,
     }
+}
+
+#[test]
+fn published_port_of_the_proxy_belongs_to_its_workload() {
+    let mut world = World::new(1);
+    let mut spec = site(1);
+    let name = Name::new("http").unwrap();
+    spec.network.publish.insert(name.clone(), 7777);
+    spec.ports = vec![Port { name, fixed: None }];
+    world.deploy("web", spec);
+    world.run(20);
+    let mut ports = [7777, 443].map(|number| OpenPort {
+        owner: PortOwner::Optimus,
+        ..database(number, "::")
+    });
+    assign_workloads(&world.state, &mut ports);
+    let owners = ports.map(|port| port.workload);
+    assert_eq!(owners, [Some(key("web").to_string()), None]);
 }
 
 #[test]
