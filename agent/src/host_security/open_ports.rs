@@ -23,6 +23,8 @@ use crate::network::ports::socket_inodes;
 /// The default ports of SQL Server, MySQL, PostgreSQL, Redis, PgBouncer, ClickHouse, Cassandra, Elasticsearch, Memcached
 /// and MongoDB.
 const DATABASE_PORTS: [u16; 10] = [1433, 3306, 5432, 6379, 6432, 8123, 9042, 9200, 11211, 27017];
+/// The first port that Linux assigns by default to a socket that chooses none.
+const EPHEMERAL_PORT_MIN: u16 = 32768;
 const DATABASE_PROGRAMS: [&str; 8] = [
     "mariadbd",
     "memcached",
@@ -102,11 +104,21 @@ fn merge(mut sockets: Vec<Listener>, mut published: Vec<Listener>) -> Vec<OpenPo
             is_database: owner.is_database
                 || (protocol == IpProtocol::Tcp && DATABASE_PORTS.contains(&port)),
             owner: owner.kind,
-            name: owner.name,
+            name: with_purpose(&owner, port, protocol),
             replica: owner.replica,
             workload: None,
         });
     ports.collect()
+}
+
+/// Returns an owner's name. Optimus makes its QUIC connections from random UDP ports, which accept no connection.
+fn with_purpose(owner: &Owner, port: u16, protocol: IpProtocol) -> String {
+    match (owner.kind, protocol) {
+        (PortOwner::Optimus, IpProtocol::Udp) if port >= EPHEMERAL_PORT_MIN => {
+            format!("{} (outgoing connections only)", owner.name)
+        }
+        _ => owner.name.clone(),
+    }
 }
 
 fn is_outside(address: SocketAddr) -> bool {
@@ -313,6 +325,23 @@ mod tests {
             "15432/tcp container old-db on 0.0.0.0, :: true",
         ];
         assert_eq!(Vec::from_iter(lines), expected);
+    }
+
+    #[test]
+    fn random_udp_port_of_optimus_is_explained() {
+        let socket = |address: &str| Listener {
+            protocol: IpProtocol::Udp,
+            address: address.parse().unwrap(),
+            owner: Owner {
+                kind: PortOwner::Optimus,
+                name: "Optimus server".to_owned(),
+                replica: None,
+                is_database: false,
+            },
+        };
+        let ports = merge(vec![socket("[::]:7601"), socket("[::]:38411")], vec![]);
+        assert_eq!(ports[0].name, "Optimus server");
+        assert_eq!(ports[1].name, "Optimus server (outgoing connections only)");
     }
 
     #[test]
