@@ -38,6 +38,7 @@ pub(super) fn restore(
 ) -> Result<Vec<CacheSlot>, ExecuteError> {
     let source = join_optional(&sandbox.app, job.dir.as_deref());
     let tools = sandbox.tools.cache_key();
+    let access = job.cache_access();
     let mut slots = Vec::new();
     for cache in &job.plan.caches {
         let (root, path) = match &cache.at {
@@ -53,11 +54,22 @@ pub(super) fn restore(
         if path_contains_symlink(&sandbox.dir, &root.join(&path)) {
             return Err(refuse("goes through a symlink"));
         }
-        let storage = caches.path_for(&job.key, cache, &path, &source, &tools)?;
+        let storage_in = |scope: &str| {
+            let owner = (&job.key.project, &access.service, scope);
+            caches.path_for(owner, cache, &path, &source, &tools)
+        };
+        let storage = storage_in(&access.scope)?;
+        let seed = access.seed.as_deref().map(storage_in).transpose()?;
+        let place = Place { storage, path };
+        if let Some(seed) = seed
+            && let Err(error) = caches.seed(&seed, &place, sandbox.owner)
+        {
+            tracing::warn!(cache = cache.name, %error, "failed to copy a build cache");
+        }
         slots.push(CacheSlot {
             cache: cache.clone(),
             root: root.clone(),
-            place: Place { storage, path },
+            place,
             was_restored: false,
             recorded: Mutex::default(),
         });

@@ -4,16 +4,20 @@
 //! or gets a copy, and adds a generation afterwards. A build that fails or is killed therefore damages no cache. Losing a
 //! cache costs only time.
 //!
+//! The server chooses the scope of a build's caches, and may name a seed from which missing ones are copied. A build
+//! never touches the seed itself.
+//!
 //! Caches are directories and not mounts, because `npm ci` deletes `node_modules` and fails on a mount point.
 
 use std::fs::{self, File, FileTimes};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use optimus_common::WorkloadKey;
+use optimus_common::Name;
 use optimus_common::artifact::Digest;
 use optimus_common::spec::build::Cache;
 use optimus_host::bundle::{LayerCache, compute_digest};
@@ -28,8 +32,10 @@ use crate::storage::artifacts::Owner;
 const BYTES_MAX: u64 = 20 << 30;
 /// A cache that is unused for this long is evicted.
 const CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
-/// Directory of the image engine's data: Dockerfile layers and base images.
-const IMAGES: &str = "images";
+/// Prefix of the directories with an image engine's data: Dockerfile layers and base images.
+const LAYERS: &str = "layers-";
+/// Size above which copying an engine's data would take longer than most builds.
+const LAYERS_SEED_MAX: u64 = 4 << 30;
 /// Minimum time between checks of the size and age limits, because a check measures every file.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -64,7 +70,7 @@ pub struct Caches {
     /// Serializes copying, so that each cache comes entirely from one build. Builds of one workload may overlap,
     /// including a cancelled one that is still copying.
     copying: Mutex<()>,
-    /// Held by the one engine that is using [`IMAGES`].
+    /// Held by the one engine that is running.
     images: Arc<tokio::sync::Mutex<()>>,
     swept_at: Mutex<Option<Instant>>,
 }
@@ -80,18 +86,21 @@ impl Caches {
         })
     }
 
-    /// Returns the storage path of a workload's cache. `path` is its [`Place::path`], `source` is the directory where the
-    /// steps run, and `tools` lists the toolchain versions.
+    /// Returns the storage path of a service's cache in a scope. `path` is its [`Place::path`], `source` is the
+    /// directory where the steps run, and `tools` lists the toolchain versions.
     pub fn path_for(
         &self,
-        workload: &WorkloadKey,
+        (project, service, scope): (&Name, &Name, &str),
         cache: &Cache,
         path: &str,
         source: &Path,
         tools: &str,
     ) -> io::Result<PathBuf> {
-        let mut key_material =
-            format!("{workload}\0{}\0{:?}\0{path}\0", cache.name, cache.at).into_bytes();
+        let mut key_material = format!(
+            "{project}\0{service}\0{scope}\0{}\0{:?}\0{path}\0",
+            cache.name, cache.at
+        )
+        .into_bytes();
         if !cache.key.is_empty() {
             key_material.extend_from_slice(tools.as_bytes());
         }
@@ -162,44 +171,44 @@ impl Caches {
             return Ok(None);
         }
         let _guard = self.copying.lock();
-        let fresh = Generation(place.storage.join("new"));
-        optimus_host::tree::remove_if_exists(&fresh.0)?;
-        fs::create_dir_all(&fresh.0)?;
-        clear_place(&fresh.files(), place, owner)?;
-        copy(
-            &from,
-            &fresh.files().join(&place.path),
-            Some(owner),
-            Some(owner.0),
-        )?;
-        // The time keeps a number from being used again after an eviction.
-        let now = SystemTime::UNIX_EPOCH
-            .elapsed()
-            .unwrap_or_default()
-            .as_nanos();
-        let next = generations(&place.storage)
-            .pop()
-            .map_or(0, |(last, _)| last + 1);
-        let saved = place.storage.join(now.max(next).to_string());
-        fs::rename(&fresh.0, &saved)?;
-        Ok(Some(Generation(saved)))
+        add_generation(&from, place, owner, Some(owner.0)).map(Some)
     }
 
-    /// Waits for exclusive use of the image engine's data directory, which lasts while the guard is held.
-    pub async fn images(&self) -> io::Result<(PathBuf, OwnedMutexGuard<()>)> {
-        let dir = self.dir.join(IMAGES);
-        let images_guard = self.images.clone().lock_owned().await;
+    /// Copies the cache that is stored in `seed`, if there is one, to a place that has none.
+    pub fn seed(&self, seed: &Path, place: &Place, owner: Owner) -> io::Result<()> {
+        let _guard = self.copying.lock();
+        if generations(&place.storage).is_empty()
+            && let Some((_, newest)) = generations(seed).pop()
+        {
+            add_generation(&newest.files().join(&place.path), place, owner, None)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for exclusive use of all layers, which lasts while the guard is held.
+    pub async fn lock_layers(&self) -> OwnedMutexGuard<()> {
+        self.images.clone().lock_owned().await
+    }
+
+    /// Returns the storage path of a project's layers in a scope.
+    pub fn layers_path(&self, project: &Name, scope: &str) -> io::Result<PathBuf> {
+        let (digest, _) = compute_digest(format!("{project}\0{scope}").as_bytes())?;
+        Ok(self.dir.join(format!("{LAYERS}{digest}")))
+    }
+
+    /// Returns the directory of a project's layers in a scope. A new one starts as a copy of the scope `seed`. The
+    /// caller must hold the guard of [`Caches::lock_layers`].
+    pub fn layers(&self, project: &Name, scope: &str, seed: Option<&str>) -> io::Result<PathBuf> {
+        let dir = self.layers_path(project, scope)?;
+        if let Some(seed) = seed
+            && !dir.exists()
+            && let Err(error) = copy_layers(&self.layers_path(project, seed)?, &dir)
+        {
+            tracing::warn!(%project, %error, "failed to copy the layer cache");
+        }
         make_dir(&dir)?;
         File::open(&dir)?.set_modified(SystemTime::now())?; // mark as recently used
-        Ok((dir, images_guard))
-    }
-
-    /// Returns the storage path of the layers that were built with the secrets of a workload's environment.
-    pub fn private_layers(&self, workload: &WorkloadKey) -> PathBuf {
-        self.dir.join(format!(
-            "layers.{}.{}",
-            workload.project, workload.environment
-        ))
+        Ok(dir)
     }
 
     /// Moves a directory into or out of the caches.
@@ -257,7 +266,8 @@ impl Caches {
         let mut total_bytes = 0;
         for (used_at, path) in entries.into_iter().rev() {
             total_bytes += crate::storage::artifacts::dir_size(&path);
-            let is_used = images.is_err() && path.ends_with(IMAGES) || mounted.uses(&path);
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let is_used = images.is_err() && name.starts_with(LAYERS) || mounted.uses(&path);
             if !is_used
                 && (total_bytes > bytes_max
                     || SystemTime::now()
@@ -273,6 +283,58 @@ impl Caches {
         }
         Ok(())
     }
+}
+
+/// Adds a copy of `from` as the newest generation. For `only_uid`, see [`copy`].
+fn add_generation(
+    from: &Path,
+    place: &Place,
+    owner: Owner,
+    only_uid: Option<u32>,
+) -> io::Result<Generation> {
+    let fresh = Generation(place.storage.join("new"));
+    optimus_host::tree::remove_if_exists(&fresh.0)?;
+    fs::create_dir_all(&fresh.0)?;
+    clear_place(&fresh.files(), place, owner)?;
+    copy(
+        from,
+        &fresh.files().join(&place.path),
+        Some(owner),
+        only_uid,
+    )?;
+    // The time keeps a number from being used again after an eviction.
+    let now = SystemTime::UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_nanos();
+    let next = generations(&place.storage)
+        .pop()
+        .map_or(0, |(last, _)| last + 1);
+    let saved = place.storage.join(now.max(next).to_string());
+    fs::rename(&fresh.0, &saved)?;
+    Ok(Generation(saved))
+}
+
+/// Copies an engine's data, if it exists and is small enough. `to` appears only once the copy is complete.
+fn copy_layers(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() || crate::storage::artifacts::dir_size(from) > LAYERS_SEED_MAX {
+        return Ok(());
+    }
+    let partial = to.with_extension("new");
+    optimus_host::tree::remove_if_exists(&partial)?;
+    // Layers record deletions as devices and extended attributes. Naming `xattr` makes their loss an error.
+    let copied = Command::new("cp")
+        .args(["--archive", "--preserve=xattr", "--reflink=auto", "--"])
+        .args([from, partial.as_path()])
+        .output()?;
+    if !copied.status.success() {
+        optimus_host::tree::remove_if_exists(&partial)?;
+        let errors = String::from_utf8_lossy(&copied.stderr);
+        return Err(io::Error::other(
+            errors.lines().next().unwrap_or("cp failed"),
+        ));
+    }
+    fs::rename(partial, to)
 }
 
 /// Returns the generations of a cache by their numbers, oldest first.
@@ -377,12 +439,8 @@ mod tests {
         fs::create_dir_all(source.join("node_modules/a")).unwrap();
         fs::write(source.join("lock"), "1").unwrap();
         fs::write(source.join("node_modules/a/index.js"), "a").unwrap();
-        let name = |text: &str| text.parse().unwrap();
-        let web = WorkloadKey {
-            project: name("shop"),
-            environment: name("dev"),
-            workload: name("web"),
-        };
+        let (shop, web) = (Name::new("shop").unwrap(), Name::new("web").unwrap());
+        let web = (&shop, &web, "trusted");
         let cache = Cache {
             name: "modules".into(),
             at: CacheLocation::Source("node_modules".into()),
@@ -390,7 +448,7 @@ mod tests {
         };
         let cache_dir = || {
             caches
-                .path_for(&web, &cache, "node_modules", &source, "node 20.1")
+                .path_for(web, &cache, "node_modules", &source, "node 20.1")
                 .unwrap()
         };
         let meta = fs::metadata(&source).unwrap();
@@ -428,7 +486,7 @@ mod tests {
         assert_eq!(cache_dir(), first);
         assert_ne!(
             caches
-                .path_for(&web, &cache, "node_modules", &source, "node 22.0")
+                .path_for(web, &cache, "node_modules", &source, "node 22.0")
                 .unwrap(),
             first
         );
@@ -436,11 +494,61 @@ mod tests {
         assert!(first.is_dir());
     }
 
+    #[test]
+    fn seed_fills_only_a_missing_cache_and_never_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let caches = Caches::open(&dir.path().join("caches")).unwrap();
+        let meta = fs::metadata(dir.path()).unwrap();
+        let owner = (meta.uid(), meta.gid());
+        let [trusted, preview] = ["trusted", "preview"].map(|scope| Place {
+            storage: dir.path().join("caches").join(scope),
+            path: "cache".into(),
+        });
+        let source = dir.path().join("source");
+        fs::create_dir_all(source.join("cache")).unwrap();
+        let save = |place: &Place, text: &str| {
+            fs::write(source.join("cache/file"), text).unwrap();
+            caches.save(&source, place, owner).unwrap();
+        };
+        let read = |place: &Place| {
+            caches.seed(&trusted.storage, place, owner).unwrap();
+            let root = restored(&caches, dir.path().join("out"), place, owner)?;
+            Some(fs::read_to_string(root.path().join("cache/file")).unwrap())
+        };
+        assert_eq!(read(&preview), None);
+        save(&trusted, "reviewed");
+        assert_eq!(read(&preview).unwrap(), "reviewed");
+        save(&preview, "proposed");
+        assert_eq!(read(&preview).unwrap(), "proposed");
+        assert_eq!(read(&trusted).unwrap(), "reviewed");
+    }
+
+    #[test]
+    fn layers_start_as_a_copy_of_their_seed() {
+        let dir = tempfile::tempdir().unwrap();
+        let caches = Caches::open(&dir.path().join("caches")).unwrap();
+        let file = |project: &str, scope: &str, seed: Option<&str>| {
+            let project = Name::new(project).unwrap();
+            caches.layers(&project, scope, seed).unwrap().join("layer")
+        };
+        let preview = || file("shop", "preview", Some("trusted"));
+        let trusted = file("shop", "trusted", None);
+        fs::write(&trusted, "reviewed").unwrap();
+        assert_eq!(fs::read_to_string(preview()).unwrap(), "reviewed");
+        fs::write(preview(), "proposed").unwrap();
+        assert_eq!(fs::read_to_string(preview()).unwrap(), "proposed");
+        assert_eq!(fs::read_to_string(trusted).unwrap(), "reviewed");
+        assert!(!file("shop", "fork", None).exists());
+        assert!(!file("blog", "preview", Some("trusted")).exists());
+    }
+
     #[tokio::test]
     async fn images_stay_while_an_engine_uses_them() {
         let dir = tempfile::tempdir().unwrap();
         let caches = Caches::open(&dir.path().join("caches")).unwrap();
-        let (images, images_guard) = caches.images().await.unwrap();
+        let images_guard = caches.lock_layers().await;
+        let shop = Name::new("shop").unwrap();
+        let images = caches.layers(&shop, "trusted", None).unwrap();
         let long_ago = SystemTime::now() - CACHE_TTL;
         File::open(&images).unwrap().set_modified(long_ago).unwrap();
         caches.sweep(BYTES_MAX).unwrap();

@@ -7,7 +7,8 @@
 //! - The daemon has its own mount namespace and the restricted build network, so `ADD` with a URL reaches only what a step
 //!   reaches.
 //! - Git is hidden from the daemon. For `ADD` of a repository, BuildKit would run it as the host's root.
-//! - Each project has its own cache directory, because BuildKit reuses a step's layer whatever its cache mounts contained.
+//! - Each cache scope of a project has its own directory, because BuildKit reuses a step's layer whatever its cache mounts
+//!   contained.
 //! - `FROM` images are copied from the node's own engine. One that is referenced by digest gets a tag, because a digest is tied
 //!   to its registry.
 //!
@@ -25,17 +26,14 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs::{self, File};
-use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_common::BuildId;
 use optimus_common::env::Env;
-use optimus_common::preview::{FORK_VARIABLE, PREVIEW_VARIABLE};
 use optimus_common::protocol::BuildJob;
-use optimus_common::spec::build::BuildPlan;
-use optimus_common::{BuildId, Name};
 use optimus_host::open_files;
 use optimus_runner::StartFile;
 use serde_json::json;
@@ -94,13 +92,13 @@ pub(super) async fn start(
     job: &BuildJob,
     log: &BuildLogWriter,
 ) -> Result<ImageEngine, ExecuteError> {
-    let mut acquire_images = std::pin::pin!(builds.caches.images());
-    let (images, images_guard) = tokio::select! {
+    let mut acquire_images = std::pin::pin!(builds.caches.lock_layers());
+    let images_guard = tokio::select! {
         biased;
-        acquire_images = &mut acquire_images => acquire_images?,
+        guard = &mut acquire_images => guard,
         () = std::future::ready(()) => {
             log.log_message(0, "waiting for another image build: a node builds one image at a time");
-            acquire_images.await?
+            acquire_images.await
         }
     };
     let this = builds.clone();
@@ -109,21 +107,19 @@ pub(super) async fn start(
         blocking(move || EngineIsolation::make(&this, &job_clone)).await?;
     let this = builds.clone();
     let id = job.id;
-    let name = layers_name(&job.key.project, &job.plan);
-    let private = (!job.secrets.is_empty()).then(|| builds.caches.private_layers(&job.key));
+    let (project, access) = (job.key.project.clone(), job.cache_access());
+    let has_secrets = !job.secrets.is_empty();
     let env = log.env.clone();
     let run = blocking(move || {
-        let layers = match private {
-            // The engine stores intermediate layers and raw logs. In the build's directory, they are deleted however the
-            // build ends, unless they are found to be free of secrets.
-            Some(cache) => {
-                let dir = this.dir_of(id).join(sandbox::LAYERS);
-                this.caches.transfer(&cache, &dir);
-                make_dir(&dir)?;
-                dir
-            }
-            None => layers_dir(&images, &name)?,
-        };
+        let mut layers = (this.caches).layers(&project, &access.scope, access.seed.as_deref())?;
+        // The engine stores intermediate layers and raw logs. In the build's directory, they are deleted however the
+        // build ends, unless they are found to be free of secrets.
+        if has_secrets {
+            let dir = this.dir_of(id).join(sandbox::LAYERS);
+            this.caches.transfer(&layers, &dir);
+            make_dir(&dir)?;
+            layers = dir;
+        }
         launch(&this, id, &isolation, layers, images_guard, &env)
     })
     .await?;
@@ -166,32 +162,6 @@ pub(super) async fn keep_steps_expendable(builds: &Builds, id: BuildId, env: &En
                 tokio::task::spawn_blocking(move || steps.set_oom_priority(Priority::Build)).await;
         }
     }
-}
-
-/// Returns the name of the directory for a build's images and layers.
-///
-/// BuildKit reuses a step's layer whatever its cache mounts contained, so builds that share layers can plant files in
-/// each other's images. Each project therefore has its own directory, and separate ones for its previews and forks.
-fn layers_name(project: &Name, plan: &BuildPlan) -> String {
-    let kind = match (
-        plan.env.contains_key(FORK_VARIABLE),
-        plan.env.contains_key(PREVIEW_VARIABLE),
-    ) {
-        (true, _) => "forks",
-        (false, true) => "previews",
-        (false, false) => "project",
-    };
-    format!("{kind}.{project}")
-}
-
-/// Creates a directory for images and layers. Blocking.
-fn layers_dir(images: &Path, name: &str) -> io::Result<PathBuf> {
-    // Earlier releases kept the layers of all projects here.
-    let first = dynamic_user::IMAGE_BUILD_UIDS.0;
-    optimus_host::tree::remove_if_exists(images.join(format!("{first}.{first}")))?;
-    let dir = images.join(name);
-    make_dir(&dir)?;
-    Ok(dir)
 }
 
 /// The engine's cgroups and network. They are created before it starts, so that killing the build finds everything.
@@ -382,33 +352,4 @@ fn launch(
         }),
     );
     Ok(run)
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn previews_and_forks_share_no_layers_with_their_project() {
-        let name = |variables: &[&str]| {
-            let env = variables
-                .iter()
-                .map(|variable| ((*variable).to_owned(), "x".to_owned()))
-                .collect();
-            layers_name(
-                &Name::new("shop").unwrap(),
-                &BuildPlan {
-                    env,
-                    ..BuildPlan::default()
-                },
-            )
-        };
-        let names = [
-            name(&[]),
-            name(&[PREVIEW_VARIABLE]),
-            name(&[PREVIEW_VARIABLE, FORK_VARIABLE]),
-        ];
-        assert_eq!(names, ["project.shop", "previews.shop", "forks.shop"]);
-    }
 }

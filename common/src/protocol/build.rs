@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Blob;
 use crate::artifact::Digest;
-use crate::ids::{BuildId, WorkloadKey};
+use crate::ids::{BuildId, Name, WorkloadKey};
 use crate::reason::BuildCause;
 use crate::secret::SecretValue;
 use crate::spec::build::{BuildPlan, WithheldVariable};
@@ -77,7 +77,7 @@ pub enum BuildRequest {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BuildJob {
     pub id: BuildId,
-    /// The workload whose caches the build uses.
+    /// The workload that requested the build.
     pub key: WorkloadKey,
     pub source: Digest,
     /// The subdirectory of the source in which the steps run. Defaults to the root.
@@ -105,6 +105,32 @@ pub struct BuildJob {
     /// Whether the servers can store the output as layers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stores_layers: bool,
+    /// Read it through [`BuildJob::cache_access`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caches: Option<CacheAccess>,
+}
+
+impl BuildJob {
+    /// Returns the caches that the server has chosen. If it has chosen none, the build shares none.
+    pub fn cache_access(&self) -> CacheAccess {
+        self.caches.clone().unwrap_or_else(|| CacheAccess {
+            service: self.key.workload.clone(),
+            scope: format!("build {}", self.id),
+            seed: None,
+        })
+    }
+}
+
+/// The caches of its project that a build may use. Scopes are opaque to the agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheAccess {
+    /// The service that owns the caches. The layers of Dockerfiles are shared by all services in a scope.
+    pub service: Name,
+    /// The only scope that the build reads and writes.
+    pub scope: String,
+    /// The scope from which a cache is copied if `scope` lacks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<String>,
 }
 
 /// How the base images of a Dockerfile are pulled, from the workload's `container` settings.

@@ -19,6 +19,7 @@ use optimus_common::spec::build::toolchains::{Availability, PHP_EXTENSIONS_ATTRI
 use optimus_common::spec::placement::architecture;
 use optimus_common::{BuildId, NodeId, Reason, Span, Timestamp};
 
+use crate::build_caches;
 use crate::future_timestamps::wait_ends_at;
 use crate::scheduler::{self, Gap, Needs, runs_containers};
 use crate::state::{Build, BuildStep, DEFAULT_POOL, Feature, Node, SecretKey, State};
@@ -276,7 +277,7 @@ enum PlacementFailure {
     NoEligibleNode(Reason),
 }
 
-/// Selects the node of the workload's last successful build, which has its caches. Otherwise it selects the node with
+/// Selects the node of the service's last successful build, which has its caches. Otherwise it selects the node with
 /// the fewest tools to download, then the fewest builds, then the most unreserved memory. A node where this build has
 /// already failed is the last choice.
 fn select_node(
@@ -320,9 +321,7 @@ fn select_node(
             .filter(|tool| tool.availability(&node.facts.attributes) != Availability::Installed)
             .count()
     };
-    let has_caches = (state.builds.values().rev())
-        .find(|earlier| earlier.key == build.key && earlier.phase == BuildPhase::Succeeded)
-        .and_then(|earlier| earlier.node);
+    let has_caches = build_caches::predecessor(state, build).and_then(|earlier| earlier.node);
     let rank = |node: &&&Arc<Node>| {
         (
             build.lost_on.contains(&node.id),

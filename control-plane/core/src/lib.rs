@@ -23,6 +23,7 @@ pub mod apply;
 pub mod autoscaler;
 pub mod backups;
 pub mod bindings;
+pub mod build_caches;
 pub mod build_variables;
 pub mod builds;
 pub mod ca_rotation;

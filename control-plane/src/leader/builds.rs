@@ -13,8 +13,8 @@ use optimus_common::secret::SecretValue;
 use optimus_common::spec::PullPolicy;
 use optimus_common::spec::build::{WithheldVariable, database_scheme};
 use optimus_common::{BuildId, NodeId};
-use optimus_core::builds;
 use optimus_core::state::{ApplyResult, Build, BuildStep, Command, Release, SecretKey, State};
+use optimus_core::{build_caches, builds};
 use tokio::task::{JoinError, JoinSet};
 
 use super::driver::{LeaderTask, NextPass, Wake};
@@ -293,6 +293,7 @@ async fn stream_updates(
         base_images,
         kept_tools: store.state().kept_tools(build),
         stores_layers: true,
+        caches: Some(build_caches::access(&store.state(), build)),
         withheld: withheld_variables(&store.state(), secrets, build),
         secrets: secret_values(&store.state(), secrets, build).map_err(AgentCallError::Refused)?,
     };

@@ -108,7 +108,10 @@ fn build_args(job: &BuildJob, node_env: &BuildArgs, builder: Builder) -> BuildAr
         // This argument would select a frontend, like `# syntax`.
         args.remove("BUILDKIT_SYNTAX");
         // Without a namespace, all workloads of the project could read and modify each other's cache mounts.
-        args.insert("BUILDKIT_CACHE_MOUNT_NS".to_owned(), job.key.to_string());
+        args.insert(
+            "BUILDKIT_CACHE_MOUNT_NS".to_owned(),
+            job.cache_access().service.to_string(),
+        );
     }
     args
 }

@@ -278,7 +278,7 @@ pub(super) async fn build(
     let layers = dir.join(sandbox::LAYERS);
     if !job.secrets.is_empty() && may_cache(job, &layers, "the layer cache", log).await {
         let this = builds.clone();
-        let cache = builds.caches.private_layers(&job.key);
+        let cache = (builds.caches).layers_path(&job.key.project, &job.cache_access().scope)?;
         blocking(move || {
             this.caches.transfer(&layers, &cache);
             Ok(())

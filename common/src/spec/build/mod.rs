@@ -205,7 +205,7 @@ pub struct Cache {
     pub at: CacheLocation,
     /// Source files whose content forms the cache key.
     ///
-    /// If empty, all builds of the workload in this environment share one cache, as the last successful build left it.
+    /// If empty, the service's builds of equal trust share one cache, as the last successful build left it.
     /// Otherwise there is one immutable cache for each combination of file contents (a missing file counts too) and
     /// tool versions. It is saved right after the last step that fills it. Until then, its path does not exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -223,10 +223,14 @@ impl State {
     /// Returns whether a workload may use the output of a build. Whoever deploys to the build's environment controls its
     /// build caches, so protected environments and pipelines use only each other's builds.
     pub(crate) fn may_share_build(&self, key: &WorkloadKey, build: &Build) -> bool {
-        let is_trusted = |key: &WorkloadKey| {
-            self.is_protected(key) || key.environment.as_str() == CI_ENVIRONMENT
-        };
-        !self.had(Feature::SecurityPolicies) || !is_trusted(key) || is_trusted(&build.key)
+        !self.had(Feature::SecurityPolicies)
+            || !self.has_trusted_builds(key)
+            || self.has_trusted_builds(&build.key)
+    }
+
+    /// Returns whether a workload is in a protected environment, or in that of the pipeline's jobs.
+    pub(crate) fn has_trusted_builds(&self, key: &WorkloadKey) -> bool {
+        self.is_protected(key) || key.environment.as_str() == CI_ENVIRONMENT
     }
 
     /// Returns the build that a held deployment waits for, or `None` if its release needs no build or is already built.

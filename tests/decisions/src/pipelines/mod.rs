@@ -1,6 +1,7 @@
 //! The pipeline state machine, driven by the commands that the runner and the API would propose.
 
 mod authority;
+mod build_caches;
 mod catch_up;
 mod commits;
 mod convergence;

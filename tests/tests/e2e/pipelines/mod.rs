@@ -1,5 +1,6 @@
 //! Pipelines and preview environments, with real servers and a real git server or Gitea.
 
+mod caches;
 mod changes;
 mod compose;
 mod deliveries;
