@@ -252,6 +252,9 @@ pub(crate) fn with_fields(old: &Release, current: &Release, fields: &[String]) -
 
 /// Copies fields in every layer, so that an override stays an override and the next deploy merges as usual.
 fn copy_fields(old: &Release, current: &Release, fields: &[String]) -> Release {
+    if fields.is_empty() {
+        return old.clone();
+    }
     let from = current.layers();
     let mut layers = old.layers();
     for field in fields {

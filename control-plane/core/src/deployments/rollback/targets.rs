@@ -43,12 +43,14 @@ pub(crate) fn previous_release(
     candidates.sort_by_key(|(at, row)| Reverse((*at, row.number)));
     let current = state.release(key, workload.release);
     for (_, row) in candidates {
-        let is_current = current.is_none_or(|current| {
-            current.number == row.number
-                || restored(state, current, row, kept).is_equivalent_to(current)
-        });
+        let is_current = || {
+            current.is_none_or(|current| {
+                current.number == row.number
+                    || restored(state, current, row, kept).is_equivalent_to(current)
+            })
+        };
         // The newest of the releases that differ only by a restart has their record.
-        if is_current || seen.iter().any(|newer| newer.is_equivalent_to(row)) {
+        if seen.iter().any(|newer| newer.is_equivalent_to(row)) || is_current() {
             continue;
         }
         seen.push(row);
