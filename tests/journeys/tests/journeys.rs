@@ -92,7 +92,13 @@ fn script_with_routine(seed: u64) -> Vec<Action> {
 
 #[test]
 fn journeys_with_long_runs_of_scales_restarts_and_backups_keep_the_promises() {
-    check_seeds(|| FastDriver::newest().with_changes(), script_with_routine);
+    // These scripts are many times as long as the others.
+    let count = setting("JOURNEY_SEEDS", SEEDS).div_ceil(4);
+    check_first_seeds(
+        || FastDriver::newest().with_changes(),
+        script_with_routine,
+        count,
+    );
 }
 
 #[test]
@@ -215,10 +221,14 @@ fn checks_find_wrong_alerts_about_a_host() {
 }
 
 fn check_seeds(driver: fn() -> FastDriver, script: fn(u64) -> Vec<Action>) {
+    check_first_seeds(driver, script, setting("JOURNEY_SEEDS", SEEDS));
+}
+
+fn check_first_seeds(driver: fn() -> FastDriver, script: fn(u64) -> Vec<Action>, count: u64) {
     let first = setting("JOURNEY_FIRST_SEED", 1);
     let is_new = |violation: &Violation| !violation.is_known();
     let mut found = BTreeMap::<_, (Violation, Vec<u64>)>::new();
-    for seed in first..first + setting("JOURNEY_SEEDS", SEEDS) {
+    for seed in first..first + count {
         for violation in journey::run(&mut driver(), &script(seed), is_new).violations {
             found
                 .entry(violation.kind)
