@@ -1,6 +1,6 @@
 //! A workload gets a privilege on its node only from a cluster administrator, whichever way the change comes in.
 
-use optimus_common::Timestamp;
+use optimus_common::Span;
 use optimus_core::previews::{PreviewTarget, confine};
 use optimus_core::privileges;
 use optimus_test_support::until_some_within;
@@ -118,7 +118,7 @@ impl Team {
     /// Starts the pipeline, and returns the run once `is_over` holds for it.
     async fn push(&self, is_over: impl Fn(&Value) -> bool) -> Value {
         let server = &self.cluster.server;
-        let number = accepted(&server.post(RUNS, &json!({})).await)["number"].clone();
+        let number = accepted(&server.post(RUNS, &json!({})).await)["run"]["number"].clone();
         until_some_within(DEADLINE, "the pipeline", async || {
             self.cluster.settle().await;
             let run = server.get(&format!("{RUNS}/{number}")).await.json();
@@ -203,7 +203,8 @@ async fn each_privilege_comes_only_from_an_administrator() {
         let edited = format!("{settings}\nenv.VERSION = '2'");
         accepted(&team.deploy(developer, "staging", &edited).await);
 
-        add_preview(&team.cluster.server, 7, Timestamp(u64::MAX / 2));
+        let server = &team.cluster.server;
+        add_preview(server, 7, server.store.env.clock.now() + Span::secs(3600));
         for user in [developer, administrator] {
             let response = team.deploy(user, "pr-7", settings).await;
             assert!(response.assert_problem(403, NOT_GRANTED)["required_grants"].is_null());

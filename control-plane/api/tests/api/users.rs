@@ -140,9 +140,10 @@ async fn every_route_is_allowed_exactly_for_the_roles_that_grant_it() {
                     let inside = path.contains("{project}");
                     let in_scope = match (bound_project, source) {
                         (None, _) | (_, ScopeSource::PerRow) => true,
-                        // These read any directory of a node, so a project's administrator may not.
+                        // These reach any directory of a node, so a project's administrator may not.
                         _ if path.ends_with(":attach-backups")
-                            || path.ends_with(":choose-host-path") =>
+                            || path.ends_with(":choose-host-path")
+                            || path.contains("/security-policy:") =>
                         {
                             false
                         }
