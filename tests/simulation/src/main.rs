@@ -145,7 +145,7 @@ fn main() -> anyhow::Result<ExitCode> {
             planted,
             until_found,
         } => {
-            let known: Vec<&str> = data::BUGS.iter().map(|(name, _)| *name).collect();
+            let known: Vec<&str> = data::BUGS.iter().map(|(name, ..)| *name).collect();
             inject_bug(planted.as_deref(), &known)?;
             simulate_data(parse_seeds(&seeds)?, until_found)
         }

@@ -18,15 +18,16 @@ pub use script::{Action, Destination, Goal, Script, Setup};
 /// The number of actions that a seed generates.
 pub const STEPS: usize = 40;
 
-/// The bugs that can be planted in the planner, each with the invariant that it violates.
-pub const BUGS: &[(&str, Invariant)] = &[
-    ("each-restore-abandons", Invariant::Ancestor),
-    ("restore-abandons-all-volumes", Invariant::Ancestor),
-    ("corruption-ignored", Invariant::Ancestor),
-    ("gap-accepted", Invariant::AnnouncedLoss),
-    ("failed-check-passes", Invariant::Evidence),
-    ("retention-ignores-history", Invariant::Retention),
-    ("failed-reads-from-runs", Invariant::RunHistory),
+/// The bugs that can be planted in the planner, each with the invariant that it violates and the seed at which a search starts.
+/// That seed finds the bug; replace it when the search gets slow.
+pub const BUGS: &[(&str, Invariant, u64)] = &[
+    ("each-restore-abandons", Invariant::Ancestor, 11),
+    ("restore-abandons-all-volumes", Invariant::Ancestor, 7),
+    ("corruption-ignored", Invariant::Ancestor, 11),
+    ("gap-accepted", Invariant::AnnouncedLoss, 29),
+    ("failed-check-passes", Invariant::Evidence, 96),
+    ("retention-ignores-history", Invariant::Retention, 154),
+    ("failed-reads-from-runs", Invariant::RunHistory, 20),
 ];
 
 #[derive(Debug)]

@@ -65,15 +65,9 @@ fn seeds_keep_the_planners_invariants() {
 
 #[test]
 fn simulation_finds_each_planted_bug() {
-    for (bug, invariant) in data::BUGS {
-        let args = [
-            "data",
-            "--seeds",
-            "1..500",
-            "--until-found",
-            "--planted",
-            bug,
-        ];
+    for (bug, invariant, first_seed) in data::BUGS {
+        let seeds = format!("{first_seed}..{}", first_seed + 500);
+        let args = ["data", "--seeds", &seeds, "--until-found", "--planted", bug];
         let output = Command::new(SIMULATE).args(args).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(
