@@ -359,6 +359,7 @@ try {
   writeFileSync(join(far, "optimus.toml"), 'name = "far"\nproject = "shop"\nrun = "serve"\npool = "far"\nreplicas = 2\ncpu = 0.01\nmemory = "16M"\n');
   assert.equal(world.cli("deploy", far).status, 0);
   await page.goto(`${world.origin}/nodes/north`);
+  await page.getByRole("list", { name: "Host checks" }).waitFor();
   await tabTo(page, page.getByRole("button", { name: "Drain node" }));
   await page.keyboard.press("Enter");
   await page.getByRole("dialog").getByText("Moves to south").first().waitFor();

@@ -1,11 +1,12 @@
-import { nodePath } from "../../api/client";
+import { useQuery } from "@tanstack/react-query";
+import { get, nodePath } from "../../api/client";
 import type { HostSecurity } from "../../api/types";
 import { StatusBadge, Tag } from "../../ui/badge";
 import { Card } from "../../ui/card";
 import { Message } from "../../ui/code";
-import { Loaded, useGet } from "../../ui/query";
+import { Loaded } from "../../ui/query";
 
-/** Each request makes the node search its processes. */
+/** Each request makes the node search its processes, so the actions on its page do not repeat it. */
 const REFRESH_MS = 300_000;
 
 const TONES = { ok: "good", notice: "warn", unknown: "idle" } as const;
@@ -14,7 +15,8 @@ const OWNERS = { workload: "Workload", optimus: "Optimus", program: "Other progr
 
 /** Shows a node's open ports, and the checks of its security updates and SSH login. */
 export function NodeSecurity({ node }: { node: string }) {
-  const query = useGet<HostSecurity>(`${nodePath(node)}/security`, {}, REFRESH_MS);
+  const path = `${nodePath(node)}/security`;
+  const query = useQuery({ queryKey: [path], queryFn: ({ signal }) => get<HostSecurity>(path, {}, signal), staleTime: "static", refetchInterval: REFRESH_MS });
   return (
     <Card flush title="Host security">
       <Loaded of={query} lines={4}>
