@@ -3,6 +3,7 @@
 
 mod build_secrets;
 mod non_root;
+mod seeded_layers;
 
 use std::fs;
 use std::net::TcpListener;
