@@ -43,8 +43,9 @@ export async function projectWithoutFile(world, page) {
     });
     await gitea.call("POST", `${REPOSITORY}/contents`, { message, new_branch, files: changes });
   };
-  const read = async (url, start) => {
+  const read = async (url, start, token) => {
     const site = await page.context().newPage();
+    if (token) await site.setExtraHTTPHeaders({ authorization: `Basic ${btoa(`:${token}`)}` });
     const text = await until(`${start} at ${url}`, async () => [await (await site.goto(url)).text()].find((body) => body.startsWith(start)), undefined, 500);
     await site.close();
     return text;
@@ -139,7 +140,9 @@ export async function projectWithoutFile(world, page) {
     await gitea.call("POST", `${REPOSITORY}/pulls`, { title: "Try a new page", head: "page", base: "main" });
     const comments = () => gitea.call("GET", `${REPOSITORY}/issues/1/comments`);
     const link = await until("the comment's link", async () => /https?:\/\/[\w.-]*pr-1[^\s)>|\]]*/.exec((await comments())[0]?.body ?? "")?.[0], undefined, 500);
-    assert.notEqual((await read(link, "two postgres")).split(" ")[1], production);
+    // A preview requires login.
+    const token = await until("a token for the preview", () => world.cli("domains", "token", link).stdout.trim(), undefined, 500);
+    assert.notEqual((await read(link, "two postgres", token)).split(" ")[1], production);
     assert.equal((await comments()).length, 1);
 
     step("fixes a failed push");
