@@ -1,4 +1,4 @@
-//! What a host exposes: its open ports, pending security updates and SSH password login. It never enters the Raft log.
+//! The report of a host's open ports, pending security updates and SSH password login. It never enters the Raft log.
 
 use std::net::IpAddr;
 

@@ -30,7 +30,7 @@ const PAGE_TYPES: &str = "html htm xhtml css js mjs map wasm webmanifest xml xsl
 const DATA_TYPES: &str = "json geojson csv md";
 const SQLITE_HEADER: [u8; 16] = *b"SQLite format 3\0";
 
-/// What answers the paths that match no file.
+/// The kind of site, which decides the response to a path that matches no file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SiteKind {
     /// Nothing.

@@ -49,7 +49,7 @@ pub struct Request {
     pub is_automatic: bool,
 }
 
-/// What only the nodes, the keys or the credential can tell. A fact that is missing is unknown, and holds nothing.
+/// Facts from the nodes, the keys and the credential. A fact that is missing is unknown, and holds nothing.
 #[derive(Debug, Default)]
 pub struct Facts {
     /// The answers to the [`file_searches`].

@@ -49,7 +49,7 @@ const CA_BUNDLES: [&str; 5] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// What the agent, downloaded runtimes and the scripts of databases need from the host, apart from glibc and a shell.
+/// The host packages that the agent, downloaded runtimes and the scripts of databases need, apart from glibc and a shell.
 pub const REQUIRED: [Package; 12] = [
     package(
         Data("CA certificates", &CA_BUNDLES),

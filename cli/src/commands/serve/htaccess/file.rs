@@ -36,7 +36,7 @@ struct Methods {
     is_exception: bool,
 }
 
-/// What the enclosing sections say about a line.
+/// The conditions that the enclosing sections put on a line.
 #[derive(Clone, Default)]
 struct Scope {
     is_skipped: bool,
