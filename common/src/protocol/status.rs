@@ -15,6 +15,8 @@ use crate::workload_text::WorkloadText;
 pub const STATUS_MAX: usize = 64 << 10;
 /// Maximum size of workload-supplied text in a reason or status, in bytes.
 pub const TEXT_MAX: usize = 512;
+/// A program that exits with 0 sooner than this has failed to stay up. A later one may be a worker that asks for a restart.
+const SHORT_RUN: Span = Span::secs(10);
 
 /// The changes on a node since its last report. The first report of a session contains the full state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -188,12 +190,11 @@ impl AllocStatus {
             && matches!(&self.reason, Some(Reason::Exited { exit }) if exit.code == Some(0))
     }
 
-    /// Returns the reason for the last exit, if it was a failure and the replica has not been ready since.
+    /// Returns the reason for the last exit, if it was a failure or ended a short run, and the replica has not been ready since.
     fn crash_reason(&self) -> Option<Reason> {
-        let exit = self
-            .last_exit
-            .clone()
-            .filter(|exit| !self.ready && self.restarts > 0 && exit.code != Some(0))?;
+        let exit = (self.last_exit.clone())
+            .filter(|_| !self.ready && self.restarts > 0)
+            .filter(|exit| exit.code != Some(0) || exit.ran_for < SHORT_RUN)?;
         Some(match exit.oom {
             Some(oom) => Reason::OutOfMemory { exit, oom },
             None => Reason::Exited { exit },
@@ -252,6 +253,33 @@ pub const LAST_LINES_MAX: usize = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clean_exit_of_a_short_run_outranks_the_failed_check_of_the_next_run() {
+        let diagnosis_after = |ran_for| {
+            let status = AllocStatus {
+                restarts: 2,
+                reason: Some(Reason::NotReady {
+                    probe: "port 80".into(),
+                    last: "connection refused".into(),
+                    listening: vec![],
+                    port: Some(80),
+                }),
+                last_exit: Some(Exit {
+                    code: Some(0),
+                    signal: None,
+                    oom: None,
+                    at: Timestamp(0),
+                    ran_for,
+                }),
+                ..AllocStatus::unknown(AllocId(uuid::Uuid::from_u128(1)))
+            };
+            status.diagnosis().expect("the status has a reason")
+        };
+        let (short, long) = (Span::secs(1), Span::secs(3600));
+        assert!(matches!(diagnosis_after(short), Reason::Exited { .. }));
+        assert!(matches!(diagnosis_after(long), Reason::NotReady { .. }));
+    }
 
     #[test]
     fn crash_of_a_gunicorn_worker_is_quoted_by_its_error() {
