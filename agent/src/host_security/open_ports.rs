@@ -12,19 +12,17 @@ use optimus_common::AllocId;
 use optimus_common::model::host_security::{
     HostSecurity, HostTopic, IpProtocol, OPEN_PORTS_MAX, OpenPort, PortOwner,
 };
-use procfs::net::{TcpState, UdpState};
 use procfs::process::Process;
 use procfs::{ProcError, ProcResult};
 
 use crate::driver::container::ALLOC_LABEL;
 use crate::driver::container::engine::{CALL_TIMEOUT, Engine, EngineError};
 use crate::network::ports::socket_inodes;
+use crate::network::sockets::{EPHEMERAL_PORT_MIN, open_sockets};
 
 /// The default ports of SQL Server, MySQL, PostgreSQL, Redis, PgBouncer, ClickHouse, Cassandra, Elasticsearch, Memcached
 /// and MongoDB.
 const DATABASE_PORTS: [u16; 10] = [1433, 3306, 5432, 6379, 6432, 8123, 9042, 9200, 11211, 27017];
-/// The first port that Linux assigns by default to a socket that chooses none.
-const EPHEMERAL_PORT_MIN: u16 = 32768;
 const DATABASE_PROGRAMS: [&str; 8] = [
     "mariadbd",
     "memcached",
@@ -127,21 +125,12 @@ fn is_outside(address: SocketAddr) -> bool {
 
 /// Returns the sockets that accept traffic on an address other than loopback. Blocking.
 fn sockets() -> ProcResult<Vec<Listener>> {
-    let tcp = (procfs::net::tcp()?.into_iter())
-        .chain(ipv6_table(procfs::net::tcp6())?)
-        .filter(|entry| entry.state == TcpState::Listen)
-        .map(|entry| (IpProtocol::Tcp, entry.local_address, entry.inode));
-    // A connected UDP socket accepts packets only from its peer.
-    let udp = (procfs::net::udp()?.into_iter())
-        .chain(ipv6_table(procfs::net::udp6())?)
-        .filter(|entry| entry.state == UdpState::Close)
-        .map(|entry| (IpProtocol::Udp, entry.local_address, entry.inode));
-    let open = Vec::from_iter(tcp.chain(udp).filter(|socket| is_outside(socket.1)));
-    let owners = owners(&open.iter().map(|socket| socket.2).collect())?;
-    let listeners = open.into_iter().map(|(protocol, address, inode)| Listener {
-        protocol,
-        address,
-        owner: owners.get(&inode).cloned().unwrap_or_else(|| Owner {
+    let open = open_sockets()?;
+    let owners = owners(&open.iter().map(|socket| socket.inode).collect())?;
+    let listeners = open.into_iter().map(|socket| Listener {
+        protocol: socket.protocol,
+        address: socket.address,
+        owner: owners.get(&socket.inode).cloned().unwrap_or_else(|| Owner {
             kind: PortOwner::Unknown,
             name: "an unknown program".to_owned(),
             replica: None,
@@ -149,14 +138,6 @@ fn sockets() -> ProcResult<Vec<Listener>> {
         }),
     });
     Ok(listeners.collect())
-}
-
-/// A host without IPv6 has no such table.
-fn ipv6_table<T>(table: ProcResult<Vec<T>>) -> ProcResult<Vec<T>> {
-    match table {
-        Err(ProcError::NotFound(_)) => Ok(Vec::new()),
-        other => other,
-    }
 }
 
 /// Finds the holder of each socket in one pass over the processes. The last holder counts, so that a service wins over

@@ -2,5 +2,6 @@
 
 pub mod ports;
 mod server_link;
+pub mod sockets;
 
 pub use server_link::ServerLink;
