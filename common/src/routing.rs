@@ -275,6 +275,16 @@ impl Service {
         }
     }
 
+    /// Whether search engines must not index a host, which a wildcard may match.
+    pub fn is_noindex(&self, host: &str) -> bool {
+        self.noindex_hosts
+            .iter()
+            .any(|own| match own.strip_prefix("*.") {
+                Some(parent) => host.split_once('.').is_some_and(|(_, rest)| rest == parent),
+                None => own == host,
+            })
+    }
+
     /// Whether `caller` may connect by service name.
     pub fn admits(&self, caller: &WorkloadKey) -> bool {
         self.shares_environment_with(caller)

@@ -666,7 +666,7 @@ fn flat_hosts_are_reserved_and_lead_to_their_workloads() {
 }
 
 #[test]
-fn default_url_is_indexable_only_as_the_only_address_of_production() {
+fn staging_and_default_urls_send_noindex_but_real_sites_do_not() {
     let mut world = World::new(1);
     configure(&mut world, serde_json::json!({"base_domain": "apps.test"})).unwrap();
     let noindex = |world: &World, key: &WorkloadKey| {
@@ -685,6 +685,26 @@ fn default_url_is_indexable_only_as_the_only_address_of_production() {
             vec!["api.prod.shop.apps.test"],
         ),
         (site("live", "web"), vec![], vec!["web.live.shop.apps.test"]),
+        (
+            site("dev", "web"),
+            vec!["real.test"],
+            vec!["web.dev.shop.apps.test"],
+        ),
+        (
+            site("eu", "web"),
+            vec!["eu.test"],
+            vec!["web.eu.shop.apps.test"],
+        ),
+        (
+            site("staging-eu", "web"),
+            vec!["next.test"],
+            vec!["next.test", "web.staging-eu.shop.apps.test"],
+        ),
+        (
+            site("qa2", "web"),
+            vec!["*.qa.test"],
+            vec!["*.qa.test", "web.qa2.shop.apps.test"],
+        ),
     ] {
         deploy_all(&mut world, vec![(key.clone(), web(&domains))]).unwrap();
         assert_eq!(noindex(&world, &key), expected, "{key}");

@@ -253,8 +253,7 @@ fn route(
         .filter(|_| backend.service.is_none());
     let port = (backend.service.as_ref())
         .and_then(|service| service.policy.port_for(service.all_routes(), &host, prefix));
-    let is_noindex = (backend.service.as_ref())
-        .is_some_and(|service| service.noindex_hosts.iter().any(|own| *own == *host));
+    let is_noindex = (backend.service.as_ref()).is_some_and(|service| service.is_noindex(&host));
     Ok(Routed {
         is_noindex,
         port: port.cloned(),

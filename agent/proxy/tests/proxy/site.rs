@@ -175,7 +175,8 @@ async fn only_listed_hosts_send_noindex_and_site_headers_overrule_it() {
     let mut proxy = Proxy::start().await;
     let mut site = web(vec![proxy.replica(echo("web").await)]);
     site.routes.push(DEFAULT_HOST.parse().unwrap());
-    site.noindex_hosts = vec![DEFAULT_HOST.into()];
+    site.routes.push("*.qa.test".parse().unwrap());
+    site.noindex_hosts = vec![DEFAULT_HOST.into(), "*.qa.test".into()];
     proxy.put([Entry::Service(site.clone())]).await;
     let address = proxy.http();
     let tag = async |host: &str| {
@@ -183,6 +184,7 @@ async fn only_listed_hosts_send_noindex_and_site_headers_overrule_it() {
         response.headers().get("x-robots-tag").cloned()
     };
     assert_eq!(tag(HOST).await, None);
+    assert_eq!(tag("ana.qa.test").await.unwrap(), "noindex");
     assert_eq!(tag("Web.Prod.Shop.Test.:80").await.unwrap(), "noindex");
 
     site.policy

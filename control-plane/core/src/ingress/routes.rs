@@ -61,13 +61,16 @@ pub fn routes_of(state: &State, key: &WorkloadKey) -> Vec<Route> {
     routes
 }
 
-/// Returns the hosts among a workload's `routes` that search engines must not index: its default hosts, unless they are
-/// production's only address.
+/// Returns the hosts among a workload's `routes` that search engines must not index: all hosts of an environment that is
+/// for testing, and elsewhere the default hosts, unless they are production's only address.
 pub fn noindex_hosts(state: &State, key: &WorkloadKey, routes: &[Route]) -> Vec<String> {
+    let hosts = || routes.iter().map(|route| &route.host);
+    if !routes.is_empty() && state.is_for_testing(key) {
+        return hosts().cloned().collect();
+    }
     let settings = &state.ingress.settings;
     let own = [default_host(settings, key), nested_host(settings, key)];
     let is_default = |host: &&String| own.iter().flatten().any(|own| own == *host);
-    let hosts = || routes.iter().map(|route| &route.host);
     if state.is_production(key) && hosts().all(|host| is_default(&host)) {
         return vec![];
     }

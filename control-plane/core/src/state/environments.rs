@@ -10,6 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{Deployment, SecretScope, State, Workload};
 
+/// The names, besides `staging`, that teams give to environments that are not for the public.
+const TESTING_ENVIRONMENTS: [&str; 10] = [
+    "development",
+    "pre-prod",
+    "preprod",
+    "preview",
+    "qa",
+    "stage",
+    "stg",
+    "test",
+    "testing",
+    "uat",
+];
+
 pub const ENVIRONMENTS_MAX: usize = 10_000;
 
 /// Identifies an environment. The same key selects the data key for its secrets.
@@ -56,6 +70,16 @@ impl State {
     pub fn is_production(&self, key: &WorkloadKey) -> bool {
         [DEFAULT_PIPELINE_ENVIRONMENT, "production"].contains(&key.environment.as_str())
             || self.is_protected(key)
+    }
+
+    /// Returns whether a workload is in a preview, or in an environment whose name says that it is for testing. The
+    /// default environment is neither, because many projects have their real site there.
+    pub fn is_for_testing(&self, key: &WorkloadKey) -> bool {
+        let name = key.environment.as_str();
+        let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
+        TESTING_ENVIRONMENTS.contains(&stem)
+            || stem.split('-').any(|word| word == "staging")
+            || self.is_preview(&key.project, &key.environment)
     }
 
     /// Returns whether an environment is the preview of a pull request.
