@@ -14,6 +14,15 @@ const NAMES: &str = r"composer\.(json|lock)|optimus\.toml|(docker-)?compose\.ya?
 const PUBLIC: &str =
     "html?|css|m?js|map|wasm|svg|png|jpe?g|gif|webp|avif|ico|woff2?|mp[34]|webm|pdf|docx";
 
+/// The directories of a WordPress site whose scripts may be newer than the release, because it installs updates there.
+pub const WORDPRESS_CODE_DIRS: [&str; 5] = [
+    "wp-admin",
+    "wp-includes",
+    "wp-content/mu-plugins",
+    "wp-content/plugins",
+    "wp-content/themes",
+];
+
 /// Returns a PCRE pattern that matches the decoded path of each private file. With `runs_php`, it leaves out the names
 /// that end in `.php`, which the server executes.
 pub fn pattern(runs_php: bool) -> String {

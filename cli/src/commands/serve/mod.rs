@@ -3,6 +3,7 @@
 mod caching;
 mod htaccess;
 mod php;
+mod scripts;
 mod site;
 #[cfg(test)]
 mod tests;
@@ -76,6 +77,9 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     };
     let mut site = Site::new(root, kind);
     site.is_project_root = std::env::current_dir().is_ok_and(|dir| dir == site.root);
+    if args.php {
+        (site.record_scripts(&scripts::volumes())).map_err(|error| failure(error.to_string()))?;
+    }
     // Failing here keeps the previous release, which a site that locks its visitors out would replace.
     if let Some(rule) = site.find_unsupported_rule() {
         return Err(failure(rule).hint(UNSUPPORTED_RULE_HINT));
@@ -159,6 +163,13 @@ async fn serve_static(
 ) -> Response {
     match target {
         Target::Forbidden => error_page(StatusCode::FORBIDDEN),
+        Target::UnreleasedScript => {
+            log(&format!(
+                "denied {}: the script is in a volume or is newer than this server, so it may be an upload; deploy it with the source",
+                request.uri().path()
+            ));
+            error_page(StatusCode::FORBIDDEN)
+        }
         Target::UnsupportedRule(rule) => {
             log(&format!(
                 "denied {}: {rule}; {UNSUPPORTED_RULE_HINT}",

@@ -10,12 +10,13 @@ use fancy_regex::Regex;
 use optimus_detect::private_files;
 
 use super::htaccess::{AccessFiles, Subject, Verdict};
+use super::scripts::{ReleasedScripts, TooManyFiles};
 
 /// Maximum length of a path. No file has a longer one.
 const PATH_MAX: usize = 4096;
 /// Maximum number of times that a request is rewritten, as in Apache.
 const REWRITES_MAX: usize = 10;
-/// The directories of the files that visitors upload, whose scripts never run.
+/// The directories of the files that visitors upload, whose scripts never run, even if the release has them.
 const UPLOAD_DIRS: &str =
     "uploads upload uploaded user_uploads userfiles attachments avatars storage";
 /// The directories of dependencies, whose scripts cannot be requested.
@@ -48,6 +49,7 @@ pub(super) struct Site {
     kind: SiteKind,
     private: Regex,
     access_files: AccessFiles,
+    scripts: ReleasedScripts,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +62,8 @@ pub(super) enum Target {
     Redirect(u16, String),
     NotFound,
     Forbidden,
+    /// Forbidden because the script did not come with the release.
+    UnreleasedScript,
     /// Forbidden because of an `.htaccess` rule that cannot be evaluated, which the text describes.
     UnsupportedRule(String),
 }
@@ -82,7 +86,17 @@ impl Site {
             kind,
             private: Regex::new(&pattern).expect("the built-in pattern is valid"),
             access_files: AccessFiles::default(),
+            scripts: ReleasedScripts::default(),
         }
+    }
+
+    /// Lets the scripts run that the site has now, except those in `volumes`.
+    pub fn record_scripts(&mut self, volumes: &[PathBuf]) -> Result<(), TooManyFiles> {
+        let is_skipped = |dir: &str| {
+            is_scriptless(dir) || (dir.contains("/.") && !dir.starts_with("/.well-known/"))
+        };
+        self.scripts = ReleasedScripts::find(&self.root, volumes, is_skipped)?;
+        Ok(())
     }
 
     /// Finds the target of a request. It reads the file system, so it blocks.
@@ -205,6 +219,8 @@ impl Site {
             }
         } else if is_scriptless(file) {
             Target::Forbidden
+        } else if !self.scripts.may_run(file, &path) {
+            Target::UnreleasedScript
         } else {
             Target::Script(Script {
                 name: file.to_owned(),

@@ -33,7 +33,8 @@ fn site(kind: SiteKind, files: &str) -> (TempDir, Site) {
     for file in files.split_whitespace() {
         write(dir.path(), file, "");
     }
-    let site = Site::new(dir.path().to_owned(), kind);
+    let mut site = Site::new(dir.path().to_owned(), kind);
+    site.record_scripts(&[]).unwrap();
     (dir, site)
 }
 
@@ -53,6 +54,7 @@ fn assert_targets(site: &Site, cases: &[(&str, &str)]) {
             Target::Directory => "redirect".to_owned(),
             Target::NotFound => "404".to_owned(),
             Target::Forbidden => "403".to_owned(),
+            Target::UnreleasedScript => "unreleased".to_owned(),
             Target::UnsupportedRule(_) => "unsupported".to_owned(),
         };
         assert_eq!(found.trim_end(), *expected, "{request}");
@@ -160,6 +162,64 @@ fn php_paths_lead_to_a_script_or_to_the_front_controller() {
             ("/api.php%00.png", "404"),
         ],
     );
+}
+
+#[test]
+fn only_scripts_of_the_release_run() {
+    let files =
+        "public/index.php public/images/thumb.php public/photos/old.php admin/a.php disk/old.php";
+    let (dir, _) = site(SiteKind::Php, files);
+    let top = dir.path().canonicalize().unwrap();
+    let root = top.join("public");
+    for (link, target) in [("admin", "../admin"), ("linked", "../disk"), ("loop", ".")] {
+        std::os::unix::fs::symlink(target, root.join(link)).unwrap();
+    }
+    let mut site = Site::new(root.clone(), SiteKind::Php);
+    let volumes = [root.join("photos"), top.join("disk"), top];
+    site.record_scripts(&volumes).unwrap();
+    for file in [
+        "images/shell.php",
+        "images/new/index.php",
+        "images/a.png",
+        "wp-content/plugins/a.php",
+    ] {
+        write(&root, file, "");
+    }
+    assert_targets(
+        &site,
+        &[
+            ("/", "/index.php"),
+            ("/images/thumb.php", "/images/thumb.php"),
+            ("/admin/a.php", "/admin/a.php"),
+            ("/images/a.png", "file"),
+            ("/images/shell.php", "unreleased"),
+            ("/images/shell.php/a.png", "unreleased"),
+            ("/images/new/", "unreleased"),
+            ("/photos/old.php", "unreleased"),
+            ("/linked/old.php", "unreleased"),
+            ("/wp-content/plugins/a.php", "unreleased"),
+        ],
+    );
+}
+
+#[test]
+fn wordpress_runs_the_plugins_and_themes_that_it_has_installed() {
+    let (dir, mut site) = site(
+        SiteKind::Php,
+        "index.php wp-settings.php wp-content/index.php",
+    );
+    let volume = dir.path().canonicalize().unwrap().join("wp-content");
+    site.record_scripts(&[volume]).unwrap();
+    for (file, expected) in [
+        ("/wp-content/plugins/shop/hook.php", None),
+        ("/wp-content/themes/plain/css.php", None),
+        ("/wp-content/plugins/shop/uploads/a.php", Some("403")),
+        ("/wp-content/gallery/a.php", Some("unreleased")),
+        ("/images/wp-content/plugins/a.php", Some("unreleased")),
+    ] {
+        write(dir.path(), &file[1..], "");
+        assert_targets(&site, &[(file, expected.unwrap_or(file))]);
+    }
 }
 
 #[test]

@@ -268,7 +268,7 @@ impl<'a> Image<'a> {
         base_lines.extend(
             self.document_root
                 .iter()
-                .flat_map(|root| servers::apache(root)),
+                .flat_map(|root| servers::apache(self.tree, root)),
         );
         base_lines.extend(self.site.as_ref().map(Site::nginx));
         base_lines.extend(self.working_dir(&base));
@@ -332,8 +332,9 @@ impl<'a> Image<'a> {
                 "COPY --from=build --chown=appuser:appuser {}",
                 json_list(&[dir, dir])
             ),
-            "USER appuser".into(),
         ];
+        lines.extend((self.document_root.iter()).flat_map(|root| servers::mark_scripts(root)));
+        lines.push("USER appuser".into());
         let env = self.found.env.iter();
         lines.extend(env.map(|(name, value)| format!("ENV {}", pair(name, value))));
         if let Some(port) = self.port() {

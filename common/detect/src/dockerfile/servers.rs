@@ -20,6 +20,8 @@ const BUILT_IN_EXTENSIONS: &str = "ctype curl date dom fileinfo filter hash icon
     xmlreader xmlwriter zlib";
 /// Frameworks choose their database driver at run time, so their manifests list none.
 const USUAL_EXTENSIONS: [&str; 4] = ["mysqli", "opcache", "pdo_mysql", "pdo_pgsql"];
+/// The directory in which an empty file stands for each script of an image. Only root can write to it.
+const SCRIPT_MARKERS: &str = "/srv/scripts";
 
 /// Returns the extensions that the project and its locked packages require, and that the image lacks.
 fn php_extensions(tree: &SourceTree<'_>) -> BTreeSet<String> {
@@ -68,8 +70,30 @@ pub(super) fn php(tree: &SourceTree<'_>) -> Vec<String> {
     ]
 }
 
+/// Returns the instructions that mark the scripts below `root`. Apache runs no others, because they may be uploads.
+pub(super) fn mark_scripts(root: &str) -> [String; 2] {
+    let root = in_app(root);
+    let root = shell_words::quote(&root);
+    [
+        "# Apache runs only the scripts that the image has now, and none that a visitor uploads."
+            .into(),
+        format!(
+            "RUN mkdir {SCRIPT_MARKERS} && find -L {root} -name vendor -prune -o -name '*.php' -type f -exec cp --parents --attributes-only --no-preserve=mode -t {SCRIPT_MARKERS} {{}} +"
+        ),
+    ]
+}
+
+/// Returns the condition that leaves out the code that WordPress installs, if the project is such a site.
+fn wordpress_exception(tree: &SourceTree<'_>, root: &str) -> String {
+    if !crate::php::is_wordpress(tree) {
+        return String::new();
+    }
+    let dirs = private_files::WORDPRESS_CODE_DIRS.join("|");
+    format!(" && %{{REQUEST_FILENAME}} !~ m#^{root}/({dirs})/#")
+}
+
 /// Returns the instructions that make Apache serve the directory `root` of the application on `$PORT`.
-pub(super) fn apache(root: &str) -> Vec<String> {
+pub(super) fn apache(tree: &SourceTree<'_>, root: &str) -> Vec<String> {
     let root = in_app(root);
     let document_root = format!("DocumentRoot \"{root}\"");
     let directory = format!("<Directory \"{root}\">");
@@ -77,6 +101,10 @@ pub(super) fn apache(root: &str) -> Vec<String> {
     let private = format!(
         "<If \"-f %{{REQUEST_FILENAME}} && %{{REQUEST_URI}} =~ m#{}#\">",
         private_files::pattern(true)
+    );
+    let unreleased = format!(
+        "<If \"%{{REQUEST_FILENAME}} =~ /[.]php$/ && -f %{{REQUEST_FILENAME}} && ! -f '{SCRIPT_MARKERS}%{{REQUEST_FILENAME}}'{}\">",
+        wordpress_exception(tree, &root)
     );
     let lines = [
         "ServerName localhost",
@@ -94,6 +122,9 @@ pub(super) fn apache(root: &str) -> Vec<String> {
         "</Directory>",
         &private,
         "  Redirect 404",
+        "</If>",
+        &unreleased,
+        "  Redirect 403",
         "</If>",
         // Frameworks publish assets in a `vendor` directory of their own document root.
         if root == "/app" {

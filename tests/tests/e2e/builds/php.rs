@@ -9,6 +9,7 @@ use super::{cluster, deploy_and_get, write};
 
 const INDEX: &str = r#"<?php
 session_start();
+file_put_contents(__DIR__ . '/avatar.php', '<?php echo 1;');
 error_log('visit of ' . $_SERVER['REQUEST_URI']);
 echo implode(' ', [PHP_SAPI, getenv('OPTIMUS_WORKLOAD'), $_SERVER['HTTPS'] ?? 'off', $_SERVER['PATH_INFO'] ?? '-']);
 echo ' ', isset($_FILES['file']) ? filesize($_FILES['file']['tmp_name']) : 0;
@@ -32,6 +33,7 @@ fn php_site_runs_on_fpm_and_keeps_its_files_private() {
         ("/orders/7", 200),
         ("/shop.sqlite", 404),
         ("/invoices/1.txt", 403),
+        ("/avatar.php", 403),
     ] {
         assert_eq!(http_get(port, path).unwrap().0, status, "{path}");
     }
