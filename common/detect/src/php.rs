@@ -6,7 +6,7 @@ use optimus_common::spec::build::toolchains::PHP_EXTENSIONS_VARIABLE;
 
 use serde_json::Value;
 
-use super::php_server::{DEVELOPMENT_SERVER_NOTE, command as serve, is_development_server};
+use super::php_server::{command as serve, replace_development_server};
 use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, START_HINT, node, versions};
 
@@ -119,12 +119,14 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     }
     draft.rewrite_procfile(&format!(r"{HEROKU_SERVER} ([\w./]\S*)"), &serve("${1}"));
     draft.rewrite_procfile(HEROKU_SERVER, &serve("."));
-    let commands = draft.commands();
-    if commands
-        .iter()
-        .any(|command| is_development_server(command))
+    let mut processes = draft
+        .procfile
+        .iter_mut()
+        .flat_map(|file| &mut file.processes);
+    if let Some((_, command)) = processes.find(|(name, _)| name == "web")
+        && let Some(replaced) = replace_development_server(command)
     {
-        draft.notes.push(DEVELOPMENT_SERVER_NOTE.into());
+        *command = replaced;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 use optimus_common::spec::{Constraint, Driver, ParsedProject, WorkloadSpec};
 
-use super::{php_server, quoting};
+use super::quoting;
 
 /// Programs, and the tools that provide them.
 const PROGRAMS: [(&str, &[&str]); 17] = [
@@ -146,12 +146,11 @@ pub(super) fn constraints(tools: &[Tool]) -> impl Iterator<Item = Constraint> {
     needed.filter_map(Tool::constraint)
 }
 
-/// Makes each process whose source is uploaded from `base_dir` require the runtimes that its commands call, and warns
-/// about development servers. Call it after [`complete`](super::complete).
+/// Makes each process whose source is uploaded from `base_dir` require the runtimes that its commands call. Call it
+/// after [`complete`](super::complete).
 ///
 /// A process in a directory of its node is left alone, because a node provides toolchains only to uploaded sources.
 pub(crate) fn require_runtimes(project: &mut ParsedProject, base_dir: &Path) {
-    let mut has_development_server = false;
     for spec in project.spec.workloads.values_mut() {
         let is_uploaded = |dir: &String| Path::new(dir).starts_with(base_dir);
         if spec.driver != Driver::Process
@@ -160,8 +159,6 @@ pub(crate) fn require_runtimes(project: &mut ParsedProject, base_dir: &Path) {
         {
             continue;
         }
-        has_development_server |=
-            php_server::is_development_server(&quoting::command_line(&spec.run));
         if let Some(mut plan) = spec.build.take() {
             require_for_steps(&mut plan);
             require_for_run(&mut plan.tools, spec);
@@ -176,11 +173,6 @@ pub(crate) fn require_runtimes(project: &mut ParsedProject, base_dir: &Path) {
                 rules.push(rule);
             }
         }
-    }
-    if has_development_server {
-        project
-            .warnings
-            .push(php_server::DEVELOPMENT_SERVER_NOTE.into());
     }
 }
 
@@ -318,22 +310,5 @@ mod tests {
     fn detected_image_runs_in_its_own_working_directory() {
         let project = deployed(&["Dockerfile"], "run = './a'\nbuild = 'auto'");
         assert_eq!(project.spec.workloads.values().next().unwrap().dir, None);
-    }
-
-    #[test]
-    fn php_development_server_is_reported() {
-        for (run, is_reported) in [
-            ("php -S 0.0.0.0:$PORT -t public", true),
-            ("php artisan serve --port=$PORT", true),
-            ("php artisan queue:work", false),
-            ("optimus serve public --php", false),
-        ] {
-            let warnings = deployed(&[], &format!("run = '{run}'")).warnings.join("\n");
-            assert_eq!(
-                warnings.contains("development server"),
-                is_reported,
-                "{run}"
-            );
-        }
     }
 }

@@ -38,6 +38,7 @@ mod mounts;
 pub mod network;
 mod node;
 pub mod overrides;
+pub mod php_dev_server;
 pub mod php_site;
 pub mod pipeline;
 pub mod placement;

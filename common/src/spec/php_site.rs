@@ -43,7 +43,7 @@ fn server_arguments(run: &CommandLine) -> Option<Vec<&str>> {
     }
     let words = texts
         .iter()
-        .flat_map(|text| text.split([' ', '\n', ';', '&', '=']));
+        .flat_map(|text| text.split([' ', '\n', ';', '&', '=', '\'', '"']));
     let mut words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     let start = words
         .windows(2)

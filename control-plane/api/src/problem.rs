@@ -278,6 +278,7 @@ impl From<Refusal> for ApiError {
             }
             Refusal::OverrideConflict { .. }
             | Refusal::UnusablePassword(_)
+            | Refusal::DevelopmentServer { .. }
             | Refusal::SecondWriter(_) => (StatusCode::CONFLICT, code::CONFLICT),
         };
         let mut error = ApiError::new(status, code, refusal.to_string()).hint(refusal.hint());

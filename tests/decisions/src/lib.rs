@@ -71,6 +71,7 @@ mod node_faults;
 mod outdated_files;
 mod overload;
 mod overrides;
+mod php_servers;
 mod pipelines;
 mod prefetch;
 mod problems;

@@ -195,7 +195,7 @@ impl<'a> Image<'a> {
             tools,
             command,
             site,
-            document_root: php.map(|(_, root)| root.to_owned()),
+            document_root: php.map(|(_, root)| root),
         }
     }
 
@@ -363,9 +363,7 @@ impl<'a> Image<'a> {
         };
         project.is_generated_image = true;
         project.env.clear();
-        project.notes.retain(|note| {
-            note != php_server::DEVELOPMENT_SERVER_NOTE && note != crate::notes::ENV_FILE
-        });
+        project.notes.retain(|note| note != crate::notes::ENV_FILE);
         project.notes.extend(self.notes());
         project.move_volumes_to_image("/app");
         let first = &mut project.processes[0];

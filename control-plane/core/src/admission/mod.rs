@@ -15,6 +15,7 @@ mod grants;
 mod hazards;
 mod left_volumes;
 mod lost_files;
+mod php_servers;
 mod requirements;
 mod trial;
 
@@ -111,6 +112,7 @@ pub fn admit(trial: &Trial<'_>, facts: &Facts, request: Request) -> Result<Verdi
     // A pipeline's rollback returns to the release that ran before its deploy.
     if !is_automatic {
         grants::check(trial, facts, &specs)?;
+        php_servers::check(trial)?;
     }
     requirements::check_images(&trial.prepared, &specs)?;
     let missing = match requirements::check_dependencies(&trial.prepared, &specs) {

@@ -33,6 +33,10 @@ pub enum Refusal {
     },
     #[error("secret {} has no plain USER:PASSWORD line, so `ingress.basic_auth` would admit nobody; htpasswd hashes are not supported", .0.name)]
     UnusablePassword(SecretKey),
+    #[error(
+        "{key} would run on PHP's development server, which lets visitors download every file in its directory"
+    )]
+    DevelopmentServer { key: WorkloadKey, hint: String },
     #[error(transparent)]
     SecondWriter(Box<SecondWriter>),
     #[error("{}, which only a cluster administrator can grant", needs(.0))]
@@ -72,6 +76,7 @@ impl Refusal {
             Self::UnusablePassword(key) => {
                 format!("store the password itself: {}", set(&key.name, &key.scope))
             }
+            Self::DevelopmentServer { hint, .. } => hint.clone(),
             Self::SecondWriter(conflict) => conflict.hint.clone(),
             Self::NotGranted(grants) => PrivilegeGrant::hint(grants),
             Self::PrivilegedPreview(_) | Self::Forbidden(_) => "remove the setting".to_owned(),
