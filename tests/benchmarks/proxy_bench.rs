@@ -32,7 +32,9 @@ async fn main() -> Result<()> {
     let dir = PathBuf::from(dir);
     let https = https.parse::<SocketAddr>()?;
     let backend_port = backend_port.parse()?;
-    let proxy = tokio::spawn(optimus_proxy::run(dir.clone()));
+    let no_files =
+        optimus_proxy::FileServer::new(|_, _| std::future::pending::<http::Response<String>>());
+    let proxy = tokio::spawn(optimus_proxy::run(dir.clone(), no_files));
     let client = Client::new(dir.clone());
     while client.status().await.is_err() {
         if proxy.is_finished() {
@@ -101,6 +103,7 @@ async fn main() -> Result<()> {
         ports: vec![],
         bind: None,
         all_ports: None,
+        volumes_dir: None,
     };
     client.attach(run).await?;
     let address = control::service_address(subnet, 2);

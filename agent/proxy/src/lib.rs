@@ -11,6 +11,7 @@
 
 mod connectivity;
 pub mod control;
+mod file_server;
 mod http;
 mod listeners;
 pub mod nftables;
@@ -26,4 +27,5 @@ mod workloads;
 // The parsers are public for the fuzz targets.
 #[doc(hidden)]
 pub use self::http::{framing, proxy_protocol};
+pub use file_server::FileServer;
 pub use process::run;

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::connectivity::Connectivity;
+use crate::file_server::FileServer;
 use crate::table::Table;
 use crate::workloads::{Handshakes, Runs};
 
@@ -28,6 +29,7 @@ pub struct Shared {
     pub identity: ArcSwapOption<Identity>,
     pub addresses: ArcSwap<HashMap<Ipv4Addr, WorkloadKey>>,
     pub runs: Runs,
+    pub files: FileServer,
     /// The workloads in the host's network that are connecting to a service, or the reasons to deny them.
     pub callers: Arc<Handshakes<std::io::Result<WorkloadKey>>>,
     pub connectivity: Connectivity,
@@ -56,7 +58,7 @@ pub struct Identity {
 }
 
 impl Shared {
-    pub fn new() -> Arc<Self> {
+    pub fn new(files: FileServer) -> Arc<Self> {
         Arc::new(Shared {
             table: ArcSwap::default(),
             table_changed: Notify::new(),
@@ -64,6 +66,7 @@ impl Shared {
             identity: ArcSwapOption::empty(),
             addresses: ArcSwap::default(),
             runs: Runs::default(),
+            files,
             callers: Arc::default(),
             connectivity: Connectivity::default(),
             allow_metadata: AtomicBool::new(false),

@@ -148,6 +148,10 @@ fn attributes(
             "1".to_owned(),
         ),
         (
+            optimus_common::spec::network::UPLOADS_ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
+        (
             optimus_common::spec::network::DOMAIN_PORTS_ATTRIBUTE.to_owned(),
             "1".to_owned(),
         ),

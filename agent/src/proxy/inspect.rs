@@ -17,6 +17,7 @@ use super::hosts::{LOCALHOST_ENTRIES, read_host_entries};
 use crate::driver::{Run, dynamic_user};
 use crate::isolation::cgroup_of;
 use crate::network::ports::run_ports;
+use crate::storage::volumes;
 
 pub fn is_alive(pid: u32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
@@ -28,6 +29,7 @@ pub fn attachment(
     spec: &WorkloadSpec,
     run: &dyn Run,
     is_private: bool,
+    volumes_dir: &Path,
 ) -> Option<Attachment> {
     let mut pid = run.pid();
     let network = match &spec.driver {
@@ -71,6 +73,11 @@ pub fn attachment(
     };
     Some(Attachment {
         all_ports: spec.network.all_ports.then(address).flatten(),
+        volumes_dir: Some(volumes::environment_dir(
+            volumes_dir,
+            &alloc.key.project,
+            &alloc.key.environment,
+        )),
         alloc: alloc.id,
         workload: alloc.key.clone(),
         pid,

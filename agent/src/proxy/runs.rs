@@ -18,7 +18,7 @@ use super::hosts::{self, HostsFile, LOCALHOST_ENTRIES, LookupBlock};
 use super::nsswitch::NSSWITCH_PATH;
 use super::state::KnownRun;
 use super::{Proxy, inspect, mounts, run_blocking, variables};
-use crate::data_dir::{alloc_dir, make_dir};
+use crate::data_dir::{VOLUMES, alloc_dir, make_dir};
 use crate::driver::{
     Driver, HOSTS_PATH, NetworkSetup, RESOLV_CONF_PATH, Run, StartError, StartRequest,
 };
@@ -272,6 +272,7 @@ impl Proxy {
             ports: vec![],
             bind: None,
             all_ports: None,
+            volumes_dir: None,
         });
         let own_entries = has_own_entries(&spec).then(|| LOCALHOST_ENTRIES.to_owned());
         self.register(
@@ -445,13 +446,14 @@ impl Proxy {
         let alloc = Arc::clone(alloc);
         let spec = Arc::clone(spec);
         let run = Arc::clone(run);
+        let volumes_dir = self.allocs_dir.with_file_name(VOLUMES);
         let describe = move || KnownRun {
             workload: alloc.key.clone(),
             own_entries: hosts
                 .as_ref()
                 .and_then(|_| inspect::container_entries(run.pid(), &alloc.key, &spec)),
             hosts,
-            attachment: inspect::attachment(&alloc, &spec, &*run, is_private),
+            attachment: inspect::attachment(&alloc, &spec, &*run, is_private, &volumes_dir),
             error: None,
         };
         let Some(known) = run_blocking(describe).await else {

@@ -104,3 +104,6 @@ pub(crate) mod version;
 pub(crate) mod volume;
 mod volume_move;
 pub(crate) mod webhooks;
+
+#[cfg(target_os = "linux")]
+pub use serve::uploads::respond_with_upload;

@@ -494,6 +494,9 @@ fields! {
         "Requires HTTP basic authentication. The secret has one USER:PASSWORD on each line. With `auth`, either method admits a visitor.";
     "ingress.auth_exempt", "a list of path prefixes", "none", "ingress = { auth = \"login\", auth_exempt = [\"/webhooks\"] }", true,
         "The paths that need neither login nor a password. A prefix matches whole segments of the path that the client sends.";
+    "ingress.uploads", "a table of VOLUME or VOLUME/DIR by path prefix", "none", "volumes = [\"media\"]\ningress = { uploads = { \"/media\" = \"media\" } }", true,
+        "Serves a volume's files to all visitors that the service admits. Images, audio, video, PDF and text are shown, and other \
+         types are downloads. Directories, dotfiles, symlinks, databases, keys and server-side source get status 404.";
     "ingress.sticky", "true or false", "false", "ingress = { sticky = true }", true, "Sticky sessions: a cookie keeps each client on one release and replica.";
     "ingress.strip_prefix", "true or false", "false", "ingress = { strip_prefix = true }", true, "Removes the path prefix of the matching `domain` entry before the request is forwarded.";
     "ingress.access_log", "true or false", "true", "ingress = { access_log = false }", true, "Whether requests are recorded in the access log, which `optimus logs --access` shows.";

@@ -65,6 +65,9 @@ pub struct Run {
     /// The address at which every port of the run is reachable, if it sets `all_ports`.
     #[serde(default)]
     pub all_ports: Option<Ipv4Addr>,
+    /// The directory that holds the volumes of the run's environment, for `ingress.uploads`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes_dir: Option<PathBuf>,
 }
 
 /// Returns whether a run with these ports gets a DNS server at [`ENGINE_RESOLVER`]. One that serves DNS itself does not,

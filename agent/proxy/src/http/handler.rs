@@ -378,6 +378,8 @@ async fn serve(
         );
     };
     admission.rewrite_request(request.headers_mut());
+    let volume = address_upload(backend, &mut request);
+    let port = volume.as_ref().or(routed.port.as_ref());
 
     let mut revocation = Revocation::watch(shared, &admission);
     let attempts = Attempts::new(Arc::clone(backend), sticky_key, started);
@@ -390,7 +392,7 @@ async fn serve(
     };
     let forwarded = tokio::select! {
         biased;
-        forwarded = forward(shared, attempts, routed.port.as_ref(), request, &mut guard.endpoint) => Some(forwarded),
+        forwarded = forward(shared, attempts, port, request, &mut guard.endpoint) => Some(forwarded),
         () = &mut revocation => None,
     };
     let endpoint = guard.disarm();
@@ -539,6 +541,21 @@ fn rewrite(
         head,
         RequestBody::new(body, policy.max_body.map(|limit| limit.0)),
     ))
+}
+
+/// If a rewritten request is for a file of `ingress.uploads`, makes its path relative to the volume, and returns that volume.
+fn address_upload(
+    backend: &Backend,
+    request: &mut Request<RequestBody>,
+) -> Option<optimus_common::Name> {
+    let file = backend.policy.uploaded_file(request.uri().path())?;
+    if !matches!(*request.method(), Method::GET | Method::HEAD)
+        || request.version() == Version::HTTP_2
+    {
+        return None;
+    }
+    *request.uri_mut() = file.path.parse().ok()?;
+    Some(file.volume)
 }
 
 /// Counts a request and adds it to the access log.

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use self::controller::Controller;
 use crate::control::channel::{self, MESSAGE_MAX, SOCKET_FILE};
 use crate::control::{Client, Request, Response};
+use crate::file_server::FileServer;
 use crate::shared::Shared;
 use crate::upstream::reachability;
 
@@ -39,11 +40,14 @@ struct Process {
 ///
 /// Returns after a shutdown request, when its socket has been deleted, or when a newer proxy has taken over and
 /// its own connections have ended.
-pub fn run(dir: PathBuf) -> std::pin::Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
+pub fn run(
+    dir: PathBuf,
+    files: FileServer,
+) -> std::pin::Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
     // Boxed, so that the proxy is compiled in this crate and not in each caller.
     Box::pin(async move {
         optimus_host::open_files::raise_limit();
-        let shared = Shared::new();
+        let shared = Shared::new(files);
         let mut controller = Controller::new(Arc::clone(&shared))?;
         let socket = match channel::connect(&dir).await {
             Ok(old) => {

@@ -52,7 +52,7 @@ pub struct Pool {
     idle: Vec<(Sender, Instant)>,
     /// The replica has left the routing table, so connections are closed after use.
     is_retired: bool,
-    /// The connections to the ports in `ingress.ports`.
+    /// The connections to the ports in `ingress.ports`, and to the volumes in `ingress.uploads`.
     other_ports: BTreeMap<Name, Pool>,
 }
 

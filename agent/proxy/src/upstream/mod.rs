@@ -12,6 +12,7 @@ mod tunnel_tls;
 mod unready;
 
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub use attempts::Attempts;
@@ -30,7 +31,7 @@ pub use unready::dial_unready;
 use self::drain::Drainable;
 use crate::shared::Shared;
 use crate::table::backend::{Backend, Destination, Endpoint};
-use crate::workloads::loopback;
+use crate::workloads::{LocalRun, loopback};
 
 /// Timeout for a connection to a replica, including the tunnel's handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -131,6 +132,12 @@ async fn dial_local(
         let address = loopback(host_port.ok_or_else(refused)?);
         return Ok(Stream::tcp(TcpStream::connect(address).await?));
     };
+    if *caller == Caller::Ingress
+        && let Some(dir) = served_volume(shared, &local, port)
+    {
+        // A drain does not wait for this connection, because the volume outlives the run.
+        return Ok(Stream::new(shared.files.connect(dir), None));
+    }
     // The token comes first, so that a drain cannot finish while this connects.
     let token = local.connections.token();
     let socket = Socket::new(tune(local.connect(port).await?));
@@ -147,6 +154,14 @@ async fn dial_local(
         }
     };
     Ok(stream.on(socket))
+}
+
+/// Returns the directory of the volume `name`, if this node's table lists it in the `ingress.uploads` of the run's service.
+fn served_volume(shared: &Shared, local: &LocalRun, name: &Name) -> Option<PathBuf> {
+    let table = shared.table.load();
+    let service = table.services.get(&local.run.workload)?.service.as_ref()?;
+    let volumes = local.run.volumes_dir.as_ref()?;
+    (service.policy.serves_volume(name)).then(|| volumes.join(name.as_str()))
 }
 
 async fn dial_api(shared: &Shared, address: &str) -> io::Result<Stream> {

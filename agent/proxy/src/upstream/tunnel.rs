@@ -169,7 +169,9 @@ fn permits(service: &Service, request: &Open) -> bool {
     match &request.caller {
         Caller::Ingress => {
             let mut ports = service.policy.ports.values().chain([&service.http_port]);
-            !service.all_routes().is_empty() && ports.any(|port| *port == request.port)
+            let is_known = ports.any(|port| *port == request.port)
+                || service.policy.serves_volume(&request.port);
+            !service.all_routes().is_empty() && is_known
         }
         Caller::PublishedPort => service
             .published

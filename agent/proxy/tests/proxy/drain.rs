@@ -37,6 +37,7 @@ async fn publish(port: u16) -> (Proxy, AllocId, SocketAddr) {
         }],
         bind: None,
         all_ports: None,
+        volumes_dir: None,
     };
     proxy.control.attach(run).await.unwrap();
     let reserved = TcpSocket::new_v4().unwrap();

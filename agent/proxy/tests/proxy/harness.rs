@@ -39,7 +39,7 @@ impl Proxy {
         let dir = tempfile::tempdir().unwrap();
         let key = Key::generate().unwrap();
         let node = NodeId(Uuid::now_v7());
-        let task = tokio::spawn(optimus_proxy::run(dir.path().to_owned()));
+        let task = tokio::spawn(optimus_proxy::run(dir.path().to_owned(), file_server()));
         let control = Client::new(dir.path().to_owned());
         eventually(async || control.status().await.is_ok()).await;
         let settings = NodeSettings {
@@ -149,6 +149,17 @@ impl Proxy {
         )
             .into()
     }
+}
+
+/// Returns a file server that answers with the directory and the path that it was asked for.
+pub fn file_server() -> optimus_proxy::FileServer {
+    optimus_proxy::FileServer::new(|dir: std::path::PathBuf, request: http::Request<()>| {
+        std::future::ready(http::Response::new(format!(
+            "{} {}",
+            dir.display(),
+            request.uri()
+        )))
+    })
 }
 
 pub fn name(text: &str) -> Name {

@@ -37,6 +37,7 @@ async fn drain_refuses_new_requests_and_waits_for_running_ones() {
         }],
         bind: None,
         all_ports: None,
+        volumes_dir: None,
     };
     proxy.control.attach(run).await.unwrap();
     proxy.put([Entry::Service(web(vec![old.clone()]))]).await;
@@ -105,7 +106,10 @@ async fn handover_under_load_fails_no_request_and_keeps_a_websocket_open() {
     serve_more().await;
 
     let old_socket = control_socket();
-    let new = tokio::spawn(optimus_proxy::run(dir.clone()));
+    let new = tokio::spawn(optimus_proxy::run(
+        dir.clone(),
+        crate::harness::file_server(),
+    ));
     eventually(async || control_socket() != old_socket).await;
     serve_more().await;
     expect_echo(&mut socket).await;

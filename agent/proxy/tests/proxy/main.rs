@@ -22,3 +22,4 @@ mod site;
 mod streaming;
 mod tls;
 mod tunnel;
+mod uploads;

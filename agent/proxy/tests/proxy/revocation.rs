@@ -91,7 +91,10 @@ async fn revocation_closes_a_websocket_that_a_replaced_proxy_relays() {
     let dir = proxy.dir.path().to_owned();
     let control_socket = || std::fs::metadata(dir.join("control.sock")).unwrap().ino();
     let old_socket = control_socket();
-    tokio::spawn(optimus_proxy::run(dir.clone()));
+    tokio::spawn(optimus_proxy::run(
+        dir.clone(),
+        crate::harness::file_server(),
+    ));
     eventually(async || control_socket() != old_socket).await;
     expect_echo(&mut ana).await;
 

@@ -107,10 +107,14 @@ pub fn for_alloc(
 
 /// Returns a volume's directory. Names contain no slash or dot, so it cannot escape its environment's directory.
 fn volume_dir(volumes_dir: &Path, project: &Name, environment: &Name, name: &Name) -> PathBuf {
+    environment_dir(volumes_dir, project, environment).join(name.as_str())
+}
+
+/// Returns the directory that holds the volumes of an environment.
+pub fn environment_dir(volumes_dir: &Path, project: &Name, environment: &Name) -> PathBuf {
     volumes_dir
         .join(project.as_str())
         .join(environment.as_str())
-        .join(name.as_str())
 }
 
 /// Deletes a volume and its pre-restore contents. Deletes nothing if a run holds it exclusively, or if some of its data

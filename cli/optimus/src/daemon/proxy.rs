@@ -4,6 +4,8 @@ use anyhow::Context as _;
 use optimus_agent::agent::Agent;
 use optimus_agent::link::AgentIdentity;
 use optimus_agent::proxy::{ProxyConfig, detach_from_agent};
+use optimus_cli::commands::respond_with_upload;
+use optimus_proxy::FileServer;
 
 use super::init_logging;
 use crate::commands::proxy::{Args, ListenAddresses};
@@ -15,7 +17,7 @@ use crate::commands::proxy::{Args, ListenAddresses};
 pub async fn proxy(args: Args) -> anyhow::Result<()> {
     detach_from_agent();
     init_logging("info")?;
-    optimus_proxy::run(args.dir)
+    optimus_proxy::run(args.dir, FileServer::new(respond_with_upload))
         .await
         .context("failed to start the proxy")
 }

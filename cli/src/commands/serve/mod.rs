@@ -1,4 +1,4 @@
-//! `optimus serve`: the web server of static sites and PHP applications.
+//! `optimus serve`: the web server of static sites and PHP applications, and of the uploads in volumes.
 
 mod caching;
 mod htaccess;
@@ -7,6 +7,8 @@ mod scripts;
 mod site;
 #[cfg(test)]
 mod tests;
+#[cfg(target_os = "linux")]
+pub(super) mod uploads;
 
 use std::io::Write as _;
 use std::net::SocketAddr;

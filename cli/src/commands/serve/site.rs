@@ -257,7 +257,7 @@ fn is_scriptless(path: &str) -> bool {
 }
 
 /// Decodes a path and merges repeated slashes. Returns `None` if it could leave the root, or cannot name a file.
-fn decode(path: &str) -> Option<String> {
+pub(super) fn decode(path: &str) -> Option<String> {
     let decoded = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
     let mut merged = String::from("/");
     for part in decoded.split_inclusive('/').filter(|part| *part != "/") {
@@ -270,7 +270,7 @@ fn decode(path: &str) -> Option<String> {
 }
 
 /// Recognises a SQLite database by its content, because it can have any name.
-fn is_sqlite(path: &Path) -> bool {
+pub(super) fn is_sqlite(path: &Path) -> bool {
     let mut header = [0; SQLITE_HEADER.len()];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut header));
     read.is_ok() && header == SQLITE_HEADER

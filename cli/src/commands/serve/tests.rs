@@ -21,7 +21,7 @@ async fn get(root: &Path, kind: SiteKind, path: &str) -> (u16, String) {
     (status, String::from_utf8_lossy(&body.unwrap()).into_owned())
 }
 
-fn write(root: &Path, file: &str, text: &str) {
+pub(super) fn write(root: &Path, file: &str, text: &str) {
     let path = root.join(file);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     std::fs::write(path, text).unwrap();

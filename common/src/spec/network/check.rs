@@ -106,6 +106,7 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     }
     super::auth::check(rules, ingress);
     super::site::check(rules, &spec.network);
+    super::uploads::check(rules, spec);
     check_exposed(rules, spec);
     check_published(rules, spec);
     check_policy(rules, spec);

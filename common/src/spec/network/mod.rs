@@ -9,12 +9,14 @@ mod route;
 mod site;
 #[cfg(test)]
 mod tests;
+mod uploads;
 
 pub use auth::{IngressAuth, is_exempt_path, is_unambiguous, validate_exempt_paths};
 pub use blocking::DenyRule;
 pub(super) use check::check;
 pub use route::validate_host;
 pub use site::{HtmlPage, PAGE_MAX, validate_page};
+pub use uploads::{UPLOADS_ATTRIBUTE, UploadedFile};
 
 use std::collections::BTreeMap;
 
@@ -197,6 +199,9 @@ pub struct IngressPolicy {
     /// The page that browsers get in maintenance mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maintenance_page: Option<HtmlPage>,
+    /// The volume, or `VOLUME/DIR`, whose files are served at each path prefix.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub uploads: BTreeMap<String, String>,
 }
 
 impl Default for IngressPolicy {
@@ -223,6 +228,7 @@ impl Default for IngressPolicy {
             compress: false,
             error_page: None,
             maintenance_page: None,
+            uploads: BTreeMap::new(),
         }
     }
 }

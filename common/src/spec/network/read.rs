@@ -225,6 +225,10 @@ impl SpecReader<'_> {
                     .get("headers")
                     .map(|n| r.string_table("headers", n))
                     .unwrap_or_default(),
+                uploads: f
+                    .get("uploads")
+                    .map(|n| r.string_table("uploads", n))
+                    .unwrap_or_default(),
                 error_page: f
                     .get("error_page")
                     .and_then(|n| r.html_page("error_page", n)),

@@ -359,3 +359,30 @@ fn promotion_keeps_pages_and_leaves_redirects_behind() {
     assert_eq!(ingress.error_page.unwrap().html(), Some("Sorry"));
     assert!(ingress.redirect_from.is_empty());
 }
+
+#[test]
+fn uploads_need_a_path_prefix_and_a_directory_of_an_own_volume() {
+    let lines = |entry: &str| {
+        format!("port = 'auto'\nvolumes = ['media', 'http']\ningress.uploads = {{ {entry} }}")
+    };
+    let policy = workload(&lines("'/files/' = 'media/public/'"))
+        .network
+        .ingress;
+    let file = policy.uploaded_file("/files/a/b.png").unwrap();
+    assert_eq!(
+        (file.volume.as_str(), file.path.as_str()),
+        ("media", "/public/a/b.png")
+    );
+    assert_eq!(policy.uploaded_file("/filestore/b.png"), None);
+    for (entry, expected) in [
+        ("'media' = 'media'", "not a path prefix"),
+        ("'/' = 'media'", "not a path prefix"),
+        ("'/media' = 'other'", "the name of a volume"),
+        ("'/media' = '/etc'", "the name of a volume"),
+        ("'/media' = 'media/../other'", "not a plain directory"),
+        ("'/media' = 'http'", "rename the port"),
+    ] {
+        let error = parse(&lines(entry)).unwrap_err();
+        assert!(error.contains(expected), "{entry}: {error}");
+    }
+}

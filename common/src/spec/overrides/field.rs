@@ -77,6 +77,7 @@ plain_fields! {
     "ingress.sticky" => network.ingress.sticky;
     "ingress.strip_prefix" => network.ingress.strip_prefix;
     "ingress.timeout" => network.ingress.timeout;
+    "ingress.uploads" => network.ingress.uploads;
     "io" => resources.io;
     "liveness" => health.liveness;
     "logs" => logs;

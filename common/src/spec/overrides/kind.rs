@@ -89,6 +89,7 @@ kinds! {
         auth: Standing "ingress.auth",
         basic_auth: Standing "ingress.basic_auth",
         auth_exempt: Standing "ingress.auth_exempt",
+        uploads: Standing "ingress.uploads",
     }
     UpdatePolicy {
         release: Code "release_command",

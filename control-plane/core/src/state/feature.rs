@@ -307,6 +307,11 @@ features! {
         name: optimus_common::spec::php_site::PHP_SITES_ATTRIBUTE,
         reason: "`optimus serve --php` requires a newer agent",
     };
+    /// The ingress can serve the files of a volume.
+    Uploads = 10, agent: AgentCapability::Attribute {
+        name: optimus_common::spec::network::UPLOADS_ATTRIBUTE,
+        reason: "`ingress.uploads` requires a newer agent",
+    };
     /// Each domain can lead to its own port.
     DomainPorts = 9, agent: AgentCapability::Attribute {
         name: optimus_common::spec::network::DOMAIN_PORTS_ATTRIBUTE,

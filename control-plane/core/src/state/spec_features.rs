@@ -157,6 +157,7 @@ pub(crate) fn required_features(
         rules.any(|rule| rule.search.is_some())
     });
     require(Feature::ClosedPorts, &|| network.open_ports.is_some());
+    require(Feature::Uploads, &|| !network.ingress.uploads.is_empty());
     require(Feature::DomainPorts, &|| !network.ingress.ports.is_empty());
     require(Feature::ClientBlocking, &|| {
         !network.ingress.deny.is_empty() || !network.ingress.path_limits.is_empty()

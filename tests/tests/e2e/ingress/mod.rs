@@ -24,4 +24,5 @@ mod rolling;
 mod shop;
 mod site;
 pub mod support;
+mod uploads;
 mod wildcard;
