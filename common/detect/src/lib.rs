@@ -120,6 +120,9 @@ pub struct Detected {
     /// The volumes for what the application writes into its own directory.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeProposal>,
+    /// The directory of uploads that is public at each URL prefix. Its path has the same form as those of the volumes.
+    #[serde(skip)]
+    pub public_uploads: BTreeMap<String, String>,
     /// The evidence that the application can use SQLite.
     #[serde(skip)]
     pub sqlite: Option<String>,
@@ -821,6 +824,7 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         notes,
         databases: vec![],
         volumes: vec![],
+        public_uploads: BTreeMap::new(),
         sqlite: None,
         hooks,
         heroku: None,

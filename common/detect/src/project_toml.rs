@@ -50,6 +50,7 @@ pub fn project_file(name: &Name, found: &Detected) -> String {
         workload(&mut text, found, process, (n > 0).then_some(workloads[0]));
         label(&mut text, &found.app);
         volumes(&mut text, found);
+        uploads(&mut text, found, process);
         proposed_env(&mut text, &databases, found.heroku);
     }
     app_sections(&mut text, &found.app);
@@ -140,6 +141,21 @@ fn volumes(text: &mut String, found: &Detected) {
         entries.join(", "),
         contents.join(" and ")
     );
+}
+
+/// Adds the public uploads to a process that serves requests.
+fn uploads(text: &mut String, found: &Detected, process: &Process) {
+    let served = found.served_uploads().into_iter();
+    let entries = Vec::from_iter(
+        served.map(|(url, source)| format!("{} = {}", quoted(url), quoted(&source))),
+    );
+    if !entries.is_empty() && process.port != Port::None {
+        let _ = writeln!(
+            text,
+            "ingress.uploads = {{ {} }} # visitors can download these files",
+            entries.join(", ")
+        );
+    }
 }
 
 /// Adds the settings of a process. `first` names the service that has the release command, unless it is this one.

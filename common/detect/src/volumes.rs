@@ -179,6 +179,10 @@ impl Detected {
                 volume.contents, volume.path
             )
         }));
+        let urls = Vec::from_iter(self.served_uploads().into_iter().map(|(url, _)| url));
+        notes.extend((!urls.is_empty()).then(|| {
+            format!("visitors can download the uploads in {}, because the URLconf has static(MEDIA_URL)", urls.join(", "))
+        }));
         let is_found = self.volumes.iter().any(VolumeProposal::holds_database);
         notes.extend(self.sqlite.as_ref().filter(|_| !is_found).map(|because| {
             format!("{because}, but its SQLite file was not found: the first deploy after the application has written it adds a volume")
@@ -191,6 +195,27 @@ impl Detected {
         for volume in &mut self.volumes {
             volume.path = format!("{}/{}", dir.trim_end_matches('/'), volume.path);
         }
+        for path in self.public_uploads.values_mut() {
+            *path = format!("{}/{path}", dir.trim_end_matches('/'));
+        }
+    }
+
+    /// Returns the entries of `ingress.uploads`: the public uploads that lie in a listed volume.
+    pub(super) fn served_uploads(&self) -> Vec<(&str, String)> {
+        let source = |dir: &str| {
+            let mut listed = self
+                .volumes
+                .iter()
+                .filter(|volume| volume.is_enabled && !volume.is_file);
+            listed.find_map(|volume| {
+                let rest = dir.strip_prefix(&volume.path)?;
+                let is_inside = rest.is_empty() || (rest.starts_with('/') && !rest.contains("/."));
+                is_inside.then(|| format!("{}{rest}", volume.name))
+            })
+        };
+        (self.public_uploads.iter())
+            .filter_map(|(url, dir)| Some((url.as_str(), source(dir)?)))
+            .collect()
     }
 }
 
@@ -230,6 +255,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
         .any(is_sql);
     let mut volumes = Vec::new();
     if let Some(settings) = settings {
+        found.public_uploads = super::python::public_uploads(tree, &settings);
         let text = settings.text().to_lowercase();
         found.sqlite = (text.contains("django.db.backends.sqlite3"))
             .then(|| "the Django settings use SQLite".into());

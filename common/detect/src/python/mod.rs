@@ -1,6 +1,7 @@
 //! Detects a Python project's package manager and dependencies. [`app`] decides what to start.
 
 mod app;
+mod media;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use optimus_common::spec::build::{BuildPlan, Step, Tool};
 use regex::Regex;
 use toml::{Table, Value};
 
+pub(super) use self::media::public_uploads;
 pub(super) use self::settings::{OTHER_DATABASES, Settings};
 use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, fetch, mentions, quoting, versions};
