@@ -26,6 +26,7 @@ mod go;
 mod heroku;
 pub mod jar;
 mod java;
+mod needs;
 mod no_project;
 mod node;
 mod notes;
@@ -117,6 +118,9 @@ pub struct Detected {
     /// The databases that the dependencies suggest. They are never created without an edit of the project file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<DatabaseProposal>,
+    /// The databases and variables that the application reads.
+    #[serde(skip)]
+    pub(crate) needs: needs::Needs,
     /// The volumes for what the application writes into its own directory.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeProposal>,
@@ -313,6 +317,7 @@ struct Draft {
     decisions: Vec<Decision>,
     notes: Vec<String>,
     hooks: Vec<&'static str>,
+    needs: needs::Needs,
 }
 
 /// The process to start, and the evidence for it.
@@ -792,6 +797,7 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         mut decisions,
         notes,
         hooks,
+        needs,
     } = draft;
     if let Some((line, because)) = &release {
         let change = Some(format!("release_command = {}", quoting::quoted(line)));
@@ -823,6 +829,7 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         decisions,
         notes,
         databases: vec![],
+        needs,
         volumes: vec![],
         public_uploads: BTreeMap::new(),
         sqlite: None,
