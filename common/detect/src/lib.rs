@@ -51,6 +51,7 @@ mod tree;
 mod unsupported;
 mod versions;
 mod volumes;
+pub mod yaml;
 
 use std::collections::BTreeMap;
 

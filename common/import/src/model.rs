@@ -245,16 +245,6 @@ pub(crate) fn scalar(value: &Value) -> Option<String> {
     }
 }
 
-/// Returns the number of nested levels under a value.
-pub(crate) fn depth_of(value: &Value) -> usize {
-    let items = value
-        .as_array()
-        .into_iter()
-        .flatten()
-        .chain(value.as_object().into_iter().flat_map(Map::values));
-    items.map(|item| 1 + depth_of(item)).max().unwrap_or(0)
-}
-
 /// Sets `port` for a single port, or the `ports` table for several.
 pub(crate) fn set_ports(fields: &mut Map<String, Value>, ports: Vec<(String, Value)>) {
     match ports.as_slice() {

@@ -1,9 +1,10 @@
 //! Applies `x-optimus`, a table of project file keys. At the top level it applies to every service.
 
+use optimus_detect::yaml;
 use serde_json::{Value, json};
 
 use super::project::{Project, Service};
-use super::{paths, yaml};
+use super::paths;
 use crate::source::Node;
 
 pub(super) const KEY: &str = "x-optimus";

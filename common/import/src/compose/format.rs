@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use optimus_detect::yaml;
 use serde_json::Value;
 
 use super::dokploy::{self, FILE};
 use super::load::Loader;
 use super::template::Template;
 use super::variables::Scope;
-use super::{FILE_NAMES, coolify, extension, merge, paths, yaml};
+use super::{FILE_NAMES, coolify, extension, merge, paths};
 use crate::model::Imported;
 
 /// Detects a template from the first file or a `template.toml`, and adds its variables to `scope`. Also returns the

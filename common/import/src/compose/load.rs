@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use optimus_detect::yaml;
 use serde_json::{Value, json};
 
 use super::merge::{is_remote, merge, normalize};
 use super::paths::{self, ProjectDir};
 use super::variables::{Interpolator, Scope};
-use super::{Format, coolify, extension, yaml};
+use super::{Format, coolify, extension};
 use crate::text::decode;
 
 /// Maximum length of a chain of `extends` or `include`.

@@ -1,9 +1,9 @@
 //! Expands short syntax to long syntax, and merges documents by the rules of the Compose specification.
 
+use optimus_detect::yaml::REPLACED_KEYS;
 use serde_json::{Map, Value, json};
 
 use super::paths;
-use super::yaml::REPLACED_KEYS;
 
 /// Lists that a later file replaces instead of extending.
 const REPLACED_LISTS: [&str; 3] = ["command", "entrypoint", "test"];

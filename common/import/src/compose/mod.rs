@@ -39,7 +39,6 @@ mod update_order;
 mod variables;
 mod volume_identity;
 mod volumes;
-mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -7,11 +7,12 @@ use std::path::Path;
 use hcl::eval::{Context, Evaluate, FuncArgs, FuncDef, ParamType};
 use hcl::template::Element;
 use hcl::{Body, Expression, ObjectKey, Structure, Template};
+use optimus_detect::yaml::depth_of;
 use serde_json::{Map, Value, json};
 
 use super::syntax::{DEPTH_MAX, decode_key};
 use super::task::{location, read_file};
-use crate::model::{Imported, depth_of, scalar};
+use crate::model::{Imported, scalar};
 
 /// The longest chain of locals that refer to later ones.
 const PASSES_MAX: usize = 16;

@@ -174,7 +174,7 @@ fn every_key_of_the_specification_is_converted_or_reported() {
                     &mut value[*key]
                 }
             });
-            *slot = crate::compose::yaml::parse(&value.replace(':', ": "))
+            *slot = optimus_detect::yaml::parse(&value.replace(':', ": "))
                 .unwrap()
                 .remove(0);
             if outcome(&document) == unchanged {

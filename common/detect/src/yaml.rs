@@ -8,10 +8,8 @@ use optimus_common::text::find_invisible;
 use serde_json::{Map, Value, json};
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
-use crate::model::depth_of;
-
 /// The key under which a mapping lists its keys that replace, instead of extend, those of earlier files.
-pub(super) const REPLACED_KEYS: &str = "\0replaced";
+pub const REPLACED_KEYS: &str = "\0replaced";
 /// Maximum size of a file's data after aliases are expanded.
 const EXPANDED_MAX: usize = 16 << 20;
 /// The size that each value counts for, in addition to its text.
@@ -27,7 +25,10 @@ struct Reader<'t> {
 }
 
 /// Returns the documents of a file.
-pub(super) fn parse(text: &str) -> Result<Vec<Value>, String> {
+///
+/// # Errors
+/// Returns the line and the cause of a syntax error.
+pub fn parse(text: &str) -> Result<Vec<Value>, String> {
     if let Some(cause) = invisible_cause(text) {
         return Err(cause);
     }
@@ -91,7 +92,7 @@ fn invisible_cause(text: &str) -> Option<String> {
 }
 
 /// Returns the path and the line of each key that is named `under` or is inside such a key.
-pub(super) fn key_lines(text: &str, under: &str) -> Vec<(Vec<String>, usize)> {
+pub fn key_lines(text: &str, under: &str) -> Vec<(Vec<String>, usize)> {
     enum Open {
         List,
         /// A mapping, with the key whose value comes next.
@@ -134,6 +135,16 @@ pub(super) fn key_lines(text: &str, under: &str) -> Vec<(Vec<String>, usize)> {
         }
     }
     found
+}
+
+/// Returns the number of nested levels under a value.
+pub fn depth_of(value: &Value) -> usize {
+    let items = value
+        .as_array()
+        .into_iter()
+        .flatten()
+        .chain(value.as_object().into_iter().flat_map(Map::values));
+    items.map(|item| 1 + depth_of(item)).max().unwrap_or(0)
 }
 
 impl Reader<'_> {
