@@ -71,7 +71,8 @@ fn health(text: &str) -> Option<Health> {
 }
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
-    let Some(file) = marker_file(tree) else {
+    let declared = draft.build.dockerfile.clone();
+    let Some(file) = declared.or_else(|| marker_file(tree)) else {
         return Err(DetectError::new(
             "no Dockerfile found",
             "add one, or remove `build.language`",

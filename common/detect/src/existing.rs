@@ -65,5 +65,9 @@ impl Detected {
             return;
         }
         self.keep_volumes(&services);
+        crate::declared::keep_disks(self, |process| {
+            let name = process.name.as_deref().unwrap_or(application.as_str());
+            namesakes(deployed, environment, &[name]).first().copied()
+        });
     }
 }

@@ -5,9 +5,10 @@
 //! file here, which recognizes the directory and fills in a [`Draft`]. Every decision records the file it is based on
 //! and the line that overrides it, because users cannot correct a choice that they cannot trace.
 //!
-//! A Procfile decides what is started, whatever the language. Otherwise the precedence is: a Dockerfile (where
-//! containers run), Go, Rust, Java, .NET, Python, Ruby, PHP, Deno, Node.js or Bun, a static site, `start.sh`. Beside
-//! another language's manifest, `package.json` only contributes build steps.
+//! A Procfile decides what is started, whatever the language, and next a file for another platform (see `declared`).
+//! The precedence of the languages is: a Dockerfile (where containers run), Go, Rust, Java, .NET, Python, Ruby, PHP,
+//! Deno, Node.js or Bun, a static site, `start.sh`. Beside another language's manifest, `package.json` only contributes
+//! build steps.
 //!
 //! [`jar`] runs later, as a step of a Java build, and picks the jar to start.
 
@@ -15,10 +16,12 @@ mod app_json;
 mod complete;
 mod compose;
 mod databases;
+mod declared;
 mod deno;
 mod docker;
 mod dockerfile;
 mod dotnet;
+mod env_example;
 mod existing;
 mod explain;
 mod fetch;
@@ -34,6 +37,7 @@ mod php;
 mod php_extensions;
 mod php_server;
 mod ports;
+mod prisma;
 pub mod private_files;
 mod procfile;
 mod project_toml;
@@ -49,6 +53,7 @@ mod sqlite;
 mod tests;
 mod tree;
 mod unsupported;
+mod variables;
 mod versions;
 mod volumes;
 pub mod yaml;
@@ -64,6 +69,8 @@ use serde::Serialize;
 pub use app_json::AppManifest;
 pub use complete::{complete, complete_project, depends_on_deployed};
 pub use databases::DatabaseProposal;
+use declared::Declaration;
+pub use declared::Settings;
 pub use dockerfile::{ImageFiles, detect_declared, image_files};
 pub use explain::explain;
 pub use heroku::Heroku;
@@ -158,6 +165,8 @@ pub struct Process {
     /// The port inside a container that ignores `$PORT`.
     pub inner_port: Option<u16>,
     pub health: Option<Health>,
+    #[serde(skip)]
+    pub settings: Settings,
 }
 
 /// A process's health check.
@@ -432,9 +441,9 @@ impl Draft {
             self.rewrite_procfile("python", "python3");
         }
         runtimes::require_for_steps(&mut self.build);
-        let caller = match self.procfile {
-            Some(_) => "the Procfile",
-            None => "the start command",
+        let caller = match &self.procfile {
+            Some(one) if one.file == procfile::FILE => "the Procfile",
+            _ => "the start command",
         };
         for command in self.commands() {
             runtimes::require(&mut self.build.tools, &command, caller, AtRun::Any);
@@ -537,12 +546,15 @@ fn detect_checked(
         )),
         // A manifest that only a proposal needs may be unreadable.
         None => found.map(|mut found| {
+            prisma::set_sqlite_url(&tree, &mut found);
+            env_example::add_needs(&tree, &mut found);
             found.databases = databases::propose(&tree, &found.processes);
             found.app = AppManifest::read(&tree, &mut found.databases);
             databases::add_celery_broker(&tree, &mut found.databases);
             let notes = databases::python_notes(&tree, &found);
             found.notes.extend(notes);
             volumes::propose(&tree, &mut found);
+            declared::drop_covered_volumes(&mut found);
             found.heroku = Heroku::detect(&tree, &mut found);
             if found.heroku.is_some() && found.build.dockerfile.is_none() {
                 found.build.env.insert(SOURCE_VERSION.into(), String::new());
@@ -562,6 +574,11 @@ fn detect_in(
     let release = procfile
         .take_if(|procfile| procfile.processes.is_empty())
         .and_then(|procfile| procfile.release);
+    let mut declared = match Declaration::read(tree) {
+        // A project file has replaced the commands and the settings.
+        Err(_) if !needs_start => Declaration::default(),
+        read => read?,
+    };
     let asked = match &options.language {
         None => None,
         Some(id_text) => Some(
@@ -578,8 +595,14 @@ fn detect_in(
     };
     let candidates: Vec<(&Language, String)> = DETECTORS
         .iter()
-        .filter_map(|kind| Some((kind, (kind.marker_file)(tree)?)))
+        .filter_map(|kind| {
+            let named = declared.dockerfile.clone().filter(|_| kind.id == "docker");
+            Some((kind, named.or_else(|| (kind.marker_file)(tree))?))
+        })
         .collect();
+    let declared_language = (declared.language)
+        .filter(|id| candidates.iter().any(|(kind, _)| kind.id == *id))
+        .filter(|_| !docker::is_generated(tree));
     // With a Procfile, the Dockerfile is used only if no language can build the project. For Ruby, PHP and Deno it is
     // preferred, because such projects often need system packages.
     let no_buildable_language = candidates.iter().all(|(kind, _)| {
@@ -589,6 +612,9 @@ fn detect_in(
         )
     });
     let is_eligible = |kind: &Language| {
+        if let Some(id) = declared_language {
+            return kind.id == id;
+        }
         kind.id != "docker"
             || (options.containers
                 && (procfile.is_none() || no_buildable_language || docker::is_generated(tree)))
@@ -648,22 +674,32 @@ fn detect_in(
                 .iter()
                 .find(|(k, _)| k.id == "docker" && kind.id != "docker")
             {
-                let why = if options.containers {
-                    "the Procfile defines the start commands"
-                } else {
+                let why = if !options.containers {
                     "no node can run containers"
+                } else if asked.is_some() {
+                    "another language was chosen"
+                } else if declared_language.is_some() {
+                    "render.yaml builds without it"
+                } else {
+                    "the Procfile defines the start commands"
                 };
                 draft.notes.push(format!("{file} is not used: {why}"));
             }
+            declared.prepare(tree, &mut draft);
             // Ruby and PHP build their assets after their own dependencies, which the assets may import.
             if matches!(kind.id, "go" | "rust" | "java" | "dotnet" | "python") {
                 node::plan_asset_build(tree, &mut draft)?;
             }
             (kind.plan)(tree, &mut draft)?;
         }
-        None if draft.procfile.is_some() => draft.title = "a Procfile application".into(),
+        None if draft.procfile.is_some() => {
+            draft.title = "a Procfile application".into();
+            declared.prepare(tree, &mut draft);
+        }
         None => return Err(no_project::error(tree)),
     }
+    declared.plan(&mut draft);
+    prisma::plan(tree, &mut draft);
     if let Some(line) = release {
         draft.release = Some((line, "Procfile".into()));
     }
@@ -676,7 +712,9 @@ fn detect_in(
         draft.require_runtimes();
     }
     notes::add(tree, &mut draft);
-    let found = finish(draft)?;
+    declared.set_start(&mut draft);
+    let mut found = finish(draft)?;
+    declared.finish(&mut found);
     // An ignored Dockerfile would be chosen next time, unless the project file pins the language.
     let dockerfile_ignored =
         !options.containers && candidates.iter().any(|(kind, _)| kind.id == "docker");
@@ -734,7 +772,7 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
                 run: Some(run),
                 port,
                 inner_port: inside,
-                health: None,
+                ..Process::default()
             });
         }
         if let [one] = processes.as_mut_slice() {

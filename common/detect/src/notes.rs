@@ -13,6 +13,23 @@ const GIT_DEPENDENCIES: [(&str, &[&str]); 5] = [
     ("Gemfile", &[" git:", " github:", ":git =>", ":github =>"]),
 ];
 
+/// Maximum number of items that a note names, and of characters in one.
+const LISTED_MAX: usize = 12;
+const ITEM_MAX: usize = 80;
+
+/// Joins items from a user's file into one bounded line.
+pub(super) fn list(items: &[String]) -> String {
+    let printable = |item: &String| {
+        let text: String = item.chars().take(ITEM_MAX).collect();
+        text.replace(char::is_control, " ")
+    };
+    let listed: Vec<String> = items.iter().take(LISTED_MAX).map(printable).collect();
+    match items.len() - listed.len() {
+        0 => listed.join(", "),
+        rest => format!("{} and {rest} more", listed.join(", ")),
+    }
+}
+
 /// Adds the warnings that apply to every language.
 pub(super) fn add(tree: &SourceTree<'_>, draft: &mut Draft) {
     let is_site = draft

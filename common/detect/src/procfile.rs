@@ -10,7 +10,7 @@ use super::DetectError;
 use super::compose::has_compose_file;
 use super::tree::SourceTree;
 
-const FILE: &str = "Procfile";
+pub(super) const FILE: &str = "Procfile";
 /// Maximum number of `#` characters in a line that are examined as the start of a comment.
 const HASHES_MAX: usize = 100;
 const DUPLICATE_NOTE: &str =
@@ -18,6 +18,8 @@ const DUPLICATE_NOTE: &str =
 
 #[derive(Debug)]
 pub(super) struct Procfile {
+    /// The file with the commands: the Procfile, or another platform's file.
+    pub file: &'static str,
     /// Names and command lines, with `web` first and the rest in file order.
     pub processes: Vec<(String, String)>,
     /// The command that runs once before each deployment.
@@ -89,6 +91,7 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
         return Ok(None);
     };
     let mut found = Procfile {
+        file: FILE,
         processes: vec![],
         release: None,
         notes: vec![],

@@ -46,10 +46,15 @@ pub fn project_file(name: &Name, found: &Detected) -> String {
         .map(|database| database.renamed(&workloads))
         .collect();
     for (n, (process, name)) in found.processes.iter().zip(&workloads).enumerate() {
-        let _ = writeln!(text, "\n[service.{name}]");
+        let kind = match process.settings.schedule {
+            Some(_) => "job",
+            None => "service",
+        };
+        let _ = writeln!(text, "\n[{kind}.{name}]");
         workload(&mut text, found, process, (n > 0).then_some(workloads[0]));
         label(&mut text, &found.app);
-        volumes(&mut text, found);
+        crate::declared::write_settings(&mut text, found, process, workloads[0]);
+        volumes(&mut text, found, process);
         uploads(&mut text, found, process);
         proposed_env(&mut text, &databases, found.heroku);
     }
@@ -121,7 +126,7 @@ fn proposed_env(text: &mut String, databases: &[DatabaseProposal], heroku: Optio
 }
 
 /// Adds the volumes that are certain.
-fn volumes(text: &mut String, found: &Detected) {
+fn volumes(text: &mut String, found: &Detected, process: &Process) {
     // Sharing lets updates overlap, which is safe for uploads.
     let entry = |volume: &&VolumeProposal| {
         let is_shared = found.processes.len() > 1 || !volume.holds_database();
@@ -130,11 +135,15 @@ fn volumes(text: &mut String, found: &Detected) {
         quoted(&format!("{shared}{} at {file}{}", volume.name, volume.path))
     };
     let listed = Vec::from_iter(found.volumes.iter().filter(|volume| volume.is_enabled));
-    if listed.is_empty() {
+    let mut entries: Vec<String> = listed.iter().map(entry).collect();
+    let mut contents: Vec<&str> = listed.iter().map(|volume| volume.contents).collect();
+    if let Some(disk) = process.disk_entry() {
+        entries.push(quoted(&disk));
+        contents.push("the application's data");
+    }
+    if entries.is_empty() {
         return;
     }
-    let entries: Vec<String> = listed.iter().map(entry).collect();
-    let contents: Vec<&str> = listed.iter().map(|volume| volume.contents).collect();
     let _ = writeln!(
         text,
         "volumes = [{}] # keeps {}",
@@ -145,7 +154,7 @@ fn volumes(text: &mut String, found: &Detected) {
 
 /// Adds the public uploads to a process that serves requests.
 fn uploads(text: &mut String, found: &Detected, process: &Process) {
-    let served = found.served_uploads().into_iter();
+    let served = found.served_uploads(process).into_iter();
     let entries = Vec::from_iter(
         served.map(|(url, source)| format!("{} = {}", quoted(url), quoted(&source))),
     );
@@ -229,7 +238,11 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
         add(&format!("memory = \"{memory}\""), "request..limit");
     }
     if process.procfile_name.is_some() {
-        add("stop.grace = \"30s\"", "the time to stop, as on Heroku");
+        let note = match found.heroku {
+            Some(_) => "the time to stop, as on Heroku",
+            None => "the time to stop",
+        };
+        add("stop.grace = \"30s\"", note);
     }
     match (&found.release_command, first) {
         (Some(line), None) => add(

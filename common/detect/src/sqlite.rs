@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::databases;
+use super::prisma::Schema;
 use super::tree::SourceTree;
 
 /// Limits of the search: the directories that are listed, and the files that are read.
@@ -17,11 +18,6 @@ const LIKELY_WORDS: &str =
     "db database sqlite knexfile drizzle config settings app main index server";
 const SKIPPED_DIRS: &str =
     "test tests __tests__ spec e2e examples docs scripts public static assets migrations";
-const SCHEMAS: [&str; 3] = [
-    "prisma/schema.prisma",
-    "prisma/schema/schema.prisma",
-    "schema.prisma",
-];
 const ENV_FILES: [&str; 3] = [".env", ".env.example", ".env.sample"];
 
 /// A string that is the path or the URL of a database.
@@ -33,8 +29,6 @@ static FILE: LazyLock<Regex> = LazyLock::new(|| {
 /// The strings that are joined to a following file name, as in `join(root, "data", `.
 static PARENTS: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"(?:join|Join|resolve)\(([^"']*)((?:["'][\w./-]+["'],\s*)*)$"#));
-static PROVIDER: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r#"datasource\s+\w+\s*\{[^}]*provider\s*=\s*"(\w+)""#));
 
 /// An application's use of SQLite.
 pub(super) struct Sqlite {
@@ -51,11 +45,12 @@ fn pattern(text: &str) -> Regex {
 }
 
 pub(super) fn find(tree: &SourceTree<'_>, language: Option<&str>) -> Option<Sqlite> {
-    if let Some(schema) = tree.first(&SCHEMAS)
-        && let Some(text) = tree.peek(schema)
-        && let Some(provider) = PROVIDER.captures(&text)
-    {
-        return (provider[1] == *"sqlite").then(|| prisma(tree, schema, &text));
+    if let Some(schema) = Schema::read(tree) {
+        return schema.is_sqlite().then(|| Sqlite {
+            because: format!("{} uses SQLite", schema.path),
+            file: schema.sqlite_file(tree, language == Some("docker")),
+            is_only_database: true,
+        });
     }
     let driver = databases::sqlite_driver(tree);
     // These languages have a driver built in.
@@ -86,25 +81,6 @@ pub(super) fn find(tree: &SourceTree<'_>, language: Option<&str>) -> Option<Sqli
         file: named.map(|(_, file)| file).or_else(|| env_file(tree)),
         is_only_database: false,
     })
-}
-
-/// A URL in the schema is relative to the schema's directory. Prisma 7 has the URL elsewhere, relative to the project.
-fn prisma(tree: &SourceTree<'_>, schema: &str, text: &str) -> Sqlite {
-    let has_url = (text.lines()).any(|line| {
-        line.split('=')
-            .next()
-            .is_some_and(|key| key.trim() == "url")
-    });
-    let base = if has_url { parent(schema) } else { "" };
-    let configured = || named_file("", &tree.peek("prisma.config.ts")?);
-    let file = named_file("", text)
-        .or_else(|| env_file(tree))
-        .or_else(configured);
-    Sqlite {
-        because: format!("{schema} uses SQLite"),
-        file: file.and_then(|file| normalize(&format!("{base}/{file}"))),
-        is_only_database: true,
-    }
 }
 
 fn env_file(tree: &SourceTree<'_>) -> Option<String> {
@@ -190,12 +166,12 @@ fn named_file(source: &str, text: &str) -> Option<String> {
         })
 }
 
-fn parent(path: &str) -> &str {
+pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
 /// Resolves `.` and `..`. Returns `None` for a path that leaves the application.
-fn normalize(path: &str) -> Option<String> {
+pub(super) fn normalize(path: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in path.split('/') {
         match part {

@@ -179,7 +179,11 @@ impl Detected {
                 volume.contents, volume.path
             )
         }));
-        let urls = Vec::from_iter(self.served_uploads().into_iter().map(|(url, _)| url));
+        let urls = Vec::from_iter(
+            self.served_uploads(&self.processes[0])
+                .into_iter()
+                .map(|(url, _)| url),
+        );
         notes.extend((!urls.is_empty()).then(|| {
             format!("visitors can download the uploads in {}, because the URLconf has static(MEDIA_URL)", urls.join(", "))
         }));
@@ -192,6 +196,10 @@ impl Detected {
 
     /// Adapts the proposals to an image whose application is in `dir`.
     pub(super) fn move_volumes_to_image(&mut self, dir: &str) {
+        let disks = (self.processes.iter_mut()).filter_map(|one| one.settings.disk.as_mut());
+        for disk in disks.filter(|disk| !disk.starts_with('/')) {
+            *disk = format!("{}/{disk}", dir.trim_end_matches('/'));
+        }
         for volume in &mut self.volumes {
             volume.path = format!("{}/{}", dir.trim_end_matches('/'), volume.path);
         }
@@ -201,16 +209,16 @@ impl Detected {
     }
 
     /// Returns the entries of `ingress.uploads`: the public uploads that lie in a listed volume.
-    pub(super) fn served_uploads(&self) -> Vec<(&str, String)> {
+    pub(super) fn served_uploads(&self, process: &crate::Process) -> Vec<(&str, String)> {
         let source = |dir: &str| {
-            let mut listed = self
-                .volumes
-                .iter()
-                .filter(|volume| volume.is_enabled && !volume.is_file);
-            listed.find_map(|volume| {
-                let rest = dir.strip_prefix(&volume.path)?;
+            let volumes = self.volumes.iter();
+            let listed = volumes.filter(|volume| volume.is_enabled && !volume.is_file);
+            let listed = listed.map(|volume| (volume.name.to_owned(), &volume.path));
+            let disk = (process.settings.disk.as_ref()).map(|path| (process.disk_name(), path));
+            listed.chain(disk).find_map(|(name, path)| {
+                let rest = dir.strip_prefix(path.as_str())?;
                 let is_inside = rest.is_empty() || (rest.starts_with('/') && !rest.contains("/."));
-                is_inside.then(|| format!("{}{rest}", volume.name))
+                is_inside.then(|| format!("{name}{rest}"))
             })
         };
         (self.public_uploads.iter())

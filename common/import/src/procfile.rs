@@ -28,7 +28,7 @@ pub(super) fn read(_: &str, dir: &Path) -> Result<Imported, String> {
             .unwrap_or_default()
     };
     let mut imported = Imported::default();
-    for kind in ["service", "database"] {
+    for kind in ["service", "job", "database"] {
         for (name, fields) in sections(kind) {
             let fields = fields.as_object().cloned().unwrap_or_default();
             imported

@@ -3,8 +3,8 @@
 use optimus_detect::yaml;
 use serde_json::{Value, json};
 
-use super::project::{Project, Service};
 use super::paths;
+use super::project::{Project, Service};
 use crate::source::Node;
 
 pub(super) const KEY: &str = "x-optimus";
