@@ -37,7 +37,9 @@ pub(super) fn restore(
     sandbox: &BuildSandbox,
 ) -> Result<Vec<CacheSlot>, ExecuteError> {
     let source = join_optional(&sandbox.app, job.dir.as_deref());
-    let tools = sandbox.tools.cache_key();
+    // Installed dependencies are complete only with the downloads that were stored among them.
+    let downloads = super::downloads::dirs(&job.plan).map(|(_, dir)| dir);
+    let tools = sandbox.tools.cache_key() + &downloads.join("\n");
     let access = job.cache_access();
     let mut slots = Vec::new();
     for cache in &job.plan.caches {

@@ -12,6 +12,7 @@ mod bytecode;
 mod cache_slots;
 mod caches;
 mod dockerfile;
+pub(crate) mod downloads;
 mod egress_proxy;
 mod engine;
 mod execute;

@@ -223,19 +223,16 @@ impl BuildSandbox {
             );
         }
         let limits = group.as_deref();
-        let path = tools.path(
-            &job.plan.path,
-            &join_optional(&sandbox_app, job.dir.as_deref()),
-            &base_path,
-        );
+        let source = join_optional(&sandbox_app, job.dir.as_deref());
+        let path = tools.path(&job.plan.path, &source, &base_path);
+        let mut env = environment(builds, job, &tools, &home_in_sandbox, &tmp_in_sandbox, path);
+        for (name, value) in super::downloads::for_build(&job.plan, &source) {
+            env.entry(name).or_insert(value);
+        }
         let template = StartFile {
             alloc: job.id.to_string(),
-            env: environment(builds, job, &tools, &home_in_sandbox, &tmp_in_sandbox, path)
-                .into_iter()
-                .collect(),
-            cwd: join_optional(&sandbox_app, job.dir.as_deref())
-                .display()
-                .to_string(),
+            env: env.into_iter().collect(),
+            cwd: source.display().to_string(),
             user: user.as_ref().map(|_| User {
                 uid: owner.0,
                 gid: owner.1,

@@ -18,6 +18,7 @@ use optimus_common::wal::SOCKET_VARIABLE;
 use super::ProcessConfig;
 use super::app_volumes::AppDirs;
 use super::sandbox::{self, SandboxPolicy};
+use crate::builds::downloads;
 use crate::data_dir::{WAL_SOCKET, alloc_dir, make_dir};
 use crate::driver::dynamic_user::{self, WorkloadUser};
 use crate::driver::environment;
@@ -262,7 +263,8 @@ pub fn prepare(
     if !spec.secrets.iter().any(|name| name == "PATH") && !extra_env.contains_key("PATH") {
         env.insert("PATH".to_owned(), path);
     }
-    for (name, value) in tools.variables() {
+    let downloads = (spec.build.iter()).flat_map(|plan| downloads::for_run(plan, &dir));
+    for (name, value) in tools.variables().into_iter().chain(downloads) {
         env.entry(name).or_insert(value);
     }
     if let Some(java) = tools.versions().get("java") {
