@@ -94,6 +94,20 @@ pub fn wanted_series(required: &Requirement) -> Option<Vec<u64>> {
     })
 }
 
+/// Returns whether a first build takes a version that the host has, although the [`wanted_series`] is another.
+///
+/// A Node.js project with only a minimum version was written before the newest releases, which remove APIs that its
+/// dependencies use. A project that names no version was not written for a short-term release either.
+pub fn is_host_version_suitable(required: &Requirement, version: &str) -> bool {
+    let tool = required.tool.as_str();
+    if tool != "node" || !required.accepts("999") {
+        return true;
+    }
+    let series = series_of(tool, version);
+    let is_newer = established_series(tool).is_some_and(|known| series.as_slice() > known);
+    is_long_term(tool, &series) && (!is_newer || required.accepts("1"))
+}
+
 /// Returns the series of a version. It is empty for a tool whose versions are not kept apart.
 pub fn series_of(tool: &str, version: &str) -> Vec<u64> {
     let mut parts = version_parts(version);
@@ -166,6 +180,26 @@ mod tests {
             chosen(listed, "imagemagick", "exists", None).unwrap(),
             "7.1.2_12"
         );
+    }
+
+    #[test]
+    fn open_range_does_not_take_the_hosts_newest_node() {
+        for (range, version, expected) in [
+            ("version >= 12", "26.15.1", false),
+            ("version >= 12", "23.1.0", false),
+            ("version >= 12", "22.1.0", true),
+            ("version < 27", "26.15.1", true),
+            ("exists", "26.15.1", true),
+            ("exists", "25.2.0", false),
+        ] {
+            let required = Requirement {
+                tool: "node".into(),
+                rules: vec![format!("toolchain.node {range}").parse().unwrap()],
+                preferred: None,
+            };
+            let is_suitable = is_host_version_suitable(&required, version);
+            assert_eq!(is_suitable, expected, "{range}, {version}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::cache::Entry;
 use super::error::{DownloadError, ToolchainError};
-use super::releases::{kept_series, series_of, wanted_series};
+use super::releases::{is_host_version_suitable, kept_series, series_of, wanted_series};
 use super::{DEFAULT_PATH, Log, Selection, Toolchain, Toolchains, is_root, probe};
 
 /// Maximum time for all downloads of one build or start, including the wait for earlier downloads.
@@ -211,7 +211,7 @@ impl Toolchains {
         let tool = required.tool.as_str();
         // The host's version is the operator's choice, but a download may be there only for another project.
         let is_wanted = |version: &str, is_downloaded: bool| {
-            let series = match is_downloaded {
+            let series = match is_downloaded || !is_host_version_suitable(required, version) {
                 true => wanted_series(required),
                 false => kept_series(required),
             };

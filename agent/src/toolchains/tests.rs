@@ -501,6 +501,25 @@ async fn npm_of_a_downloaded_node_is_reported() {
 }
 
 #[tokio::test]
+async fn first_build_with_an_open_range_gets_the_established_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let bin = dir.path().join("bin");
+    program(&bin.join("node"), "#!/bin/sh\necho v26.1.0\n");
+    program(&bin.join("npm"), "#!/bin/sh\necho 11.0.0\n");
+    let toolchains = node_with_download(dir.path(), &bin).await;
+    for (range, kept, expected) in [
+        (">= 12", None, "24.1.0"),
+        (">= 12", Some("26.1.0"), "26.1.0"),
+        (">= 26", None, "26.1.0"),
+    ] {
+        let kept = BTreeMap::from_iter(kept.map(|kept: &str| ("node".into(), kept.into())));
+        let plan = plan("node", range);
+        let selection = toolchains.for_build(&plan, &kept, &|_| {}).await.unwrap();
+        assert_eq!(selection.versions()["node"], expected, "{range}");
+    }
+}
+
+#[tokio::test]
 async fn service_without_a_build_keeps_its_runtime_when_the_host_gets_another() {
     let dir = tempfile::tempdir().unwrap();
     let bin = dir.path().join("bin");
