@@ -12,6 +12,9 @@ use super::cache::{Entry, IN_USE, create_public_dir};
 use super::resolve::Candidate;
 use super::{DEFAULT_PATH, Toolchain, probe, venv};
 
+/// Where the makers' archive, NodeSource's package and a distribution's package keep npm's `etc/npmrc`.
+const NPM_PREFIXES: [&str; 3] = ["/usr/local", "/usr", "/"];
+
 /// The chosen toolchains. Downloaded ones are not evicted while this value exists.
 #[derive(Debug, Default)]
 pub struct Selection {
@@ -42,6 +45,16 @@ fn own_linker(cargo: &Path) -> Vec<(String, String)> {
         probe::is_program(&path).then(|| (name.to_owned(), path.display().to_string()))
     };
     programs.into_iter().filter_map(variable).collect()
+}
+
+/// Returns the host's npm settings, such as its registry. npm looks for them below its prefix, so it would miss them with
+/// `--prefix`, and as part of a downloaded Node.js.
+fn npm_settings(node: &Path) -> Option<PathBuf> {
+    let program = fs::canonicalize(node).ok()?;
+    let own = program.ancestors().nth(2);
+    let prefixes = own.into_iter().chain(NPM_PREFIXES.map(Path::new));
+    let mut files = prefixes.map(|prefix| prefix.join("etc/npmrc"));
+    files.find(|file| file.is_file())
 }
 
 /// Creates symlinks with these names to a program in `dir`.
@@ -158,8 +171,14 @@ impl Selection {
             // uv, and pip outside a distribution's Python, trust only their built-in lists.
             let uv = self.tools.get("python").map(|_| "SSL_CERT_FILE");
             let pip = downloaded("python").map(|_| "PIP_CERT");
-            let names = uv.into_iter().chain(pip);
+            // pnpm and Yarn may not read the file in which the host gives npm its authorities.
+            let node = self.tools.get("node").map(|_| "NODE_EXTRA_CA_CERTS");
+            let names = uv.into_iter().chain(pip).chain(node);
             variables.extend(names.map(|name| (name.to_owned(), authorities.to_owned())));
+        }
+        let node = self.tools.get("node");
+        if let Some(file) = node.and_then(|node| npm_settings(&node.program)) {
+            variables.insert("NPM_CONFIG_GLOBALCONFIG".into(), file.display().to_string());
         }
         let cargo = downloaded("cargo").filter(|_| !is_system_program("cc"));
         variables.extend(

@@ -520,6 +520,22 @@ async fn first_build_with_an_open_range_gets_the_established_node() {
 }
 
 #[tokio::test]
+async fn build_reads_the_hosts_npm_settings_with_any_prefix() {
+    let dir = tempfile::tempdir().unwrap();
+    let prefix = dir.path().canonicalize().unwrap();
+    program(&prefix.join("bin/node"), "#!/bin/sh\necho v22.1.0\n");
+    program(&prefix.join("bin/npm"), "#!/bin/sh\necho 10.0.0\n");
+    program(&prefix.join("etc/npmrc"), "registry=https://mirror.example");
+    let toolchains = node_with_download(&prefix, &prefix.join("bin")).await;
+    let (plan, kept) = (plan("node", "< 23"), BTreeMap::new());
+    let selection = toolchains.for_build(&plan, &kept, &|_| {}).await.unwrap();
+    assert_eq!(
+        Path::new(&selection.build_variables()["NPM_CONFIG_GLOBALCONFIG"]),
+        prefix.join("etc/npmrc")
+    );
+}
+
+#[tokio::test]
 async fn service_without_a_build_keeps_its_runtime_when_the_host_gets_another() {
     let dir = tempfile::tempdir().unwrap();
     let bin = dir.path().join("bin");

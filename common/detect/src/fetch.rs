@@ -28,7 +28,7 @@ pub(super) fn with_npm(
 ) {
     // A cache's name is part of its key, so a different version gets a new cache.
     draft.keyed_cache(spec, NODE_DIR, vec!["package.json".into()]);
-    let mut argv = vec![
+    let install = [
         "npm",
         "install",
         "--prefix",
@@ -38,13 +38,18 @@ pub(super) fn with_npm(
         "--no-fund",
         spec,
     ];
-    // With a prefix, npm does not read the project's settings, which may name the only reachable registry.
-    if tree
+    // npm reads a project's settings, which may name the only reachable registry, from its prefix.
+    let names_registry = tree
         .text(".npmrc")
-        .is_some_and(|text| text.lines().any(|line| line.starts_with("registry")))
-    {
-        argv.extend(["--globalconfig", ".npmrc"]);
-    }
+        .is_some_and(|text| text.lines().any(|line| line.starts_with("registry")));
+    let script = format!(
+        "mkdir -p {NODE_DIR} && cp .npmrc {NODE_DIR} && {} && rm {NODE_DIR}/.npmrc",
+        shell_words::join(install)
+    );
+    let argv = match names_registry {
+        true => vec!["sh", "-c", &script],
+        false => install.to_vec(),
+    };
     draft.cached_step(Some(spec), &format!("{STEP_PREFIX}{tool}"), because, &argv);
     draft
         .build
