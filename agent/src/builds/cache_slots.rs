@@ -38,7 +38,7 @@ pub(super) fn restore(
 ) -> Result<Vec<CacheSlot>, ExecuteError> {
     let source = join_optional(&sandbox.app, job.dir.as_deref());
     // Installed dependencies are complete only with the downloads that were stored among them.
-    let downloads = super::downloads::dirs(&job.plan).map(|(_, dir)| dir);
+    let downloads = crate::toolchains::downloads::dirs(&job.plan).map(|(_, dir)| dir);
     let tools = sandbox.tools.cache_key() + &downloads.join("\n");
     let access = job.cache_access();
     let mut slots = Vec::new();

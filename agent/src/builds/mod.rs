@@ -12,7 +12,6 @@ mod bytecode;
 mod cache_slots;
 mod caches;
 mod dockerfile;
-pub(crate) mod downloads;
 mod egress_proxy;
 mod engine;
 mod execute;

@@ -226,7 +226,7 @@ impl BuildSandbox {
         let source = join_optional(&sandbox_app, job.dir.as_deref());
         let path = tools.path(&job.plan.path, &source, &base_path);
         let mut env = environment(builds, job, &tools, &home_in_sandbox, &tmp_in_sandbox, path);
-        for (name, value) in super::downloads::for_build(&job.plan, &source) {
+        for (name, value) in crate::toolchains::downloads::for_build(&job.plan, &source) {
             env.entry(name).or_insert(value);
         }
         let template = StartFile {

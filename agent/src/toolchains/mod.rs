@@ -7,6 +7,7 @@ mod composer;
 mod config;
 #[cfg(test)]
 mod download_tests;
+pub(crate) mod downloads;
 mod error;
 mod fetch;
 mod http;

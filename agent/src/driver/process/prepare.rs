@@ -18,7 +18,6 @@ use optimus_common::wal::SOCKET_VARIABLE;
 use super::ProcessConfig;
 use super::app_volumes::AppDirs;
 use super::sandbox::{self, SandboxPolicy};
-use crate::builds::downloads;
 use crate::data_dir::{WAL_SOCKET, alloc_dir, make_dir};
 use crate::driver::dynamic_user::{self, WorkloadUser};
 use crate::driver::environment;
@@ -263,7 +262,7 @@ pub fn prepare(
     if !spec.secrets.iter().any(|name| name == "PATH") && !extra_env.contains_key("PATH") {
         env.insert("PATH".to_owned(), path);
     }
-    let downloads = (spec.build.iter()).flat_map(|plan| downloads::for_run(plan, &dir));
+    let downloads = (spec.build.iter()).flat_map(|plan| crate::toolchains::downloads::for_run(plan, &dir));
     for (name, value) in tools.variables().into_iter().chain(downloads) {
         env.entry(name).or_insert(value);
     }

@@ -8,21 +8,21 @@ use std::path::Path;
 use optimus_common::spec::build::BuildPlan;
 
 /// Returns each library's variable, and its directory relative to the application.
-pub(super) fn dirs(plan: &BuildPlan) -> [(&'static str, &'static str); 3] {
+pub fn dirs(plan: &BuildPlan) -> [(&'static str, &'static str); 3] {
     // An npm package downloads while it is installed, and that step is skipped if `node_modules` is cached.
     let playwright = match plan.language.as_deref() {
-        Some("node") => "node_modules/.cache/ms-playwright",
+        Some("node") => "node_modules/.downloads/ms-playwright",
         _ => ".build-tools/ms-playwright",
     };
     [
         ("HF_HUB_CACHE", ".build-tools/huggingface"),
         ("PLAYWRIGHT_BROWSERS_PATH", playwright),
-        ("PUPPETEER_CACHE_DIR", "node_modules/.cache/puppeteer"),
+        ("PUPPETEER_CACHE_DIR", "node_modules/.downloads/puppeteer"),
     ]
 }
 
 /// Returns the variables of a build whose application is in `app`.
-pub(super) fn for_build(plan: &BuildPlan, app: &Path) -> Vec<(String, String)> {
+pub fn for_build(plan: &BuildPlan, app: &Path) -> Vec<(String, String)> {
     // Hugging Face derives its cache from `HF_HOME`, unless the more specific variable is set.
     let has_hf_home = plan.env.contains_key("HF_HOME") || plan.variables.contains_key("HF_HOME");
     (dirs(plan).into_iter())
@@ -51,7 +51,7 @@ mod tests {
         let (name, dir) = for_build(&plan, &built).pop().unwrap();
         std::fs::create_dir_all(dir).unwrap();
         std::fs::rename(&built, &running).unwrap();
-        let dir = running.join("node_modules/.cache/puppeteer");
+        let dir = running.join("node_modules/.downloads/puppeteer");
         assert_eq!(
             for_run(&plan, &running),
             [(name, dir.display().to_string())]
