@@ -455,6 +455,35 @@ fn failing_check_is_a_wrong_port_a_wrong_check_or_a_slow_start() {
 }
 
 #[test]
+fn crash_that_names_a_removed_api_suggests_an_older_node() {
+    let fix = |lines: &[&str]| {
+        let mut findings = examine(&crashed(1), None, logs(lines)).findings;
+        findings.remove(0).fix
+    };
+    let error = "TypeError: Cannot read properties of undefined (reading 'prototype')";
+    let source = "var equal = SlowBuffer.prototype.equal;";
+    assert!(fix(&[source, "      ^", "", error]).contains("Node.js 24"));
+    assert!(fix(&["TypeError: util.isDate is not a function"]).contains("Node.js 22"));
+    assert!(!fix(&[error]).contains("Node.js"));
+    assert!(!fix(&["TypeError: logger.log is not a function"]).contains("Node.js"));
+}
+
+#[test]
+fn crash_loop_under_a_process_manager_is_no_slow_start() {
+    let round = [
+        "12:00:01 0|app  | TypeError: settings.load is not a function",
+        "12:00:01 0|app  |     at Object.<anonymous> (/app/index.js:3:10)",
+        "12:00:01 PM2    | App [app:0] exited with code [1] via signal [SIGINT]",
+        "12:00:01 0|app  | Worker started",
+    ];
+    let world = not_ready("connection refused", &[]);
+    let mut findings = examine(&world, None, logs(&round.repeat(3))).findings;
+    let subcause = findings.remove(0).subcause;
+    assert_eq!(subcause.as_deref(), Some("application_error"));
+    assert_eq!(cause(&world, logs(&round)), Some(Cause::SlowStart));
+}
+
+#[test]
 fn liveness_kill_is_a_slow_start_only_at_the_first_verdict_and_is_remembered_after_the_restart() {
     for (seconds, expected) in [(16, Cause::SlowStart), (100, Cause::Unknown)] {
         let mut world = healthy();

@@ -160,7 +160,8 @@ fn repeats_failure(line: &Line, level: Option<Role>, earlier: &[Line]) -> bool {
         })
 }
 
-/// Removes the prefix that Foreman and Honcho (`12:05:12 web.1 | `) or concurrently (`[0] `) add to each line.
+/// Removes the prefix that Foreman and Honcho (`12:05:12 web.1 | `), concurrently (`[0] `) or pm2 (`0|app  | `) add to
+/// each line.
 fn without_process_name(text: &str) -> &str {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let numbered = text
@@ -173,7 +174,12 @@ fn without_process_name(text: &str) -> &str {
             time.split(':').all(is_number) && instance.is_some_and(|(_, index)| is_number(index))
         })
     });
-    numbered.or(named).map_or(text, |(_, rest)| rest)
+    let managed = text.split_once("| ").filter(|(prefix, _)| {
+        let id = prefix.split_once('|').map(|(id, _)| id);
+        id.is_some_and(|id| id.split([' ', ':']).all(is_number))
+    });
+    let prefixed = numbered.or(named).or(managed);
+    prefixed.map_or(text, |(_, rest)| rest)
 }
 
 fn role(text: &str, level: Option<Role>, ends_traceback: bool) -> Role {

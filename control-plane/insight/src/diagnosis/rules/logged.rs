@@ -17,6 +17,9 @@ pub(super) const APPLICATION_ERROR: &str = "application_error";
 /// A service that ends successfully after a longer run did not merely start another process.
 const EARLY_EXIT_MAX: Span = Span::secs(60);
 
+/// An error that occurs this often during a start is not going away.
+const LOOP_REPEATS_MIN: usize = 3;
+
 /// Returns the cause, the subcause and the fix for a kind of error, unless another rule has to confirm it.
 #[rustfmt::skip]
 fn advice(error: LogError) -> Option<(Cause, Option<&'static str>, &'static str)> {
@@ -188,4 +191,28 @@ pub(super) fn earlier_error(case: &Case<'_>, replica: &Replica<'_>) -> Option<Pr
         .last_error(replica)
         .filter(|_| replica.exit().is_none())?;
     Some(cite(explain(case, replica, error)?, error))
+}
+
+/// Returns the error that a running program repeats instead of becoming ready, as under a process manager that restarts it.
+pub(super) fn looping<'r>(case: &Case<'_>, replica: &'r Replica<'_>) -> Option<&'r LastError> {
+    let is_starting =
+        matches!(replica.failure, Some(Reason::NotReady { .. })) && !replica.has_responded;
+    let error = case.last_error(replica).filter(|_| is_starting)?;
+    // Timestamps and process IDs differ between the repetitions.
+    let letters = |line: &str| String::from_iter(line.chars().filter(|c| c.is_alphabetic()));
+    let lines: Vec<String> = replica.lines().map(letters).collect();
+    let last = lines.iter().rev().nth(error.index)?;
+    let repeats = lines.iter().filter(|line| *line == last).count();
+    (repeats >= LOOP_REPEATS_MIN).then_some(error)
+}
+
+pub(super) fn crash_loop(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
+    let error = looping(case, replica)?;
+    let summary = "the program keeps failing with the same error, and never becomes ready";
+    let fix = format!(
+        "correct the error; `optimus logs {}` shows its context",
+        case.workload.key
+    );
+    let proof = Proof::new(Cause::Unknown, Medium, summary, fix);
+    Some(proof.subcause(APPLICATION_ERROR).error(&error.message))
 }

@@ -5,6 +5,7 @@ mod environment;
 mod listed;
 mod logged;
 mod release;
+mod removed_api;
 mod resources;
 mod responses;
 mod startup;
@@ -36,6 +37,7 @@ const RULES: &[Rule] = &[
     logged::unexpanded_variable,
     startup::wrong_port,
     environment::cannot_connect,
+    removed_api::removed_api,
     logged::known_error,
     logged::application_error,
     logged::silent_exit,
@@ -47,6 +49,7 @@ const RULES: &[Rule] = &[
     environment::surroundings_fail,
     responses::times_out,
     logged::earlier_error,
+    logged::crash_loop,
     startup::slow_start,
 ];
 
