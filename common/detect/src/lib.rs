@@ -712,6 +712,14 @@ fn detect_in(
         draft.require_runtimes();
     }
     notes::add(tree, &mut draft);
+    if matches!(draft.build.language.as_deref(), Some("node" | "docker"))
+        && !draft
+            .commands()
+            .iter()
+            .any(|run| site::is_static_server(run))
+    {
+        node::add_needs(tree, &mut draft.needs);
+    }
     declared.set_start(&mut draft);
     let mut found = finish(draft)?;
     declared.finish(&mut found);

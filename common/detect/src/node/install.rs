@@ -479,6 +479,11 @@ pub(super) fn install(
         // By default, the packages would stay in the build's home directory and be missing at runtime.
         draft.build_env(&[("YARN_ENABLE_GLOBAL_CACHE", "false")]);
     }
+    // The artifact would otherwise contain a browser that only the tests use.
+    let is_listed = |kind: &str| package.json[kind].get("puppeteer").is_some();
+    if is_listed("devDependencies") && !is_listed("dependencies") {
+        draft.build_env(&[("PUPPETEER_CACHE_DIR", "/tmp/puppeteer")]);
+    }
     if has_dependencies {
         draft.build_env(&[("CI", "true")]);
         let command: &[&str] = match (berry, is_locked) {
@@ -542,6 +547,31 @@ pub(super) fn build(package: &Package, dir: &str, installed: Installed, draft: &
     if dir.is_empty() {
         hook(package, CLEANUP, installed.manager, draft);
     }
+}
+
+/// Adds the steps that build the root package of a server. Its script's migrations become the release command.
+pub(super) fn build_server(
+    tree: &SourceTree<'_>,
+    package: &Package,
+    installed: Installed,
+    draft: &mut Draft,
+) {
+    let name = match runs_hook(package, POSTBUILD, draft) {
+        true => POSTBUILD,
+        false => "build",
+    };
+    // With Plug'n'Play, only Yarn finds the script's programs.
+    let split = super::migrations::split_build(tree, package, name);
+    let Some((rest, migrations)) = split.filter(|_| !installed.plug_and_play) else {
+        return build(package, "", installed, draft);
+    };
+    let because = format!("the `{name}` script in package.json");
+    if !rest.is_empty() {
+        let because = format!("{because}, without its migrations");
+        draft.step(name, &because, &["sh", "-c", &rest]);
+    }
+    draft.release = Some((migrations, because));
+    hook(package, CLEANUP, installed.manager, draft);
 }
 
 fn build_script(package: &Package, dir: &str, installed: Installed, draft: &mut Draft) {

@@ -1,16 +1,24 @@
 //! Detects Node.js and Bun projects: the package manager from the lock file, the start command from `package.json`, and
 //! a static site's output directory.
 
+mod frameworks;
 mod install;
+mod migrations;
 mod package;
 mod start;
 mod static_site;
+#[cfg(test)]
+pub(crate) mod tests;
 mod workspace;
 
+pub(super) use self::frameworks::{add_needs, upload_dirs};
 use self::install::{Installed, install};
 use self::package::Package;
 use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, site};
+
+/// Maximum number of directories that are searched for migrations or uploads.
+const DIRS_MAX: usize = 400;
 
 pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     if tree.has("package.json") {
@@ -144,10 +152,27 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         return Ok(());
     }
     let installed = install(tree, &package, draft, AtRun::SameMajor)?;
-    install::build(&package, "", installed, draft);
+    install::build_server(tree, &package, installed, draft);
     draft.run_env(&[("NODE_ENV", "production")]);
     start::plan(tree, &package, installed, draft);
+    migrations::plan(tree, &package, installed, draft);
     Ok(())
+}
+
+/// Returns the root and the directories of the application's code, the shallowest first.
+fn source_dirs(tree: &SourceTree<'_>) -> Vec<String> {
+    const SKIPPED: [&str; 6] = ["test", "tests", "__tests__", "docs", "examples", "public"];
+    let mut dirs = vec![String::new()];
+    let mut next = 0;
+    while next < dirs.len() && dirs.len() < DIRS_MAX {
+        let dir = dirs[next].clone();
+        let names = tree.dirs(&dir).into_iter();
+        let names = names.filter(|name| !SKIPPED.contains(&name.as_str()));
+        dirs.extend(names.map(|name| format!("{dir}/{name}").trim_start_matches('/').to_owned()));
+        next += 1;
+    }
+    dirs.truncate(DIRS_MAX);
+    dirs
 }
 
 /// Plans a program that has no `package.json`.

@@ -38,6 +38,12 @@ pub(super) const MAINS: [&str; 11] = [
 ];
 /// Node.js versions that run TypeScript directly.
 const RUNS_TYPES: &str = ">= 22.18";
+/// Libraries of bots, queue consumers and schedulers, which need no port.
+const WORKER_LIBRARIES: &str = "discord.js eris telegraf grammy node-telegram-bot-api tmi.js mineflayer \
+    bull bullmq bee-queue agenda pg-boss graphile-worker amqplib kafkajs sqs-consumer @temporalio/worker";
+/// Words in the command of a program that needs no port.
+const WORKER_WORDS: [&str; 5] = ["worker", "bot", "consumer", "cron", "scheduler"];
+const PORT_ASSUMED: &str = "a `start` script usually starts a server";
 const NITRO: &str = "node .output/server/index.mjs";
 /// Without these, SvelteKit assumes HTTPS, and refuses forms that are posted over HTTP as cross-site.
 pub(crate) const ORIGIN_VARIABLES: [(&str, &str); 2] = [
@@ -47,7 +53,8 @@ pub(crate) const ORIGIN_VARIABLES: [(&str, &str); 2] = [
 
 /// Frameworks that build a server, as dependency, display name and start command. The command is empty if it depends on
 /// an adapter that the project has not chosen.
-static SERVERS: [(&str, &str, &str); 12] = [
+static SERVERS: [(&str, &str, &str); 13] = [
+    ("@strapi/strapi", "Strapi", "strapi start"),
     ("nuxt", "Nuxt", NITRO),
     ("next", "Next.js", "next start"),
     ("@sveltejs/adapter-node", "SvelteKit", "node build"),
@@ -145,7 +152,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, root: &Package, installed: Installed, 
     if let Some(start) = draft
         .start
         .as_mut()
-        .filter(|start| start.process.port == Port::None)
+        .filter(|start| start.process.port == Port::None || start.port_because == PORT_ASSUMED)
     {
         let run = start.process.run.clone().unwrap_or_default();
         let named = members.iter().find(|(dir, member)| {
@@ -418,6 +425,7 @@ pub(super) fn port(
             .flat_map(|stem| [format!("src/{stem}.ts"), format!("{stem}.ts")]);
         std::iter::once((*word).to_owned()).chain(sources)
     });
+    let mut is_script = false;
     if let Some(file) = candidates
         .map(|file| format!("{prefix}{file}"))
         .find(|file| tree.has(file))
@@ -427,14 +435,46 @@ pub(super) fn port(
             (Port::None, _) if source.contains("Bun.serve(") => {
                 return (Port::Given, "Bun.serve reads $PORT".into());
             }
-            (Port::None, _) => {}
+            (Port::None, _) => is_script = is_plain_script(package, &source),
             found => return found,
         }
     }
-    port_from_dependencies(package)
+    if let Some(name) = server_library(package) {
+        return (Port::Given, format!("package.json depends on {name}"));
+    }
+    if is_script || start_script(package).is_none() {
+        return (Port::None, "no listening port detected".into());
+    }
+    match worker_evidence(package, command) {
+        Some(because) => (Port::None, because),
+        None => (Port::Given, PORT_ASSUMED.into()),
+    }
 }
 
-fn port_from_dependencies(package: &Package) -> (Port, String) {
+/// Returns whether a file is the whole program, and starts no server.
+fn is_plain_script(package: &Package, source: &str) -> bool {
+    let signs = ["listen", "serve", "http", "'.", "\".", "`."];
+    let dependencies = package.json["dependencies"].as_object();
+    dependencies.is_none_or(serde_json::Map::is_empty)
+        && !signs.iter().any(|sign| source.contains(sign))
+}
+
+/// Returns the evidence that a `start` script runs in the background.
+fn worker_evidence(package: &Package, command: &str) -> Option<String> {
+    let mut words = command.split(|c: char| !c.is_ascii_alphabetic());
+    if let Some(word) = words.find(|word| WORKER_WORDS.contains(word)) {
+        return Some(format!("the command starts a {word}"));
+    }
+    // Web applications use queues too, but they run their framework's command instead of a file.
+    let runs_file = ["node", "tsx", "ts-node", "bun"].map(|program| mentions(command, program));
+    let mut libraries = WORKER_LIBRARIES.split_whitespace();
+    let name = libraries.find(|name| runs_file.contains(&true) && package.depends(name))?;
+    Some(format!(
+        "package.json depends on {name}, and on no web framework"
+    ))
+}
+
+fn server_library(package: &Package) -> Option<&'static str> {
     let other_servers = [
         "@hapi/hapi",
         "restify",
@@ -444,12 +484,6 @@ fn port_from_dependencies(package: &Package) -> (Port, String) {
         "serve",
         "http-server",
     ];
-    match WEB_FRAMEWORKS
-        .into_iter()
-        .chain(other_servers)
-        .find(|name| package.depends(name))
-    {
-        Some(name) => (Port::Given, format!("package.json depends on {name}")),
-        None => (Port::None, "no listening port detected".into()),
-    }
+    let mut names = WEB_FRAMEWORKS.into_iter().chain(other_servers);
+    names.find(|name| package.depends(name))
 }

@@ -10,9 +10,8 @@ generate() {
 
 configure() {
   sed --in-place '/^build = "auto"/d' optimus.toml
-  add_to_service 'release_command = "npm run db:migrate"' 'env.ORIGIN = "{{ services.mysite.public_url }}"' \
+  add_to_service 'env.ORIGIN = "{{ services.mysite.public_url }}"' \
     'build.env.BETTER_AUTH_SECRET = "unused"'
-  printf '%s\n' '[secret.BETTER_AUTH_SECRET]' 'generate = 32' >>optimus.toml
 }
 
 # submit ACTION NAME

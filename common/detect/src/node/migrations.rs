@@ -1,0 +1,101 @@
+//! Finds the command that migrates a Node.js application's database, which becomes its release command.
+
+use super::install::Installed;
+use super::package::Package;
+use super::start::start_script;
+use crate::tree::SourceTree;
+use crate::{Draft, mentions, sqlite};
+
+/// Commands that apply pending migrations, as the program and its subcommand.
+const COMMANDS: [(&str, &str); 12] = [
+    ("prisma", "migrate deploy"),
+    ("drizzle-kit", "migrate"),
+    ("knex", "migrate:latest"),
+    ("sequelize", "db:migrate"),
+    ("sequelize-cli", "db:migrate"),
+    ("typeorm", "migration:run"),
+    ("typeorm-ts-node-commonjs", "migration:run"),
+    ("mikro-orm", "migration:up"),
+    ("node-pg-migrate", "up"),
+    ("db-migrate", "up"),
+    ("payload", "migrate"),
+    ("medusa", "db:migrate"),
+];
+/// Commands that change the schema without migrations. They count only if the project runs them at each deploy.
+const PUSHES: [(&str, &str); 2] = [("prisma", "db push"), ("drizzle-kit", "push")];
+/// The words of a script that does more than apply migrations, or that is not for production.
+const UNSAFE_WORDS: &str = "test e2e ci dev development local staging seed reset fresh refresh undo revert rollback down drop setup";
+
+fn runs_any(command: &str, known: &[(&str, &str)]) -> bool {
+    known.iter().any(|(program, subcommand)| {
+        mentions(command, program) && subcommand.split(' ').all(|word| mentions(command, word))
+    })
+}
+
+/// Returns whether a command applies migrations, directly or through one script of the package.
+fn migrates(package: &Package, command: &str) -> bool {
+    let scripts = command.split("&&").filter_map(|command| {
+        let mut words = command.split_whitespace();
+        words.find(|word| ["npm", "pnpm", "yarn", "bun"].contains(word))?;
+        package.script(words.find(|word| *word != "run" && !word.starts_with('-'))?)
+    });
+    let mut commands = scripts.chain([command]);
+    commands.any(|command| runs_any(command, &COMMANDS) || runs_any(command, &PUSHES))
+}
+
+/// Splits a build script into the commands that build and those that migrate a database server, which no build can reach.
+pub(super) fn split_build(
+    tree: &SourceTree<'_>,
+    package: &Package,
+    name: &str,
+) -> Option<(String, String)> {
+    let script = package.script(name)?;
+    let has_hook = ["pre", "post"].map(|hook| package.script(&format!("{hook}{name}")).is_some());
+    // The parts must not depend on each other's shell.
+    let is_simple = !script.contains([';', '|', '(', '"', '\'', '`'])
+        && !["cd", "export", "source", "."]
+            .iter()
+            .any(|word| mentions(script, word));
+    let (migrations, rest): (Vec<&str>, Vec<&str>) =
+        (script.split("&&").map(str::trim)).partition(|command| migrates(package, command));
+    let is_split = is_simple
+        && !has_hook.contains(&true)
+        && !migrations.is_empty()
+        && sqlite::find(tree, Some("node")).is_none();
+    is_split.then(|| (rest.join(" && "), migrations.join(" && ")))
+}
+
+/// Makes the package's migration script the release command, unless a Procfile or the start script decides that.
+pub(super) fn plan(
+    tree: &SourceTree<'_>,
+    package: &Package,
+    installed: Installed,
+    draft: &mut Draft,
+) {
+    let own = ["prestart", "build", "postinstall"].map(|name| package.script(name));
+    let mut commands = (own.into_iter().flatten()).chain(start_script(package).map(|(_, run)| run));
+    if draft.release.is_some()
+        || draft.procfile.is_some()
+        || commands.any(|command| migrates(package, command))
+    {
+        return;
+    }
+    let is_safe = |text: &str| {
+        let mut words = text.split(|c: char| !c.is_ascii_alphanumeric());
+        !words.any(|word| UNSAFE_WORDS.split(' ').any(|known| known == word))
+    };
+    let scripts = package.json["scripts"].as_object().into_iter().flatten();
+    let found = scripts
+        .filter_map(|(name, script)| Some((name, script.as_str()?)))
+        .filter(|(name, script)| runs_any(script, &COMMANDS) && is_safe(name) && is_safe(script))
+        .filter(|(_, script)| !script.contains("&&"))
+        .min_by_key(|(name, _)| (!name.contains("prod"), name.len()));
+    let Some((name, script)) = found else { return };
+    let is_migrations = |dir: &String| dir.ends_with("migrations") || dir == "drizzle";
+    if super::source_dirs(tree).iter().any(is_migrations) {
+        draft.release = Some((
+            format!("{} run {}", installed.manager, shell_words::quote(name)),
+            format!("the `{name}` script in package.json: {script}"),
+        ));
+    }
+}
