@@ -6,8 +6,9 @@ use optimus_common::Span;
 use optimus_common::spec::{CommandLine, parse_line};
 use regex::Regex;
 
+use super::final_stage::FinalStage;
 use super::tree::SourceTree;
-use super::{DetectError, Draft, Health, Port, Process, Start};
+use super::{Decision, DetectError, Draft, Health, Port, Process, Start, compose};
 
 /// The beginning of a generated Dockerfile. Detection prefers such a file even if there is a Procfile.
 pub(super) const HEADER: &str = "# Written by `optimus init --dockerfile`";
@@ -16,15 +17,14 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("the built-in regex is valid")
 }
 
-static EXPOSE: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"(?im)^\s*EXPOSE\s+(\d{1,5})(?:/tcp)?(?:\s|$)"));
 static STAGE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*FROM\s"));
-static WORKDIR: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*WORKDIR\s+(\S+)"));
 /// Matches the options and what follows them: `NONE`, or `CMD` and a command.
 static HEALTHCHECK: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(?im)^\s*HEALTHCHECK\s+((?:--\S+\s+)*)(NONE\b|CMD\s+(\S.*))"));
 /// Docker's default interval and timeout for a `HEALTHCHECK`.
 const HEALTHCHECK_DEFAULT: Span = Span::secs(30);
+/// The ports of SSH, mail, debuggers and metrics, which images expose beside their web server.
+const OTHER_PORTS: [u16; 7] = [22, 25, 2222, 5005, 5678, 9090, 9229];
 
 pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     tree.first(&["Dockerfile", "Containerfile"])
@@ -37,11 +37,30 @@ pub(super) fn is_generated(tree: &SourceTree<'_>) -> bool {
         .is_some_and(|text| text.contains(HEADER))
 }
 
-/// Returns the last working directory that a Dockerfile sets, if it is a plain absolute path.
+/// Returns the working directory of a Dockerfile's image, if it is a known absolute path.
 pub(super) fn working_dir(tree: &SourceTree<'_>, file: &str) -> Option<String> {
-    let text = tree.text(file)?;
-    let dir = WORKDIR.captures_iter(&text).last()?[1].to_owned();
-    (dir.starts_with('/') && !dir.contains('$')).then_some(dir)
+    FinalStage::parse(&tree.text(file)?).dir
+}
+
+/// Returns the port on which the image serves plain HTTP, and the evidence.
+fn inner_port(tree: &SourceTree<'_>, file: &str, image: &FinalStage) -> Option<(u16, String)> {
+    let configured = image
+        .env
+        .get("PORT")
+        .and_then(|port| port.parse::<u16>().ok());
+    let published = compose::own_service(tree, image).and_then(|service| service.port);
+    let rank = |port: &&u16| {
+        let is_other = **port % 1000 == 443 || OTHER_PORTS.contains(*port);
+        (
+            is_other,
+            Some(**port) != published,
+            Some(**port) != configured,
+        )
+    };
+    match image.ports.iter().min_by_key(rank) {
+        Some(port) => Some((*port, format!("{file} exposes {port}"))),
+        None => published.map(|port| (port, format!("the Compose file publishes {port}"))),
+    }
 }
 
 /// Converts the image's `HEALTHCHECK` to a health check, so that deployments wait for it.
@@ -88,16 +107,21 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     draft.title = format!("an image built from {file}");
     draft.build.dockerfile = Some(file.clone());
     draft.tool("docker", None, &file, super::AtRun::No);
-    // The last stage is the one that runs.
-    let exposed = EXPOSE
-        .captures_iter(&text)
-        .last()
-        .and_then(|found| found[1].parse::<u16>().ok())
-        .filter(|port| *port > 0);
-    let (port, because) = match exposed {
-        Some(port) => (
+    let image = FinalStage::parse(&text);
+    if !image.volumes.is_empty() {
+        draft.decisions.push(Decision {
+            what: "volumes".into(),
+            value: image.volumes.join(", "),
+            because: format!("VOLUME in {file}"),
+            change: None,
+        });
+    }
+    let inner = inner_port(tree, &file, &image);
+    let exposed = inner.as_ref().map(|(port, _)| *port);
+    let (port, because) = match inner {
+        Some((_, because)) => (
             Port::Given,
-            format!("{file} exposes {port}; the node port is mapped to it"),
+            format!("{because}; the node port is mapped to it"),
         ),
         None => (
             Port::Given,

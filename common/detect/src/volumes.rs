@@ -14,8 +14,9 @@ use super::{Detected, docker, php, sqlite};
 /// Project files may mount a volume here, into which the build then links the SQLite file.
 const SQLITE_DIR: &str = "sqlite-data";
 const LINK_STEP: &str = "link database";
-const DATABASE: &str = "the SQLite database";
+pub(super) const DATABASE: &str = "the SQLite database";
 const UPLOADS: &str = "the uploads";
+pub(super) const FILES: &str = "the stored files";
 const BOTH: &str = "the SQLite database and the uploads";
 /// The volumes that detection lists, and what they keep.
 const KNOWN: [(&str, &str); 4] = [
@@ -40,7 +41,7 @@ pub struct VolumeProposal {
 }
 
 impl VolumeProposal {
-    fn new(name: &'static str, path: &str, contents: &'static str) -> Self {
+    pub(super) fn new(name: &'static str, path: &str, contents: &'static str) -> Self {
         VolumeProposal {
             name,
             path: path.to_owned(),
@@ -69,7 +70,7 @@ impl VolumeProposal {
     }
 
     pub(super) fn holds_database(&self) -> bool {
-        self.contents != UPLOADS
+        ![UPLOADS, FILES].contains(&self.contents)
     }
 
     fn hint(&self) -> DataHint {
@@ -335,4 +336,5 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
             None => found.volumes.clear(),
         }
     }
+    super::kept_dirs::propose(tree, found);
 }

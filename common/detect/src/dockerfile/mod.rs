@@ -28,6 +28,11 @@ use super::{
 
 /// The port of an application that reads `$PORT`.
 const PORT: u16 = 8080;
+/// Libraries that download a browser into the build stage's home directory, unless their variable names another.
+const DOWNLOADS: [(&str, &str); 2] = [
+    ("playwright", "PLAYWRIGHT_BROWSERS_PATH"),
+    ("puppeteer", "PUPPETEER_CACHE_DIR"),
+];
 /// What no image contains. The build creates its own dependencies.
 const IGNORED: &str = "\
 # Secrets
@@ -314,6 +319,14 @@ impl<'a> Image<'a> {
         let mut lines = vec!["WORKDIR /app".to_owned()];
         let env = stage.runtime.into_iter().flat_map(|runtime| runtime.env);
         lines.extend(env.map(|(name, value)| format!("ENV {}", pair(name, value))));
+        let manifests = ["package.json", "requirements.txt", "pyproject.toml"];
+        let manifests = String::from_iter(manifests.iter().filter_map(|file| self.tree.text(file)));
+        for (library, variable) in DOWNLOADS {
+            if manifests.contains(library) && !self.found.build.env.contains_key(variable) {
+                let dir = format!("/app/.build-tools/{library}");
+                lines.push(format!("ENV {}", pair(variable, &dir)));
+            }
+        }
         let dirs: String = (self.found.build.path.iter())
             .map(|dir| escape(&servers::in_app(dir)) + ":")
             .collect();
