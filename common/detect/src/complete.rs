@@ -81,7 +81,12 @@ pub(crate) fn complete_builds<L: Listing>(
             containers,
         };
         let listing = open(source);
-        let found = match super::detect_build(&listing, &options, source) {
+        let lists_tools = source.explicit_fields.iter().any(|field| field == "tools");
+        let detected = match lists_tools && runtimes::runs_only_data_server(spec) {
+            true => super::undetected(),
+            false => super::detect_build(&listing, &options, source),
+        };
+        let found = match detected {
             Ok(found) => found,
             Err(error) if !source.has_explicit_steps() => return Err((name.clone(), error)),
             // Own steps that call the package manager need it, even if the project is only partly understood.

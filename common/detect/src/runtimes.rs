@@ -28,6 +28,9 @@ const PROGRAMS: [(&str, &[&str]); 17] = [
     ("python3", &["python"]),
     ("ruby", &["ruby"]),
 ];
+/// Database and queue servers, which use nothing that the application builds.
+const DATA_SERVERS: &str = "clickhouse etcd influxd meilisearch memcached minio mongod mysqld nats-server \
+    qdrant rabbitmq-server redis-server valkey-server";
 /// Words that can precede the program of a command.
 const PREFIXES: [&str; 8] = ["exec", "env", "nohup", "do", "then", "else", "{", "!"];
 /// Commands with which a script finds or chooses its programs itself.
@@ -94,6 +97,13 @@ fn programs(script: &str, depth: usize) -> Option<Vec<String>> {
         }
     }
     Some(found)
+}
+
+/// Returns whether a workload runs only a database or queue server, after creating its directories.
+pub(super) fn runs_only_data_server(spec: &WorkloadSpec) -> bool {
+    let mut found = programs(&quoting::command_line(&spec.run), 0).unwrap_or_default();
+    found.retain(|program| program != "mkdir");
+    matches!(found.as_slice(), [only] if DATA_SERVERS.split_whitespace().any(|name| name == only))
 }
 
 /// Adds the tools that a shell script calls. `caller` names the script, such as `the start command`.

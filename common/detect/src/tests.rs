@@ -241,6 +241,16 @@ fn sqlite_file_is_kept_without_its_code() {
 }
 
 #[test]
+fn data_server_beside_an_application_does_not_build_it() {
+    for (run, is_built) in [("mkdir -p db && mongod --dbpath db", false), ("a.sh", true)] {
+        let file = format!("name = 'db'\nrun = '{run}'\nbuild.tools = ['mongodb']\n");
+        let files = [("package.json", HOOKS), ("optimus.toml", &file)];
+        let project = deploy(&files, &mut DeployedWorkloads::new());
+        assert_eq!(first(&project).build.is_some(), is_built, "{run}");
+    }
+}
+
+#[test]
 fn project_file_can_decline_volumes_or_link_its_database() {
     let project = |volumes: &str| {
         let file = format!("name = 'web'\nrun = './a'\nbuild = 'auto'\nvolumes = [{volumes}]");
