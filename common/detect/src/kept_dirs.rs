@@ -1,4 +1,4 @@
-//! Finds the data that an application's Dockerfile, its Compose file or its upload library says to keep.
+//! Finds the data that an application's Dockerfile, its Compose file, its upload library or git says to keep.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use optimus_common::spec::{is_database_file, is_plain_path};
 use super::final_stage::FinalStage;
 use super::tree::SourceTree;
 use super::volumes::{DATABASE, VolumeProposal};
-use super::{Detected, compose, docker, node, site};
+use super::{Detected, compose, docker, ignored_data, node, site};
 
 /// Words in the name of a directory that holds data. Compose files also mount code, caches and the output of builds, whose
 /// changes a volume would hide.
@@ -33,7 +33,9 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
         return;
     }
     let is_image = found.build.dockerfile.is_some();
-    let text = docker::marker_file(tree).and_then(|file| tree.text(&file));
+    let file = found.build.dockerfile.clone();
+    let file = file.or_else(|| docker::marker_file(tree));
+    let text = file.and_then(|file| tree.text(&file));
     let image = FinalStage::parse(&text.unwrap_or_default());
     let in_source = |path: &str| {
         let inside = Path::new(path).strip_prefix(image.dir.as_ref()?).ok()?;
@@ -43,6 +45,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
     let mounts = service.into_iter().flat_map(|service| service.mounts);
     let mounts = mounts.filter(|path| is_data(path));
     let uploads = node::upload_dirs(tree).into_iter();
+    let uploads = uploads.chain(ignored_data::dirs(tree, found));
     let dirs: Vec<String> = if is_image {
         correct_sqlite(tree, &image, found);
         let uploads = uploads.filter_map(|dir| image.absolute(&dir));

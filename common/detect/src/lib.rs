@@ -28,6 +28,7 @@ mod fetch;
 mod final_stage;
 mod go;
 mod heroku;
+mod ignored_data;
 pub mod jar;
 mod java;
 mod kept_dirs;
