@@ -73,9 +73,12 @@ pub(super) fn plan(
     draft: &mut Draft,
 ) {
     let own = ["prestart", "build", "postinstall"].map(|name| package.script(name));
-    let mut commands = (own.into_iter().flatten()).chain(start_script(package).map(|(_, run)| run));
+    let declared = draft.commands();
+    let mut commands = (own.into_iter().flatten())
+        .chain(start_script(package).map(|(_, run)| run))
+        .chain(declared.iter().map(String::as_str));
     if draft.release.is_some()
-        || draft.procfile.is_some()
+        || (draft.procfile.as_ref()).is_some_and(|one| one.file == crate::procfile::FILE)
         || commands.any(|command| migrates(package, command))
     {
         return;
