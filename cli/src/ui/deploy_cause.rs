@@ -10,8 +10,9 @@ use optimus_common::{Bytes, Reason, Span, WorkloadKey};
 use super::next_step::NextStep;
 use super::remote_text::{plain_text, reason_text};
 
-/// Maximum length of a log line that is quoted as the cause, in characters.
-const QUOTE_MAX: usize = 140;
+/// Maximum length of a log line that is quoted as the cause, in characters. Frameworks often name the fix in a second
+/// sentence.
+const QUOTE_MAX: usize = 300;
 
 /// What is known about a failure. All of it is about one release.
 pub struct Evidence<'a> {

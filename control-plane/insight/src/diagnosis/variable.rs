@@ -23,7 +23,7 @@ pub fn name_missing_variable(finding: &mut Finding, error: &str) -> Option<Strin
     Some(name.to_owned())
 }
 
-/// Returns the name, if only one word of the message can be a variable.
+/// Returns the name that follows `environment variable`, or else the only word of the message that can be a variable.
 pub(super) fn variable_in(error: &str) -> Option<&str> {
     let mut names = error.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| {
         (2..=NAME_MAX).contains(&word.len()) && word.starts_with(char::is_uppercase) && !word.contains(char::is_lowercase)
@@ -31,6 +31,10 @@ pub(super) fn variable_in(error: &str) -> Option<&str> {
             // A word such as `API` in a sentence is not a name.
             && (word.contains('_') || ["'", "\"", "`", "$", ": ", "variable "].iter().any(|before| error.contains(&format!("{before}{word}"))))
     });
+    let is_introduced = |name: &&str| error.contains(&format!("environment variable {name}"));
+    if let Some(name) = names.clone().find(is_introduced) {
+        return Some(name);
+    }
     let first = names.next()?;
     names.all(|name| name == first).then_some(first)
 }
@@ -56,6 +60,10 @@ mod tests {
             ("key not found: \"TOKEN\" (KeyError)", Some("TOKEN")),
             ("sh: 1: DB: parameter not set", Some("DB")),
             ("12:00 FATAL API_KEY must be set", Some("API_KEY")),
+            (
+                "Requested setting USE_TZ. You must either define the environment variable DJANGO_SETTINGS_MODULE or",
+                Some("DJANGO_SETTINGS_MODULE"),
+            ),
             ("DB_URL or DB_HOST must be set", None),
             ("missing environment variable for the API", None),
         ] {

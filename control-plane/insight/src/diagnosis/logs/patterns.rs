@@ -90,7 +90,7 @@ const PATTERNS: &[(LogError, &[&str])] = &[
         "environment variable*not ", "environment variable*required", "environment variable*missing", "missing*environment variable",
         "missing*env var", "required key*missing value",
         "validation error*settings*field required", "validation error*config*field required", "missing*secret_key_base", "value: notpresent",
-        "set the * environment variable", "undefinedvalueerror",
+        "set the * environment variable", "define the environment variable", "undefinedvalueerror",
     ]),
     (LogError::BadCredentials, &[
         "password authentication failed", "access denied for user", "wrongpass", "noauth authentication", "invalid api key",
