@@ -80,6 +80,19 @@ fn edits_during_a_rebuild_are_all_kept() {
 }
 
 #[test]
+fn plan_lists_the_artifact_only_if_the_source_has_changed() {
+    let world = deployed(&[SOURCE]);
+    for (source, is_listed) in [(SOURCE, false), (NEW_SOURCE, true)] {
+        let mut spec = unbuilt_spec(source);
+        spec.set_variable("MODE", "runtime");
+        let after = world.state.merged_release(&key("web"), &spec).unwrap();
+        let report = optimus_core::settings::report(&current(&world.state), &after, None);
+        let mut fields = report.changes.iter().map(|change| &change.field);
+        assert_eq!(fields.any(|field| field == "artifact"), is_listed);
+    }
+}
+
+#[test]
 fn framework_setting_reaches_the_build_and_its_change_rebuilds() {
     let mut world = deployed(&[SOURCE]);
     for value in ["production", "staging"] {

@@ -176,8 +176,12 @@ pub fn report(before: &Release, after: &Release, replicas: Option<u32>) -> Chang
             .map(|removal| format!("removes {removal}"))
             .collect(),
     };
+    // An unbuilt release has the digest of its source, which always differs from that of a build's output.
+    let has_same_source = after.is_unbuilt()
+        && after.spec.source_artifact() == before.spec.source_artifact()
+        && after.spec.uploads().eq(before.spec.uploads());
     // The variables explain a rebuild, and the digest of its output is not known yet.
-    if after.spec.is_rebuild_of(&before.spec) {
+    if has_same_source || after.spec.is_rebuild_of(&before.spec) {
         report.changes.retain(|change| change.field != "artifact");
     }
     report.changes.extend(moved_tag(&before.spec, &after.spec));
