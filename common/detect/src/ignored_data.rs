@@ -37,8 +37,7 @@ pub(super) fn dirs(tree: &SourceTree<'_>, found: &Detected) -> Vec<String> {
     let has_uploads = found.volumes.iter().any(|volume| !volume.holds_database());
     let is_django_media = || {
         Settings::read(tree).is_some_and(|settings| {
-            let text = settings.text();
-            text.contains("MEDIA_ROOT") && !text.contains("storages.backends")
+            settings.text().contains("MEDIA_ROOT") && !settings.has_remote_storage()
         })
     };
     // A build may generate `data`, and a Compose file may keep a development database there.

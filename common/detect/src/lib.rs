@@ -26,6 +26,8 @@ mod existing;
 mod explain;
 mod fetch;
 mod final_stage;
+#[cfg(test)]
+mod fixture;
 mod go;
 mod heroku;
 mod ignored_data;
@@ -38,6 +40,7 @@ mod node;
 mod notes;
 mod php;
 mod php_extensions;
+mod php_needs;
 mod php_server;
 mod ports;
 mod prisma;
@@ -550,6 +553,8 @@ fn detect_checked(
         // A manifest that only a proposal needs may be unreadable.
         None => found.map(|mut found| {
             prisma::set_sqlite_url(&tree, &mut found);
+            python::add_needs(&tree, &mut found);
+            php_needs::add(&tree, &mut found);
             env_example::add_needs(&tree, &mut found);
             found.databases = databases::propose(&tree, &found.processes);
             found.app = AppManifest::read(&tree, &mut found.databases);

@@ -1,4 +1,4 @@
-//! Detects PHP projects: Laravel, and any application with an `index.php`.
+//! Detects PHP projects: Laravel, Symfony, and any application with an `index.php`.
 //!
 //! They run on PHP-FPM, behind `optimus serve`.
 
@@ -7,7 +7,7 @@ use optimus_common::spec::build::toolchains::PHP_EXTENSIONS_VARIABLE;
 use serde_json::Value;
 
 use super::php_server::{command as serve, replace_development_server};
-use super::tree::SourceTree;
+use super::tree::{MANIFEST_MAX, SourceTree};
 use super::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, START_HINT, node, versions};
 
 /// Entry points, in the order in which frameworks prefer them.
@@ -21,13 +21,36 @@ const INDEXES: [&str; 6] = [
 ];
 /// Matches the launchers of Heroku's PHP buildpack and their options, which exist only there.
 const HEROKU_SERVER: &str = r"(?:\S*/)?heroku-php-(?:apache2|nginx)(?: -[CcFilp] \S+| -v)*";
+const DOCTRINE_MIGRATE: &str =
+    "php bin/console doctrine:migrations:migrate --no-interaction --allow-no-migration";
 
 pub(super) fn is_wordpress(tree: &SourceTree<'_>) -> bool {
     tree.has("wp-settings.php")
 }
 
+/// Whether `composer.json` requires a package.
+pub(super) fn requires(tree: &SourceTree<'_>, package: &str) -> bool {
+    let text = tree.text_up_to("composer.json", MANIFEST_MAX);
+    let composer: Value = serde_json::from_str(&text.unwrap_or_default()).unwrap_or_default();
+    composer["require"].get(package).is_some()
+}
+
+pub(super) fn is_laravel(tree: &SourceTree<'_>) -> bool {
+    let Some(artisan) = tree.text_up_to("artisan", MANIFEST_MAX) else {
+        return false;
+    };
+    // The script's own imports show a dependency that another package, such as a CMS, brings along.
+    requires(tree, "laravel/framework")
+        || artisan.contains("Illuminate")
+        || artisan.contains("LARAVEL_START")
+}
+
+pub(super) fn is_symfony(tree: &SourceTree<'_>) -> bool {
+    requires(tree, "symfony/framework-bundle")
+}
+
 pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
-    if tree.has("composer.json") && tree.has("artisan") {
+    if tree.has("composer.json") && is_laravel(tree) {
         return Some("composer.json".into());
     }
     let procfile = tree.text("Procfile").unwrap_or_default();
@@ -71,10 +94,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     };
     let (version, because) = version(tree, &composer);
     draft.tool("php", version, because, AtRun::SameMinor);
-    let is_symfony = composer
-        .pointer("/require/symfony~1framework-bundle")
-        .is_some();
-    if is_symfony {
+    if is_symfony(tree) {
         // Composer's scripts boot the application, whose development bundles are not installed.
         draft.title = "PHP with Symfony".into();
         draft.memory = Some(FRAMEWORK_MEMORY);
@@ -86,6 +106,14 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
             .is_none()
         {
             draft.build.exclude.push("var/cache".into());
+        }
+        if requires(tree, "doctrine/doctrine-migrations-bundle") {
+            migrate(
+                tree,
+                draft,
+                DOCTRINE_MIGRATE,
+                &["migrations", "src/Migrations"],
+            );
         }
     }
     if !composer.is_null() {
@@ -99,7 +127,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let root = tree
         .first(&INDEXES)
         .map(|index| (index.strip_suffix("/index.php").unwrap_or("."), index));
-    if tree.has("artisan") {
+    if is_laravel(tree) {
         laravel(tree, draft);
     } else if let Some((dir, index)) = root {
         let needs = if is_wordpress(tree) {
@@ -185,14 +213,18 @@ fn laravel(tree: &SourceTree<'_>, draft: &mut Draft) {
     ];
     draft.step("directories", "Laravel writes there", &dirs);
     draft.set_web_start(serve("public"), "artisan");
-    // A Procfile decides for itself when to migrate.
-    if draft.procfile.is_none() && tree.has_dir("database/migrations") {
-        draft.release = Some((
-            "php artisan migrate --force".into(),
-            "database/migrations".into(),
-        ));
+    migrate(
+        tree,
+        draft,
+        "php artisan migrate --force",
+        &["database/migrations"],
+    );
+}
+
+/// Makes `command` the release command if one of the `dirs` exists, unless the Procfile migrates.
+fn migrate(tree: &SourceTree<'_>, draft: &mut Draft, command: &str, dirs: &[&str]) {
+    let is_migrated = draft.commands().iter().any(|line| line.contains("migrate"));
+    if let Some(dir) = dirs.iter().find(|dir| tree.has_dir(dir) && !is_migrated) {
+        draft.release = Some((command.to_owned(), (*dir).to_owned()));
     }
-    draft
-        .notes
-        .push("Laravel needs the secret APP_KEY: set it with `optimus secret set`".into());
 }

@@ -235,7 +235,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
     let is = |name: &str| is_image || language.as_deref() == Some(name);
     let has_text = |file: &str, text: &str| tree.peek(file).is_some_and(|all| all.contains(text));
     let settings = is("python").then(|| Settings::read(tree)).flatten();
-    let is_laravel = is("php") && tree.has("artisan");
+    let is_laravel = is("php") && php::is_laravel(tree);
     let is_rails = is("ruby") && tree.has("config/database.yml");
     let is_site = found.processes.iter().all(|process| {
         process
@@ -281,7 +281,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
         };
         let media = settings
             .path("MEDIA_ROOT")
-            .filter(|dir| !text.contains("storages.backends") && !is_covered(dir));
+            .filter(|dir| !settings.has_remote_storage() && !is_covered(dir));
         volumes.extend(media.map(|dir| VolumeProposal::new("media", &dir, UPLOADS)));
     } else if is_laravel {
         if has_text("config/database.php", "'DB_CONNECTION', 'sqlite'") {

@@ -6,14 +6,11 @@ use std::sync::LazyLock;
 use regex::Regex;
 use toml::{Table, Value};
 
-use super::{Dependencies, MAINS, Settings};
+use super::settings_module::server_package;
+use super::{Dependencies, MAINS, Settings, migrations, needs, pattern};
 use crate::compose::has_compose_file;
 use crate::tree::SourceTree;
 use crate::{DetectError, Draft, FRAMEWORK_MEMORY, Health, Port, port_of};
-
-fn pattern(text: &str) -> Regex {
-    Regex::new(text).expect("the built-in regex is valid")
-}
 
 /// `app = FastAPI(`, `api: Starlette = Starlette(`
 static ASGI: LazyLock<Regex> = LazyLock::new(|| {
@@ -27,6 +24,19 @@ static WSGI: LazyLock<Regex> =
 static FACTORY: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"(?m)^def\s+((?:create|make|build|get)_app\w*|create_application)\(")
 });
+/// Matches an object that a factory makes, as in `app = create_app("production")`.
+static FACTORY_CALL: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"(?m)^(\w+)\s*(?::[^=\n]+)?=\s*(?:\w+\.)*(?:create|make|build|get)_app\w*\(")
+});
+/// The frameworks whose application a factory can make: the package, and the class. Some depend on a later one.
+const FRAMEWORKS: [(&str, &str); 6] = [
+    ("fastapi", "FastAPI"),
+    ("litestar", "Litestar"),
+    ("quart", "Quart"),
+    ("flask", "Flask"),
+    ("starlette", "Starlette"),
+    ("bottle", "Bottle"),
+];
 static CONSTRUCTOR_CALL: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"(?m)=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML|Flask|Bottle)\(")
 });
@@ -110,7 +120,13 @@ fn candidates(tree: &SourceTree<'_>) -> Vec<(String, String, Option<&'static str
     found
 }
 
-fn find_app(tree: &SourceTree<'_>) -> Option<App> {
+/// Returns the application as a server names it, such as `shop.main:app`.
+pub(super) fn target(tree: &SourceTree<'_>, deps: &Dependencies) -> Option<String> {
+    find_app(tree, deps).map(|app| format!("{}:{}", app.module, app.object))
+}
+
+fn find_app(tree: &SourceTree<'_>, deps: &Dependencies) -> Option<App> {
+    let framework = FRAMEWORKS.iter().find(|(package, _)| deps.has(package));
     let mut factory = None;
     for (file, module, dir) in candidates(tree) {
         let Some(source) = tree.peek(&file) else {
@@ -123,6 +139,21 @@ fn find_app(tree: &SourceTree<'_>) -> Option<App> {
                 object: constructor[1].into(),
                 factory: false,
                 class: constructor[2].into(),
+                dir,
+            });
+        }
+        // An entry point passes the factory its configuration, so its object is better than the factory.
+        let is_entry_point = MAINS.contains(&file.rsplit('/').next().unwrap_or_default());
+        if let Some(call) = FACTORY_CALL.captures(&source).filter(|_| is_entry_point)
+            && let Some((_, class)) = framework
+        {
+            let own_class = CONSTRUCTOR_CALL.captures(&source);
+            return Some(App {
+                file,
+                module,
+                object: call[1].into(),
+                factory: false,
+                class: own_class.map_or_else(|| (*class).to_owned(), |found| found[1].to_owned()),
                 dir,
             });
         }
@@ -149,15 +180,13 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
     if tree.has_dir("src") && !tree.has("src/__init__.py") && !tree.dirs("src").is_empty() {
         draft.run_env(&[("PYTHONPATH", "src")]); // import packages in place
     }
-    if (all.has("django") || tree.has("manage.py"))
-        && let Some(settings) = Settings::read(tree)
-    {
-        return django(&settings, all, draft);
+    if let Some(settings) = Settings::read(tree) {
+        return django(tree, &settings, all, draft);
     }
     if let Some(framework) = all.first(&["streamlit", "gradio"]) {
         return serve_dashboard(tree, framework, draft);
     }
-    if let Some(app) = find_app(tree) {
+    if let Some(app) = find_app(tree, all) {
         return serve(&app, all, draft);
     }
     let scripts = project
@@ -413,14 +442,18 @@ fn add_django_notes(text: &str, project: &str, deps: &Dependencies, draft: &mut 
     }
 }
 
-fn django(settings: &Settings, deps: &Dependencies, draft: &mut Draft) {
+fn django(tree: &SourceTree<'_>, settings: &Settings, deps: &Dependencies, draft: &mut Draft) {
     draft.title = "Python with Django".into();
     let manage = settings.manage.as_str();
     let dir = manage
         .strip_suffix("manage.py")
         .unwrap_or("")
         .trim_end_matches('/');
-    let project = settings.module.split('.').next().unwrap_or("");
+    let package = match settings.module.split_once('.') {
+        Some((package, _)) => Some(package.to_owned()),
+        None => server_package(tree, manage.trim_end_matches("manage.py")),
+    };
+    let project = package.as_deref().unwrap_or("PROJECT");
     let text = settings.text();
     let named = |pattern: &Regex| {
         pattern
@@ -458,8 +491,11 @@ fn django(settings: &Settings, deps: &Dependencies, draft: &mut Draft) {
             ),
         }
     } else if deps.has("gunicorn") {
-        let (module, object) =
-            named(&WSGI_APPLICATION).unwrap_or((format!("{project}.wsgi"), "application".into()));
+        let usual = match &package {
+            Some(package) => format!("{package}.wsgi"),
+            None => "wsgi".to_owned(),
+        };
+        let (module, object) = named(&WSGI_APPLICATION).unwrap_or((usual, "application".into()));
         draft.set_web_start(
             format!("gunicorn {chdir}{module}:{object}"),
             format!("{manage}, {} lists gunicorn", deps.from),
@@ -477,16 +513,13 @@ fn django(settings: &Settings, deps: &Dependencies, draft: &mut Draft) {
         }
     }
     // Migrations change state that all replicas share, so they run once per deployment, before the first replica.
-    draft.release = Some((
-        format!("python {manage} migrate --noinput"),
-        manage.to_owned(),
-    ));
+    draft.release = Some((migrations::django_command(manage), manage.to_owned()));
     if text.lines().any(|line| line.starts_with("STATIC_ROOT")) {
-        draft.step(
-            "static files",
-            "STATIC_ROOT in the settings",
-            &["python", manage, "collectstatic", "--noinput"],
-        );
+        let placeholders = needs::placeholders(settings, deps);
+        let mut argv = Vec::from_iter((!placeholders.is_empty()).then_some("env"));
+        argv.extend(placeholders.iter().map(String::as_str));
+        argv.extend(["python", manage, "collectstatic", "--noinput"]);
+        draft.step("static files", "STATIC_ROOT in the settings", &argv);
     }
     add_django_notes(&text, project, deps, draft);
 }

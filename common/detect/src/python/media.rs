@@ -9,12 +9,8 @@ use std::sync::LazyLock;
 use optimus_common::spec::network::is_unambiguous;
 use regex::Regex;
 
-use super::Settings;
+use super::{Settings, pattern};
 use crate::tree::SourceTree;
-
-fn pattern(text: &str) -> Regex {
-    Regex::new(text).expect("the built-in regex is valid")
-}
 
 static URLCONF: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"(?m)^ROOT_URLCONF\s*=\s*["']([\w.]+)["']"#));

@@ -2,7 +2,12 @@
 
 mod app;
 mod media;
+mod migrations;
+mod needs;
 mod settings;
+mod settings_module;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -13,6 +18,7 @@ use regex::Regex;
 use toml::{Table, Value};
 
 pub(super) use self::media::public_uploads;
+pub(super) use self::needs::add_needs;
 pub(super) use self::settings::{OTHER_DATABASES, Settings};
 use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, fetch, mentions, quoting, versions};
@@ -56,10 +62,21 @@ const POST_COMPILE: &str = "bin/post_compile";
 const DJANGO_PYTHON: [(u64, &str); 2] = [(6, ">= 3.12"), (5, ">= 3.10")];
 /// Maximum number of requirements files that are followed through includes.
 const INCLUDES_MAX: usize = 20;
+/// Size of the largest settings or deployment file that is read.
+const SOURCE_MAX: usize = 256 << 10;
+/// The extras and dependency groups that hold what only production needs.
+const PRODUCTION_GROUPS: [&str; 3] = ["prod", "production", "gunicorn"];
 
-static NAME: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"^[A-Za-z0-9][A-Za-z0-9._-]*").expect("the built-in regex is valid")
-});
+static NAME: LazyLock<Regex> = LazyLock::new(|| pattern(r"^[A-Za-z0-9][A-Za-z0-9._-]*"));
+
+fn pattern(text: &str) -> Regex {
+    Regex::new(text).expect("the built-in regex is valid")
+}
+
+/// Reads a file whose place is known. Unlike a search, it does not count towards the limit on source files.
+fn read_source(tree: &SourceTree<'_>, path: &str) -> Option<String> {
+    tree.text_up_to(path, SOURCE_MAX)
+}
 
 /// The project's dependencies by normalized name, and the files that declare them.
 #[derive(Default)]
@@ -71,11 +88,56 @@ pub(super) struct Dependencies {
     installs_source: bool,
     /// The lowest major version of Django that the project accepts.
     django_major: Option<u64>,
+    /// uv's options for the extras and groups that production needs.
+    uv_options: Vec<&'static str>,
     /// The main file that declares them, for messages.
     pub from: String,
 }
 
 impl Dependencies {
+    /// Reads the manifests of a project that may be built in another way, so that an invalid one is no error.
+    fn of(tree: &SourceTree<'_>) -> Dependencies {
+        let read = |path: &str| table(tree, path).unwrap_or_default();
+        Dependencies::declared(tree, &read("pyproject.toml"), &read("Pipfile"))
+    }
+
+    fn declared(tree: &SourceTree<'_>, project: &Table, pipfile: &Table) -> Dependencies {
+        let mut deps = Dependencies::default();
+        deps.read(tree, "requirements.txt");
+        for requirement in texts(value_at(project, &["project", "dependencies"])) {
+            deps.add(&requirement);
+        }
+        let tables = [
+            value_at(project, &["tool", "poetry", "dependencies"]),
+            value_at(pipfile, &["packages"]),
+        ];
+        for (name, value) in tables
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_table)
+            .flatten()
+        {
+            deps.installs_source |= value.get("path").is_some();
+            let extras = texts(value.get("extras")).join(",");
+            deps.add(&format!("{name}[{extras}]"));
+        }
+        deps
+    }
+
+    /// Adds the extras and groups for production, which uv installs only on request.
+    fn add_production_groups(&mut self, project: &Table) {
+        for name in PRODUCTION_GROUPS {
+            let extra = value_at(project, &["project", "optional-dependencies", name]);
+            let group = value_at(project, &["dependency-groups", name]);
+            for (option, requirements) in [("--extra", extra), ("--group", group)] {
+                if requirements.is_some() {
+                    self.uv_options.extend([option, name]);
+                    texts(requirements).iter().for_each(|one| self.add(one));
+                }
+            }
+        }
+    }
+
     pub fn has(&self, name: &str) -> bool {
         self.names.contains(name)
     }
@@ -302,31 +364,20 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         None if tree.has("Pipfile") => (Manager::Pipenv, "Pipfile".into()),
         None => (Manager::Pip, marker_file(tree).unwrap_or_default()),
     };
-    let mut deps = Dependencies::default();
     if manager == Manager::Pip && !requirements {
         // A misspelt file matters only in this case.
         if let Some(error) = misspelt(tree) {
             return Err(error);
         }
     }
+    let mut deps = Dependencies::declared(tree, &project, &pipfile);
     if requirements {
-        deps.read(tree, "requirements.txt");
         deps.from = "requirements.txt".into();
     }
-    let listed = texts(value_at(&project, &["project", "dependencies"]));
-    listed.iter().for_each(|one| deps.add(one));
-    for path in [&["tool", "poetry", "dependencies"][..], &["packages"]] {
-        let from = if path.len() == 1 { &pipfile } else { &project };
-        for (name, value) in value_at(from, path)
-            .and_then(Value::as_table)
-            .into_iter()
-            .flatten()
-        {
-            deps.installs_source |= value.get("path").is_some();
-            let extras = texts(value.get("extras")).join(",");
-            deps.add(&format!("{name}[{extras}]"));
-        }
+    if manager == Manager::Uv {
+        deps.add_production_groups(&project);
     }
+    let listed = texts(value_at(&project, &["project", "dependencies"]));
     if deps.from.is_empty() || !locks.is_empty() {
         deps.from = if tree.has("Pipfile") && manager == Manager::Pipenv {
             "Pipfile"
@@ -569,6 +620,7 @@ fn install(
             };
             let with = |more: &[&'static str]| {
                 sync.iter()
+                    .chain(&deps.uv_options)
                     .copied()
                     .chain(more.iter().copied())
                     .collect::<Vec<_>>()

@@ -4,70 +4,100 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
+use super::settings_module::{SettingsModule, module_file};
+use super::{Dependencies, pattern, read_source};
 use crate::tree::SourceTree;
 
-fn pattern(text: &str) -> Regex {
-    Regex::new(text).expect("the built-in regex is valid")
-}
-
-static MODULE: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r#"DJANGO_SETTINGS_MODULE["']\s*,\s*["']([\w.]+)["']"#));
+static USES_DJANGO: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?m)^\s*(?:from|import) django\b|DJANGO_SETTINGS_MODULE"));
+static IMPORT_ALL: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?m)^\s*from (\.?)([\w.]+) import \*"));
 static SQLITE_NAME: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r#"backends\.sqlite3["'],\s*["']NAME["']\s*:\s*(.+)"#));
+    LazyLock::new(|| pattern(r#"backends\.sqlite3["'],\s*["']NAME["']\s*:"#));
+/// Matches the parts of an expression that leave a path as it is while no variable is set: the lookup before a default,
+/// as in `os.getenv("MEDIA", `, and the removal of a trailing slash.
+static LOOKUP: LazyLock<Regex> = LazyLock::new(|| {
+    let reader = r"(?:os\.)?(?:getenv|environ\.get)|env(?:\.str|\.path)?|config|getattr";
+    pattern(&format!(
+        r#"\b(?:{reader})\(\s*(?:\w+,\s*)?["']\w+["']\s*(?:,\s*(?:default\s*=)?|\)\s*or\b)|\.rstrip\([^)]*\)"#
+    ))
+});
 /// Matches a string, an index into `parents`, or a name.
 static TOKEN: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"["'](?<text>[^"']*)["']|parents\[(?<index>\d)\]|\w+"#));
 /// Names that do not change the path in an expression.
-const NEUTRAL: [&str; 12] = [
-    "Path", "abspath", "absolute", "join", "joinpath", "normpath", "os", "path", "pathlib",
-    "realpath", "resolve", "str",
+const NEUTRAL: [&str; 14] = [
+    "Path", "True", "abspath", "absolute", "join", "joinpath", "normpath", "os", "path", "pathlib",
+    "realpath", "resolve", "str", "strict",
 ];
 /// Words in Django's settings that show that SQLite may be only a fallback.
 pub(crate) const OTHER_DATABASES: [&str; 4] = ["database_url", "env.db", "postgres", "mysql"];
 /// Maximum number of variables through which a path is followed.
 const DEPTH_MAX: usize = 5;
+/// Maximum number of settings files that are followed through imports.
+const FILES_MAX: usize = 10;
 
 pub(crate) struct Settings {
     /// The path of `manage.py`.
     pub manage: String,
-    /// The module that `manage.py` names, such as `shop.settings`.
+    /// The module for production, such as `shop.settings`. It is empty if the source does not show one.
     pub module: String,
+    /// Whether `manage.py` uses `module` only if `DJANGO_SETTINGS_MODULE` names it.
+    pub needs_variable: bool,
     /// The path and the text of each file of the module, the overriding one first.
     files: Vec<(String, String)>,
 }
 
 impl Settings {
-    /// Finds `manage.py` at the root or one directory down, and reads its settings.
+    /// Reads the settings of a project that depends on Django, and has `manage.py` at the root or one directory down.
     pub fn read(tree: &SourceTree<'_>) -> Option<Settings> {
         let dirs = tree.dirs("").into_iter().take(50).chain(["src".to_owned()]);
         let dir = std::iter::once(String::new())
             .chain(dirs.map(|dir| dir + "/"))
             .find(|dir| tree.has(&format!("{dir}manage.py")))?;
         let manage = format!("{dir}manage.py");
-        let module = MODULE
-            .captures(&tree.peek(&manage).unwrap_or_default())
-            .map(|found| found[1].to_owned())
-            .unwrap_or_default();
-        let path = module.replace('.', "/");
-        // `settings/production.py` often only extends `settings/base.py`.
-        let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
-        let files = [
-            format!("{dir}{path}.py"),
-            format!("{dir}{path}/__init__.py"),
-            format!("{dir}{parent}/base.py"),
-            format!("{dir}{path}/base.py"),
-        ];
-        let read = |file: String| tree.peek(&file).map(|text| (file, text));
+        let script = read_source(tree, &manage).unwrap_or_default();
+        // The import shows a dependency that another package, such as Wagtail, brings along.
+        if !USES_DJANGO.is_match(&script) && !Dependencies::of(tree).has("django") {
+            return None;
+        }
+        let chosen = SettingsModule::choose(tree, &dir, &script);
         Some(Settings {
-            files: files.into_iter().filter_map(read).collect(),
+            files: read_module(tree, &dir, &chosen.name),
             manage,
-            module,
+            module: chosen.name,
+            needs_variable: !chosen.is_default,
         })
     }
 
     /// Returns the text of all files.
     pub fn text(&self) -> String {
         self.files.iter().map(|(_, text)| text.as_str()).collect()
+    }
+
+    /// Returns the lines that run whatever the environment is: those outside conditions, functions and comments.
+    pub fn unconditional_lines(&self) -> Vec<&str> {
+        const BLOCKS: [&str; 10] = [
+            "if", "elif", "else", "try", "except", "finally", "for", "with", "def", "class",
+        ];
+        let mut lines = Vec::new();
+        let mut is_in_block = false;
+        for line in self.files.iter().flat_map(|(_, text)| text.lines()) {
+            if line.starts_with(|c: char| c.is_alphabetic() || c == '_') {
+                let word = line.split([' ', ':', '(']).next().unwrap_or_default();
+                is_in_block = BLOCKS.contains(&word);
+            }
+            if !is_in_block && !line.trim_start().starts_with('#') {
+                lines.push(line);
+            }
+        }
+        lines
+    }
+
+    /// Whether uploads always go to object storage. A conditional backend needs variables that a new service lacks.
+    pub fn has_remote_storage(&self) -> bool {
+        let mut lines = self.unconditional_lines().into_iter();
+        lines.any(|line| line.contains("storages.backends"))
     }
 
     /// Whether the settings name a SQLite file and cannot select another database, whatever drivers are installed.
@@ -91,28 +121,27 @@ impl Settings {
     /// Returns the path of the SQLite database, if it is certainly inside the source.
     pub fn sqlite_file(&self) -> Option<String> {
         let (file, name) = (self.files.iter())
-            .find_map(|(file, text)| Some((file, SQLITE_NAME.captures(text)?)))?;
-        Some(self.evaluate(file, &name[1], 0)?.join("/")).filter(|path| !path.is_empty())
+            .find_map(|(file, text)| Some((file, &text[SQLITE_NAME.find(text)?.end()..])))?;
+        Some(self.evaluate(file, name, 0)?.join("/")).filter(|path| !path.is_empty())
     }
 
     fn variable(&self, name: &str, depth: usize) -> Option<Vec<String>> {
-        let (file, expression) = self.files.iter().find_map(|(file, text)| {
-            let mut lines = text.lines().rev();
-            let value =
-                lines.find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix('='));
-            Some((file, value?))
+        let assignment = pattern(&format!(r"(?m)^{}\s*=", regex::escape(name)));
+        let (file, value) = self.files.iter().find_map(|(file, text)| {
+            Some((file, &text[assignment.find_iter(text).last()?.end()..]))
         })?;
-        self.evaluate(file, expression, depth)
+        self.evaluate(file, value, depth)
     }
 
-    /// Resolves an expression such as `Path(__file__).parent.parent / "media"` to the components of a path.
-    fn evaluate(&self, file: &str, expression: &str, depth: usize) -> Option<Vec<String>> {
+    /// Resolves the expression at the start of `text`, such as `Path(__file__).parent.parent / "media"`, to the
+    /// components of a path.
+    fn evaluate(&self, file: &str, text: &str, depth: usize) -> Option<Vec<String>> {
         let mut path = Vec::new();
         let mut has_start = false;
         // `dirname` precedes its argument.
         let mut levels_up = 0;
-        let code = expression.split('#').next().unwrap_or_default();
-        for token in TOKEN.captures_iter(code) {
+        let code = LOOKUP.replace_all(first_expression(text), "");
+        for token in TOKEN.captures_iter(&code) {
             match (&token[0], token.name("text"), token.name("index")) {
                 (_, Some(text), _) if text.as_str().starts_with('/') => return None,
                 (_, Some(text), _) => {
@@ -141,6 +170,46 @@ impl Settings {
     }
 }
 
+/// Returns the expression at the start of `text`. It may span lines inside brackets.
+pub(super) fn first_expression(text: &str) -> &str {
+    let mut depth = 0_usize;
+    let mut quote = None;
+    for (at, c) in text.char_indices() {
+        match (quote, c) {
+            (Some(open), _) if c == open || c == '\n' => quote = None,
+            (Some(_), _) => {}
+            (None, '"' | '\'') => quote = Some(c),
+            (None, '(' | '[' | '{') => depth += 1,
+            (None, ')' | ']' | '}' | ',' | '\n' | '#') if depth == 0 => return &text[..at],
+            (None, ')' | ']' | '}') => depth -= 1,
+            (None, _) => {}
+        }
+    }
+    text
+}
+
+/// Returns the path and the text of a module's file, and of those from which it imports everything.
+pub(super) fn read_module(tree: &SourceTree<'_>, dir: &str, module: &str) -> Vec<(String, String)> {
+    let mut paths = Vec::from_iter(module_file(tree, dir, module));
+    let mut files: Vec<(String, String)> = Vec::new();
+    while let Some(path) = paths.get(files.len()).cloned() {
+        let text = read_source(tree, &path).unwrap_or_default() + "\n";
+        let package = &path[..path.rfind('/').map_or(0, |slash| slash + 1)];
+        let imported = IMPORT_ALL.captures_iter(&text).filter_map(|import| {
+            let base = if import[1].is_empty() { dir } else { package };
+            module_file(tree, base, &import[2])
+        });
+        // A settings package may load its common part in other ways than an import.
+        for file in imported.chain(module_file(tree, package, "base")) {
+            if paths.len() < FILES_MAX && !paths.contains(&file) {
+                paths.push(file);
+            }
+        }
+        files.push((path, text));
+    }
+    files
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,7 +227,19 @@ mod tests {
             ("BASE_DIR.parent / 'media'", None),
             ("BASE_DIR", None),
             ("'/srv/media'", None),
-            ("os.environ.get('MEDIA', BASE_DIR / 'media')", None),
+            ("os.environ.get('MEDIA', BASE_DIR / 'media')", Some("media")),
+            ("os.getenv('MEDIA') or BASE_DIR / 'media'", Some("media")),
+            (
+                "env.str('MEDIA', default='media').rstrip('/')",
+                Some("media"),
+            ),
+            ("os.path.join(\n    BASE_DIR, 'media'\n)", Some("media")),
+            (
+                "Path(__file__).resolve(strict=True).parent / 'm'",
+                Some("shop/settings/m"),
+            ),
+            ("os.getenv('MEDIA', '/srv/media')", None),
+            ("os.getenv('MEDIA')", None),
             ("BASE_DIR / NAME", None),
             ("f'{BASE_DIR}/media'", None),
             ("LOOP / 'media'", None),
@@ -167,6 +248,7 @@ mod tests {
             let settings = Settings {
                 manage: "manage.py".into(),
                 module: "shop.settings.base".into(),
+                needs_variable: false,
                 files: vec![("shop/settings/base.py".into(), text)],
             };
             let path = settings.path("MEDIA_ROOT");
