@@ -17,6 +17,14 @@ package_dependencies() {
 # is_current PATH KEY: whether PATH was completed with this key.
 is_current() { [ -e "$1" ] && [ "$(cat "$1.key" 2>/dev/null)" = "$2" ]; }
 
+# Prints NAME@VERSION of the npm package from which agents download mise.
+mise_package() {
+  local version
+  version=$(sed -nE 's/^pub const VERSION: &str = "(.+)";$/\1/p' agent/src/toolchains/own_mise.rs)
+  [ -n "$version" ] || fail "agent/src/toolchains/own_mise.rs does not name the version of mise"
+  echo "mise-linux-$(uname -m | sed 's/x86_64/x64/; s/aarch64/arm64/')@$version"
+}
+
 setup_stock-host() {
   local suite=bookworm
   # Programs that are built here need this host's glibc or a newer one.
@@ -79,8 +87,7 @@ need_root() {
 # Creates $STOCK/mirror: a test CA, a certificate for the registries' names, and their files as files/HOST/PATH.
 need_stock_mirror() {
   local mirror=$STOCK/mirror mise key npm_dir python
-  mise=$(sed -nE 's/^(pub(\(\w+\))? )?const VERSION: &str = "(.+)";$/\3/p' agent/src/toolchains/own_mise.rs)
-  [ -n "$mise" ] || fail "agent/src/toolchains/own_mise.rs does not name the version of mise"
+  mise=$(mise_package)
   need_mise
   need_databases
   need_servers /opt/optimus-test/runtimes "${STOCK_RUNTIMES[@]}"
@@ -90,7 +97,6 @@ need_stock_mirror() {
   need openssl openssl
   need zstd zstd
   need python3 python3
-  mise=mise-linux-$(uname -m | sed 's/x86_64/x64/; s/aarch64/arm64/')@$mise
   planned npm "@jdxcode/$mise" && planned PyPI "the requirements of examples/flask-postgres" && planned "$OUTSIDE" "$STOCK" && return
   is_root || fail "$mirror is missing. Run this as root"
   say "creating a mirror of the registries"
@@ -100,7 +106,7 @@ need_stock_mirror() {
   mkdir -p "$npm_dir" "$mirror/conda-packages"
   (cd "$npm_dir" && mv "$(npm pack --silent "@jdxcode/$mise")" "${mise/@/-}.tgz")
 
-  ln -sf /opt/optimus-test/{databases,runtimes}/conda-packages/* "$mirror/conda-packages/" 2>/dev/null
+  find /opt/optimus-test/{databases,runtimes}/conda-packages -type f -exec ln -sf -t "$mirror/conda-packages" {} +
   python3 tests/tests/e2e/builds/conda_channel.py "$mirror/conda-packages" "$mirror/files/conda.anaconda.org/conda-forge"
 
   # pip evaluates markers for the Python that runs it, so the packages that only older versions need are named.

@@ -135,7 +135,7 @@ async fn damaged_or_interrupted_download_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn mise_comes_from_the_first_archive_with_the_pinned_checksum() {
+async fn mise_is_installed_only_with_the_pinned_checksum() {
     let node = Node::new().await;
     let mut archive = tar::Builder::new(flate2::write::GzEncoder::new(vec![], Default::default()));
     for (path, text) in [
@@ -152,29 +152,23 @@ async fn mise_comes_from_the_first_archive_with_the_pinned_checksum() {
     let sha256 = optimus_common::text::hex(&Sha256::digest(&archive));
     node.publish("/damaged", &archive[1..], archive.len() - 1);
     node.publish("/intact", &archive, archive.len());
-    let archives = [
-        "https://a.invalid/missing",
-        "https://a.invalid/damaged",
-        "https://a.invalid/intact",
-    ]
-    .map(|url| own_mise::Archive {
-        url,
-        sha256: &sha256,
-    });
     let client = http::Client::new(&node.toolchains.settings).unwrap();
-    let dir = node.cache.path();
+    let install = async |url: &str| {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = own_mise::Archive {
+            url,
+            sha256: &sha256,
+        };
+        let installed = own_mise::install(&client, archive, dir.path()).await;
+        let program = installed.map_err(|error| error.to_string())?;
+        assert_eq!(cache::children(dir.path()).count(), 1);
+        Ok::<_, String>(fs::read_to_string(program).unwrap())
+    };
 
-    let error = own_mise::install(&client, &archives[..2], dir)
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.contains("/missing: the server answered 404")
-            && error.contains("/damaged is damaged"),
-        "{error}"
+    let error = install("https://a.invalid/damaged").await.unwrap_err();
+    assert!(error.contains("/damaged is damaged"), "{error}");
+    assert_eq!(
+        install("https://a.invalid/intact").await.unwrap(),
+        "program"
     );
-    assert_eq!(cache::children(dir).count(), 0);
-    let program = own_mise::install(&client, &archives, dir).await.unwrap();
-    assert_eq!(fs::read_to_string(&program).unwrap(), "program");
-    assert_eq!(cache::children(dir).collect::<Vec<_>>(), [program]);
 }

@@ -44,7 +44,7 @@ impl Toolchains {
         }
         match (mise::find(&self.settings), &self.settings.mise) {
             (None, Some(path)) => Err(DownloadError::ConfiguredMiseMissing(path.clone())),
-            (None, None) if own_mise::archives().is_empty() => {
+            (None, None) if own_mise::archive().is_none() => {
                 Err(DownloadError::NoMiseForArchitecture)
             }
             _ => Ok(()),
@@ -149,13 +149,14 @@ impl Download<'_> {
             self.toolchains.cache.mark_used(&entry);
             return Ok(entry);
         }
+        let archive = own_mise::archive().ok_or(DownloadError::NoMiseForArchitecture)?;
         let what = format!("mise {}", own_mise::VERSION);
         (self.log)(&format!("downloading {what}, which downloads runtimes"));
         let client = Client::new(&self.toolchains.settings)?;
         let dir = self
             .work_dir(own_mise::CACHE_NAME, own_mise::VERSION, Writer::Agent)
             .await?;
-        let install = own_mise::install(&client, own_mise::archives(), &dir.path);
+        let install = own_mise::install(&client, archive, &dir.path);
         let program = self.with_progress(&what, &dir.path, install).await?;
         self.add(dir, own_mise::CACHE_NAME, own_mise::VERSION, program, None)
             .await

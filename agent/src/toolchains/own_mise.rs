@@ -10,7 +10,8 @@ use super::http::Client;
 
 /// The name of mise in the cache. No project can request a tool with a dot in its name.
 pub const CACHE_NAME: &str = "own.mise";
-pub const VERSION: &str = "2026.9.15";
+/// `scripts/setup` reads this line, so that the tests use the same version.
+pub const VERSION: &str = "2027.1.6";
 
 /// An archive that its makers publish for [`VERSION`].
 #[derive(Debug, Clone, Copy)]
@@ -19,51 +20,35 @@ pub struct Archive<'a> {
     pub sha256: &'a str,
 }
 
-/// Returns the archives for this host, in the order in which they are tried.
-pub fn archives() -> &'static [Archive<'static>] {
+/// Returns the archive for this host.
+pub fn archive() -> Option<Archive<'static>> {
     match std::env::consts::ARCH {
-        "x86_64" => &[
-            Archive {
-                url: "https://registry.npmjs.org/@jdxcode/mise-linux-x64/-/mise-linux-x64-2026.9.15.tgz",
-                sha256: "b51f2463bc4fcdc3b0959b1454792f64be3612e73d856cbca4a062e39e070e74",
-            },
-            Archive {
-                url: "https://github.com/jdx/mise/releases/download/v2026.9.15/mise-v2026.9.15-linux-x64.tar.gz",
-                sha256: "2148d2485d1e6e48eb918729d86af4ecd438f9b5b63be360fb26005c85f0d853",
-            },
-        ],
-        "aarch64" => &[Archive {
-            url: "https://github.com/jdx/mise/releases/download/v2026.9.15/mise-v2026.9.15-linux-arm64.tar.gz",
-            sha256: "254f60912e73c9420f03be8bab90ac80c0056db6826814b1a91cb4a0f872c1db",
-        }],
-        _ => &[],
+        "x86_64" => Some(Archive {
+            url: "https://registry.npmjs.org/@jdxcode/mise-linux-x64/-/mise-linux-x64-2027.1.6.tgz",
+            sha256: "d371e04c4f215b7badb8b4545057a959377eea178dc9c8d8ca120fe8babbe099",
+        }),
+        "aarch64" => Some(Archive {
+            url: "https://registry.npmjs.org/@jdxcode/mise-linux-arm64/-/mise-linux-arm64-2027.1.6.tgz",
+            sha256: "de265dd109784a3d91866fc8f150f1aaca5de10948d0c59f5809c3dc4f785a61",
+        }),
+        _ => None,
     }
 }
 
-/// Installs mise into the empty directory `dir` from the first archive that arrives intact, and returns the program.
+/// Installs mise into the empty directory `dir`, and returns the program. After an error, the caller must delete `dir`.
 pub async fn install(
     client: &Client<'_>,
-    archives: &[Archive<'_>],
+    archive: Archive<'_>,
     dir: &Path,
 ) -> Result<PathBuf, DownloadError> {
     let file = dir.join("mise.tar.gz");
     let program = dir.join("mise");
-    let mut errors = Vec::new();
-    for archive in archives {
-        match client.save(archive.url, archive.sha256, &file).await {
-            Ok(()) => {
-                let target = program.clone();
-                let unpacked = tokio::task::spawn_blocking(move || unpack(&file, &target)).await;
-                let unpacked = unpacked.unwrap_or_else(|error| Err(io::Error::other(error)));
-                unpacked.map_err(|error| DownloadError::write(&program, error))?;
-                return Ok(program);
-            }
-            Err(error) if error.is_remote() => errors.push(error),
-            Err(error) => return Err(error),
-        }
-        let _ = tokio::fs::remove_file(&file).await; // a failed request has created no file
-    }
-    Err(DownloadError::Several(errors))
+    client.save(archive.url, archive.sha256, &file).await?;
+    let target = program.clone();
+    let unpacked = tokio::task::spawn_blocking(move || unpack(&file, &target)).await;
+    let unpacked = unpacked.unwrap_or_else(|error| Err(io::Error::other(error)));
+    unpacked.map_err(|error| DownloadError::write(&program, error))?;
+    Ok(program)
 }
 
 /// Replaces a verified archive with the program in it. Blocking.

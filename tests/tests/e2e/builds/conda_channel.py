@@ -1,4 +1,4 @@
-"""Usage: conda_channel.py PACKAGES CHANNEL. Publishes the .conda files of a directory as a conda channel."""
+"""Usage: conda_channel.py PACKAGES CHANNEL. Publishes the packages below a directory as a conda channel."""
 
 import hashlib
 import io
@@ -8,19 +8,29 @@ import sys
 import tarfile
 import zipfile
 from pathlib import Path
+from typing import Any
 
-source, channel = map(Path, sys.argv[1:])
-subdirs: dict[str, dict[str, object]] = {}
-for package in source.glob("*.conda"):
-    compressed = zipfile.ZipFile(package).read(f"info-{package.stem}.tar.zst")
-    info = subprocess.run(["zstd", "-d"], input=compressed, capture_output=True, check=True).stdout
+
+def read_record(package: Path) -> Any:
+    if package.suffix == ".conda":
+        compressed = zipfile.ZipFile(package).read(f"info-{package.stem}.tar.zst")
+        info = subprocess.run(["zstd", "-d"], input=compressed, capture_output=True, check=True).stdout
+    else:
+        info = package.read_bytes()
     with tarfile.open(fileobj=io.BytesIO(info)) as archive:
         index = archive.extractfile("info/index.json")
         assert index
-        record = json.load(index)
-    record["sha256"] = hashlib.sha256(package.read_bytes()).hexdigest()
-    subdirs.setdefault(record["subdir"], {})[package.name] = record
-    (channel / record["subdir"]).mkdir(parents=True, exist_ok=True)
-    (channel / record["subdir"] / package.name).symlink_to(package)
-for subdir, records in subdirs.items():
-    (channel / subdir / "repodata.json").write_text(json.dumps({"packages": {}, "packages.conda": records}))
+        return json.load(index)
+
+
+source, channel = map(Path, sys.argv[1:])
+subdirs: dict[str, dict[str, dict[str, object]]] = {}
+for table, pattern in ("packages.conda", "*.conda"), ("packages", "*.tar.bz2"):
+    for name, package in {path.name: path for path in source.rglob(pattern)}.items():
+        record = read_record(package)
+        record["sha256"] = hashlib.sha256(package.read_bytes()).hexdigest()
+        subdirs.setdefault(record["subdir"], {"packages": {}, "packages.conda": {}})[table][name] = record
+        (channel / record["subdir"]).mkdir(parents=True, exist_ok=True)
+        (channel / record["subdir"] / name).symlink_to(package)
+for subdir, tables in subdirs.items():
+    (channel / subdir / "repodata.json").write_text(json.dumps(tables))
