@@ -37,6 +37,14 @@ impl Entry {
     pub fn name(&self) -> String {
         format!("{}-{}", self.tool, self.version)
     }
+
+    /// Changes the sealed files that would keep the tool from working in a build. Blocking.
+    fn adapt(&self) -> io::Result<()> {
+        match self.tool.as_str() {
+            "ruby" => super::ruby::adapt(&self.program),
+            _ => Ok(()),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -60,6 +68,12 @@ impl Cache {
             {
                 Some(entry) => entries.push(Arc::new(entry)),
                 None => remove(&path),
+            }
+        }
+        // An earlier release of the agent may have downloaded the entry.
+        for entry in &entries {
+            if let Err(error) = entry.adapt() {
+                tracing::warn!(toolchain = entry.name(), %error, "failed to adapt a toolchain");
             }
         }
         Cache {
@@ -111,6 +125,7 @@ impl Cache {
             size,
         });
         let write_record = || {
+            entry.adapt()?;
             // After a power loss, a record must not exist without the files that it describes.
             rustix::fs::syncfs(fs::File::open(&dir)?)?;
             fs::write(dir.join(RECORD), serde_json::to_vec(&*entry)?)

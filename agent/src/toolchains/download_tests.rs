@@ -9,10 +9,27 @@ use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
-use super::tests::plan;
+use super::tests::{plan, program};
 use super::*;
 
 const PHAR: &[u8] = b"#!/usr/bin/env php\n";
+/// Stands in for mise. Its makers' Ruby 3.3.0 is on a later page, and only conda-forge has 3.1.2. A "program" holds the
+/// variables with which it was installed.
+const MISE: &str = r#"#!/bin/sh
+prefix=$MISE_DATA_DIR/tool tool=${2#*:}
+case "$1 $2" in
+  "ls-remote core:ruby") echo 3.4.8; [ -z "$MISE_LIST_ALL_VERSIONS" ] || echo 3.3.0 ;;
+  "ls-remote conda:ruby") echo 3.1.2 ;;
+  "ls-remote core:go") echo 1.25.0 ;;
+  where*) echo "$prefix" ;;
+  install*)
+    mkdir -p "$prefix/bin" "$prefix/lib/ruby/site_ruby" "$prefix/lib/ruby/3.0.0/linux" && cd "$prefix" || exit
+    env >"bin/${tool%@*}" && chmod 755 bin/*
+    printf 'find_libraries\nmodule ReshimInstaller\n`mise reshim`\n' >lib/ruby/site_ruby/rubygems_plugin.rb
+    printf '%s\n' 'CC = "x86_64-conda-linux-gnu-cc"' 'AR = "/env/bin/x86_64-conda_cos6-linux-gnu-ar"' \
+      'build = "x86_64-conda-linux-gnu"' >lib/ruby/3.0.0/linux/rbconfig.rb ;;
+esac
+"#;
 
 /// A response's body, and the length that its header claims.
 type Files = Arc<Mutex<BTreeMap<String, (Vec<u8>, usize)>>>;
@@ -28,8 +45,28 @@ impl Node {
     async fn new() -> Node {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mirror = format!("http://ci:secret@{}", listener.local_addr().unwrap());
-        let files = Files::default();
-        tokio::spawn(serve(listener, Arc::clone(&files)));
+        let node = Node::with_settings(|_| ToolchainSection {
+            mirrors: [("regex:^https://[^/]+".into(), mirror)].into(),
+            ..Default::default()
+        });
+        tokio::spawn(serve(listener, Arc::clone(&node.files)));
+        node
+    }
+
+    /// Returns a node without toolchains, whose mise is [`MISE`].
+    fn with_mise_script(mirrors: BTreeMap<String, String>) -> Node {
+        Node::with_settings(|dir| {
+            program(&dir.join("mise"), MISE);
+            ToolchainSection {
+                mise: Some(dir.join("mise")),
+                mirrors,
+                ..Default::default()
+            }
+        })
+    }
+
+    /// `settings` gets the cache's directory.
+    fn with_settings(settings: impl FnOnce(&Path) -> ToolchainSection) -> Node {
         // A root agent's workloads have their own /tmp.
         let cache = match is_root() {
             true => tempfile::tempdir_in("/var/cache"),
@@ -39,14 +76,13 @@ impl Node {
         fs::set_permissions(cache.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let settings = ToolchainSection {
             fetch: Some(true),
-            mirrors: [("regex:^https://[^/]+".into(), mirror)].into(),
             cache_dir: Some(cache.path().into()),
-            ..Default::default()
+            ..settings(cache.path())
         };
         let toolchains = Toolchains::open(settings, cache.path(), "unit-test");
         toolchains.first_scan.set(()).unwrap();
         Node {
-            files,
+            files: Files::default(),
             toolchains,
             cache,
         }
@@ -171,4 +207,63 @@ async fn mise_is_installed_only_with_the_pinned_checksum() {
         install("https://a.invalid/intact").await.unwrap(),
         "program"
     );
+}
+
+#[tokio::test]
+async fn older_ruby_is_found_at_either_source() {
+    let node = Node::with_mise_script(BTreeMap::new());
+    for (range, version, source) in [
+        (">= 3.3.0, < 3.3.1", "3.3.0", "github.com/jdx/ruby"),
+        (">= 3.1.2, < 3.1.3", "3.1.2", "conda-forge"),
+    ] {
+        let selection = node.select(&plan("ruby", range)).await.unwrap();
+        assert_eq!(selection.versions()["ruby"], version);
+        assert_eq!(selection.sources()["ruby"], source);
+    }
+    let unreleased = plan("ruby", ">= 9");
+    let selected = (node.toolchains)
+        .for_build(&unreleased, &BTreeMap::new(), &|_| {})
+        .await;
+    assert!(
+        matches!(&selected, Err(ToolchainError::NoSuchVersion(text)) if text.contains("conda-forge has no matching release")),
+        "{selected:?}"
+    );
+}
+
+#[tokio::test]
+async fn downloaded_and_cached_rubies_need_neither_mise_nor_the_compiler_of_conda() {
+    let node = Node::with_mise_script(BTreeMap::new());
+    let selection = node.select(&plan("ruby", ">= 3.4")).await.unwrap();
+    let library = selection.tools["ruby"]
+        .program
+        .with_file_name("../lib/ruby");
+    let plugin = library.join("site_ruby/rubygems_plugin.rb");
+    assert_eq!(fs::read_to_string(&plugin).unwrap(), "find_libraries\n");
+    assert_eq!(
+        fs::read_to_string(library.join("3.0.0/linux/rbconfig.rb")).unwrap(),
+        "CC = \"cc\"\nAR = \"ar\"\nbuild = \"x86_64-conda-linux-gnu\"\n"
+    );
+
+    fs::write(&plugin, "find_libraries\nmodule ReshimInstaller\n").unwrap();
+    assert_eq!(node.downloaded().await.len(), 1);
+    let settings = node.toolchains.settings.clone();
+    Toolchains::open(settings, node.cache.path(), "unit-test");
+    assert_eq!(fs::read_to_string(&plugin).unwrap(), "find_libraries\n");
+    let mode = fs::metadata(&plugin).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o644);
+}
+
+#[tokio::test]
+async fn mirrors_cover_the_repositories_that_list_go_and_ruby() {
+    let mirror = ("https://github.com".into(), "https://git.invalid".into());
+    let node = Node::with_mise_script([mirror].into());
+    let selection = node.select(&plan("go", ">= 1")).await.unwrap();
+    let variables = fs::read_to_string(&selection.tools["go"].program).unwrap();
+    for variable in [
+        "MISE_GO_REPO=https://git.invalid/golang/go\n",
+        "MISE_RUBY_BUILD_REPO=https://git.invalid/rbenv/ruby-build.git\n",
+    ] {
+        assert!(variables.contains(variable), "{variables}");
+    }
+    assert!(!variables.contains("MISE_LIST_ALL_VERSIONS"), "{variables}");
 }

@@ -86,6 +86,15 @@ impl DownloadError {
         }
     }
 
+    /// Returns whether no source has what was requested, so that another node would fail too.
+    fn is_unreleased(&self) -> bool {
+        use DownloadError::*;
+        match self {
+            Several(all) => all.iter().all(DownloadError::is_unreleased),
+            other => matches!(other, NoRelease { .. } | NoPackage { .. } | NoProgram(_)),
+        }
+    }
+
     /// Describes the failure for a user, with one next step.
     pub fn about(self, required: &Requirement) -> ToolchainError {
         use DownloadError::*;
@@ -102,11 +111,9 @@ impl DownloadError {
             _ => String::new(),
         };
         let text = format!("{required} is not available: {self}{next}");
-        match self {
-            NoRelease { .. } | NoPackage { .. } | NoProgram(_) => {
-                ToolchainError::NoSuchVersion(text)
-            }
-            _ => ToolchainError::Node(text),
+        match self.is_unreleased() {
+            true => ToolchainError::NoSuchVersion(text),
+            false => ToolchainError::Node(text),
         }
     }
 }

@@ -134,10 +134,8 @@ impl Download<'_> {
             };
             match result {
                 Err(error) if error.is_remote() => errors.push(error),
-                // The makers may have the release that the second source lacks.
-                Err(error @ DownloadError::NoRelease { .. }) if !errors.is_empty() => {
-                    errors.push(error)
-                }
+                // Each source has releases that the other lacks.
+                Err(error @ DownloadError::NoRelease { .. }) => errors.push(error),
                 result => return result,
             }
         }

@@ -109,7 +109,7 @@ impl Response {
 }
 
 /// Applies the first matching mirror, as mise applies its `url_replacements`.
-fn mirrored(url: &str, settings: &ToolchainSection) -> String {
+pub fn mirrored(url: &str, settings: &ToolchainSection) -> String {
     let replace = |(pattern, mirror): (&String, &String)| match pattern.strip_prefix("regex:") {
         Some(pattern) => regex::Regex::new(pattern)
             .ok()

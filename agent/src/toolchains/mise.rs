@@ -16,6 +16,7 @@ use tokio::process::Command;
 
 use super::config::ToolchainSection;
 use super::error::{DownloadError, without_login};
+use super::http::mirrored;
 use super::{DEFAULT_PATH, cache, is_root, probe};
 
 /// The user and group that run mise if the agent is root. It precedes the range of build users.
@@ -51,6 +52,21 @@ const DEFAULTS: [(&str, &str); 10] = [
     ("MISE_RUBY_COMPILE", "0"),
     // OpenJDK's own builds get updates for only six months, even those of long-term versions.
     ("MISE_JAVA_SHORTHAND_VENDOR", "temurin"),
+];
+
+/// Without these, mise lists only the newest 100 builds of Ruby. They would make Go's listing use GitHub's rate-limited API.
+const ALL_RUBIES: [(&str, &str); 2] = [
+    ("MISE_LIST_ALL_VERSIONS", "1"),
+    // The default of 20 seconds covers the whole listing, which has many pages.
+    ("MISE_FETCH_REMOTE_VERSIONS_TIMEOUT", "80s"),
+];
+/// The git repositories from which mise lists releases, by setting. It applies no mirror to them itself.
+const REPOSITORIES: [(&str, &str); 2] = [
+    ("MISE_GO_REPO", "https://github.com/golang/go"),
+    (
+        "MISE_RUBY_BUILD_REPO",
+        "https://github.com/rbenv/ruby-build.git",
+    ),
 ];
 
 /// Returns the mise program, if there is one that its user can run.
@@ -196,7 +212,11 @@ impl Mise<'_> {
                 .map_err(|error| self.failure(error.to_string()))?;
             command
                 .env("MISE_URL_REPLACEMENTS", replacements)
-                .env("MISE_USE_VERSIONS_HOST", "0");
+                .env("MISE_USE_VERSIONS_HOST", "0")
+                .envs(REPOSITORIES.map(|(name, url)| (name, mirrored(url, self.settings))));
+        }
+        if self.backend == "core:ruby" {
+            command.envs(ALL_RUBIES);
         }
         command
             .envs(&self.settings.env)

@@ -16,6 +16,7 @@ mod own_mise;
 mod probe;
 mod releases;
 mod resolve;
+mod ruby;
 mod search;
 mod selection;
 mod sources;
