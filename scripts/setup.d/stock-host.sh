@@ -6,6 +6,9 @@ STOCK=/opt/optimus-test/stock-host
 # The README's requirements, apart from systemd, which the package depends on.
 README_PACKAGES=curl,python3
 STOCK_RUNTIMES=(python:python@3.13.15 node:nodejs@24.16.0)
+STOCK_RUBY=ruby@3.4.8
+# Debian's source packages of Rack, and of Puma and its dependency, which both have native extensions.
+STOCK_GEMS=(ruby-rack puma ruby-nio4r)
 WAGTAIL=wagtail==7.4.5
 KEYRINGS=/usr/share/keyrings
 
@@ -25,10 +28,12 @@ mise_package() {
   echo "mise-linux-$(uname -m | sed 's/x86_64/x64/; s/aarch64/arm64/')@$version"
 }
 
+# Programs that are built here need this host's glibc or a newer one.
+default_suite() { if is_ubuntu || is_debian_13_or_later; then echo trixie; else echo bookworm; fi; }
+
 setup_stock-host() {
-  local suite=bookworm
-  # Programs that are built here need this host's glibc or a newer one.
-  if is_ubuntu || is_debian_13_or_later; then suite=trixie; fi
+  local suite
+  suite=$(default_suite)
   need_stock_mirror
   need_debian_root "$suite"
   if [ -d "$STOCK/roots/$suite" ] && [ ! -L "$STOCK/roots/default" ]; then ln -s "$suite" "$STOCK/roots/default"; fi
@@ -39,11 +44,15 @@ need_stock_variants() {
   need_debian_root trixie
   need_ubuntu_root
   need_wagtail
+  # A host after `optimus setup --install-compiler`.
+  need_debian_root "$(default_suite)" compiler build-essential
+  need_ruby
 }
 
+# need_debian_root SUITE [NAME PACKAGE]
 need_debian_root() {
   [ -e "$KEYRINGS/debian-archive-keyring.gpg" ] || need_packages debian-archive-keyring
-  need_root "$1" "$KEYRINGS/debian-archive-keyring.gpg" "${OPTIMUS_DEBIAN_MIRROR:-http://deb.debian.org/debian}"
+  need_root "$1" "$KEYRINGS/debian-archive-keyring.gpg" "${OPTIMUS_DEBIAN_MIRROR:-http://deb.debian.org/debian}" "${@:2}"
 }
 
 # Some networks reach only Debian's archive. The test then reports the content of `noble.unreachable`.
@@ -67,13 +76,14 @@ need_ubuntu_root() {
   need_root noble "$keyring" "$archive"
 }
 
-# need_root SUITE KEYRING ARCHIVE: creates $STOCK/roots/SUITE, and creates it again when the list of packages changes.
+# need_root SUITE KEYRING ARCHIVE [NAME PACKAGE]: creates $STOCK/roots/SUITE, or $STOCK/roots/NAME with one more package. It creates
+# the root again when the list of packages changes.
 need_root() {
-  local root=$STOCK/roots/$1 keyring=$2 packages
-  packages=$README_PACKAGES,$(package_dependencies)
+  local root=$STOCK/roots/${4:-$1} keyring=$2 packages
+  packages=$README_PACKAGES,$(package_dependencies)${5:+,$5}
   is_current "$root" "$packages" && return
   need mmdebstrap mmdebstrap
-  planned mmdebstrap "$1" && planned "$OUTSIDE" "$STOCK" && return
+  planned mmdebstrap "$1${5:+ with $5}" && planned "$OUTSIDE" "$STOCK" && return
   is_root || fail "$root is missing. Run this as root"
   say "creating a minimal $1 system"
   rm -rf --one-file-system "$root" "$root.key"
@@ -106,8 +116,7 @@ need_stock_mirror() {
   mkdir -p "$npm_dir" "$mirror/conda-packages"
   (cd "$npm_dir" && mv "$(npm pack --silent "@jdxcode/$mise")" "${mise/@/-}.tgz")
 
-  find /opt/optimus-test/{databases,runtimes}/conda-packages -type f -exec ln -sf -t "$mirror/conda-packages" {} +
-  python3 tests/tests/e2e/builds/conda_channel.py "$mirror/conda-packages" "$mirror/files/conda.anaconda.org/conda-forge"
+  mirror_conda_packages /opt/optimus-test/{databases,runtimes}
 
   # pip evaluates markers for the Python that runs it, so the packages that only older versions need are named.
   for python in 3.11 3.12 3.13; do
@@ -115,6 +124,14 @@ need_stock_mirror() {
   done
   create_mirror_certificate "$mirror"
   echo "$key" >"$mirror.key"
+}
+
+# mirror_conda_packages PREFIX...: adds the packages that need_servers has downloaded to the mirror's channel.
+mirror_conda_packages() {
+  local packages=$STOCK/mirror/conda-packages channel=$STOCK/mirror/files/conda.anaconda.org/conda-forge
+  find "${@/%//conda-packages}" -type f -exec ln -sf -t "$packages" {} +
+  rm -rf "$channel"
+  python3 tests/tests/e2e/builds/conda_channel.py "$packages" "$channel"
 }
 
 # mirror_wheels PYTHON PIP_ARGUMENT...: adds packages and their dependencies to the mirror, whose directory listings are the index.
@@ -147,4 +164,33 @@ need_wagtail() {
   planned PyPI "${packages[@]}" && return
   mirror_wheels 3.13 "${packages[@]}" --requirement "$CACHE"/wagtail/lib/python*/site-packages/wagtail/project_template/requirements.txt
   echo "${packages[*]}" >"$key"
+}
+
+# Adds Ruby to the mirror, and packs $STOCK_GEMS as $STOCK/mirror/gems/*.gem.
+need_ruby() {
+  local prefix=/opt/optimus-test/ruby gems=$STOCK/mirror/gems key="$STOCK_RUBY ${STOCK_GEMS[*]}" work archive
+  need_servers "$prefix" "ruby:$STOCK_RUBY"
+  is_current "$gems" "$key" && return
+  planned "$UNPACKED" "${STOCK_GEMS[@]}" && planned "$OUTSIDE" "$STOCK" && return
+  is_root || fail "$gems is missing. Run this as root"
+  say "packing the gems of ${STOCK_GEMS[*]}"
+  mirror_conda_packages "$prefix"
+  rm -rf "$gems"
+  mkdir "$gems"
+  work=$(mktemp -d)
+  (
+    cd "$work" || exit
+    download_debian deb-src trixie source --download-only "${STOCK_GEMS[@]}"
+    for archive in "$work"/*.orig.tar.*; do
+      cd "$(mktemp -d -p "$work")" || exit
+      tar -xf "$archive" --strip-components 1
+      # Puma's gemspec asks git for its files.
+      git -c init.defaultBranch=main init --quiet
+      git add --all
+      "$prefix/installs/ruby/bin/gem" build --silent ./*.gemspec
+      mv ./*.gem "$gems"
+    done
+  )
+  rm -rf "$work"
+  echo "$key" >"$gems.key"
 }

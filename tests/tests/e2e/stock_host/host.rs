@@ -21,6 +21,11 @@ pub fn root_of(suite: &str) -> PathBuf {
     Path::new(STOCK).join("roots").join(suite)
 }
 
+/// Returns the directory of the mirror's certificates and packages.
+pub fn mirror() -> PathBuf {
+    Path::new(STOCK).join("mirror")
+}
+
 pub struct StockHost {
     /// Its `optimus` commands run in the root, where its directory has the same path.
     pub sandbox: Sandbox,
@@ -38,7 +43,7 @@ impl StockHost {
         let network = Network::new(2).unwrap();
         let mut sandbox = Sandbox::new();
         let scripts = repo_root().join("tests/tests/e2e/stock_host");
-        let mirror = Path::new(STOCK).join("mirror");
+        let mirror = mirror();
         let address = network.address(MIRROR).to_string();
 
         let mut serve = network.command(MIRROR, Path::new("python3"));

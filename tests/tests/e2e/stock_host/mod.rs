@@ -12,7 +12,7 @@ use std::process::Command;
 use optimus_tests::harness::{CliOutput, repo_root};
 use serde_json::{Value, json};
 
-use self::host::{StockHost, root_of};
+use self::host::{StockHost, mirror, root_of};
 use crate::support::cache_dir;
 
 const FLASK: &str = "flask-postgres";
@@ -168,4 +168,52 @@ fn wagtail_site_runs_on_postgres_and_its_administrator_logs_in() {
     assert!(dashboard.contains("/admin/logout/"), "{dashboard}");
     let logged_in = "select username from auth_user where last_login is not null";
     assert_eq!(host.query(WAGTAIL, logged_in), "ana");
+}
+
+const RACK: &str = "counter";
+const RACK_APPLICATION: &str = r#"require "nio"
+extensions = $LOADED_FEATURES.grep(/vendor.*\.so$/).map { |path| File.basename(path) }.sort
+run ->(_) { [200, {}, [[RUBY_VERSION, *extensions].join(" ")]] }
+"#;
+
+/// The root also has what `optimus setup --install-compiler` installs.
+#[test]
+fn rack_application_compiles_native_gems_on_a_downloaded_ruby() {
+    let host = StockHost::start("compiler");
+    let search = "for name in mise ruby bundle; do command -v $name; done; true";
+    assert_eq!(host.run("sh", &["-c", search]).expect(0).stdout, "");
+
+    let cache = host.sandbox.project(RACK, &[]).join("vendor/cache");
+    fs::create_dir_all(&cache).unwrap();
+    let mut specs = String::new();
+    let gems = fs::read_dir(mirror().join("gems"));
+    for gem in gems.expect("the gems are missing; run scripts/setup applications") {
+        let gem = gem.unwrap();
+        fs::copy(gem.path(), cache.join(gem.file_name())).unwrap();
+        let file = gem.file_name().into_string().unwrap();
+        let (name, version) = file.trim_end_matches(".gem").rsplit_once('-').unwrap();
+        specs += &format!("    {name} ({version})\n");
+        if name == "puma" {
+            specs += "      nio4r (~> 2.0)\n";
+        }
+    }
+    let lock = format!(
+        "GEM\n  remote: https://rubygems.org/\n  specs:\n{specs}\nPLATFORMS\n  ruby\n\nDEPENDENCIES\n  puma\n  rack\n\n\
+         RUBY VERSION\n   ruby 3.4.8\n"
+    );
+    let gemfile = "source 'https://rubygems.org'\nruby '3.4.8'\ngem 'puma'\ngem 'rack'\n";
+    let files = [
+        ("Gemfile", gemfile),
+        ("Gemfile.lock", &lock),
+        ("config.ru", RACK_APPLICATION),
+    ];
+    host.sandbox.project(RACK, &files);
+
+    host.deploy(RACK);
+    assert_eq!(
+        host.request(RACK, RACK, "/", &[]),
+        "3.4.8 nio4r_ext.so puma_http11.so"
+    );
+    let built = host.provenance(RACK, RACK);
+    assert_eq!(built["sources"]["ruby"], "conda-forge", "{built}");
 }
