@@ -711,6 +711,7 @@ fn detect_in(
     if let Some(line) = release {
         draft.release = Some((line, "Procfile".into()));
     }
+    ruby::add_needs(tree, &mut draft);
     if !needs_start {
         draft.start.get_or_insert_default();
     } else if asked.is_none() {

@@ -8,6 +8,7 @@ use optimus_common::spec::{CommandLine, DataHint, WorkloadSpec, is_database_file
 use serde::Serialize;
 
 use super::python::{OTHER_DATABASES, Settings};
+use super::ruby::{DataFiles, STORAGE};
 use super::tree::SourceTree;
 use super::{Detected, docker, php, sqlite};
 
@@ -228,6 +229,29 @@ impl Detected {
     }
 }
 
+/// Rails keeps uploads and SQLite files together in one directory, unless its settings name others.
+fn ruby_volumes(tree: &SourceTree<'_>, data: &DataFiles, has_server: bool) -> Vec<VolumeProposal> {
+    let is_in_storage = |path: &&String| std::path::Path::new(path).starts_with(STORAGE);
+    let has_database = data.sqlite_files.iter().any(|file| is_in_storage(&file));
+    let has_uploads = data.upload_dirs.iter().any(|dir| is_in_storage(&dir));
+    let storage = |contents| VolumeProposal::new("storage", STORAGE, contents);
+    let storage = match (has_database, has_uploads) {
+        (true, true) => Some(storage(BOTH)),
+        (true, false) => Some(VolumeProposal {
+            is_enabled: !has_server,
+            ..storage(DATABASE)
+        }),
+        (false, true) => Some(storage(UPLOADS)),
+        (false, false) => None,
+    };
+    let file = data.sqlite_files.iter().find(|file| !is_in_storage(file));
+    let file = file.map(|file| VolumeProposal::sqlite(tree, file, !has_server));
+    let dirs = data.upload_dirs.iter().filter(|dir| !is_in_storage(dir));
+    let dirs = (["uploads", "media"].into_iter().zip(dirs))
+        .map(|(name, dir)| VolumeProposal::new(name, dir, UPLOADS));
+    storage.into_iter().chain(file).chain(dirs).collect()
+}
+
 /// Adds the proposals to a result that has its databases.
 pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
     let is_image = found.build.dockerfile.is_some();
@@ -236,7 +260,10 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
     let has_text = |file: &str, text: &str| tree.peek(file).is_some_and(|all| all.contains(text));
     let settings = is("python").then(|| Settings::read(tree)).flatten();
     let is_laravel = is("php") && php::is_laravel(tree);
-    let is_rails = is("ruby") && tree.has("config/database.yml");
+    let is_rails = is("ruby")
+        && tree
+            .first(&["config/database.yml", "config/application.rb"])
+            .is_some();
     let is_site = found.processes.iter().all(|process| {
         process
             .run
@@ -299,27 +326,10 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
             "wp-content/uploads",
             UPLOADS,
         ));
-    } else if is("ruby") && other.is_none() {
-        let database = "config/database.yml";
-        found.sqlite =
-            has_text(database, "adapter: sqlite3").then(|| format!("{database} uses SQLite"));
-        let has_database = has_text(database, "storage/production.sqlite3");
-        let has_uploads = has_text("config/environments/production.rb", "service = :local");
-        let storage = |contents| VolumeProposal::new("storage", "storage", contents);
-        volumes.extend(match (has_database, has_uploads) {
-            (true, true) => Some(storage(BOTH)),
-            (true, false) => Some(VolumeProposal {
-                is_enabled: !has_server,
-                ..storage(DATABASE)
-            }),
-            (false, true) => Some(storage(UPLOADS)),
-            (false, false) => None,
-        });
-        let old_default = "db/production.sqlite3";
-        volumes.extend(
-            has_text(database, old_default)
-                .then(|| VolumeProposal::sqlite(tree, old_default, !has_server)),
-        );
+    } else if is_rails {
+        let data = super::ruby::data_files(tree);
+        found.sqlite = (data.uses_sqlite).then(|| "Active Record uses SQLite".into());
+        volumes = ruby_volumes(tree, &data, has_server);
     } else if let Some(other) = other {
         let is_certain = other.is_only_database || !has_server;
         volumes.extend(

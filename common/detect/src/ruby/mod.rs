@@ -1,9 +1,21 @@
 //! Detects Ruby projects: Rails, Rack, Jekyll and plain programs, with their gems installed by Bundler.
 
+mod database;
+mod gems;
+mod needs;
+#[cfg(test)]
+mod tests;
+mod uploads;
+
 use std::sync::LazyLock;
 
+use optimus_common::spec::is_plain_path;
 use regex::Regex;
 
+use self::database::Database;
+use self::gems::Gems;
+pub(super) use self::needs::add as add_needs;
+pub(super) use self::uploads::STORAGE;
 use super::tree::SourceTree;
 use super::{
     AtRun, DetectError, Draft, FRAMEWORK_MEMORY, START_HINT, mentions, node, port_of, site,
@@ -22,39 +34,30 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("the built-in regex is valid")
 }
 
-/// Matches a gem in a Gemfile or, with its version, in a lock file.
-static GEM: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r#"(?m)^\s*gem\s*\(?\s*["']([\w-]+)["']|^    ([\w-]+) \("#));
 static RUBY: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^\s*ruby[ (]([^#\n]+)"));
 static REQUIREMENT: LazyLock<Regex> = LazyLock::new(|| pattern(r#"["']([~<>=! ]*\d[\d.]*)["']"#));
 static API_ONLY: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(?m)^\s*config\.api_only\s*=\s*true"));
 
-struct Gems(Vec<String>);
+/// What a Ruby application writes into its own directory.
+pub(super) struct DataFiles {
+    pub uses_sqlite: bool,
+    /// The primary database comes first.
+    pub sqlite_files: Vec<String>,
+    pub upload_dirs: Vec<String>,
+}
 
-impl Gems {
-    fn read(tree: &SourceTree<'_>) -> Self {
-        let text: String = ["Gemfile", "Gemfile.lock"]
-            .iter()
-            .filter_map(|file| tree.text(file))
-            .collect::<Vec<_>>()
-            .join("\n");
-        Gems(
-            GEM.captures_iter(&text)
-                .filter_map(|found| Some(found.get(1).or(found.get(2))?.as_str().to_owned()))
-                .collect(),
-        )
-    }
-
-    fn first<'n>(&self, names: &[&'n str]) -> Option<&'n str> {
-        names
-            .iter()
-            .copied()
-            .find(|name| self.0.iter().any(|gem| gem == name))
-    }
-
-    fn has(&self, name: &str) -> bool {
-        self.first(&[name]).is_some()
+pub(super) fn data_files(tree: &SourceTree<'_>) -> DataFiles {
+    let gems = Gems::read(tree);
+    let sqlite = Database::read(tree, &gems).filter(Database::is_sqlite);
+    let library = uploads::library(&gems).map(str::to_owned);
+    DataFiles {
+        uses_sqlite: sqlite.is_some(),
+        sqlite_files: sqlite.iter().flat_map(Database::sqlite_files).collect(),
+        upload_dirs: uploads::active_storage(tree)
+            .into_iter()
+            .chain(library)
+            .collect(),
     }
 }
 
@@ -75,6 +78,15 @@ pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
         || is_started
         || (procfile.is_empty() && (is_alone || (has_program && !node::has_server(tree))));
     is_ruby.then(|| file.to_owned())
+}
+
+/// Returns whether a path from a setting can be a mount point in the application's directory.
+fn is_inside(path: &str) -> bool {
+    is_plain_path(path) && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+}
+
+fn is_rails(tree: &SourceTree<'_>, gems: &Gems) -> bool {
+    tree.has("config/application.rb") && gems.first(&["rails", "railties"]).is_some()
 }
 
 fn is_jekyll(tree: &SourceTree<'_>) -> bool {
@@ -127,6 +139,14 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         because,
         if is_site { AtRun::No } else { AtRun::SameMinor },
     );
+    let is_rails = is_rails(tree, &gems);
+    let database = Database::read(tree, &gems).filter(|_| is_rails);
+    // Some Gemfiles read this file to choose their driver, so it is written first.
+    if let Some(database) = database.as_ref().filter(|_| !has_database_file(tree)) {
+        let because = format!("{} is not committed", database::FILE);
+        let command = database.write_command();
+        draft.step("database.yml", &because, &["sh", "-c", &command]);
+    }
     let exec = if tree.has("Gemfile") {
         "bundle exec "
     } else {
@@ -147,8 +167,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         // Each start has a new directory, so the cache would be written every time and never read.
         draft.run_env(&[("DISABLE_BOOTSNAP_COMPILE_CACHE", "1")]);
     }
-    if tree.has("config/application.rb") && gems.first(&["rails", "railties"]).is_some() {
-        rails(tree, &gems, draft)?;
+    if is_rails {
+        rails(tree, &gems, database.as_ref(), draft)?;
     } else {
         node::plan_asset_build(tree, draft)?;
         if is_site {
@@ -238,7 +258,19 @@ fn install(tree: &SourceTree<'_>, draft: &mut Draft) {
     draft.cached_step(fills, "install", because, &["bundle", "install"]);
 }
 
-fn rails(tree: &SourceTree<'_>, gems: &Gems, draft: &mut Draft) -> Result<(), DetectError> {
+/// Returns whether the uploaded source certainly has `config/database.yml`.
+fn has_database_file(tree: &SourceTree<'_>) -> bool {
+    let ignored = tree.peek(".gitignore").unwrap_or_default();
+    let ignores_it = |line: &str| !line.starts_with('#') && line.ends_with("database.yml");
+    tree.has(database::FILE) && !ignored.lines().any(ignores_it)
+}
+
+fn rails(
+    tree: &SourceTree<'_>,
+    gems: &Gems,
+    database: Option<&Database>,
+    draft: &mut Draft,
+) -> Result<(), DetectError> {
     draft.title = "Ruby with Rails".into();
     draft.memory = Some(RAILS_MEMORY);
     draft.run_env(&[
@@ -260,16 +292,11 @@ fn rails(tree: &SourceTree<'_>, gems: &Gems, draft: &mut Draft) -> Result<(), De
     {
         Some(pipeline) => {
             node::plan_asset_dependencies(tree, draft)?;
-            // Rails does not boot without a key, but compiling assets does not use it.
-            let argv = [
-                "env",
-                "SECRET_KEY_BASE=unused",
-                "SECRET_KEY_BASE_DUMMY=1",
-                "bundle",
-                "exec",
-                "rake",
-                "assets:precompile",
-            ];
+            // Rails does not boot without a key and its database's settings, but compiling assets uses neither.
+            let placeholders = database.map(Database::placeholders).unwrap_or_default();
+            let mut argv = vec!["env", "SECRET_KEY_BASE=unused", "SECRET_KEY_BASE_DUMMY=1"];
+            argv.extend(placeholders.iter().map(String::as_str));
+            argv.extend(["bundle", "exec", "rake", "assets:precompile"]);
             draft.step("assets", &format!("the {pipeline} gem"), &argv);
             draft.cache("assets", "./tmp/cache");
             draft.build.exclude.push("tmp/cache".into());
@@ -285,14 +312,14 @@ fn rails(tree: &SourceTree<'_>, gems: &Gems, draft: &mut Draft) -> Result<(), De
         "bundle exec rails server --binding 0.0.0.0 --port $PORT",
         "config/application.rb",
     );
-    // A Procfile decides for itself when to migrate.
-    if tree.has("config/database.yml") && draft.procfile.is_none() {
-        draft.release = Some((
-            "bundle exec rails db:migrate".into(),
-            "config/database.yml".into(),
-        ));
+    // Without a worker of their own, Solid Queue's jobs run only if Puma starts them.
+    let puma = tree.peek("config/puma.rb").unwrap_or_default();
+    if gems.has("solid_queue")
+        && puma.contains("SOLID_QUEUE_IN_PUMA")
+        && draft.commands().len() == 1
+    {
+        draft.run_env(&[("SOLID_QUEUE_IN_PUMA", "true")]);
     }
-    draft.notes.push("Rails needs the secret SECRET_KEY_BASE or RAILS_MASTER_KEY: set it with `optimus secret set`".into());
     Ok(())
 }
 
