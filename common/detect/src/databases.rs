@@ -1,13 +1,16 @@
-//! Proposes databases for the drivers among a project's dependencies. A driver does not prove that the project needs a
-//! new database, so a proposal only appears as comments in the project file.
+//! Decides which databases an application needs. A driver among its dependencies is not enough: its code must also
+//! read the database's address from the environment.
 
 use std::collections::BTreeSet;
 
-use optimus_common::spec::database;
+use optimus_common::spec::database::Engine;
 use serde::Serialize;
 
+use super::connections::{self, Driver};
+use super::env_reads::Variables;
+use super::needs::DatabaseNeed;
 use super::tree::SourceTree;
-use super::{Detected, Process, dotnet, php};
+use super::{Detected, dotnet, php};
 
 /// Maximum number of manifests that are read for one language.
 const MANIFESTS_MAX: usize = 20;
@@ -15,7 +18,7 @@ const MANIFESTS_MAX: usize = 20;
 const SQLITE_DRIVERS: &str = "sqlite3 better-sqlite3 @prisma/adapter-better-sqlite3 @libsql/client @louislam/sqlite3 aiosqlite rusqlite sqlx-sqlite sqlite-jdbc \
     github.com/mattn/go-sqlite3 modernc.org/sqlite gorm.io/driver/sqlite microsoft.data.sqlite microsoft.entityframeworkcore.sqlite";
 
-/// A database that the project probably needs.
+/// A database in the generated project file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DatabaseProposal {
     /// The name of its `[database.NAME]` table.
@@ -23,42 +26,89 @@ pub struct DatabaseProposal {
     pub engine: &'static str,
     pub version: String,
     /// The variables that connect a process to it.
-    pub env: Vec<(&'static str, String)>,
-    /// The evidence, such as `requirements.txt lists psycopg`.
+    pub env: Vec<(String, String)>,
+    /// The evidence, such as `settings.py reads DATABASE_URL`.
     pub because: String,
+    /// Whether nothing asks for this version, so that the cluster may choose another.
+    #[serde(skip)]
+    pub(crate) has_default_version: bool,
+    /// False if the user has created the database, so that the project file only refers to it.
+    #[serde(skip)]
+    pub(crate) is_declared: bool,
 }
 
 impl DatabaseProposal {
-    /// Returns the proposal under a name that none of the `workloads` has.
-    pub(super) fn renamed(&self, workloads: &[&str]) -> DatabaseProposal {
+    pub(super) fn new(need: &DatabaseNeed) -> Self {
+        let (name, default_version) = match need.engine {
+            Engine::Postgres => ("db", "17"),
+            Engine::Mariadb => ("db", "10.11"),
+            Engine::Valkey => ("cache", "9"),
+            Engine::Redis => ("cache", "8"),
+        };
+        let version = (need.version.as_deref())
+            .filter(|version| need.engine.parse_version(version).is_some());
+        let with_references = |(variable, value): &(String, String)| {
+            let value = value
+                .replace('<', &format!("{{{{ databases.{name}."))
+                .replace('>', " }}");
+            (variable.clone(), value)
+        };
+        DatabaseProposal {
+            name: name.to_owned(),
+            engine: need.engine.facts().name,
+            version: version.unwrap_or(default_version).to_owned(),
+            env: need.env.iter().map(with_references).collect(),
+            because: need.because.clone(),
+            has_default_version: version.is_none(),
+            is_declared: true,
+        }
+    }
+
+    /// Returns the proposal under the first name that is not taken.
+    pub(super) fn renamed(&self, is_taken: impl Fn(&str) -> bool) -> DatabaseProposal {
         let mut renamed = self.clone();
-        while workloads.contains(&renamed.name.as_str()) {
-            renamed.name.push('2');
+        for number in 2_u32.. {
+            if !is_taken(&renamed.name) {
+                break;
+            }
+            renamed.name = format!("{}{number}", self.name);
         }
         for (_, value) in &mut renamed.env {
-            *value = value.replace(
-                &format!("databases.{}.", self.name),
-                &format!("databases.{}.", renamed.name),
-            );
+            *value = value.replace(&reference(&self.name), &reference(&renamed.name));
         }
         renamed
     }
 
-    /// Returns a note for users who have not seen the project file.
-    pub fn summary(&self) -> String {
-        format!(
-            "{}, so `optimus init` proposes a {} database; uncomment its lines in optimus.toml to create it",
-            self.because, self.engine
-        )
+    /// Returns the variables that hold a part of the database's address or login.
+    pub(super) fn address_variables(&self) -> impl Iterator<Item = &str> {
+        let reference = reference(&self.name);
+        let env = self.env.iter();
+        env.filter(move |(_, value)| value.contains(&reference))
+            .map(|(name, _)| name.as_str())
     }
+
+    pub(super) fn is_cache(&self) -> bool {
+        matches!(self.engine, "valkey" | "redis")
+    }
+
+    /// Returns the engine, the version and the variables, such as `postgres 17, in DATABASE_URL`.
+    pub(super) fn summary(&self) -> String {
+        let variables = Vec::from_iter(self.env.iter().map(|(name, _)| name.as_str())).join(", ");
+        format!("{} {}, in {variables}", self.engine, self.version)
+    }
+}
+
+/// Returns the text with which a variable refers to a part of the database `name`.
+pub(super) fn reference(name: &str) -> String {
+    format!("databases.{name}.")
 }
 
 impl Detected {
     /// Replaces the default version of an engine in the proposals and add-ons. Returns whether any has the engine.
-    pub fn propose_version(&mut self, engine: database::Engine, version: &str) -> bool {
+    pub fn propose_version(&mut self, engine: Engine, version: &str) -> bool {
         let facts = engine.facts();
         let proposals = (self.databases.iter_mut())
-            .filter(|proposal| proposal.engine == facts.name)
+            .filter(|proposal| proposal.engine == facts.name && proposal.has_default_version)
             .map(|proposal| &mut proposal.version);
         let default = facts.example_version.trim_matches('"');
         let addons = (self.app.addons.iter_mut())
@@ -71,13 +121,6 @@ impl Detected {
         }
         is_proposed
     }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Engine {
-    Postgres,
-    MariaDb,
-    Valkey,
 }
 
 /// A language's manifests and drivers. Each list is separated by spaces.
@@ -122,7 +165,8 @@ const ECOSYSTEMS: [Ecosystem; 8] = [
     Ecosystem {
         language: "python",
         manifests: "requirements.txt pyproject.toml Pipfile requirements/base.txt requirements/prod.txt requirements/production.txt",
-        postgres: "psycopg psycopg-binary psycopg2 psycopg2-binary asyncpg pg8000",
+        // django-heroku installs psycopg2.
+        postgres: "psycopg2 psycopg2-binary psycopg psycopg-binary asyncpg pg8000 django-heroku django-on-heroku",
         mariadb: "mysqlclient pymysql aiomysql asyncmy mysql-connector-python mariadb",
         valkey: "redis valkey django-redis django-valkey channels-redis rq",
     },
@@ -142,10 +186,13 @@ const ECOSYSTEMS: [Ecosystem; 8] = [
     },
     Ecosystem {
         language: "node",
-        manifests: "package.json",
-        postgres: "pg pg-promise postgres @prisma/adapter-pg",
+        // A workspace lists its drivers in the package of its server.
+        manifests: "package.json server/package.json backend/package.json api/package.json apps/server/package.json \
+            apps/backend/package.json apps/api/package.json packages/server/package.json packages/backend/package.json \
+            packages/db/package.json packages/database/package.json",
+        postgres: "pg pg-promise postgres @prisma/adapter-pg @payloadcms/db-postgres @mikro-orm/postgresql",
         mariadb: "mysql mysql2 mariadb @prisma/adapter-mariadb",
-        valkey: "redis ioredis iovalkey bullmq",
+        valkey: "redis ioredis iovalkey bull bullmq",
     },
 ];
 
@@ -156,49 +203,54 @@ struct Manifest {
     packages: BTreeSet<String>,
 }
 
-/// Returns at most one SQL database and one cache.
-pub(super) fn propose(tree: &SourceTree<'_>, processes: &[Process]) -> Vec<DatabaseProposal> {
-    let is_site = |process: &Process| {
-        process
-            .run
-            .as_ref()
-            .is_some_and(|run| super::site::is_static_server(run))
-    };
-    if processes.iter().all(is_site) {
-        return vec![];
-    }
-    if php::is_wordpress(tree) {
-        let manifest = Manifest {
-            path: "wp-settings.php".into(),
-            language: "wordpress",
-            packages: BTreeSet::new(),
-        };
-        return vec![DatabaseProposal {
-            because: "WordPress needs MySQL".into(),
-            ..proposal(Engine::MariaDb, "db", &manifest, "mysqli")
-        }];
+/// Returns at most one SQL database and one cache: those that `found` needs, or else those that the source reads.
+pub(super) fn propose(
+    tree: &SourceTree<'_>,
+    found: &Detected,
+    variables: &Variables,
+) -> Vec<DatabaseProposal> {
+    // Laravel's stock settings read the address of every engine, whichever is used.
+    if lists(tree, "laravel/framework") {
+        return Vec::from_iter(found.needs.databases.iter().map(DatabaseProposal::new));
     }
     let manifests: Vec<(&Ecosystem, Manifest)> = ECOSYSTEMS
         .iter()
         .flat_map(|ecosystem| read(tree, ecosystem).map(move |manifest| (ecosystem, manifest)))
         .collect();
-    let find = |engine: Engine, name: &str| {
+    let driver = |engine: Engine| {
         manifests.iter().find_map(|(ecosystem, manifest)| {
             let drivers = match engine {
                 Engine::Postgres => ecosystem.postgres,
-                Engine::MariaDb => ecosystem.mariadb,
-                Engine::Valkey => ecosystem.valkey,
+                Engine::Mariadb => ecosystem.mariadb,
+                Engine::Valkey | Engine::Redis => ecosystem.valkey,
             };
-            let driver = drivers
-                .split(' ')
-                .find(|driver| manifest.packages.contains(*driver))?;
-            Some(proposal(engine, name, manifest, driver))
+            let mut drivers = drivers.split(' ');
+            Some(Driver {
+                engine,
+                language: manifest.language,
+                name: drivers.find(|name| manifest.packages.contains(*name))?,
+                packages: &manifest.packages,
+            })
         })
     };
-    let sql = find(Engine::Postgres, "db").or_else(|| find(Engine::MariaDb, "db"));
-    sql.into_iter()
-        .chain(find(Engine::Valkey, "cache"))
-        .collect()
+    let sql = match php::is_wordpress(tree) {
+        true => (!tree.has("wp-config.php") || variables.reader("WORDPRESS_DB_HOST").is_some())
+            .then(connections::wordpress),
+        false => {
+            let drivers = [Engine::Postgres, Engine::Mariadb].into_iter();
+            let drivers = Vec::from_iter(drivers.filter_map(driver));
+            connections::sql(&drivers, sqlite_driver(tree).is_some(), variables)
+        }
+    };
+    let cache = driver(Engine::Valkey).and_then(|driver| connections::cache(&driver, variables));
+    let mut needs = found.needs.clone();
+    for need in sql.into_iter().chain(cache) {
+        let mut known = found.needs.databases.iter();
+        if known.all(|known| known.is_cache() != need.is_cache()) {
+            needs.database(need);
+        }
+    }
+    needs.databases.iter().map(DatabaseProposal::new).collect()
 }
 
 /// Returns the evidence that a manifest lists a SQLite driver.
@@ -221,7 +273,7 @@ pub(super) fn lists(tree: &SourceTree<'_>, package: &str) -> bool {
     manifests.any(|manifest| manifest.packages.contains(package))
 }
 
-/// Returns a warning for each step that a Python project lacks before it can use its SQL database.
+/// Returns a warning for each add-on whose driver a Python project lacks.
 pub(super) fn python_notes(tree: &SourceTree<'_>, found: &Detected) -> Vec<String> {
     let ecosystem = ECOSYSTEMS.iter().find(|one| one.language == "python");
     let is_python = found.build.language.as_deref() == Some("python");
@@ -236,11 +288,8 @@ pub(super) fn python_notes(tree: &SourceTree<'_>, found: &Detected) -> Vec<Strin
     let mut notes = Vec::new();
     for addon in &found.app.addons {
         let (drivers, usual) = match addon.engine {
-            // django-heroku installs a driver.
-            database::Engine::Postgres if !lists("django-heroku django-on-heroku") => {
-                (python.postgres, "psycopg2-binary")
-            }
-            database::Engine::Mariadb => (python.mariadb, "mysqlclient"),
+            Engine::Postgres => (python.postgres, "psycopg2-binary"),
+            Engine::Mariadb => (python.mariadb, "mysqlclient"),
             _ => continue,
         };
         if let Some(manifest) = manifests.first().filter(|_| !lists(drivers)) {
@@ -251,33 +300,28 @@ pub(super) fn python_notes(tree: &SourceTree<'_>, found: &Detected) -> Vec<Strin
             ));
         }
     }
-    let mut commands = found.processes.iter().filter_map(|one| one.run.as_ref());
-    let is_migrated =
-        found.release_command.is_some() || commands.any(|run| run.contains(" upgrade"));
-    if let Some(file) = tree
-        .first(&["migrations/env.py", "alembic/env.py"])
-        .filter(|_| !is_migrated)
-    {
-        let command = match lists("flask-migrate alchemical") {
-            true => "flask db upgrade",
-            false => "alembic upgrade head",
-        };
-        notes.push(format!(
-            "{file} belongs to migrations, but no command applies them: set `release_command = \"{command}\"` in optimus.toml"
-        ));
-    }
     notes
 }
 
-/// Makes a proposed cache Celery's broker. Celery reads this variable whatever its settings say.
-pub(super) fn add_celery_broker(tree: &SourceTree<'_>, proposals: &mut [DatabaseProposal]) {
+/// Makes the cache Celery's broker, and proposes one if Celery has a driver for it. Celery reads this variable whatever its
+/// settings say.
+pub(super) fn add_celery_broker(tree: &SourceTree<'_>, found: &mut Detected) {
+    let has_addon = (found.app.addons.iter()).any(|addon| addon.engine == Engine::Valkey);
     let python = ECOSYSTEMS.iter().filter(|one| one.language == "python");
     let mut manifests = python.flat_map(|ecosystem| read(tree, ecosystem));
-    if let Some(cache) = proposals.iter_mut().find(|one| one.engine == "valkey")
-        && manifests.any(|manifest| manifest.packages.contains("celery"))
-    {
-        let url = format!("{{{{ databases.{}.url }}}}", cache.name);
-        cache.env.push(("CELERY_BROKER_URL", url));
+    let has_both = |manifest: &Manifest| {
+        manifest.packages.contains("celery") && manifest.packages.contains("redis")
+    };
+    let Some(manifest) = manifests.find(has_both).filter(|_| !has_addon) else {
+        return;
+    };
+    let because = format!("{} lists celery and redis", manifest.path);
+    let need = DatabaseNeed::url(Engine::Valkey, "CELERY_BROKER_URL", because);
+    let broker = DatabaseProposal::new(&need);
+    match found.databases.iter_mut().find(|one| one.is_cache()) {
+        Some(cache) if cache.env.iter().any(|(name, _)| *name == broker.env[0].0) => {}
+        Some(cache) => cache.env.extend(broker.env),
+        None => found.databases.push(broker),
     }
 }
 
@@ -345,67 +389,4 @@ fn packages(path: &str, text: &str) -> BTreeSet<String> {
         .flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c)))
         .map(normalize)
         .collect()
-}
-
-fn proposal(engine: Engine, name: &str, manifest: &Manifest, driver: &str) -> DatabaseProposal {
-    let is_spring = manifest.packages.contains("org.springframework.boot");
-    let jdbc = match (engine, driver.contains("mysql")) {
-        (Engine::Postgres, _) => "jdbc:postgresql://<host>:<port>/<name>",
-        (_, true) => "jdbc:mysql://<host>:<port>/<name>",
-        (_, false) => "jdbc:mariadb://<host>:<port>/<name>",
-    };
-    // These drivers do not accept the usual URL.
-    let env = match (manifest.language, engine) {
-        ("java", Engine::Valkey) if is_spring => vec![("SPRING_DATA_REDIS_URL", "<url>")],
-        ("dotnet", Engine::Valkey) => vec![(
-            "ConnectionStrings__Redis",
-            "<host>:<port>,password=<password>",
-        )],
-        (_, Engine::Valkey) => vec![("REDIS_URL", "<url>")],
-        ("java", _) if is_spring => vec![
-            ("SPRING_DATASOURCE_URL", jdbc),
-            ("SPRING_DATASOURCE_USERNAME", "<user>"),
-            ("SPRING_DATASOURCE_PASSWORD", "<password>"),
-        ],
-        ("java", _) => vec![
-            ("JDBC_DATABASE_URL", jdbc),
-            ("JDBC_DATABASE_USERNAME", "<user>"),
-            ("JDBC_DATABASE_PASSWORD", "<password>"),
-        ],
-        ("dotnet", _) => vec![(
-            "ConnectionStrings__DefaultConnection",
-            "Host=<host>;Port=<port>;Database=<name>;Username=<user>;Password=<password>",
-        )],
-        ("wordpress", _) => vec![
-            ("WORDPRESS_DB_HOST", "<host>:<port>"),
-            ("WORDPRESS_DB_NAME", "<name>"),
-            ("WORDPRESS_DB_USER", "<user>"),
-            ("WORDPRESS_DB_PASSWORD", "<password>"),
-        ],
-        ("go", Engine::MariaDb) => vec![(
-            "DATABASE_URL",
-            "<user>:<password>@tcp(<host>:<port>)/<name>",
-        )],
-        _ => vec![("DATABASE_URL", "<url>")],
-    };
-    let references = |value: &str| {
-        value
-            .replace('<', &format!("{{{{ databases.{name}."))
-            .replace('>', " }}")
-    };
-    let (engine, version) = match engine {
-        Engine::Postgres => ("postgres", "17"),
-        Engine::MariaDb => ("mariadb", "10.11"),
-        Engine::Valkey => ("valkey", "9"),
-    };
-    DatabaseProposal {
-        name: name.to_owned(),
-        engine,
-        version: version.to_owned(),
-        env: env
-            .into_iter()
-            .map(|(variable, value)| (variable, references(value)))
-            .collect(),
-        because: format!("{} lists {driver}", manifest.path),
-    }
 }

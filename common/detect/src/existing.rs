@@ -1,11 +1,9 @@
 //! Keeps the names and the data of an application that is already deployed.
 
-use std::collections::BTreeSet;
-
 use optimus_common::Name;
 use optimus_common::spec::WorkloadSpec;
 
-use super::{DeployedWorkloads, DetectError, Detected};
+use super::{DeployedWorkloads, DetectError, Detected, SetVariables};
 
 /// Returns the deployed workloads with these `names`. An environment that has none follows the others, because they
 /// share builds and promotions.
@@ -26,7 +24,7 @@ pub(super) fn namesakes<'d>(
 }
 
 impl Detected {
-    /// Adapts the result to an environment, whose service names, volumes, databases and `secrets` it keeps.
+    /// Adapts the result to an environment, whose service names, volumes, databases and variables it keeps.
     ///
     /// # Errors
     /// If `app.json` applies and is not valid.
@@ -35,10 +33,12 @@ impl Detected {
         application: &Name,
         environment: &Name,
         deployed: &DeployedWorkloads,
-        secrets: &BTreeSet<String>,
+        set: &SetVariables,
     ) -> Result<(), DetectError> {
         self.keep_deployed(application, environment, deployed);
-        self.app.fit(environment, deployed, secrets)
+        self.app.fit(environment, deployed, &set.secrets)?;
+        self.plan_first_deploy(application, environment, deployed, set);
+        Ok(())
     }
 
     /// Adapts the result to the project's workloads. Its services keep their names, and the server decides

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use optimus_common::spec::build::{BuildPlan, CacheLocation, Tool};
 
 use super::quoting::{command_line, quoted};
-use super::{DatabaseProposal, Decision, Detected, Port};
+use super::{Decision, Detected, Port};
 
 pub(super) fn port(port: Port, because: &str) -> Decision {
     let (value, change) = match port {
@@ -137,10 +137,8 @@ pub fn explain(found: &Detected) -> String {
             let _ = writeln!(text, "{:width$}    change:  {change}", "");
         }
     }
-    let proposals = found.databases.iter().map(DatabaseProposal::summary);
     let notes: Vec<String> = (found.notes.iter().cloned())
         .chain(found.volume_notes())
-        .chain(proposals)
         .collect();
     if !notes.is_empty() {
         text.push('\n');

@@ -15,6 +15,7 @@
 mod app_json;
 mod complete;
 mod compose;
+mod connections;
 mod databases;
 mod declared;
 mod deno;
@@ -22,10 +23,12 @@ mod docker;
 mod dockerfile;
 mod dotnet;
 mod env_example;
+mod env_reads;
 mod existing;
 mod explain;
 mod fetch;
 mod final_stage;
+mod first_deploy;
 #[cfg(test)]
 mod fixture;
 mod go;
@@ -79,6 +82,7 @@ use declared::Declaration;
 pub use declared::Settings;
 pub use dockerfile::{ImageFiles, detect_declared, image_files};
 pub use explain::explain;
+pub use first_deploy::{FirstDeploy, SetVariables};
 pub use heroku::Heroku;
 pub use ports::Port;
 pub use project_toml::project_file;
@@ -129,12 +133,15 @@ pub struct Detected {
     pub decisions: Vec<Decision>,
     /// Things that the user should know and may want to change.
     pub notes: Vec<String>,
-    /// The databases that the dependencies suggest. They are never created without an edit of the project file.
+    /// The databases that the application is connected to.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<DatabaseProposal>,
     /// The databases and variables that the application reads.
     #[serde(skip)]
     pub(crate) needs: needs::Needs,
+    /// The secrets to generate or to ask for, and the plan of a first deploy.
+    #[serde(skip)]
+    pub first_deploy: FirstDeploy,
     /// The volumes for what the application writes into its own directory.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeProposal>,
@@ -556,13 +563,16 @@ fn detect_checked(
             python::add_needs(&tree, &mut found);
             php_needs::add(&tree, &mut found);
             env_example::add_needs(&tree, &mut found);
-            found.databases = databases::propose(&tree, &found.processes);
+            let variables = first_deploy::read_variables(&tree, &found);
+            found.databases = databases::propose(&tree, &found, &variables);
             found.app = AppManifest::read(&tree, &mut found.databases);
-            databases::add_celery_broker(&tree, &mut found.databases);
+            databases::add_celery_broker(&tree, &mut found);
+            found.drop_configured_databases();
             let notes = databases::python_notes(&tree, &found);
             found.notes.extend(notes);
             volumes::propose(&tree, &mut found);
             declared::drop_covered_volumes(&mut found);
+            found.propose_secrets(&variables);
             found.heroku = Heroku::detect(&tree, &mut found);
             if found.heroku.is_some() && found.build.dockerfile.is_none() {
                 found.build.env.insert(SOURCE_VERSION.into(), String::new());
@@ -886,6 +896,7 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         notes,
         databases: vec![],
         needs,
+        first_deploy: FirstDeploy::default(),
         volumes: vec![],
         public_uploads: BTreeMap::new(),
         sqlite: None,

@@ -54,7 +54,7 @@ impl DatabaseNeed {
         }
     }
 
-    fn is_cache(&self) -> bool {
+    pub fn is_cache(&self) -> bool {
         matches!(self.engine, Engine::Valkey | Engine::Redis)
     }
 }

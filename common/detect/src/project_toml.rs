@@ -1,18 +1,19 @@
 //! Generates `optimus.toml` from a detection result. It has only the lines that a user would write, each editable in
 //! place.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use optimus_common::Name;
-use optimus_common::spec::CommandLine;
 use optimus_common::spec::build::BuildPlan;
 use optimus_common::spec::database::Engine;
+use optimus_common::spec::{CommandLine, SecretFormat, SecretGenerator};
 
 use super::app_json::LABEL;
+use super::first_deploy::{DATABASES_LABEL, settings_label};
 use super::quoting::quoted;
 use super::{
-    AppManifest, DatabaseProposal, Detected, Health, Heroku, Port, Process, VolumeProposal,
-    runtimes,
+    AppManifest, DatabaseProposal, Detected, Health, Port, Process, VolumeProposal, runtimes,
 };
 
 /// The setting that keeps the WAL of a new PostgreSQL database from filling its disk.
@@ -37,13 +38,16 @@ pub fn project_file(name: &Name, found: &Detected) -> String {
     if found.memory.is_none() {
         text.push_str("# Unless the environment has a default, each process gets `memory = \"128M..512M\"` (request..limit).\n");
     }
+    if let Some(note) = found.first_deploy.missing_note() {
+        let _ = writeln!(text, "# Note: {note}");
+    }
     for note in found.notes.iter().chain(&found.app.warnings()) {
         let _ = writeln!(text, "# Note: {note}");
     }
     let databases: Vec<DatabaseProposal> = found
         .databases
         .iter()
-        .map(|database| database.renamed(&workloads))
+        .map(|database| database.renamed(|name| workloads.contains(&name)))
         .collect();
     for (n, (process, name)) in found.processes.iter().zip(&workloads).enumerate() {
         let kind = match process.settings.schedule {
@@ -56,37 +60,58 @@ pub fn project_file(name: &Name, found: &Detected) -> String {
         crate::declared::write_settings(&mut text, found, process, workloads[0]);
         volumes(&mut text, found, process);
         uploads(&mut text, found, process);
-        proposed_env(&mut text, &databases, found.heroku);
+        connect(&mut text, found, &databases);
     }
     app_sections(&mut text, &found.app);
-    for DatabaseProposal {
-        name,
-        engine,
-        version,
-        because,
-        env: _,
-    } in &databases
-    {
-        let table = format!("[database.{name}]");
-        let version = if version.contains('.') {
-            quoted(version)
-        } else {
-            version.clone()
-        };
-        let _ = writeln!(
-            text,
-            "\n# {table:<26} # {}; uncomment this table and the `env` lines for it",
-            because.escape_debug()
-        );
-        let _ = writeln!(text, "# engine = \"{engine}\"\n# version = {version}");
-        if *engine == Engine::Postgres.facts().name {
-            let _ = writeln!(text, "# {WAL_RETENTION}");
-        }
+    for database in databases.iter().filter(|database| database.is_declared) {
+        database_section(&mut text, database, found.first_deploy.is_labelled);
     }
+    secret_sections(&mut text, found);
     text
 }
 
-/// Adds the databases and the generated secrets of `app.json`.
+fn database_section(text: &mut String, database: &DatabaseProposal, is_labelled: bool) {
+    let table = format!("[database.{}]", database.name);
+    let _ = writeln!(
+        text,
+        "\n{table:<28} # {}\nengine = \"{}\"\nversion = {}",
+        database.because.escape_debug(),
+        database.engine,
+        quoted(&database.version)
+    );
+    if database.engine == Engine::Postgres.facts().name {
+        let _ = writeln!(text, "{WAL_RETENTION}");
+    }
+    if is_labelled {
+        let name = quoted(&database.name);
+        let _ = writeln!(text, "labels.{DATABASES_LABEL} = {name}");
+    }
+}
+
+/// Adds the generated secrets. A framework's key takes precedence over `app.json`, because its length can matter.
+fn secret_sections(text: &mut String, found: &Detected) {
+    let heroku = SecretGenerator {
+        length: 64,
+        format: SecretFormat::Hex,
+    };
+    let generators: BTreeMap<&String, &SecretGenerator> = (found.app.generated())
+        .map(|name| (name, &heroku))
+        .chain(&found.first_deploy.keys)
+        .collect();
+    for (name, SecretGenerator { length, format }) in generators {
+        let format = match format {
+            SecretFormat::Alphanumeric => "alphanumeric",
+            SecretFormat::Hex => "hex",
+            SecretFormat::Base64 => "base64",
+        };
+        let _ = writeln!(
+            text,
+            "\n[secret.{name}]\ngenerate = {length}\nformat = \"{format}\""
+        );
+    }
+}
+
+/// Adds the databases of `app.json`.
 fn app_sections(text: &mut String, app: &AppManifest) {
     for addon in app.addons.iter().filter(|addon| addon.is_declared) {
         let table = format!("[database.{}]", addon.name);
@@ -102,9 +127,6 @@ fn app_sections(text: &mut String, app: &AppManifest) {
         }
         label(text, app);
     }
-    for name in app.generated() {
-        let _ = writeln!(text, "\n[secret.{name}]\ngenerate = 64\nformat = \"hex\"");
-    }
 }
 
 fn label(text: &mut String, app: &AppManifest) {
@@ -113,14 +135,28 @@ fn label(text: &mut String, app: &AppManifest) {
     }
 }
 
-/// Adds the variables that would connect a workload to the proposed databases, as comments.
-fn proposed_env(text: &mut String, databases: &[DatabaseProposal], heroku: Option<Heroku>) {
+/// Adds the variables that connect a workload to the databases.
+fn connect(text: &mut String, found: &Detected, databases: &[DatabaseProposal]) {
     for database in databases {
         for (variable, mut value) in database.env.clone() {
-            if let Some(heroku) = heroku.filter(|_| database.engine == "postgres") {
+            if let Some(heroku) = found.heroku.filter(|_| database.engine == "postgres") {
                 heroku.rewrite_url(&mut value, &database.name);
             }
-            let _ = writeln!(text, "# env.{variable} = {}", quoted(&value));
+            let _ = writeln!(text, "env.{variable} = {}", quoted(&value));
+        }
+    }
+    if found.first_deploy.is_labelled && !databases.is_empty() {
+        let names = Vec::from_iter(databases.iter().map(|database| database.name.as_str()));
+        let names = quoted(&names.join(","));
+        let _ = writeln!(text, "labels.{DATABASES_LABEL} = {names}");
+        for database in databases {
+            let constants = (database.env.iter().map(|(name, _)| name.as_str()))
+                .filter(|name| database.address_variables().all(|other| other != *name));
+            let constants = Vec::from_iter(constants).join(",");
+            if !constants.is_empty() {
+                let label = settings_label(&database.name);
+                let _ = writeln!(text, "labels.{label} = {}", quoted(&constants));
+            }
         }
     }
 }
@@ -271,7 +307,9 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
             }
         }
     }
-    let defaults = found.app.defaults();
+    env.retain(|key, _| !found.connects_with(key));
+    let mut defaults = found.app.defaults();
+    defaults.retain(|key, _| !found.connects_with(key));
     for (key, value) in env.iter().filter(|(key, _)| !defaults.contains_key(key)) {
         add(&format!("env.{key} = {}", quoted(value)), "");
     }

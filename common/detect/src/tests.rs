@@ -273,47 +273,17 @@ fn project_file_can_decline_volumes_or_link_its_database() {
 }
 
 #[test]
-fn python_project_is_told_about_a_missing_driver_and_unapplied_migrations() {
-    let driver = "lists no driver";
-    for (requirements, procfile, expected, unexpected) in [
-        (
-            "flask-migrate",
-            "web: flask run",
-            "flask db upgrade",
-            "alembic",
-        ),
-        (
-            "alembic\npsycopg2",
-            "web: flask run",
-            "alembic upgrade head",
-            driver,
-        ),
-        (
-            "alembic",
-            "web: flask run\nrelease: ./migrate",
-            driver,
-            "applies",
-        ),
-        (
-            "alembic",
-            "web: alembic upgrade head && flask run",
-            driver,
-            "applies",
-        ),
-    ] {
+fn python_project_is_told_about_the_missing_driver_of_an_addon() {
+    for (requirements, is_missing) in [("flask", true), ("flask\npsycopg2", false)] {
         let files = [
             ("requirements.txt", requirements),
-            ("Procfile", procfile),
+            ("Procfile", "web: flask run"),
             ("app.json", r#"{"addons": ["heroku-postgresql"]}"#),
-            ("migrations/env.py", ""),
         ];
         let notes = deploy(&files, &mut DeployedWorkloads::new())
             .warnings
             .join("\n");
-        assert!(
-            notes.contains(expected) && !notes.contains(unexpected),
-            "{notes}"
-        );
+        assert_eq!(notes.contains("lists no driver"), is_missing, "{notes}");
     }
 }
 

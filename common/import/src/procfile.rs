@@ -46,6 +46,9 @@ pub(super) fn read(_: &str, dir: &Path) -> Result<Imported, String> {
     for warning in detected.app.warnings() {
         imported.warn(APP_JSON, warning.trim_start_matches("app.json: "));
     }
+    if let Some(note) = detected.first_deploy.missing_note() {
+        imported.warn("Procfile", note);
+    }
     for note in detected.volume_notes().into_iter().chain(detected.notes) {
         imported.warn("Procfile", note);
     }

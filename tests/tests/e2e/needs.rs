@@ -47,6 +47,7 @@ fn unmet_need_is_reported_before_the_upload_and_init_proposes_what_can_run() {
     let files = [
         ("requirements.txt", "flask\npsycopg\n"),
         ("Procfile", "web: flask run\n"),
+        ("app.py", "os.environ['DATABASE_URL']\n"),
     ];
     let dir = sandbox.project("blog", &files);
     sandbox.run(&["init", dir.to_str().unwrap()]).expect(0);
@@ -55,7 +56,7 @@ fn unmet_need_is_reported_before_the_upload_and_init_proposes_what_can_run() {
         .split(',')
         .filter_map(|version| version.split('.').next());
     assert!(
-        majors.any(|major| text.contains(&format!("# version = {major}\n"))),
+        majors.any(|major| text.contains(&format!("\nversion = \"{major}\"\n"))),
         "{postgres}: {text}"
     );
 }

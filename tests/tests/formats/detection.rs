@@ -188,7 +188,10 @@ fn check(found: &Detected, file: &str) {
     };
     let mut parsed = spec::parse_toml("optimus.toml", file, &context)
         .unwrap_or_else(|errors| panic!("{errors}\n{file}"));
-    assert_eq!(parsed.spec.workloads.len(), found.processes.len());
+    assert_eq!(
+        parsed.spec.workloads.len(),
+        found.processes.len() + found.databases.len()
+    );
     for (name, source) in &parsed.sources {
         detect::complete(
             parsed.spec.workloads.get_mut(name).unwrap(),
@@ -205,7 +208,7 @@ fn check(found: &Detected, file: &str) {
     // Without a build, only the constraints make a node provide the runtime.
     let runtimes = found.build.tools.iter().filter(|_| !is_built);
     for rule in runtimes.filter_map(|tool| tool.constraint()) {
-        let mut workloads = parsed.spec.workloads.values();
+        let mut workloads = (parsed.spec.workloads.values()).filter(|spec| spec.database.is_none());
         assert!(
             workloads.all(|spec| spec.placement.constraints.contains(&rule)),
             "{file}"
@@ -336,7 +339,8 @@ fn uv_uses_the_selected_python_instead_of_the_exact_patch_release() {
 }
 
 #[test]
-fn proposed_databases_work_once_uncommented() {
+fn database_of_each_language_is_declared_and_connected() {
+    let code = r#"getenv("DATABASE_URL"); getenv("REDIS_URL"); GetConnectionString("Shop"); GetConnectionString("Redis")"#;
     let spring = "<project><groupId>org.springframework.boot</groupId><groupId>org.postgresql</groupId></project>";
     let dotnet = r#"<Project><PackageReference Include="MySqlConnector" /><PackageReference Include="StackExchange.Redis" /></Project>"#;
     let cases = [
@@ -420,6 +424,7 @@ fn proposed_databases_work_once_uncommented() {
                 (manifest, text),
                 ("Dockerfile", "FROM scratch\n"),
                 ("Procfile", procfile),
+                ("Settings.cs", code),
             ];
             let files = Files(
                 files
@@ -439,26 +444,19 @@ fn proposed_databases_work_once_uncommented() {
             assert_eq!(proposed.join(" "), engines, "{text}");
 
             let file = detect::project_file(&name, &found);
-            assert_eq!(
-                parse(&file).workloads.len(),
-                found.processes.len(),
-                "{file}"
-            );
-            let (header, body) = file.split_once("\n\n").unwrap();
-            let enabled = format!("{header}\n{}", body.replace("\n# ", "\n"));
-            let project = parse(&enabled);
-            assert_eq!(spec::check(&project), [], "{enabled}");
+            let project = parse(&file);
+            assert_eq!(spec::check(&project), [], "{file}");
             let (databases, clients): (Vec<_>, Vec<_>) = project
                 .workloads
                 .values()
                 .partition(|spec| !spec.placement.volumes.is_empty());
-            assert_eq!(databases.len(), proposed.len(), "{enabled}");
+            assert_eq!(databases.len(), proposed.len(), "{file}");
             assert!(
                 proposed.is_empty()
                     || clients
                         .iter()
                         .all(|spec| spec.runtime.env_references.contains_key(variable)),
-                "{enabled}"
+                "{file}"
             );
         }
     }

@@ -154,12 +154,14 @@ impl AppManifest {
         connected.chain(self.warnings()).collect()
     }
 
-    /// Returns a sentence for each setting that the user must supply, or that is not used.
+    /// Returns a sentence for each setting that is not used.
     pub fn warnings(&self) -> Vec<String> {
-        let required = self.names(Variable::Required).map(|name| {
-            format!("app.json: {name} is required; set it with `optimus secret set {name}`")
-        });
-        required.chain(self.skipped.iter().cloned()).collect()
+        self.skipped.clone()
+    }
+
+    /// Returns the names of the variables that the user must supply.
+    pub(crate) fn required(&self) -> impl Iterator<Item = &String> {
+        self.names(Variable::Required)
     }
 
     /// Returns the variables that connect every process to the add-ons.

@@ -189,7 +189,7 @@ impl AppManifest {
         let derived = same
             .flat_map(|proposal| &proposal.env)
             .filter(|(key, _)| *key != variable);
-        env.extend(derived.map(|(key, value)| ((*key).to_owned(), value.clone())));
+        env.extend(derived.map(|(key, value)| (key.clone(), value.clone())));
         proposals.retain(|proposal| proposal.engine != facts.name && proposal.name != name);
         self.addons.push(Addon {
             service,

@@ -73,11 +73,7 @@ fn first_deploy_gets_variables_addons_and_formation_and_the_second_keeps_them() 
     assert!(worker.env["DATABASE_URL"].starts_with("postgres://{{ databases.db.user }}:"));
     assert!(worker.generated_secrets.contains_key("KEY"));
     assert_eq!(first[&name("db")].database.as_ref().unwrap().version, "16");
-    for expected in [
-        "TOKEN is required",
-        "env.PORT is not used",
-        "trail is not used",
-    ] {
+    for expected in ["env.PORT is not used", "trail is not used"] {
         assert!(
             notes.contains(expected) && !notes.contains("DSN"),
             "{notes}"

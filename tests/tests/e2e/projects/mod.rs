@@ -111,16 +111,6 @@ impl Workspace {
         self.run(call, &mut command).stdout
     }
 
-    fn init_and_accept_proposals(&self) {
-        self.optimus(&["init"]);
-        let file = self.dir.join("optimus.toml");
-        let written = fs::read_to_string(&file).unwrap();
-        let accepted: Vec<&str> = written.lines().map(uncomment_setting).collect();
-        let accepted = accepted.join("\n") + "\n";
-        eprint!("{accepted}");
-        fs::write(file, accepted).unwrap();
-    }
-
     /// Runs the script's `configure`, and returns the lines that it has added.
     fn configure(&self) -> Vec<String> {
         let before = top_level_lines(&self.dir);
@@ -155,13 +145,6 @@ impl Workspace {
     }
 }
 
-/// Uncomments a line that `init` proposes. Other comments are prose, which is not valid TOML.
-fn uncomment_setting(line: &str) -> &str {
-    line.strip_prefix("# ")
-        .filter(|rest| rest.parse::<toml::Table>().is_ok())
-        .unwrap_or(line)
-}
-
 /// Returns the lines of the text files in a directory, each with its file.
 fn top_level_lines(dir: &Path) -> BTreeSet<(PathBuf, String)> {
     let mut lines = BTreeSet::new();
@@ -179,7 +162,7 @@ fn deploy_use_change_and_roll_back(name: &'static str) {
     workspace.step(&["generate"]);
     assert!(!workspace.dir.join("optimus.toml").exists());
     if project.method == Method::Init {
-        workspace.init_and_accept_proposals();
+        workspace.optimus(&["init"]);
     }
     let further_lines = workspace.configure();
     assert_eq!(
