@@ -12,6 +12,7 @@ use optimus_common::Bytes;
 use optimus_common::WorkloadKey;
 use optimus_common::artifact::Digest;
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::database::Engine;
 use optimus_common::spec::{FieldError, StackStorage};
 use tokio::sync::Semaphore;
 
@@ -33,6 +34,8 @@ pub struct EnvironmentContents {
     pub storage: StackStorage,
     /// The workloads of its project, whose names detected processes keep.
     pub workloads: BTreeMap<WorkloadKey, Arc<WorkloadSpec>>,
+    /// The version of each engine that a new database gets.
+    pub database_versions: Vec<(Engine, String)>,
 }
 
 /// Analyzes a folder as `optimus deploy` does.

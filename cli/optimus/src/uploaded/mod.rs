@@ -173,13 +173,15 @@ impl SourceAnalyzer for UploadedSourceReader {
         ) {
             (Ok(mut found), _) => {
                 let target = request.volumes_of.as_ref().unwrap_or(&request.environment);
+                for (engine, version) in &existing.database_versions {
+                    found.propose_version(*engine, version);
+                }
+                let set = detect::SetVariables {
+                    secrets: existing.secrets.clone(),
+                    shared: existing.variables.keys().cloned().collect(),
+                };
                 found
-                    .adapt(
-                        &request.project,
-                        target,
-                        &existing.workloads,
-                        &existing.secrets,
-                    )
+                    .adapt(&request.project, target, &existing.workloads, &set)
                     .map_err(|error| unreadable(error.message, error.hint))?;
                 let mut analysis = upload.parse(
                     detect::project_file(&request.project, &found),
@@ -195,6 +197,11 @@ impl SourceAnalyzer for UploadedSourceReader {
                 analysis.response.warnings.extend(compose_file.map(unused));
                 analysis.response.warnings.extend(found.volume_notes());
                 analysis.response.warnings.extend(found.app.warnings());
+                let first = found.first_deploy;
+                analysis.response.warnings.extend(first.missing_note());
+                analysis.response.warnings.extend(first.notes);
+                analysis.response.first_deploy = first.plan;
+                analysis.response.missing_variables = first.missing.into_keys().collect();
                 analysis.response.found = Some(found.title);
                 if let Some(source) = &mut analysis.response.request.source {
                     source.insert_str(0, optimus_common::spec::processes::GENERATED_HEADER);
@@ -388,6 +395,8 @@ impl Upload<'_> {
                 source: Some(text),
                 found: None,
                 secrets: vec![],
+                first_deploy: vec![],
+                missing_variables: vec![],
             },
             bundles: parts.bundles,
         })

@@ -56,6 +56,21 @@ fn folder_without_project_file_is_detected() {
 }
 
 #[test]
+fn folder_that_reads_a_database_gets_a_plan_and_names_its_missing_variables() {
+    let files = [
+        ("Procfile", "web: python app.py\n"),
+        ("app.py", "os.environ['DATABASE_URL']\n"),
+        ("requirements.txt", "psycopg\nredis\n"),
+        ("app.json", r#"{"env": {"TOKEN": {}}}"#),
+    ];
+    let response = read(&files, "").unwrap();
+    let workloads = response.request.spec.workloads.keys();
+    assert_eq!(Vec::from_iter(workloads.map(Name::as_str)), ["db", "shop"]);
+    assert!(response.first_deploy[0].starts_with("create the database db"));
+    assert_eq!(response.missing_variables, ["TOKEN"]);
+}
+
+#[test]
 fn build_without_caches_runs_every_step() {
     let files = [("requirements.txt", "flask\n"), ("app.py", "print(1)\n")];
     let plan = |caches: &str| {

@@ -116,6 +116,12 @@ pub struct ReadFileResponse {
     /// The passwords in a converted Compose project, which `request` refers to as secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<super::FoundSecret>,
+    /// What the first deploy of a detected application creates and runs, one step each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub first_deploy: Vec<String>,
+    /// The variables that a detected application requires, and that have no value. Set them as secrets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_variables: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

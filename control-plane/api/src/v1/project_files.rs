@@ -6,6 +6,7 @@ use optimus_api_types::v1::{
 };
 use optimus_common::artifact::Digest;
 use optimus_common::reason::code;
+use optimus_common::spec::database::Engine;
 use optimus_common::{Name, WorkloadKey, spec};
 use optimus_control_plane::artifacts::sources::{
     EnvironmentContents, SourceAnalysis, SourceAnalysisError, Sources, UPLOADED_MAX,
@@ -87,6 +88,8 @@ async fn parse_text_only(
         source: None,
         found: None,
         secrets: vec![],
+        first_deploy: vec![],
+        missing_variables: vec![],
     })
 }
 
@@ -182,6 +185,7 @@ async fn prepare<'c>(
             ))
         })
         .collect();
+    let offers = Engine::ALL.map(|engine| optimus_insight::view::database_offer(&state, engine));
     Ok((
         sources,
         EnvironmentContents {
@@ -189,6 +193,7 @@ async fn prepare<'c>(
             variables,
             storage,
             workloads,
+            database_versions: offers.map(|offer| (offer.engine, offer.version)).into(),
         },
     ))
 }

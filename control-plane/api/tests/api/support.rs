@@ -377,6 +377,8 @@ impl SourceAnalyzer for ProjectFileReader {
             source: None,
             found: None,
             secrets: vec![],
+            first_deploy: vec![],
+            missing_variables: vec![],
         };
         Ok(SourceAnalysis {
             response,

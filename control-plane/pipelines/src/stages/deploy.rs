@@ -192,6 +192,10 @@ async fn deploy(stage: &Stage, git: &Git) -> StageResult<Vec<String>> {
         false => format!("{} has left the project, and stops once this deploy has succeeded", key.workload),
     });
     parsed.warnings.splice(..0, notices);
+    if !parsed.first_deploy.is_empty() {
+        let steps = parsed.first_deploy.join("; ");
+        (parsed.warnings).push(format!("this first deploy will {steps}"));
+    }
     Ok(parsed.warnings)
 }
 

@@ -79,6 +79,8 @@ impl PipelineApi for FakeApi {
             source: None,
             found: None,
             secrets: vec![],
+            first_deploy: vec![],
+            missing_variables: vec![],
         })))
     }
 
