@@ -287,11 +287,7 @@ impl Group {
                 .iter()
                 .map(|note| plain_text(note)),
         );
-        let is_per_workload = matches!(
-            next,
-            NextStep::SetVariable { .. } | NextStep::RaiseMemory { .. }
-        );
-        if is_per_workload && self.causes.len() > 1 {
+        if next.is_setting() && self.causes.len() > 1 {
             let others = names(&self.causes[1..]);
             failure
                 .detail

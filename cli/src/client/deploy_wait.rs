@@ -124,7 +124,8 @@ fn print_started(
 }
 
 /// Waits for the deployments to end, prints every error and then a summary of all workloads, and returns the last known
-/// states. The returned failure only carries the exit code, and the hazards that have ended a deployment.
+/// states. The returned failure only carries the exit code, the hazards that have ended a deployment, and a next step
+/// that is a setting.
 pub async fn wait_for_deployments(
     session: &Session,
     deployments: Vec<Deployment>,
@@ -220,8 +221,11 @@ pub async fn wait_for_deployments(
     });
     let hazards = last_seen.iter().flat_map(|row| &row.hazards);
     let hazards = hazards.map(|hazard| hazard.name).collect();
+    let mut follow_ups = failures.iter().filter_map(|it| it.follow_up.as_ref());
+    let follow_up = follow_ups.find(|it| it.next.is_setting()).cloned();
     let failure = worst.map(|failure| Failure {
         hazards,
+        follow_up,
         ..Failure::quiet(failure.exit)
     });
     (last_seen, failure.map_or(outcome, Err))

@@ -9,6 +9,7 @@ pub mod deploy_jobs;
 pub mod deploy_wait;
 pub mod existing_stack;
 mod failover;
+pub mod first_deploy;
 pub mod follow;
 mod http;
 pub mod imported_secrets;

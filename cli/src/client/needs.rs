@@ -105,21 +105,20 @@ fn merge(needs: Vec<NeedView>) -> Vec<(NeedView, Vec<String>)> {
     merged
 }
 
-/// Gives the databases that `optimus init` proposes the versions that the cluster can run. Without offers, the
-/// defaults stay.
-pub async fn fit_proposals(session: &Session, detected: &mut Detected) {
+/// Gives the detected databases the versions that the cluster can run, and returns the needs of those that it cannot
+/// run yet. Without offers, the defaults stay.
+pub async fn fit_proposals(session: &Session, detected: &mut Detected) -> Vec<NeedView> {
     if detected.databases.is_empty() && detected.app.is_empty() {
-        return;
+        return vec![];
     }
     let client = &session.client;
     let response = client.get::<DatabaseOffers>("/v1/database-offers", &[], HEADLINE);
     let offers = (response.await).map_or(vec![], |response| response.value.offers);
+    let mut unmet = Vec::new();
     for offer in offers {
         let is_valid = offer.engine.parse_version(&offer.version).is_some();
         let is_proposed = is_valid && detected.propose_version(offer.engine, &offer.version);
-        if let Some(need) = offer.unmet_need.filter(|_| is_proposed) {
-            let text = format!("{}; {}", need.message, need.hint);
-            warn(&session.terminal, &plain_text(&text));
-        }
+        unmet.extend(offer.unmet_need.filter(|_| is_proposed));
     }
+    unmet
 }

@@ -8,10 +8,12 @@ use optimus_common::{Name, WorkloadKey};
 use optimus_detect::{DeployedWorkloads, Detected};
 use serde::Deserialize;
 
-use super::{Session, imported_secrets, needs};
+use super::{Session, first_deploy, needs};
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::change_report::warn;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
+use crate::ui::remote_text::plain_text;
 
 /// Time that `optimus init`, which also works offline, waits for the cluster.
 pub const INIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -68,22 +70,22 @@ pub async fn keep_in_init(
         environment: environment.clone(),
         workloads: Default::default(),
     };
-    let has_manifest = !detected.app.is_empty();
     let read = Box::pin(async {
-        let secrets = match has_manifest {
-            true => imported_secrets::stored_names(&session, &project).await?,
-            false => Default::default(),
-        };
+        let set = first_deploy::set_variables(&session, &project, detected).await?;
         let workloads = deployed(&session, application).await?;
-        needs::fit_proposals(&session, detected).await;
-        Ok::<_, Failure>((workloads, secrets))
+        for need in needs::fit_proposals(&session, detected).await {
+            let text = format!("{}; {}", need.message, need.hint);
+            warn(&terminal, &plain_text(&text));
+        }
+        Ok::<_, Failure>((workloads, set))
     });
     let answer = tokio::time::timeout(INIT_TIMEOUT, read).await;
     match answer {
-        Ok(Ok((workloads, secrets))) => {
+        Ok(Ok((workloads, set))) => {
             // A syntax error is among the notes that `init` prints.
-            let _ = detected.adapt(application, &environment, &workloads, &secrets);
+            let _ = detected.adapt(application, &environment, &workloads, &set);
             detected.app.is_labelled = false;
+            detected.first_deploy.is_labelled = false;
         }
         _ => terminal.note("note: the cluster did not answer; if this project is deployed, check that the file has its service names"),
     }

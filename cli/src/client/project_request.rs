@@ -6,7 +6,7 @@ use optimus_api_types::v1::DeployRequest;
 use optimus_common::spec::ParsedProject;
 
 use super::upload::SourceDirs;
-use super::{Session, existing_stack, imported_secrets, process_names};
+use super::{Session, existing_stack, first_deploy, imported_secrets, needs, process_names};
 use crate::flags::ScopeArgs;
 use crate::project::ProjectFile;
 use crate::ui::error::Failure;
@@ -64,12 +64,14 @@ pub async fn build_request_from_source(
     let renamed = match cluster.filter(|_| is_adapted) {
         Some(session) => {
             let deployed = Box::pin(process_names::deployed(session, &parsed.spec.project)).await?;
-            let secrets = match (source.detected.as_ref()).is_none_or(|found| found.app.is_empty())
-            {
-                true => Default::default(),
-                false => imported_secrets::stored_names(session, &parsed.spec).await?,
-            };
-            let file = source.for_deployed(&parsed.spec.environment, &deployed, &secrets)?;
+            let mut file = source.clone();
+            let mut set = Default::default();
+            if let Some(found) = &mut file.detected {
+                set = Box::pin(first_deploy::set_variables(session, &parsed.spec, found)).await?;
+                // The deploy's own check reports a database that cannot run.
+                Box::pin(needs::fit_proposals(session, found)).await;
+            }
+            let file = file.for_deployed(&parsed.spec.environment, &deployed, &set)?;
             parsed = read(&file)?;
             Some(file)
         }
@@ -92,7 +94,9 @@ pub async fn build_request_from_source(
         ));
         for note in (found.notes.iter())
             .chain(&found.volume_notes())
-            .chain(&found.app.notes())
+            .chain(&found.app.warnings())
+            .chain(&found.first_deploy.notes)
+            .chain(&found.first_deploy.missing_note())
         {
             let note = format!("note: {note}");
             if is_new(&note) {
@@ -106,6 +110,8 @@ pub async fn build_request_from_source(
             terminal.stderr_paint().busy("warning:")
         ));
     }
+    let first = (source.detected.as_ref()).map_or_default(|found| found.first_deploy.clone());
+    first_deploy::print_plan(terminal, &scope, &first);
     Ok((
         DeployRequest {
             source: Some(source.text.clone()),
@@ -119,6 +125,7 @@ pub async fn build_request_from_source(
             base: source.base_dir.clone(),
             built: parsed.sources,
             secrets: source.secrets.clone(),
+            first_deploy: first,
         },
     ))
 }

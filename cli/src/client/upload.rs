@@ -44,6 +44,8 @@ pub struct SourceDirs {
     pub built: BTreeMap<Name, BuildSource>,
     /// The secrets that a Compose file refers to, with the values that were found in these directories.
     pub secrets: BTreeMap<String, optimus_import::ImportedSecret>,
+    /// What the deploy of a detected application creates and lacks.
+    pub first_deploy: optimus_detect::FirstDeploy,
 }
 
 /// Uploads the sources that the workloads run from or are built from, and records the artifacts in `spec`.
@@ -59,6 +61,7 @@ pub async fn upload_sources(
         base,
         built,
         secrets: _,
+        first_deploy: _,
     } = sources;
     let mut images: BTreeMap<&Path, Digest> = BTreeMap::new();
     for (name, workload) in &mut spec.workloads {

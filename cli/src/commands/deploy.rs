@@ -13,9 +13,9 @@ use crate::client::imported_secrets::{self, ImportedSecrets};
 use crate::client::known_warnings::KnownWarnings;
 use crate::client::project_request::{build_request, build_request_from_source};
 use crate::client::short_id::IdArg;
-use crate::client::{Session, existing_stack, last_deploy, needs, upload};
+use crate::client::{Session, existing_stack, first_deploy, last_deploy, needs, upload};
 use crate::commands::plan::PlanFile;
-use crate::commands::{deploy_preview, deploy_rehearsal, prune};
+use crate::commands::{deploy_preview, deploy_rehearsal, deploy_retry, prune};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ComposeArgs, checkout, remote_source};
 use crate::ui::change_report;
@@ -83,7 +83,7 @@ pub struct Args {
     /// Deploy even if the rehearsal finds dropped data, or that the current release breaks on the new schema
     #[arg(long, conflicts_with_all = ["dry_run", "resume"])]
     accept_breaking: bool,
-    /// Do not prompt for confirmation of --prune, a replaced volume, or a stack from another directory. This accepts no hazard
+    /// Do not prompt for confirmations or missing variables. This accepts no hazard
     #[arg(long, short)]
     yes: bool,
 }
@@ -164,7 +164,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if args.accept_breaking {
         session.accepted.extend(HazardName::OF_REHEARSALS);
     }
-    let step = match args.dry_run || args.rehearse_only {
+    let is_preview = args.dry_run || args.rehearse_only;
+    let step = match is_preview {
         true => existing_stack::Step::Preview,
         false => existing_stack::Step::Deploy {
             // A saved plan has been reviewed.
@@ -178,8 +179,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         let waits = args.wait.limit().is_some();
         Box::pin(needs::check(&session, &request, sources.as_ref(), waits)).await?;
     }
+    let asks = confirm::is_interactive(&terminal) && !args.yes && !is_preview;
     let mut secrets = ImportedSecrets::new();
     if let Some(sources) = sources {
+        if asks {
+            Box::pin(first_deploy::ask(&session, &request, &sources)).await?;
+        }
         upload::upload_sources(&session, &mut request.spec, &sources).await?;
         secrets = sources.secrets;
     }
@@ -192,6 +197,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     let mut options = Options {
         pulls: args.pull,
+        offers_next_step: asks,
         ..Options::default()
     };
     if args.prune {
@@ -279,9 +285,12 @@ pub(super) struct Options {
     pub pulls: bool,
     pub accept: HazardNames,
     pub to_prune: Vec<WorkloadKey>,
+    /// After a failure, the user is asked whether to take its next step and deploy again.
+    pub offers_next_step: bool,
 }
 
-/// Deploys a request with its `secrets`, and follows it. If a gate ends it for a hazard that the user accepts, it is repeated.
+/// Deploys a request with its `secrets`, and follows it. It is repeated if the user accepts the hazard for which a gate
+/// has ended it, or takes the next step of its failure.
 pub(super) async fn deploy(
     session: &Session,
     mut request: DeployRequest,
@@ -298,6 +307,11 @@ pub(super) async fn deploy(
             Err(held) if may_repeat && confirm::accepts(&session.terminal, &held)? => {
                 options.accept.extend(held.hazards)
             }
+            Err(failure) if may_repeat && options.offers_next_step => {
+                if !Box::pin(deploy_retry::offer(session, &request, &failure)).await? {
+                    return Err(failure);
+                }
+            }
             outcome => return outcome,
         }
     }
@@ -312,6 +326,7 @@ async fn send_and_follow(
         pulls,
         accept,
         to_prune,
+        offers_next_step: _,
     }: &Options,
 ) -> Result<(), Failure> {
     let ProjectSpec {

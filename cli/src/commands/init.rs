@@ -99,8 +99,13 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: &Terminal) -> Resul
             terminal.note(&format!("note: {}", escape_control(&note)));
         }
     }
-    for database in detected.iter().flat_map(|detected| &detected.databases) {
-        terminal.note(&format!("note: {}", escape_control(&database.summary())));
+    if let Some(detected) = &detected {
+        let first = &detected.first_deploy;
+        let databases = (detected.databases.iter())
+            .map(|it| format!("{} is a {} database: {}", it.name, it.engine, it.because));
+        for note in (databases.chain(first.notes.clone())).chain(first.missing_note()) {
+            terminal.note(&format!("note: {}", escape_control(&note)));
+        }
     }
     for note in detected.iter().flat_map(|detected| detected.app.notes()) {
         terminal.note(&format!("note: {note}"));

@@ -22,6 +22,7 @@ pub(crate) mod db;
 pub mod deploy;
 mod deploy_preview;
 mod deploy_rehearsal;
+mod deploy_retry;
 pub(crate) mod deployments;
 pub(crate) mod device_login;
 pub(crate) mod diagnose;

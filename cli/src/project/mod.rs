@@ -10,7 +10,7 @@ pub use compose::ComposeArgs;
 pub use identity::directory_identity;
 pub use scope::Scope;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -218,7 +218,7 @@ impl ProjectFile {
         }
     }
 
-    /// Returns the project for an environment, whose service names, databases and `secrets` detection keeps.
+    /// Returns the project for an environment, whose service names, databases and variables detection keeps.
     ///
     /// # Errors
     /// Exit code 2 if `app.json` applies and is not valid.
@@ -226,13 +226,13 @@ impl ProjectFile {
         &self,
         environment: &Name,
         deployed: &detect::DeployedWorkloads,
-        secrets: &BTreeSet<String>,
+        set: &detect::SetVariables,
     ) -> Result<Self, Failure> {
         let mut file = self.clone();
         file.deployed.clone_from(deployed);
         if let (Some(found), Some(name)) = (&mut file.detected, application_name(&self.base_dir)) {
             found
-                .adapt(&name, environment, deployed, secrets)
+                .adapt(&name, environment, deployed, set)
                 .map_err(|error| Failure::usage(error.message).hint(error.hint))?;
             file.text = detect::project_file(&name, found);
         }

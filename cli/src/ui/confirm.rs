@@ -59,7 +59,8 @@ fn prompt(terminal: &Terminal, warning: &str) -> Result<(), Failure> {
     }
 }
 
-fn ask(terminal: &Terminal, question: &str) -> Result<bool, Failure> {
+/// Asks a question whose default answer is no.
+pub fn ask(terminal: &Terminal, question: &str) -> Result<bool, Failure> {
     terminal.note_raw(&format!("{question} [y/N] "));
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;

@@ -28,6 +28,16 @@ pub enum NextStep {
     Advice(String),
 }
 
+impl NextStep {
+    /// Returns whether the step is a setting that `optimus deploy` can make for the user.
+    pub fn is_setting(&self) -> bool {
+        matches!(
+            self,
+            NextStep::SetVariable { .. } | NextStep::RaiseMemory { .. }
+        )
+    }
+}
+
 impl fmt::Display for NextStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
