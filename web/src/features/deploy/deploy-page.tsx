@@ -63,7 +63,7 @@ function NewDeployment() {
       </Card>
       {source?.folder?.hasCompose && source.text === undefined && <ComposeHint />}
       {source?.folder && source.text === undefined ? (
-        <DetectedProject key={source.id} files={source.folder.digest} project={project} environment={environment} />
+        <DetectedProject key={`${source.id}/${project}/${environment}`} files={source.folder.digest} project={project} environment={environment} />
       ) : (
         <ProjectEditor
           key={source?.id ?? sample.value}
@@ -95,7 +95,8 @@ function NameField({ label, hint, value, suggestions, onChange }: { label: strin
 /** Edits the project file that the server generates for a folder without one. */
 function DetectedProject({ files, project, environment }: { files: string; project: string; environment: string }) {
   const detection = useQuery({
-    queryKey: [READ_PATH, files],
+    // The file depends on the databases and secrets that the environment has.
+    queryKey: [READ_PATH, files, project, environment],
     queryFn: ({ signal }) => post<ReadFile>(READ_PATH, { project, environment, files }, signal),
     // A refetch could generate a different file and discard the user's edits.
     staleTime: "static",
@@ -103,14 +104,14 @@ function DetectedProject({ files, project, environment }: { files: string; proje
   });
   return (
     <Loaded of={detection} lines={8}>
-      {({ source, found }) => (
+      {({ source, found, first_deploy, missing_variables }) => (
         <>
           {found && (
             <Banner tone="busy" title={`Detected ${found}`}>
               The project file below was generated for this folder. Review it before you deploy.
             </Banner>
           )}
-          <ProjectEditor initialText={source ?? ""} project={project} environment={environment} files={files} />
+          <ProjectEditor initialText={source ?? ""} project={project} environment={environment} files={files} firstDeploy={first_deploy} required={missing_variables} />
         </>
       )}
     </Loaded>

@@ -1,6 +1,7 @@
 import type { ChangeReport, Plan } from "../../api/types";
 import { count } from "../../lib/format";
 import { StatusBadge, Tag } from "../../ui/badge";
+import { Banner } from "../../ui/banner";
 import { Message } from "../../ui/code";
 import { Lines } from "../../ui/prose";
 import { ChangeTable } from "../deployments/change-table";
@@ -14,6 +15,22 @@ export function PlannedChanges({ workload, changes }: { workload: string; change
     <div className="overflow-clip rounded-md border border-line">
       <ChangeTable label={`Changes to ${workload}`} rows={changes} from="Current" to="Planned" />
     </div>
+  );
+}
+
+/** Lists the databases and secrets that an application's first deploy creates. */
+export function FirstDeploy({ steps = [] }: { steps?: string[] }) {
+  if (steps.length === 0) return null;
+  return (
+    <Banner tone="busy" title="This first deploy will">
+      <ul className="list-disc space-y-1 pl-4 text-sm wrap-anywhere">
+        {steps.map((step) => (
+          <li key={step}>
+            <Message>{step}</Message>
+          </li>
+        ))}
+      </ul>
+    </Banner>
   );
 }
 

@@ -23,7 +23,7 @@ import { isProduction } from "../workloads/links";
 import type { EditorHandle } from "./code-editor";
 import { ComposeHint } from "./compose-hint";
 import { type Diagnostic, parseDiagnostics } from "./diagnostics";
-import { WorkloadPlan } from "./plan";
+import { FirstDeploy, WorkloadPlan } from "./plan";
 
 const CodeEditor = lazy(() => import("./code-editor"));
 
@@ -37,6 +37,10 @@ interface ProjectEditorProps {
   files?: string;
   /** Explains which source files will be deployed. */
   note?: string;
+  /** What `initialText` creates and runs, if it was generated for an application's first deploy. */
+  firstDeploy?: string[];
+  /** The variables that the application requires. */
+  required?: string[];
 }
 
 function useLivePlan(text: string, { project, environment, files }: ProjectEditorProps, enabled: boolean) {
@@ -83,6 +87,7 @@ export function ProjectEditor(props: ProjectEditorProps) {
           This will deploy <b>{changed.map(({ workload }) => workload).join(", ")}</b> as planned. If the plan is out of date, nothing will be deployed.
         </p>
         {replaced.length > 0 && <Banner tone="warn" title={`This will replace the existing ${replaced.join(", ")}`}>To deploy alongside instead, change the name, the project or the environment.</Banner>}
+        {text === props.initialText && <FirstDeploy steps={props.firstDeploy} />}
         <AllLosses reports={planned?.reports} />
         {isProduction(environment) && <ConfirmName name={environment} />}
       </>
@@ -105,7 +110,7 @@ export function ProjectEditor(props: ProjectEditorProps) {
         {changed.map((workload) => (
           <WorkloadPlan key={workload.workload} plan={workload} report={planned.reports?.[workload.workload]} />
         ))}
-        <MissingSecrets project={project} environment={environment} names={Object.values(request?.workloads ?? {}).flatMap(({ secrets = [] }) => secrets)} />
+        <MissingSecrets project={project} environment={environment} names={[...(props.required ?? []), ...Object.values(request?.workloads ?? {}).flatMap(({ secrets = [] }) => secrets)]} />
         <KeptOverrides reports={planned.reports} />
         {read.data?.warnings?.map((warning) => (
           <Banner key={warning} tone="warn" title="Warning">

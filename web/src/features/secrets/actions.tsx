@@ -85,7 +85,34 @@ export function updateSecretAction(secret: SecretKey): Action {
   };
 }
 
-export const setSecretAction = (secret: SecretKey): Action => ({ ...updateSecretAction(secret), label: `Set ${secret.name}`, icon: "key", title: `Set ${secretAddress(secret)}`, success: "Secret saved." });
+const setSecretAction = (secret: SecretKey): Action => ({ ...updateSecretAction(secret), label: `Set ${secret.name}`, icon: "key", title: `Set ${secretAddress(secret)}`, success: "Secret saved." });
+
+/** Sets the secrets that an environment lacks, in one dialog. */
+export function setSecretsAction(project: string, environment: string, names: string[]): Action {
+  const [only] = names;
+  if (only && names.length === 1) return setSecretAction({ project, environment, name: only });
+  const entered = (form: FormData) => names.filter((name) => formText(form, `secret.${name}`) !== "");
+  return {
+    label: `Set ${names.length} secrets`,
+    icon: "key",
+    needs: ["secrets", { project, environment }],
+    dialog: (
+      <>
+        <p>Leave a value empty to skip it. The values cannot be viewed after you save them.</p>
+        {names.map((name) => (
+          <Field key={name} label={name}>
+            <Textarea name={`secret.${name}`} rows={1} className="font-mono" />
+          </Field>
+        ))}
+      </>
+    ),
+    precheck: async (form) => {
+      if (entered(form).length === 0) throw new Error("Enter at least one value.");
+    },
+    request: (form) => entered(form).map((name) => setSecretRequest({ project, environment, name }, formText(form, `secret.${name}`), { createOnly: true })),
+    success: "Secrets saved.",
+  };
+}
 
 export function deleteSecretAction(secret: Secret): Action {
   const users = [...secret.readers.map((reader) => reader.workload), ...(secret.backups ?? []).map((name) => `the backups of ${name}`)];
