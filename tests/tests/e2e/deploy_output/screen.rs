@@ -32,6 +32,36 @@ pub fn run_typing(mut command: Command, input: Option<&str>) -> (i32, Vec<String
     (code, render(&String::from_utf8_lossy(&output)))
 }
 
+/// Like [`run`], but types each answer once its question is the last output. Any other question gets an empty line.
+pub fn run_answering(mut command: Command, answers: &[(&str, &str)]) -> (i32, Vec<String>) {
+    let (mut master, slave) = open_terminal();
+    command
+        .env("TERM", "xterm")
+        .stdin(slave.try_clone().unwrap())
+        .stdout(slave.try_clone().unwrap())
+        .stderr(slave);
+    let mut child = command.spawn().unwrap();
+    drop(command);
+    let mut answers = answers.iter().peekable();
+    let mut output = Vec::new();
+    let mut buffer = [0; 4096];
+    while let Ok(length @ 1..) = master.read(&mut buffer) {
+        output.extend(&buffer[..length]);
+        let answer = answers.next_if(|(question, _)| output.ends_with(question.as_bytes()));
+        let line = output.rsplit(|byte| *byte == b'\n').next().unwrap();
+        let is_name = |name: &[u8]| name.iter().all(|c| c.is_ascii_uppercase() || *c == b'_');
+        let is_question =
+            line.ends_with(b"[y/N] ") || line.strip_suffix(b": ").is_some_and(is_name);
+        if let Some(text) = answer.map(|(_, text)| *text).or(is_question.then_some("")) {
+            std::io::Write::write_all(&mut master, format!("{text}\n").as_bytes()).unwrap();
+        }
+    }
+    let code = child.wait().unwrap().code().unwrap_or(-1);
+    let rows = render(&String::from_utf8_lossy(&output));
+    assert_eq!(answers.next(), None, "{}", rows.join("\n"));
+    (code, rows)
+}
+
 fn open_terminal() -> (File, OwnedFd) {
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
     let size = libc::winsize {

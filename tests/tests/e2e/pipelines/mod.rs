@@ -5,6 +5,7 @@ mod changes;
 mod compose;
 mod deliveries;
 mod failover;
+mod first_deploy;
 mod git_host;
 mod git_server;
 mod gitea;
