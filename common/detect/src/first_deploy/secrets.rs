@@ -2,16 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::spec::{SecretFormat, SecretGenerator, WorkloadSpec, secret_name_error};
+use optimus_common::spec::{SecretFormat, SecretGenerator, WorkloadSpec};
 
 use super::FirstDeploy;
 use crate::env_reads::Variables;
 use crate::needs::KEY_LENGTH;
+use crate::variables::{is_secret_key, is_valid};
 use crate::{Decision, Detected};
-
-/// The variables with which applications sign their own sessions, so that any random value works.
-const KEYS: &str = "SECRET_KEY DJANGO_SECRET_KEY FLASK_SECRET_KEY SESSION_SECRET COOKIE_SECRET JWT_SECRET JWT_SECRET_KEY \
-    NEXTAUTH_SECRET AUTH_SECRET BETTER_AUTH_SECRET PAYLOAD_SECRET";
 
 impl FirstDeploy {
     /// Returns a sentence that names all missing variables.
@@ -35,7 +32,7 @@ impl Detected {
             self.decisions.push(decision);
         }
         let mut needs = self.needs.clone();
-        for name in KEYS.split(' ') {
+        for name in variables.names().filter(|name| is_secret_key(name)) {
             if let Some(because) = variables.evidence(name) {
                 needs.secret_key(name, KEY_LENGTH, because);
             }
@@ -47,7 +44,7 @@ impl Detected {
         for (name, key) in &needs.keys {
             let is_supplied =
                 self.sets_variable(name) || (is_generated(name) && key.length == KEY_LENGTH);
-            if is_supplied || secret_name_error(name).is_some() {
+            if is_supplied || !is_valid(name) {
                 continue;
             }
             let generator = SecretGenerator {
@@ -63,7 +60,7 @@ impl Detected {
                 || self.connects_with(&name)
                 || needs.keys.contains_key(&name)
                 || is_generated(&name);
-            if !is_supplied && secret_name_error(&name).is_none() {
+            if !is_supplied && is_valid(&name) {
                 let decision = decision("variable", format!("{name}, required"), &because);
                 self.decisions.push(decision);
                 self.first_deploy.missing.insert(name, because);
