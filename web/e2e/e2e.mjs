@@ -567,6 +567,6 @@ try {
   await world.end();
 }
 await flows(optimus, DEFAULT_TIER);
-console.log("and in each feature's flows");
+console.log("and in the default tier's flows");
 await elsewhere(optimus);
 console.log("and with an identity provider");

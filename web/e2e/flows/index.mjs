@@ -26,21 +26,21 @@ import { newFromComposeAndTemplate, stopAndStartStack } from "./stacks.mjs";
 import { invitedViewer } from "./team.mjs";
 import { concurrentSecretWrites, twoFactorLogin } from "./two-factor.mjs";
 
-/** `make test` runs these: one for each feature of the console. */
+/** `make test` runs these: a deploy, a restore, and who may see what. */
 export const DEFAULT_TIER = [
-  settingsSurvivePush,
   environmentRequiresLogin,
   restoreAndDeleteBackup,
   invitedViewer,
-  alertOnPhone,
   twoFactorLogin,
   newFromGit,
-  projectWithoutFile,
-  newFromComposeAndTemplate,
-  createAndConnectDatabase,
 ];
 
 const EXTENDED_TIER = [
+  settingsSurvivePush,
+  alertOnPhone,
+  projectWithoutFile,
+  newFromComposeAndTemplate,
+  createAndConnectDatabase,
   projectFileEditor,
   healthBannerShowsServerProblems,
   activityGroupsJobRuns,
