@@ -10,7 +10,7 @@ use super::connections::{self, Driver};
 use super::env_reads::Variables;
 use super::needs::DatabaseNeed;
 use super::tree::SourceTree;
-use super::{Detected, dotnet, php};
+use super::{Detected, dotnet, wordpress};
 
 /// Maximum number of manifests that are read for one language.
 const MANIFESTS_MAX: usize = 20;
@@ -233,7 +233,7 @@ pub(super) fn propose(
             })
         })
     };
-    let sql = match php::is_wordpress(tree) {
+    let sql = match wordpress::is_wordpress(tree) {
         true => (!tree.has("wp-config.php") || variables.reader("WORDPRESS_DB_HOST").is_some())
             .then(connections::wordpress),
         false => {

@@ -102,7 +102,7 @@ impl FinalStage {
             true => "",
             false => self.dir.as_deref()?,
         };
-        let inside = super::sqlite::normalize(&format!("{base}/{path}"));
+        let inside = super::paths::normalize(&format!("{base}/{path}"));
         (inside.map(|inside| format!("/{inside}"))).or_else(|| (path == "/").then(|| "/".into()))
     }
 }

@@ -41,6 +41,7 @@ mod needs;
 mod no_project;
 mod node;
 mod notes;
+mod paths;
 mod php;
 mod php_extensions;
 mod php_needs;
@@ -65,6 +66,7 @@ mod unsupported;
 mod variables;
 mod versions;
 mod volumes;
+mod wordpress;
 pub mod yaml;
 
 use std::collections::BTreeMap;
@@ -571,6 +573,7 @@ fn detect_checked(
             let notes = databases::python_notes(&tree, &found);
             found.notes.extend(notes);
             volumes::propose(&tree, &mut found);
+            kept_dirs::propose(&tree, &mut found);
             declared::drop_covered_volumes(&mut found);
             found.propose_secrets(&variables);
             found.heroku = Heroku::detect(&tree, &mut found);

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::php_server::{command as serve, replace_development_server};
 use super::tree::{MANIFEST_MAX, SourceTree};
+use super::wordpress::is_wordpress;
 use super::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, START_HINT, node, versions};
 
 /// Entry points, in the order in which frameworks prefer them.
@@ -23,10 +24,6 @@ const INDEXES: [&str; 6] = [
 const HEROKU_SERVER: &str = r"(?:\S*/)?heroku-php-(?:apache2|nginx)(?: -[CcFilp] \S+| -v)*";
 const DOCTRINE_MIGRATE: &str =
     "php bin/console doctrine:migrations:migrate --no-interaction --allow-no-migration";
-
-pub(super) fn is_wordpress(tree: &SourceTree<'_>) -> bool {
-    tree.has("wp-settings.php")
-}
 
 /// Whether `composer.json` requires a package.
 pub(super) fn requires(tree: &SourceTree<'_>, package: &str) -> bool {

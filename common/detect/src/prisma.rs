@@ -8,7 +8,7 @@ use regex::Regex;
 use serde_json::Value;
 
 use super::needs::DatabaseNeed;
-use super::sqlite::{normalize, parent};
+use super::paths::{normalize, parent};
 use super::tree::{MANIFEST_MAX, SourceTree};
 use super::{Detected, Draft, env_example, variables};
 

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::databases;
+use super::paths::{normalize, parent};
 use super::prisma::Schema;
 use super::tree::SourceTree;
 
@@ -164,23 +165,6 @@ fn named_file(source: &str, text: &str) -> Option<String> {
             }
             normalize(&format!("{base}/{parents}{}", &found[1]))
         })
-}
-
-pub(super) fn parent(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(dir, _)| dir)
-}
-
-/// Resolves `.` and `..`. Returns `None` for a path that leaves the application.
-pub(super) fn normalize(path: &str) -> Option<String> {
-    let mut parts = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => _ = parts.pop()?,
-            name => parts.push(name),
-        }
-    }
-    Some(parts.join("/")).filter(|path| optimus_common::spec::is_plain_path(path))
 }
 
 #[cfg(test)]

@@ -58,7 +58,8 @@ fn deploy(files: &Files<'_>, deployed: &mut DeployedWorkloads) -> ParsedProject 
 }
 
 fn first(project: &ParsedProject) -> &WorkloadSpec {
-    project.spec.workloads.values().next().unwrap()
+    let mut workloads = project.spec.workloads.values();
+    workloads.find(|spec| spec.database.is_none()).unwrap()
 }
 
 fn steps(project: &ParsedProject) -> String {
@@ -190,7 +191,7 @@ fn sqlite_file_is_kept_without_its_code() {
         ".env.example",
         "DATABASE_URL=\"file:./dev.db?connection_limit=1\"",
     );
-    let cases: [(&str, &Files<'_>, &str); 7] = [
+    let cases: [(&str, &Files<'_>, &str); 8] = [
         (
             &alone,
             &[("a.js", "open('shop.db')")],
@@ -206,7 +207,19 @@ fn sqlite_file_is_kept_without_its_code() {
             &[("db/index.js", "open('db/shop.db')")],
             "sqlite at file db/shop.db",
         ),
-        (&both, &[("a.js", "open('shop.db')")], ""),
+        (
+            &both,
+            &[("a.js", "open('shop.db')")],
+            "sqlite at file shop.db",
+        ),
+        (
+            &both,
+            &[(
+                "a.js",
+                "open('shop.db')\nnew Pool(process.env.DATABASE_URL)",
+            )],
+            "",
+        ),
         (
             &prisma,
             &[("prisma/schema.prisma", &named)],

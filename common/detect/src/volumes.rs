@@ -320,7 +320,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
             });
         }
         volumes.push(VolumeProposal::new("storage", "storage/app", UPLOADS));
-    } else if is("php") && php::is_wordpress(tree) {
+    } else if is("php") && super::wordpress::is_wordpress(tree) {
         volumes.push(VolumeProposal::new(
             "uploads",
             "wp-content/uploads",
@@ -346,5 +346,4 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
             None => found.volumes.clear(),
         }
     }
-    super::kept_dirs::propose(tree, found);
 }

@@ -85,7 +85,7 @@ pub(super) fn mark_scripts(root: &str) -> [String; 2] {
 
 /// Returns the condition that leaves out the code that WordPress installs, if the project is such a site.
 fn wordpress_exception(tree: &SourceTree<'_>, root: &str) -> String {
-    if !crate::php::is_wordpress(tree) {
+    if !crate::wordpress::is_wordpress(tree) {
         return String::new();
     }
     let dirs = private_files::WORDPRESS_CODE_DIRS.join("|");
