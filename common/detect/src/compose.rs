@@ -5,7 +5,9 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::final_stage::FinalStage;
+use super::needs::DatabaseNeed;
 use super::tree::{MANIFEST_MAX, SourceTree};
+use super::variables;
 
 pub(super) const COMPOSE_FILES: [&str; 4] = [
     "compose.yaml",
@@ -26,6 +28,8 @@ pub(super) struct OwnService {
     pub port: Option<u16>,
     /// The writable mount points that have a source.
     pub mounts: Vec<String>,
+    /// The variables whose values are URLs of other services, and those URLs.
+    urls: Vec<(String, String)>,
 }
 
 /// Returns the service that builds the directory, or that runs a published image of it.
@@ -60,10 +64,47 @@ pub(super) fn own_service(tree: &SourceTree<'_>, image: &FinalStage) -> Option<O
     let service = own.iter().min_by_key(|service| port(service).is_none())?;
     // With another command, the service may be a development server on another port.
     let is_default = service["command"].is_null() && service["build"]["target"].is_null();
+    let mut urls = environment(service);
+    urls.retain(|(_, url)| {
+        let address = url.split_once("://").map_or("", |(_, rest)| rest);
+        let address = address.rsplit('@').next().unwrap_or_default();
+        (address.split([':', '/']).next()).is_some_and(|host| services.contains_key(host))
+    });
     Some(OwnService {
+        urls,
         port: port(service).filter(|_| is_default),
         mounts: mounts(service),
     })
+}
+
+/// Returns the databases to which the Compose file connects the directory's application, the main one first.
+pub(super) fn databases(tree: &SourceTree<'_>) -> Vec<DatabaseNeed> {
+    let text = tree.text_up_to("Dockerfile", MANIFEST_MAX);
+    let service = own_service(tree, &FinalStage::parse(&text.unwrap_or_default()));
+    let mut urls = service.map(|service| service.urls).unwrap_or_default();
+    urls.retain(|(name, _)| variables::is_valid(name) && !name.contains("TEST"));
+    urls.sort_by_key(|(name, _)| name != "DATABASE_URL");
+    let need = |(name, url): &(String, String)| {
+        let value = variables::database_url(url);
+        let env = [(name.as_str(), value.as_str())];
+        let because = format!("the Compose file sets {name}");
+        Some(DatabaseNeed::new(
+            variables::database_engine(url)?,
+            &env,
+            because,
+        ))
+    };
+    urls.iter().filter_map(need).collect()
+}
+
+fn environment(service: &Value) -> Vec<(String, String)> {
+    let entries = &service["environment"];
+    let listed = entries.as_array().into_iter().flatten();
+    let listed = listed.filter_map(|entry| entry.as_str()?.split_once('='));
+    let mapped = entries.as_object().into_iter().flatten();
+    let mapped = mapped.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
+    let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+    listed.chain(mapped).map(owned).collect()
 }
 
 fn port(service: &Value) -> Option<u16> {
@@ -89,4 +130,23 @@ fn mounts(service: &Value) -> Vec<String> {
     };
     let entries = service["volumes"].as_array().into_iter().flatten();
     entries.filter_map(target).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::node::tests::detected;
+
+    #[test]
+    fn application_gets_the_databases_that_its_service_is_connected_to() {
+        for (url, expected) in [
+            ("postgres://shop@db/shop", 1),
+            ("postgres://db.example/shop", 0),
+        ] {
+            let text = format!(
+                "services:\n  db:\n    image: postgres\n  web:\n    build: .\n    environment: ['STORE={url}']\n"
+            );
+            let found = detected(&[("Dockerfile", "FROM a"), ("compose.yaml", &text)], true);
+            assert_eq!(found.databases.len(), expected, "{url}");
+        }
+    }
 }

@@ -244,8 +244,9 @@ pub(super) fn propose(
     };
     let cache = driver(Engine::Valkey).and_then(|driver| connections::cache(&driver, variables));
     let mut needs = found.needs.clone();
-    for need in sql.into_iter().chain(cache) {
-        let mut known = found.needs.databases.iter();
+    let of_stack = super::compose::databases(tree);
+    for need in sql.into_iter().chain(cache).chain(of_stack) {
+        let mut known = needs.databases.iter();
         if known.all(|known| known.is_cache() != need.is_cache()) {
             needs.database(need);
         }
