@@ -23,6 +23,16 @@ const COMMANDS: [(&str, &str); 12] = [
 ];
 /// Commands that change the schema without migrations. They count only if the project runs them at each deploy.
 const PUSHES: [(&str, &str); 2] = [("prisma", "db push"), ("drizzle-kit", "push")];
+/// The usual names of a script that applies migrations.
+const SCRIPT_NAMES: [&str; 7] = [
+    "migrate",
+    "db:migrate",
+    "migrate:up",
+    "migrate:deploy",
+    "migrate:latest",
+    "migrate:prod",
+    "migration:run",
+];
 /// The words of a script that does more than apply migrations, or that is not for production.
 const UNSAFE_WORDS: &str = "test e2e ci dev development local staging seed reset fresh refresh undo revert rollback down drop setup";
 
@@ -30,6 +40,20 @@ fn runs_any(command: &str, known: &[(&str, &str)]) -> bool {
     known.iter().any(|(program, subcommand)| {
         mentions(command, program) && subcommand.split(' ').all(|word| mentions(command, word))
     })
+}
+
+/// Returns whether a command runs the project's own migration program, such as `node db/migrate.js`. A longer name
+/// often belongs to a one-time conversion, which must not be repeated.
+fn runs_own_program(command: &str) -> bool {
+    let is_program = |word: &str| {
+        let file = word.rsplit('/').next().unwrap_or_default();
+        let stem = file.split('.').next();
+        word.contains(['.', '/'])
+            && matches!(stem, Some("migrate" | "migrations" | "run-migrations"))
+    };
+    let runtimes = ["node", "tsx", "ts-node", "bun"];
+    runtimes.iter().any(|name| mentions(command, name))
+        && command.split_whitespace().any(is_program)
 }
 
 /// Returns whether a command applies migrations, directly or through one script of the package.
@@ -40,7 +64,9 @@ fn migrates(package: &Package, command: &str) -> bool {
         package.script(words.find(|word| *word != "run" && !word.starts_with('-'))?)
     });
     let mut commands = scripts.chain([command]);
-    commands.any(|command| runs_any(command, &COMMANDS) || runs_any(command, &PUSHES))
+    commands.any(|command| {
+        runs_any(command, &COMMANDS) || runs_any(command, &PUSHES) || runs_own_program(command)
+    })
 }
 
 /// Splits a build script into the commands that build and those that migrate a database server, which no build can reach.
@@ -88,14 +114,30 @@ pub(super) fn plan(
         !words.any(|word| UNSAFE_WORDS.split(' ').any(|known| known == word))
     };
     let scripts = package.json["scripts"].as_object().into_iter().flatten();
+    let is_known = |name: &str, script: &str| {
+        runs_any(script, &COMMANDS) || (SCRIPT_NAMES.contains(&name) && runs_own_program(script))
+    };
     let found = scripts
         .filter_map(|(name, script)| Some((name, script.as_str()?)))
-        .filter(|(name, script)| runs_any(script, &COMMANDS) && is_safe(name) && is_safe(script))
+        .filter(|(name, script)| is_known(name, script) && is_safe(name) && is_safe(script))
         .filter(|(_, script)| !script.contains("&&"))
         .min_by_key(|(name, _)| (!name.contains("prod"), name.len()));
-    let Some((name, script)) = found else { return };
+    let Some((name, script)) = found else {
+        let mut names = SCRIPT_NAMES.iter();
+        let unknown = names.find(|name| package.script(name).is_some());
+        let note = |name: &&str| {
+            format!(
+                "the `{name}` script is not run: if each deploy needs it, make it the `release_command`"
+            )
+        };
+        // Prisma's migrations are found through its schema.
+        draft
+            .notes
+            .extend(unknown.filter(|_| !package.depends("prisma")).map(note));
+        return;
+    };
     let is_migrations = |dir: &String| dir.ends_with("migrations") || dir == "drizzle";
-    if super::source_dirs(tree).iter().any(is_migrations) {
+    if runs_own_program(script) || super::source_dirs(tree).iter().any(is_migrations) {
         draft.release = Some((
             format!("{} run {}", installed.manager, shell_words::quote(name)),
             format!("the `{name}` script in package.json: {script}"),

@@ -78,6 +78,16 @@ fn migration_script_becomes_the_release_command() {
 }
 
 #[test]
+fn own_migration_program_is_run_and_another_script_is_named() {
+    let found = |script: &str| application(&json!({"start": "a", "migrate": script}), "pg", &[]);
+    let own = found("node db/migrate.js");
+    assert_eq!(own.release_command.as_deref(), Some("npm run migrate"));
+    let other = found("node migrate-from-v1.js");
+    assert_eq!(other.release_command, None);
+    assert!(other.notes.iter().any(|note| note.contains("`migrate`")));
+}
+
+#[test]
 fn build_script_leaves_its_migration_of_a_server_to_the_release() {
     let scripts = json!({"start": "a", "build": "prisma generate && prisma db push && next build"});
     let plan = |provider: &str| {
@@ -108,7 +118,7 @@ fn destination_of_uploads_is_kept() {
         ("multer({ dest: 'public/photos/' })", "public/photos"),
         ("diskStorage({ destination: './files' })", "files"),
         (
-            "destination: (req, file, cb) => {\n cb(null, './data/in');",
+            "multer.diskStorage({ destination: (req, file, cb) => {\n cb(null, './data/in');",
             "data/in",
         ),
         ("multer({ dest: 'tmp/' })", ""),
