@@ -192,6 +192,11 @@ pub(super) fn node_version(
             "devEngines in package.json".to_owned(),
         );
     }
+    if requested.is_none()
+        && let Some((major, file)) = image_version(tree)
+    {
+        return (versions::pin(&major, 1), file.to_owned());
+    }
     (
         requested.and_then(versions::range),
         if requested.is_some() {
@@ -201,6 +206,21 @@ pub(super) fn node_version(
         }
         .to_owned(),
     )
+}
+
+/// Returns the version of the last Node.js image that the project's Dockerfile starts from, and that file.
+fn image_version(tree: &SourceTree<'_>) -> Option<(String, &'static str)> {
+    let file = tree.first(&["Dockerfile", "docker/Dockerfile", ".docker/Dockerfile"])?;
+    // A generated file only repeats an earlier detection.
+    let text = (tree.peek(file)).filter(|text| !text.contains("`optimus init --dockerfile`"))?;
+    let text = text.to_lowercase();
+    let version = text.lines().rev().find_map(|line| {
+        let mut words = line.trim().strip_prefix("from ")?.split_whitespace();
+        let image = words.find(|word| !word.starts_with("--"))?;
+        let tag = image.rsplit('/').next()?.strip_prefix("node:")?;
+        versions::numbers(tag).map(|_| tag.to_owned())
+    })?;
+    Some((version, file))
 }
 
 /// Requires Bun on the node, unless the plan already does.

@@ -131,3 +131,18 @@ fn destination_of_uploads_is_kept() {
         assert_eq!(paths.join(" "), expected, "{source}");
     }
 }
+
+#[test]
+fn unused_dockerfile_gives_the_version_unless_another_file_does() {
+    let dockerfile = (
+        ".docker/Dockerfile",
+        "FROM node:20-alpine AS build\nFROM build",
+    );
+    for (files, expected) in [
+        (&[dockerfile][..], ">= 20, < 21"),
+        (&[dockerfile, (".nvmrc", "22")][..], ">= 22, < 23"),
+    ] {
+        let found = application(&json!({"start": "a"}), "", files);
+        assert_eq!(found.build.tools[0].version.as_deref(), Some(expected));
+    }
+}
