@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
+use super::python::Settings;
 use super::tree::SourceTree;
 
 /// Limits of the search: the directories that are listed, and the number and size of the files that are read.
@@ -161,6 +162,13 @@ fn sources(tree: &SourceTree<'_>) -> Vec<String> {
             }
         }
     }
+    // What only another environment's settings read would connect a database that the application ignores.
+    let django = Settings::read(tree);
+    let has_image = tree.has("Dockerfile");
+    files.retain(|(_, path)| {
+        (has_image || !path.ends_with("/docker.py"))
+            && !(django.as_ref()).is_some_and(|django| django.is_unused_variant(tree, path))
+    });
     files.sort_by_key(|(is_likely, _)| !is_likely);
     let first = files.into_iter().take(FILES_MAX);
     first.map(|(_, path)| path).collect()

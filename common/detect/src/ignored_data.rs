@@ -40,6 +40,13 @@ pub(super) fn dirs(tree: &SourceTree<'_>, found: &Detected) -> Vec<String> {
             settings.text().contains("MEDIA_ROOT") && !settings.has_remote_storage()
         })
     };
+    // Django's settings name each directory that the application writes.
+    let is_named_by_django = || {
+        Settings::read(tree).is_none_or(|settings| {
+            let text = settings.text();
+            text.contains("\"data\"") || text.contains("'data'")
+        })
+    };
     // A build may generate `data`, and a Compose file may keep a development database there.
     let is_written_at_run_time = |dir: &str| {
         let is_php = tree.has("composer.json") || tree.has("index.php");
@@ -56,7 +63,7 @@ pub(super) fn dirs(tree: &SourceTree<'_>, found: &Detected) -> Vec<String> {
         {
             false
         }
-        "data" => PLACES.contains(dir) && is_written_at_run_time(dir),
+        "data" => PLACES.contains(dir) && is_written_at_run_time(dir) && is_named_by_django(),
         "media" => !has_uploads && is_django_media(),
         name => !has_uploads && UPLOAD_NAMES.contains(&name),
     };

@@ -7,7 +7,7 @@ use optimus_common::spec::{is_database_file, is_plain_path};
 use super::final_stage::FinalStage;
 use super::tree::SourceTree;
 use super::volumes::{DATABASE, VolumeProposal};
-use super::{Detected, compose, docker, ignored_data, node, site};
+use super::{Detected, compose, docker, ignored_data, node, python, site};
 
 /// Words in the name of a directory that holds data. Compose files also mount code, caches and the output of builds, whose
 /// changes a volume would hide.
@@ -45,6 +45,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
     let mounts = service.into_iter().flat_map(|service| service.mounts);
     let mounts = mounts.filter(|path| is_data(path));
     let uploads = node::upload_dirs(tree).into_iter();
+    let uploads = uploads.chain(python::upload_dirs(tree));
     let uploads = uploads.chain(ignored_data::dirs(tree, found));
     let dirs: Vec<String> = if is_image {
         correct_sqlite(tree, &image, found);
@@ -156,7 +157,7 @@ fn has_code(tree: &SourceTree<'_>, dir: &str) -> bool {
     const EXTENSIONS: &str = "js mjs cjs ts tsx py rb php go css sql";
     let is_code = |name: &String| {
         let extension = name.rsplit('.').next();
-        EXTENSIONS.split(' ').any(|known| Some(known) == extension)
+        !name.contains(".example.") && EXTENSIONS.split(' ').any(|known| Some(known) == extension)
     };
     let mut level = vec![dir.to_owned()];
     for _ in 0..DEPTH {

@@ -165,6 +165,16 @@ mod tests {
     }
 
     #[test]
+    fn data_directory_with_only_placeholders_is_kept() {
+        let found = detected(&[
+            ("index.php", ""),
+            ("data/.gitignore", "config.php"),
+            ("data/terms.example.html", ""),
+        ]);
+        assert_eq!(found.volumes[0].path, "data");
+    }
+
+    #[test]
     fn file_named_artisan_is_not_laravel() {
         let found = detected(&[("composer.json", "{}"), ("artisan", ""), ("index.php", "")]);
         assert_eq!(found.title, "PHP");

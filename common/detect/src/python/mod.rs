@@ -18,7 +18,7 @@ use regex::Regex;
 use toml::{Table, Value};
 
 pub(super) use self::media::public_uploads;
-pub(super) use self::needs::add_needs;
+pub(super) use self::needs::{add_needs, upload_dirs};
 pub(super) use self::settings::{OTHER_DATABASES, Settings};
 use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, fetch, mentions, quoting, versions};

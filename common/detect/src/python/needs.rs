@@ -32,6 +32,17 @@ static LOOKUP: LazyLock<Regex> = LazyLock::new(|| {
         r#"(?<reader>\benviron\[|\b(?:environ\.get|getenv|\w*env\w*(?:\.\w+)?|config)\()\s*["'](?<name>[A-Z][A-Z0-9_]*)["']\s*(?<end>[,)\]])"#,
     )
 });
+static HOSTS_NAME: LazyLock<Regex> = LazyLock::new(|| pattern(r#"["']([A-Z_]*HOSTS)["']"#));
+/// Matches settings that use the database's URL whenever it is set, whatever other variables select.
+static PREFERS_URL: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r#"(?m)^[ \t]*if (?:[a-z_.]+\()?["']?DATABASE_URL["']?(?:\)| in os\.environ)?:"#)
+});
+/// Matches a setting for the directory of uploads whose value, or default, is a plain relative path.
+static UPLOAD_DIR: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"(?im)^[ \t]*(?:app\.config\[["'])?(?:media|uploads?)_(?:root|folder|dir|path)\b[^=\n]*=\s*(?:Path\()?["'](?:\./)?([a-z_][a-z0-9_/-]*?)/?["']\)?[ \t]*(?:#.*)?$"#,
+    )
+});
 static DATABASE_KEY: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"["'](ENGINE|NAME|USER|PASSWORD|HOST|PORT)["']\s*:"#));
 static SETTINGS_CLASS: LazyLock<Regex> =
@@ -68,9 +79,25 @@ pub(crate) fn add_needs(tree: &SourceTree<'_>, found: &mut Detected) {
     migrations::add(tree, settings.as_ref(), &deps, found);
 }
 
+/// Returns the directories in which the settings of a Flask or FastAPI application keep uploads.
+pub(crate) fn upload_dirs(tree: &SourceTree<'_>) -> Vec<String> {
+    if Dependencies::of(tree)
+        .first(&["flask", "fastapi"])
+        .is_none()
+    {
+        return vec![];
+    }
+    let mains = ["app.py", "main.py"].map(str::to_owned);
+    let files = settings_files(tree).into_iter().chain(mains);
+    let texts = files.filter_map(|file| read_source(tree, &file));
+    let dir = |text: String| Some(UPLOAD_DIR.captures(&text)?[1].to_owned());
+    texts.filter_map(dir).collect()
+}
+
 /// Returns the variable from which Django's settings take the secret key.
 pub(super) fn key_variable(text: &str) -> Option<String> {
-    setting_variable(text, "SECRET_KEY").map(|(variable, _)| variable)
+    let mut expressions = assigned(text, "SECRET_KEY").into_iter();
+    expressions.find_map(|expression| Some(LOOKUP.captures(expression)?["name"].to_owned()))
 }
 
 /// Returns `NAME=VALUE` for the secret key and the database's variables. A build does not get them, but must load the
@@ -104,16 +131,14 @@ fn django(tree: &SourceTree<'_>, settings: &Settings, deps: &Dependencies, found
         (found.needs).secret_key(&variable, KEY_LENGTH, reads(&variable));
     }
     // The ingress forwards only the service's own host names.
-    if let Some((variable, expression)) = setting_variable(&text, "ALLOWED_HOSTS")
-        && (expression.contains(".split(")
-            || expression.contains("list(")
-            || expression.contains("Csv("))
-        && variable.ends_with("HOSTS")
-    {
+    if let Some(variable) = hosts_variable(&text) {
         set_default(found, &variable, "*");
     }
     if let Some(database) = django_database(settings, deps) {
         found.needs.database(database);
+    } else if let Some(engine) = engine_of(deps).filter(|_| PREFERS_URL.is_match(&text)) {
+        let need = DatabaseNeed::url(engine, "DATABASE_URL", reads("DATABASE_URL"));
+        found.needs.database(need);
     }
     let env_file = read_source(tree, ".env").unwrap_or_default();
     for variable in required_variables(settings, deps) {
@@ -129,13 +154,22 @@ fn set_default(found: &mut Detected, name: &str, value: &str) {
     }
 }
 
-/// Returns the first variable that an assignment to `setting` reads, and the assigned expression.
-fn setting_variable<'t>(text: &'t str, setting: &str) -> Option<(String, &'t str)> {
+/// Returns the expressions that the settings assign to `setting`.
+fn assigned<'t>(text: &'t str, setting: &str) -> Vec<&'t str> {
     let assignment = pattern(&format!(r"(?m)^[ \t]*{setting}(?:: [^=\n]+)?\s*="));
-    assignment.find_iter(text).find_map(|found| {
-        let expression = first_expression(&text[found.end()..]);
-        Some((LOOKUP.captures(expression)?["name"].to_owned(), expression))
-    })
+    let ends = assignment.find_iter(text).map(|found| found.end());
+    ends.map(|end| first_expression(&text[end..])).collect()
+}
+
+/// Returns the variable that `ALLOWED_HOSTS` splits into a list, possibly in a function of the project's own.
+fn hosts_variable(text: &str) -> Option<String> {
+    let splits = |code: &&str| {
+        [".split(", "list(", "Csv("]
+            .iter()
+            .any(|call| code.contains(call))
+    };
+    let mut lists = assigned(text, "ALLOWED_HOSTS").into_iter().filter(splits);
+    lists.find_map(|expression| Some(HOSTS_NAME.captures(expression)?[1].to_owned()))
 }
 
 /// Returns the variables without which loading the settings fails.
@@ -292,17 +326,21 @@ fn url_value(tree: &SourceTree<'_>, field: &Field, deps: &Dependencies) -> Strin
         .lines()
         .find(|line| line.starts_with(&field.variable));
     let examples = format!("{} {}", field.declaration, example.unwrap_or_default());
-    let is_async = examples.contains("aiosqlite") && deps.has("asyncpg");
-    let scheme = match DRIVER_SCHEME.captures(&examples) {
-        Some(found) => found[1].to_owned(),
-        None if is_async => "postgresql+asyncpg".to_owned(),
-        None => return "<url>".to_owned(),
+    // SQLAlchemy takes its driver from the scheme, and long defaulted to psycopg2.
+    let needs_driver = deps.first(&["sqlalchemy", "sqlmodel"]).is_some()
+        && (examples.contains("aiosqlite")
+            || deps.first(&["psycopg2", "psycopg2-binary"]).is_none());
+    let driver = deps.first(&["asyncpg", "psycopg"]).filter(|_| needs_driver);
+    let scheme = match (DRIVER_SCHEME.captures(&examples), driver) {
+        (Some(found), _) => found[1].to_owned(),
+        (None, Some(driver)) => format!("postgresql+{driver}"),
+        (None, None) => return "<url>".to_owned(),
     };
     format!("{scheme}://<user>:<password>@<host>:<port>/<name>")
 }
 
-/// Returns the first of the usual files that has settings classes, and their fields.
-fn settings_fields(tree: &SourceTree<'_>) -> Option<(String, Vec<Field>)> {
+/// Returns the usual paths of an application's settings.
+fn settings_files(tree: &SourceTree<'_>) -> Vec<String> {
     let in_src = tree.dirs("src").into_iter().map(|dir| format!("src/{dir}"));
     let packages = tree.dirs("").into_iter().chain(in_src).take(PACKAGES_MAX);
     let dirs = std::iter::once(String::new()).chain(packages.map(|dir| dir + "/"));
@@ -312,8 +350,13 @@ fn settings_fields(tree: &SourceTree<'_>) -> Option<(String, Vec<Field>)> {
         "core/config.py",
         "core/settings.py",
     ];
-    let mut files = dirs.flat_map(|dir| names.map(|name| format!("{dir}{name}")));
-    files.find_map(|file| {
+    dirs.flat_map(|dir| names.map(|name| format!("{dir}{name}")))
+        .collect()
+}
+
+/// Returns the first of the usual files that has settings classes, and their fields.
+fn settings_fields(tree: &SourceTree<'_>) -> Option<(String, Vec<Field>)> {
+    settings_files(tree).into_iter().find_map(|file| {
         let text = read_source(tree, &file)? + "\n";
         let classes = SETTINGS_CLASS.captures_iter(&text);
         let fields: Vec<Field> = classes.flat_map(|class| fields_of(&class[1])).collect();

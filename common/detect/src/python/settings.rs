@@ -94,6 +94,18 @@ impl Settings {
         lines
     }
 
+    /// Whether a file is a settings module for another environment than the chosen one.
+    pub fn is_unused_variant(&self, tree: &SourceTree<'_>, path: &str) -> bool {
+        let is_beside = |(file, _): &(String, String)| {
+            let dir = std::path::Path::new(file).parent();
+            dir.is_some_and(|dir| dir.ends_with("settings"))
+                && dir == std::path::Path::new(path).parent()
+        };
+        self.files.iter().any(is_beside)
+            && self.files.iter().all(|(file, _)| file != path)
+            && read_source(tree, path).is_some_and(|text| IMPORT_ALL.is_match(&text))
+    }
+
     /// Whether uploads always go to object storage. A conditional backend needs variables that a new service lacks.
     pub fn has_remote_storage(&self) -> bool {
         let mut lines = self.unconditional_lines().into_iter();

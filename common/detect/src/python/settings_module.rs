@@ -18,7 +18,16 @@ const DEPLOYMENT_FILES: [&str; 5] = [
     "Dockerfile",
     ".env.example",
 ];
-const DEVELOPMENT: [&str; 6] = ["dev", "develop", "development", "local", "test", "testing"];
+const DEVELOPMENT: [&str; 8] = [
+    "ci",
+    "tests",
+    "dev",
+    "develop",
+    "development",
+    "local",
+    "test",
+    "testing",
+];
 const PRODUCTION: [&str; 2] = ["production", "prod"];
 /// Maximum number of words between the variable and its value, which `app.json` may fill with a description.
 const WORDS_MAX: usize = 40;
@@ -109,10 +118,28 @@ fn production_sibling(tree: &SourceTree<'_>, dir: &str, default: &str) -> Option
         .rsplit_once('.')
         .filter(|_| is_for_development(default))?;
     let mut modules = PRODUCTION.iter().map(|name| format!("{package}.{name}"));
-    modules.find(|module| {
+    let reads_key = |(_, text): &(String, String)| key_variable(text).is_some();
+    if let Some(module) = modules.find(|name| read_module(tree, dir, name).iter().any(reads_key)) {
+        return Some(module);
+    }
+    // A module may be named after its platform. It must not be a part of the development settings, nor extend them.
+    let development = read_module(tree, dir, default);
+    let default_file = &development.first()?.0;
+    let is_for_production = |module: &String| {
         let files = read_module(tree, dir, module);
-        files.iter().any(|(_, text)| key_variable(text).is_some())
-    })
+        let is_own = |file: &String| development.iter().all(|(known, _)| known != file);
+        files
+            .first()
+            .is_some_and(|own| is_own(&own.0) && reads_key(own))
+            && files.iter().all(|(file, _)| file != default_file)
+    };
+    let names = tree.files(&format!("{dir}{}", package.replace('.', "/")));
+    let stems = names.iter().filter_map(|name| name.strip_suffix(".py"));
+    let mut modules = (stems.take(PACKAGES_MAX))
+        .map(|stem| format!("{package}.{stem}"))
+        .filter(|module| !is_for_development(module) && is_for_production(module));
+    let only = modules.next()?;
+    modules.next().is_none().then_some(only)
 }
 
 /// Returns the usual module beside `wsgi.py`, for a project that names none.

@@ -64,10 +64,13 @@ fn production_settings_replace_those_for_development() {
     let wsgi = "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings.live')";
     let image = "FROM python\nENV A=1 \\\n DJANGO_SETTINGS_MODULE=shop.settings.live\n\
         RUN DJANGO_SETTINGS_MODULE=shop.settings.base make";
+    let extends_development = format!("from .dev import *\n{KEY}");
     for (file, expected) in [
         (("shop/wsgi.py", wsgi), Some("shop.settings.live")),
         (("Dockerfile", image), Some("shop.settings.live")),
         (("shop/settings/prod.py", KEY), Some("shop.settings.prod")),
+        (("shop/settings/cloud.py", KEY), Some("shop.settings.cloud")),
+        (("shop/settings/box.py", extends_development.as_str()), None),
         // A generated project's module has no secret key, so it would not start.
         (("shop/settings/production.py", "DEBUG = False"), None),
     ] {
@@ -196,5 +199,36 @@ fn image_is_migrated_only_if_it_starts_its_server_directly() {
         let dockerfile = format!("FROM python\nCOPY . .\n{start}");
         let found = detected(&[("Dockerfile", &dockerfile), MANAGE]);
         assert_eq!(found.release_command.is_some(), is_migrated, "{start}");
+    }
+}
+
+#[test]
+fn database_url_counts_only_in_the_settings_that_run() {
+    let url = "from .base import *\nif os.getenv('DATABASE_URL'):\n    DATABASES = parse()\n\
+        else:\n    ENGINE = os.getenv('DB_ENGINE', 'sqlite3')\n";
+    let always = "from .base import *\nDATABASES = parse(os.environ['DATABASE_URL'])";
+    for (own, databases) in [(url, 1), ("", 0)] {
+        let found = detected(&[
+            ("requirements.txt", "django\npsycopg"),
+            ("manage.py", &MANAGE.1.replace(".settings", ".settings.a")),
+            ("shop/settings/base.py", ""),
+            ("shop/settings/a.py", own),
+            ("shop/settings/b.py", always),
+        ]);
+        assert_eq!(found.databases.len(), databases, "{own}");
+    }
+}
+
+#[test]
+fn upload_directory_of_flask_or_fastapi_is_kept() {
+    for (setting, expected) in [
+        ("app.config['UPLOAD_FOLDER'] = './files/'", vec!["files"]),
+        ("    media_root: Path = Path(\"media\")", vec!["media"]),
+        ("UPLOAD_DIR = '/srv/files'", vec![]),
+    ] {
+        let main = format!("app = Flask(__name__)\n{setting}\n");
+        let found = detected(&[("requirements.txt", "flask"), ("app.py", &main)]);
+        let paths = found.volumes.iter().map(|volume| volume.path.as_str());
+        assert_eq!(Vec::from_iter(paths), expected, "{setting}");
     }
 }
