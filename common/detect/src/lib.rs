@@ -568,6 +568,7 @@ fn detect_checked(
             let variables = first_deploy::read_variables(&tree, &found);
             found.databases = databases::propose(&tree, &found, &variables);
             found.app = AppManifest::read(&tree, &mut found.databases);
+            ruby::add_build_variables(&tree, &mut found);
             databases::add_celery_broker(&tree, &mut found);
             found.drop_configured_databases();
             let notes = databases::python_notes(&tree, &found);

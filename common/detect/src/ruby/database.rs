@@ -32,7 +32,7 @@ const DEFAULT_SQLITE_FILE: &str = "storage/production.sqlite3";
 /// Maximum number of databases besides the primary one.
 const SECONDARIES_MAX: usize = 8;
 
-static VARIABLE: LazyLock<Regex> =
+pub(super) static VARIABLE: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"ENV(?:\[|\.fetch\()["']([A-Z][A-Z0-9_]*)["']"#));
 /// Reads a variable without a default, so the file cannot be loaded unless the variable is set.
 static REQUIRED_VARIABLE: LazyLock<Regex> =

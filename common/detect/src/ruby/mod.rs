@@ -14,7 +14,7 @@ use regex::Regex;
 
 use self::database::Database;
 use self::gems::Gems;
-pub(super) use self::needs::add as add_needs;
+pub(super) use self::needs::{add as add_needs, add_build_variables};
 pub(super) use self::uploads::STORAGE;
 use super::tree::SourceTree;
 use super::{

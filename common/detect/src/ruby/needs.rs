@@ -12,7 +12,7 @@ use super::gems::Gems;
 use super::{is_rails, pattern};
 use crate::needs::{DatabaseNeed, KEY_LENGTH};
 use crate::tree::SourceTree;
-use crate::{Draft, docker};
+use crate::{Detected, Draft, docker};
 
 /// Maximum number of scripts that are followed from the start commands.
 const SCRIPTS_MAX: usize = 10;
@@ -36,6 +36,7 @@ pub(crate) fn add(tree: &SourceTree<'_>, draft: &mut Draft) {
     let dockerfile = dockerfile.and_then(|file| tree.text(file));
     let image = Vec::from_iter(IMAGE_COMMAND.captures_iter(dockerfile.as_deref().unwrap_or("")));
     let image_scripts = with_scripts(tree, image.iter().map(|found| found[2].to_owned()));
+    let process_scripts = with_scripts(tree, draft.commands());
     // Such processes share one container, and expect each other on localhost.
     if is_rails && !docker::is_generated(tree) && RUNS_PROCFILE.is_match(&image_scripts) {
         draft
@@ -64,14 +65,30 @@ pub(crate) fn add(tree: &SourceTree<'_>, draft: &mut Draft) {
     let is_left_to_image = draft.procfile.is_none()
         && (image.iter().any(|found| found[1] == *"ENTRYPOINT")
             || MIGRATION.is_match(&image_scripts));
-    let is_migrated = draft.release.is_some()
-        || is_left_to_image
-        || MIGRATION.is_match(&with_scripts(tree, draft.commands()));
+    let is_migrated =
+        draft.release.is_some() || is_left_to_image || MIGRATION.is_match(&process_scripts);
     let evidence = tree.first(&[database::FILE, "db/schema.rb", "db/structure.sql"]);
     let evidence = evidence.or(tree.has_dir("db/migrate").then_some("db/migrate"));
     if let Some(evidence) = evidence.filter(|_| !is_migrated) {
         let command = migration_command(tree, &database, is_rails);
         draft.release = Some((command.into(), evidence.into()));
+    }
+}
+
+/// Gives the build the values from `app.json` that the Gemfile reads. Otherwise it would install other gems than the
+/// application loads.
+pub(crate) fn add_build_variables(tree: &SourceTree<'_>, found: &mut Detected) {
+    if found.build.language.as_deref() != Some("ruby") {
+        return;
+    }
+    let gemfile = tree.text("Gemfile").unwrap_or_default();
+    let defaults = found.app.defaults();
+    for read in database::VARIABLE.captures_iter(&gemfile) {
+        let name = read[1].to_owned();
+        if let Some(value) = defaults.get(&name) {
+            let entry = found.build.env.entry(name);
+            entry.or_insert_with(|| (*value).clone());
+        }
     }
 }
 

@@ -141,9 +141,12 @@ fn image_that_runs_its_procfile_is_one_service() {
     let files = [
         ("Dockerfile", "FROM ruby\nCMD [\"bin/boot\"]\n"),
         ("bin/boot", "Supervisor.new(\"Procfile\")\n"),
-        ("Procfile", "web: rails server\nredis: redis-server\n"),
+        ("Procfile", "web: bin/web\nredis: redis-server\n"),
+        ("bin/web", "rails db:prepare && rails server\n"),
+        (DATABASE, SQLITE),
     ];
-    let found = rails("", &files);
+    let found = rails("gem 'sqlite3'", &files);
+    assert_eq!(found.release_command, None);
     assert!(matches!(&found.processes[..], [one] if one.run.is_none()));
 }
 
@@ -194,4 +197,12 @@ fn rails_gets_its_key_and_a_queue_its_cache() {
     let puma = "plugin :solid_queue if ENV[\"SOLID_QUEUE_IN_PUMA\"]\n";
     let found = rails("gem 'solid_queue'", &[("config/puma.rb", puma)]);
     assert_eq!(found.env["SOLID_QUEUE_IN_PUMA"], "true");
+}
+
+#[test]
+fn build_gets_the_variables_with_which_the_gemfile_chooses_gems() {
+    let app = r#"{"env": {"HOSTED": "yes", "THEME": "dark"}}"#;
+    let found = rails("gem 'pg' if ENV['HOSTED']", &[("app.json", app)]);
+    assert_eq!(found.build.env["HOSTED"], "yes");
+    assert!(!found.build.env.contains_key("THEME"));
 }
