@@ -111,8 +111,16 @@ fn overlap(one: &str, other: &str) -> bool {
     Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
 }
 
-/// Removes the detected volumes that a declared disk replaces.
+/// Removes the detected volumes that a declared disk replaces. A disk belongs to one process, so it does not replace an
+/// identical volume that other processes need too.
 pub(crate) fn drop_covered_volumes(found: &mut Detected) {
+    let is_shared = (found.processes.iter()).any(|process| process.settings.disk.is_none());
+    for Process { settings, .. } in &mut found.processes {
+        let mut listed = found.volumes.iter().filter(|volume| volume.is_enabled);
+        if is_shared && listed.any(|volume| settings.disk.as_ref() == Some(&volume.path)) {
+            settings.disk = None;
+        }
+    }
     for Process { settings, .. } in &found.processes {
         let Some(disk) = &settings.disk else { continue };
         let is_database = |value: &String| {

@@ -206,3 +206,16 @@ fn build_gets_the_variables_with_which_the_gemfile_chooses_gems() {
     assert_eq!(found.build.env["HOSTED"], "yes");
     assert!(!found.build.env.contains_key("THEME"));
 }
+
+#[test]
+fn worker_shares_the_uploads_although_only_web_declares_a_disk() {
+    let render = "services:\n  - type: web\n    name: shop\n    runtime: ruby\n    \
+        disk:\n      name: files\n      mountPath: /opt/render/project/src/storage\n";
+    let files = [
+        ("render.yaml", render),
+        (PRODUCTION, "config.active_storage.service = :local"),
+        ("Procfile", "web: puma\nworker: rake jobs:work\n"),
+    ];
+    assert_eq!(volumes(&rails("", &files)), ["storage"]);
+    assert!(volumes(&rails("", &files[..2])).is_empty());
+}
