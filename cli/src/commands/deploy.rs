@@ -308,7 +308,10 @@ pub(super) async fn deploy(
                 options.accept.extend(held.hazards)
             }
             Err(failure) if may_repeat && options.offers_next_step => {
-                if !Box::pin(deploy_retry::offer(session, &request, &failure)).await? {
+                let Some(timeout) = limit else {
+                    return Err(failure);
+                };
+                if !Box::pin(deploy_retry::offer(session, &request, &failure, timeout)).await? {
                     return Err(failure);
                 }
             }

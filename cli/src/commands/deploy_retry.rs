@@ -1,10 +1,13 @@
 //! Offers to take the next step of a failed deploy, so that the deploy can be repeated.
 
+use std::time::Duration;
+
 use optimus_api_types::v1::{DeployRequest, UpdateSettingsRequest};
 use optimus_common::WorkloadKey;
 use optimus_common::spec::secret_name_error;
 
 use super::overrides::change::send;
+use crate::client::deploy_wait::wait_for_deployments;
 use crate::client::{Session, first_deploy, imported_secrets};
 use crate::ui::confirm::ask;
 use crate::ui::error::{Exit, Failure};
@@ -15,6 +18,7 @@ pub(super) async fn offer(
     session: &Session,
     request: &DeployRequest,
     failure: &Failure,
+    timeout: Duration,
 ) -> Result<bool, Failure> {
     // Ctrl-C or a timeout can follow the failure of another workload.
     if failure.exit != Exit::DeploymentFailed {
@@ -23,7 +27,7 @@ pub(super) async fn offer(
     match failure.follow_up.as_ref().map(|follow_up| &follow_up.next) {
         // The name comes from the application's log.
         Some(NextStep::SetVariable { key, name }) if secret_name_error(name).is_none() => {
-            set_variable(session, request, key, name).await
+            set_variable(session, request, key, name, timeout).await
         }
         Some(NextStep::RaiseMemory {
             key,
@@ -38,7 +42,7 @@ pub(super) async fn offer(
                 set: [("memory".to_owned(), format!("{request}..{limit}").into())].into(),
                 ..Default::default()
             };
-            send(session, key, &change, false).await?;
+            apply(session, key, &change, timeout).await?;
             Ok(true)
         }
         _ => Ok(false),
@@ -51,6 +55,7 @@ async fn set_variable(
     request: &DeployRequest,
     key: &WorkloadKey,
     name: &str,
+    timeout: Duration,
 ) -> Result<bool, Failure> {
     let terminal = &session.terminal;
     let is_passed = (request.unsaid.get(&key.workload)).is_some_and(|unsaid| unsaid.secrets);
@@ -73,7 +78,29 @@ async fn set_variable(
             add: [("secrets".to_owned(), vec![name.to_owned()])].into(),
             ..Default::default()
         };
-        send(session, key, &change, false).await?;
+        apply(session, key, &change, timeout).await?;
     }
     Ok(true)
+}
+
+/// Changes a setting and waits until it is live. Otherwise the rollback of a repeated deploy would undo it.
+async fn apply(
+    session: &Session,
+    key: &WorkloadKey,
+    change: &UpdateSettingsRequest,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let (response, request_id) = send(session, key, change, false).await?;
+    if response.deployments.is_empty() {
+        return Ok(());
+    }
+    let wait = wait_for_deployments(
+        session,
+        response.deployments,
+        &[],
+        response.index,
+        timeout,
+        request_id.as_deref(),
+    );
+    Box::pin(wait).await.1
 }

@@ -106,6 +106,11 @@ fn terminal_confirms_the_plan_supplies_variables_and_retries() {
     assert_eq!(exec("worker", "echo $PAYMENT_TOKEN"), "zebra2\n");
     let (later, kept) = parse(&exec("worker", "python app.py report"));
     assert!(later > count && kept == key, "{later} {kept}");
+
+    // The first process keeps its new limit when the failure of the second rolls the deploy back.
+    let hungry = refactored().replace("time.sleep(", "data = b'x' * (600 << 20); time.sleep(");
+    fs::write(dir.join("app.py"), hungry).unwrap();
+    deploy(&[("deploy again? [y/N] ", "y"); 2], 0);
 }
 
 #[test]
